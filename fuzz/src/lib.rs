@@ -280,6 +280,14 @@ pub fn http_request(data: &[u8]) {
     highwater_http::parse_anything(&target, &fields);
 }
 
+/// An SQS request: a line with its action, a line with its `Authorization` header, and its body.
+pub fn sqs_request(data: &[u8]) {
+    let mut parts = data.splitn(3, |byte| *byte == b'\n');
+    let action = String::from_utf8_lossy(parts.next().unwrap_or_default());
+    let authorization = parts.next().unwrap_or_default();
+    highwater_http::parse_sqs_request(&action, authorization, parts.next().unwrap_or_default());
+}
+
 /// The body of an append to a JSON stream: the array that a read would answer with is JSON, and gives it again.
 pub fn http_json(data: &[u8]) {
     if let Some(array) = highwater_http::json_anything(data) {

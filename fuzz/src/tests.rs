@@ -37,6 +37,7 @@ const TARGETS: &[Target] = &[
     ("host_files", crate::host_files, &["crates/atproto/host/golden"]),
     ("http_request", crate::http_request, &[]),
     ("http_json", crate::http_json, &[]),
+    ("sqs_request", crate::sqs_request, &[]),
     ("client_answer", crate::client_answer, &[]),
     ("host_secret", crate::host_secret, &[]),
     ("xrpc_token", crate::xrpc_token, &[]),

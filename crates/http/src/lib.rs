@@ -13,6 +13,7 @@
 //! - `auth`: keys, scopes, rate limits and quotas
 //! - `context`: the state that all services share
 //! - `streams`, `queues`, `admin`: the services, each with its own state
+//! - `sqs`: the Amazon SQS protocol, a second front end over `queues`
 //! - `router`, [`server`]: all services behind authentication, on any number of listeners
 //!
 //! To add a service, write `fn routes(Context<Handle>) -> Router` in a new folder and list it in
@@ -41,6 +42,7 @@ mod queues;
 mod router;
 pub mod server;
 pub mod service;
+mod sqs;
 mod streams;
 
 pub use crate::core::{bounded, closing, cors, limiter, mount, network, options, outbound, policy, threads, tls};
@@ -55,6 +57,7 @@ pub use policy::{ListenerPolicy, Services};
 pub use router::router;
 pub use server::{Listener, ServeError, Server, serve};
 pub use service::Service;
+pub use sqs::parse_sqs_request;
 pub use streams::{json_anything, parse_anything};
 pub use threads::ConnectionThreads;
 pub use tls::{Reloaded, Standing, Tls, TlsError, Validity};

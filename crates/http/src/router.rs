@@ -17,6 +17,7 @@ use crate::core::{access, cors, date_header, drain, head_limits};
 use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
 use crate::service::Service;
+use crate::sqs::{self, Sqs};
 use crate::streams::{self, Streams, identify};
 use axum::Router;
 use axum::body::Body;
@@ -45,6 +46,7 @@ pub(crate) struct App<S> {
     pub(crate) streams: Streams<S>,
     /// Needs a real node.
     queues: Option<Queues>,
+    sqs: Option<Sqs>,
     admin: Admin<S>,
     mounted: Option<Arc<Mounted>>,
 }
@@ -63,7 +65,9 @@ impl<S: Service> App<S> {
             mounted: mounted.clone(),
             metrics: vec![Arc::new(streams.clone())],
         };
-        Self { queues: context.of_node().map(Queues::new), context, streams, admin, mounted }
+        let queues = context.of_node().map(Queues::new);
+        let sqs = context.of_node().zip(queues.as_ref()).map(|(node, queues)| Sqs::new(node, queues));
+        Self { queues, sqs, context, streams, admin, mounted }
     }
 
     /// All routes. Each listener's policy restricts which of them it serves.
@@ -156,6 +160,10 @@ impl Exchange {
             head.uri = copy_uri(&head.uri);
             credential = credential.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         }
+        if is_sqs(&head) {
+            // Every signature is different, so repeated failures are recognised by their address.
+            credential = None;
+        }
         let observed = Observed::begin(&head, &arrival);
         let Authorized { open, pages, body } = authorize(context, &mut head, &arrival, body);
         let exchange = Self {
@@ -175,6 +183,8 @@ impl Exchange {
                 mount::refusal(&error)
             } else if is_queue_api(head.uri.path()) {
                 queues::rejection(&head, error)
+            } else if is_sqs(&head) {
+                sqs::rejection(error)
             } else {
                 error.into_response()
             })
@@ -241,7 +251,8 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
     let pages = access::pages(head, &arrival.front, open);
     let fits = head_limits::check_head(head).and_then(|()| access::check(head, arrival, &pages, open));
     let authority = fits.and_then(|()| {
-        if is_public(head) {
+        // A signature covers the body, so the SQS endpoint checks it.
+        if is_public(head) || !open && is_sqs(head) {
             return Ok(None);
         }
         let mut authority = match Guard::authenticate(view?, &head.headers, context.service.wall(), open) {
@@ -266,6 +277,10 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         }
     };
     Authorized { open, pages, body }
+}
+
+fn is_sqs(head: &Parts) -> bool {
+    paths::is_sqs(&head.method, head.uri.path(), &head.headers)
 }
 
 /// Whether a request needs no API key: probes, stream preflights, and routes with their own authentication.
@@ -316,6 +331,9 @@ fn arrive(head: &mut Parts) -> Arrival {
 async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Response {
     if let Some(redirect) = console::redirect(head) {
         return redirect;
+    }
+    if let Some(endpoint) = app.sqs.as_ref().filter(|_| is_sqs(head)) {
+        return Box::pin(sqs::dispatch(endpoint, head, body)).await;
     }
     let path = head.uri.path();
     if is_xrpc(path) || is_operator(path) {

@@ -45,7 +45,7 @@ pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Re
 }
 
 /// Waits until the authorization ends.
-async fn ended<S: Service>(service: S, authority: Authority) -> Error {
+pub(crate) async fn ended<S: Service>(service: S, authority: Authority) -> Error {
     let mut view = service.control_view();
     loop {
         let at = service.wall();

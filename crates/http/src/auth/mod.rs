@@ -10,7 +10,7 @@ mod quota;
 mod rates;
 mod throttle;
 
-pub(crate) use live::{guarded, until};
+pub(crate) use live::{ended, guarded, until};
 pub(crate) use quota::{check as check_quota, check_storage};
 
 use crate::core::permits;

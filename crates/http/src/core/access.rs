@@ -11,7 +11,7 @@
 //! would ever see that key.
 
 use crate::core::cors::Pages;
-use crate::core::paths::{below_streams, is_xrpc};
+use crate::core::paths::{below_streams, is_sqs, is_xrpc};
 use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::error::{Code, Error};
 use crate::names;
@@ -26,7 +26,9 @@ use std::net::IpAddr;
 /// `FORBIDDEN` if it comes from another site's page.
 pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) -> Result<(), Error> {
     let front = &arrival.front;
-    if !front.offers(head.uri.path()) {
+    let path = head.uri.path();
+    let offered = if is_sqs(&head.method, path, &head.headers) { front.services.streams } else { front.offers(path) };
+    if !offered {
         return Err(Error::new(Code::NotFound, "this listener does not serve this path; see its `services` setting"));
     }
     if !open {

@@ -84,6 +84,7 @@ pub(crate) struct Counts {
     answered: [[AtomicU64; CLASSES]; METHODS.len()],
     errors: Vec<AtomicU64>,
     took: [Histogram; MEASURED.len()],
+    pub degraded_sqs_receives: AtomicU64,
 }
 
 impl Default for Counts {
@@ -92,6 +93,7 @@ impl Default for Counts {
             answered: Default::default(),
             errors: TABLE.iter().map(|_| AtomicU64::new(0)).collect(),
             took: MEASURED.map(|_| Histogram::new(BUCKETS_S)),
+            degraded_sqs_receives: AtomicU64::new(0),
         }
     }
 }
@@ -126,6 +128,9 @@ impl Counts {
         encode(&mut text, "highwater_http_request_seconds", help, Samples(MetricType::Histogram, took.collect()));
         // The released series have le="1" and le="10", and queries match label values as text.
         out.push_str(&text.replace(".0\"", "\""));
+        let help = "SQS receives that got an empty response because of a failover, a limit or a shutdown.";
+        let degraded = self.degraded_sqs_receives.load(Ordering::Relaxed);
+        number(out, "highwater_sqs_degraded_receives", "counter", help, degraded);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::core::metrics::{Counts, Work};
 use crate::core::options::HttpOptions;
-use crate::core::paths::{below_streams, is_receive, is_send};
+use crate::core::paths::{below_streams, is_receive, is_send, is_sqs, sqs_action};
 use crate::core::policy::Arrival;
 use crate::core::traffic::Traffic;
 use crate::error::Code;
@@ -37,6 +37,11 @@ impl Observed {
         let work = match head.uri.path() {
             path if is_receive(path) => Work::Wait,
             path if is_send(path) && head.method == Method::POST => Work::Send,
+            path if is_sqs(&head.method, path, &head.headers) => match sqs_action(&head.headers) {
+                Some("ReceiveMessage") => Work::Wait,
+                Some("SendMessage" | "SendMessageBatch") => Work::Send,
+                _ => Work::Other,
+            },
             _ => Work::of(&head.method, stream, head.uri.query()),
         };
         let (method, uri) = (head.method.clone(), head.uri.clone());

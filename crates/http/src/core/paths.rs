@@ -1,5 +1,7 @@
 //! Which service a path belongs to.
 
+use axum::http::{HeaderMap, Method};
+
 /// The root of the stream API.
 const STREAMS: &str = "/v1/stream";
 
@@ -12,6 +14,23 @@ pub(crate) fn below_streams(path: &str) -> Option<&str> {
 /// Whether a path is the AT Protocol's.
 pub(crate) fn is_xrpc(path: &str) -> bool {
     below(path, "/xrpc") || below(path, "/.well-known") || path == "/robots.txt"
+}
+
+/// Whether a request is from an SQS client, which posts to the root or to a queue's URL.
+pub(crate) fn is_sqs(method: &Method, path: &str, headers: &HeaderMap) -> bool {
+    let is_queue_url = || {
+        let (account, name) = path.strip_prefix('/').and_then(|rest| rest.split_once('/')).unwrap_or_default();
+        account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit()) && !name.contains('/')
+    };
+    method == Method::POST
+        && (path == "/" || is_queue_url())
+        && (headers.contains_key("x-amz-target") || headers.contains_key("x-amz-date"))
+}
+
+/// The action of an SQS request. The Query protocol names none here.
+pub(crate) fn sqs_action(headers: &HeaderMap) -> Option<&str> {
+    let target = headers.get("x-amz-target")?.to_str().unwrap_or_default();
+    Some(target.strip_prefix("AmazonSQS.").unwrap_or(target))
 }
 
 /// Whether a path belongs to the PDS management API.

@@ -2,6 +2,7 @@
 
 use crate::core::network::Network;
 use crate::core::paths;
+use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, header};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 /// The services of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Services {
-    /// `/v1/stream` and the queue API.
+    /// `/v1/stream`, the queue API and the SQS endpoint.
     pub streams: bool,
     /// `/v1/admin`, `/v1/keys`, `/v1/accounts`, `/v1/plans`, `/v1/pds` and `/metrics`. Every listener serves the health
     /// and readiness probes.
@@ -137,6 +138,18 @@ impl Default for Arrival {
     fn default() -> Self {
         Self::new(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0), false, Arc::default())
     }
+}
+
+/// A path's absolute URL, based on the public URL or else the request's host.
+pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
+    let Arrival { secure, front, .. } = Arrival::of(&head.extensions);
+    if let Some(url) = &front.url_public {
+        return Some(format!("{url}{path}"));
+    }
+    let scheme = if secure { "https" } else { "http" };
+    let authority = head.uri.authority().map(|authority| authority.as_str());
+    let host = authority.or_else(|| head.headers.get(header::HOST).and_then(|host| host.to_str().ok()))?;
+    Some(format!("{scheme}://{host}{path}"))
 }
 
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! What a connection calls to get a response.
 
-use crate::core::paths::{below_streams, is_queue_api, is_xrpc};
+use crate::core::paths::{below_streams, is_queue_api, is_sqs, is_xrpc};
 use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
@@ -30,13 +30,17 @@ impl Routes {
     /// Routes a request.
     pub(crate) fn answer(&self, request: Request) -> Answering {
         match &self.direct {
-            Some(direct) if is_direct(request.uri().path()) => direct(request),
+            Some(direct) if is_direct(&request) => direct(request),
             _ => Box::pin(self.others.clone().oneshot(request)),
         }
     }
 }
 
-/// Whether a path bypasses the router.
-fn is_direct(path: &str) -> bool {
-    below_streams(path).is_some() || is_queue_api(path) || is_xrpc(path)
+/// Whether a request bypasses the router.
+fn is_direct(request: &Request) -> bool {
+    let path = request.uri().path();
+    below_streams(path).is_some()
+        || is_queue_api(path)
+        || is_xrpc(path)
+        || is_sqs(request.method(), path, request.headers())
 }

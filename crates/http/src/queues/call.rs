@@ -42,6 +42,8 @@ pub(crate) struct Queues {
     pub(super) context: Context<Handle>,
     /// The memory budget of request bodies other than sends.
     bodies: ReadBudget,
+    /// The same for sends whose signature is not checked yet, which must not take the budget of writes.
+    unverified_sends: ReadBudget,
     send_options: HttpOptions,
     other_options: HttpOptions,
 }
@@ -55,16 +57,26 @@ impl Queues {
         Self {
             context: context.clone(),
             bodies: ReadBudget::new(128 * OTHER_BYTES_MAX, 0),
+            unverified_sends: ReadBudget::new(32 * SEND_BYTES_MAX, 0),
             send_options: limited(SEND_BYTES_MAX),
             other_options: limited(OTHER_BYTES_MAX),
         }
     }
+
+    /// Reads a body without the budget of writes. A send then needs [`Call::admit`].
+    pub(crate) async fn read_body(&self, head: &Parts, body: Body, send: bool) -> Result<Bytes, Error> {
+        let (budget, options) =
+            if send { (&self.unverified_sends, &self.send_options) } else { (&self.bodies, &self.other_options) };
+        body::check_length(&body, options)?;
+        let (client, full) = (auth::client_id(head), || Error::from(Unavailable::IngressBodyBytesLimit));
+        Ok(body::read(body, |bytes| budget.take_now(bytes, client).ok_or_else(full), options).await?.bytes)
+    }
 }
 
 /// A status and an encoded `T`. The type keeps handlers and the OpenAPI document in step.
-pub(super) struct Json<T>(u16, Bytes, PhantomData<T>);
+pub(crate) struct Json<T>(u16, Bytes, PhantomData<T>);
 
-pub(super) type Reply<T> = Result<Json<T>, Problem>;
+pub(crate) type Reply<T> = Result<Json<T>, Problem>;
 
 pub(super) fn reply<T: Serialize>(status: u16, value: T) -> Reply<T> {
     let mut bytes = serde_json::to_vec(&value).map_err(|_| Problem::unexpected())?;
@@ -88,7 +100,7 @@ impl<T> Json<T> {
     }
 }
 
-pub(super) struct Call<'a> {
+pub(crate) struct Call<'a> {
     app: &'a Queues,
     pub node: &'a Handle,
     pub head: &'a Parts,
@@ -102,6 +114,8 @@ pub(super) struct Call<'a> {
     /// From the spool's latest response.
     pub epoch: Option<u64>,
     pub durability: Option<Durability>,
+    /// How long a write waits, whatever `Prefer` says.
+    pub confirm_wait: Option<Duration>,
     /// The memory budget of a send, held until its response.
     admitted: Option<(Admission, Vec<Admission>)>,
 }
@@ -124,7 +138,20 @@ impl<'a> Call<'a> {
             let found = authority.view.account(&asked.account);
             account = &found.ok_or_else(|| Problem::field(Kind::AccountNotFound, "account", "does not exist"))?.name;
         }
-        Ok(Self { app, node, head, authority, key, account, name, item, epoch: None, durability: None, admitted: None })
+        Ok(Self {
+            app,
+            node,
+            head,
+            authority,
+            key,
+            account,
+            name,
+            item,
+            epoch: None,
+            durability: None,
+            confirm_wait: None,
+            admitted: None,
+        })
     }
 
     pub fn guard(&self) -> &auth::Guard {
@@ -172,24 +199,31 @@ impl<'a> Call<'a> {
     async fn read_body(&mut self, body: Body) -> Result<Bytes, Problem> {
         let (head, node, context) = (self.head, self.node, &self.app.context);
         check_media_type(head)?;
-        let send = is_send(head.uri.path());
-        let options = if send { &self.app.send_options } else { &self.app.other_options };
-        body::check_length(&body, options)?;
-        let bytes = if send {
+        let bytes = if is_send(head.uri.path()) {
+            let options = &self.app.send_options;
+            body::check_length(&body, options)?;
             let whole = body::read(body, |bytes| Ok(node.admit(bytes)?), options).await?;
             self.admitted = Some((whole.admission, whole._more));
             whole.bytes
         } else {
             // Not the budget of writes: receives and acks must go on while the disk is full or sends pile up.
-            let (client, full) = (auth::client_id(head), || Error::from(Unavailable::IngressBodyBytesLimit));
-            body::read(body, |bytes| self.app.bodies.take_now(bytes, client).ok_or_else(full), options).await?.bytes
+            self.app.read_body(head, body, false).await?
         };
         auth::still(&context.guard, node, head)?;
         Ok(bytes)
     }
 
+    /// Takes the memory budget of a send whose body has been read.
+    pub fn admit(&mut self, bytes: u64) -> Result<(), Error> {
+        self.admitted = Some((self.node.admit(bytes)?, Vec::new()));
+        Ok(())
+    }
+
     /// How long a write waits. RFC 7240 says to ignore a preference that is not understood.
     pub fn wait(&self) -> Duration {
+        if let Some(wait) = self.confirm_wait {
+            return wait;
+        }
         let values = self.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs = values.flat_map(|value| value.split([',', ';'])).filter_map(|pair| pair.split_once('='));
         let wait = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"));

@@ -137,9 +137,19 @@ pub(super) async fn receive(call: &mut Call<'_>, asked: Receive) -> Reply<Receiv
     let request =
         Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups, ..Default::default() });
     let Response::Messages(found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
-    let releases = found.iter().filter_map(|one| Some((one.lease.clone()?.0, Settle::Release))).collect();
+    let releases = releases(&found);
     let now = call.node.wall();
-    let reply = call.large(Received { messages: found.into_iter().map(|one| Message::new(one, now)).collect() }).await;
+    let messages = found.into_iter().map(|one| Message::new(one, now)).collect();
+    deliver(call, releases, Received { messages }).await
+}
+
+pub(crate) fn releases(found: &[api::Delivery]) -> Vec<(String, Settle)> {
+    found.iter().filter_map(|one| Some((one.lease.clone()?.0, Settle::Release))).collect()
+}
+
+/// The response to a receive. If there is no memory for it, its leases are released.
+pub(crate) async fn deliver<T: Serialize>(call: &mut Call<'_>, releases: Vec<(String, Settle)>, value: T) -> Reply<T> {
+    let reply = call.large(value).await;
     if reply.is_err() {
         // If this fails too, the leases expire.
         drop(run(call, releases).await);

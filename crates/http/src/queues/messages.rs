@@ -12,6 +12,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use highwater_base::Millis;
 use highwater_queue::api::{Delivery, Manage, State};
 use highwater_queue::limits::{BATCH_MAX, RETENTION_SECONDS_MAX};
+use highwater_queue::message::TypedValue;
 use highwater_queue::{Batch, Content, Error, Request, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,6 +45,19 @@ pub(super) fn encode_body(content: &Content) -> (String, Encoding) {
         Ok(text) if !content.binary => (text.to_owned(), Encoding::Text),
         _ => (STANDARD.encode(&content.body), Encoding::Base64),
     }
+}
+
+/// A binary body is in base64.
+pub(crate) fn body_text(content: &Content) -> String {
+    encode_body(content).0
+}
+
+/// The value of an SQS attribute. A binary one is in base64.
+pub(crate) fn attribute_text(typed: &TypedValue) -> String {
+    if typed.data_type.starts_with("Binary") {
+        return STANDARD.encode(&typed.value);
+    }
+    String::from_utf8_lossy(&typed.value).into_owned()
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
@@ -195,7 +209,10 @@ impl Message {
             State::Leased => MessageState::Leased,
             State::Dead => MessageState::Dead,
         };
-        let Content { attributes, key, group, priority, sent_at, .. } = content;
+        let Content { mut attributes, key, group, priority, sent_at, sqs, .. } = content;
+        for (name, typed) in sqs.iter().flat_map(|sqs| &sqs.attributes) {
+            attributes.insert(name.clone(), attribute_text(typed));
+        }
         Self {
             id: id.to_string(),
             sequence: id,
@@ -217,7 +234,10 @@ impl Message {
     }
 }
 
-async fn store(call: &mut Call<'_>, messages: Vec<highwater_queue::Message>) -> Result<Vec<(u64, bool)>, Problem> {
+pub(crate) async fn store(
+    call: &mut Call<'_>,
+    messages: Vec<highwater_queue::Message>,
+) -> Result<Vec<(u64, bool)>, Problem> {
     // A queue without a dedup window stores no keyed message, so repeating one never duplicates it.
     let retry =
         if messages.iter().all(|message| message.content.key.is_some()) { Retry::SameKey } else { Retry::Never };

@@ -2,7 +2,7 @@
 
 mod call;
 mod endpoints;
-mod input;
+pub(crate) mod input;
 mod leases;
 mod manage;
 mod messages;
@@ -13,7 +13,10 @@ mod spools;
 mod tasks;
 mod usage;
 
-pub(crate) use call::Queues;
+pub(crate) use call::{Call, Queues};
+pub(crate) use leases::{deliver, releases};
+pub(crate) use messages::{attribute_text, body_text, store};
+pub(crate) use problem::{Kind, Problem};
 
 use crate::auth;
 use crate::core::headers;
@@ -24,8 +27,6 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
-use call::Call;
-use problem::{Kind, Problem};
 use std::hash::{BuildHasher, RandomState};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("request-id");

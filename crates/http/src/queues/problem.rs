@@ -18,7 +18,7 @@ macro_rules! kinds {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
         #[serde(rename_all = "snake_case")]
         #[schema(as = ErrorCode)]
-        pub(super) enum Kind { $($($kind,)+)+ }
+        pub(crate) enum Kind { $($($kind,)+)+ }
 
         /// The codes of each status.
         pub(super) const KINDS: &[(u16, &[Kind])] = &[$(($status, &[$(Kind::$kind),+])),+];
@@ -61,19 +61,20 @@ impl Kind {
 /// Whether an unconfirmed request can be repeated: a send with the `same_key`, a settle with the `same_lease`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Retry {
+pub(crate) enum Retry {
     SameKey,
     SameLease,
     Never,
 }
 
 #[derive(Debug)]
-pub(super) struct Problem {
+pub(crate) struct Problem {
     pub kind: Kind,
     pub detail: String,
     retry: Retry,
     field: Option<String>,
-    index: Option<usize>,
+    /// The message of a batch that is at fault.
+    pub index: Option<usize>,
     /// The error of a shared layer, whose headers and metric are kept.
     source: Option<Box<Error>>,
 }
@@ -117,6 +118,11 @@ impl Problem {
 
     pub fn unexpected() -> Self {
         Self::new(Kind::Internal, "internal error: unexpected response type")
+    }
+
+    /// The code of the shared layer's error, if it is one.
+    pub fn shared_code(&self) -> Option<Code> {
+        self.source.as_deref().map(Error::code)
     }
 
     pub fn retry(self, retry: Retry) -> Self {

@@ -1,7 +1,7 @@
 //! Renders the responses to writes.
 
 use crate::core::headers::{durability, set, set_number, set_offset};
-use crate::core::policy::Arrival;
+use crate::core::policy::url;
 use crate::error::Error;
 use crate::names;
 use axum::http::request::Parts;
@@ -100,18 +100,6 @@ fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     if let Some(location) = url(head, head.uri.path()) {
         set(headers, header::LOCATION, location);
     }
-}
-
-/// A path's absolute URL, based on the public URL or else the request's host.
-pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
-    let Arrival { secure, front, .. } = Arrival::of(&head.extensions);
-    if let Some(url) = &front.url_public {
-        return Some(format!("{url}{path}"));
-    }
-    let scheme = if secure { "https" } else { "http" };
-    let authority = head.uri.authority().map(|authority| authority.as_str());
-    let host = authority.or_else(|| head.headers.get(header::HOST).and_then(|host| host.to_str().ok()))?;
-    Some(format!("{scheme}://{host}{path}"))
 }
 
 fn receipt(headers: &mut HeaderMap, written: &Receipt) {

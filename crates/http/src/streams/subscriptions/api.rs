@@ -7,9 +7,10 @@ use crate::auth::{self, Authority};
 use crate::core::body;
 use crate::core::headers::{set, single};
 use crate::core::options::HttpOptions;
+use crate::core::policy;
 use crate::error::{Code, Error};
 use crate::names;
-use crate::streams::{path, response};
+use crate::streams::path;
 use axum::Json;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -112,7 +113,7 @@ impl Call<'_> {
     fn owner(&self) -> Result<Owner, Error> {
         let authority = Authority::of(self.head)?;
         let key = authority.key_id().and_then(|id| authority.view.key(id));
-        let server = response::url(self.head, "").ok_or_else(|| invalid("the request needs a Host header"))?;
+        let server = policy::url(self.head, "").ok_or_else(|| invalid("the request needs a Host header"))?;
         Ok(Owner { key: key.map(|key| key.id.to_string()), account: key.and_then(|key| key.account.clone()), server })
     }
 

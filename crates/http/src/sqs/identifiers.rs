@@ -1,0 +1,83 @@
+//! Queue URLs, ARNs, message IDs and receipt handles.
+
+use super::error::{ErrorCode, SqsError};
+use crate::core::policy;
+use axum::http::request::Parts;
+use data_encoding::HEXLOWER;
+use highwater_base::Millis;
+use std::fmt;
+
+/// The account number in every URL and ARN. The key selects the real account.
+pub(super) const ACCOUNT_NUMBER: &str = "000000000000";
+
+pub(super) fn is_fifo(queue: &str) -> bool {
+    queue.ends_with(".fifo")
+}
+
+pub(super) fn queue_url(head: &Parts, queue: &str) -> String {
+    let path = format!("/{ACCOUNT_NUMBER}/{queue}");
+    policy::url(head, &path).unwrap_or(path)
+}
+
+pub(super) fn queue_in_url(url: &str) -> &str {
+    url.trim().trim_end_matches('/').rsplit('/').next().unwrap_or_default()
+}
+
+pub(super) fn queue_arn(region: &str, queue: &str) -> String {
+    format!("arn:aws:sqs:{region}:{ACCOUNT_NUMBER}:{queue}")
+}
+
+pub(super) fn queue_in_arn(parameter: &str, arn: &str) -> Result<String, SqsError> {
+    match Vec::from_iter(arn.trim().splitn(7, ':'))[..] {
+        ["arn", _, "sqs", _, _, queue] if !queue.is_empty() => Ok(queue.to_owned()),
+        _ => Err(SqsError::invalid(format!("{parameter} must be the ARN of a queue"))),
+    }
+}
+
+/// A UUID, since some clients parse it. A duplicate gets the original's, because it has the same ID and dedup key.
+pub(super) fn message_id(id: u64, key: Option<&str>, sent_at: Millis) -> String {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&id.to_le_bytes());
+    match key {
+        Some(key) => hasher.update(key.as_bytes()),
+        None => hasher.update(&sent_at.0.to_le_bytes()),
+    };
+    let mut bytes = *hasher.finalize().as_bytes();
+    // The version and variant bits of a random UUID.
+    bytes[6] = (bytes[6] & 0x0f) | 0x40;
+    bytes[8] = (bytes[8] & 0x3f) | 0x80;
+    [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| HEXLOWER.encode(&bytes[part])).join("-")
+}
+
+/// Of fixed width, so that text and numbers sort alike.
+pub(super) fn sequence_number(id: u64) -> String {
+    format!("{id:020}")
+}
+
+/// A lease token, with what identifies its message once a restart or a failover has ended the lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ReceiptHandle {
+    pub token: String,
+    pub id: u64,
+    /// IDs are reused after a restore, a move or lost writes.
+    pub sent_at: Millis,
+}
+
+impl ReceiptHandle {
+    pub fn parse(text: &str) -> Result<Self, SqsError> {
+        let parse = || {
+            let (id, rest) = text.trim().split_once('_')?;
+            let (sent_at, token) = rest.split_once('_')?;
+            let id = u64::from_str_radix(id, 16).ok()?;
+            let sent_at = Millis(u64::from_str_radix(sent_at, 16).ok()?);
+            (1..=128).contains(&token.len()).then(|| Self { token: token.to_owned(), id, sent_at })
+        };
+        parse().ok_or_else(|| SqsError::new(ErrorCode::ReceiptHandleIsInvalid, "this is not a receipt handle"))
+    }
+}
+
+impl fmt::Display for ReceiptHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}_{:x}_{}", self.id, self.sent_at.0, self.token)
+    }
+}

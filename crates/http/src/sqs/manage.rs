@@ -1,0 +1,139 @@
+//! Creating, listing, changing and deleting queues.
+
+use super::attributes;
+use super::error::{ErrorCode, SqsError};
+use super::identifiers::queue_url;
+use super::request::{Page, QueueOperation};
+use crate::queues::Call;
+use highwater_node::queues::DEFAULT_SPOOL;
+use highwater_queue::api::{Description, Manage};
+use highwater_queue::{Request, Response, Setting, Settings};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+pub(super) async fn run(call: &mut Call<'_>, operation: QueueOperation, region: &str) -> Result<Value, SqsError> {
+    match operation {
+        QueueOperation::Create { changes, tags } => {
+            create(call, changes).await?;
+            if let Some(tags) = tags {
+                call.run(tags).await?;
+            }
+            Ok(json!({ "QueueUrl": queue_url(call.head, call.name) }))
+        }
+        QueueOperation::Delete => delete(call).await,
+        QueueOperation::GetUrl => {
+            call.node.spool_of(call.account, call.name)?;
+            Ok(json!({ "QueueUrl": queue_url(call.head, call.name) }))
+        }
+        QueueOperation::List { prefix, page } => {
+            let routes = call.node.routes();
+            let names = routes.topology.spools.queues.get(call.account).into_iter().flatten().map(|(name, _)| name);
+            Ok(list(call, names.filter(|name| name.starts_with(&prefix)), &page, "QueueUrls"))
+        }
+        QueueOperation::ListSources(page) => {
+            let sources = dead_letter_sources(call).await?;
+            let mut output = list(call, sources.iter(), &page, "queueUrls");
+            // Unlike `QueueUrls`, this member is required.
+            if output["queueUrls"].is_null() {
+                output["queueUrls"] = json!([]);
+            }
+            Ok(output)
+        }
+        QueueOperation::GetAttributes(names) => {
+            let queue = describe(call).await?;
+            let attributes = attributes::describe(&queue, &names, region)?;
+            Ok(if attributes.is_empty() { json!({}) } else { json!({ "Attributes": attributes }) })
+        }
+        QueueOperation::SetAttributes(changes) => {
+            check_dead_letter_queue(call, &changes)?;
+            call.run(Request::Manage(Manage::Patch(changes))).await?;
+            Ok(json!({}))
+        }
+        QueueOperation::ListTags => match call.run(Request::Tags).await? {
+            Response::Tags(tags) if tags.is_empty() => Ok(json!({})),
+            Response::Tags(tags) => Ok(json!({ "Tags": tags })),
+            _ => Err(SqsError::unexpected()),
+        },
+        QueueOperation::Change(request) => {
+            call.run(request).await?;
+            Ok(json!({}))
+        }
+    }
+}
+
+async fn describe(call: &mut Call<'_>) -> Result<Box<Description>, SqsError> {
+    match call.run(Request::Describe).await? {
+        Response::Queue(queue, _) => Ok(queue),
+        _ => Err(SqsError::unexpected()),
+    }
+}
+
+fn check_dead_letter_queue(call: &Call<'_>, changes: &[Setting]) -> Result<(), SqsError> {
+    for change in changes {
+        if let Setting::DeadLetter(Some(target)) = change {
+            call.require_name(target)?;
+        }
+    }
+    Ok(())
+}
+
+fn with_changes(mut settings: Settings, changes: Vec<Setting>) -> Settings {
+    for change in changes {
+        settings.set(change);
+    }
+    settings
+}
+
+/// An existing queue must match only the attributes that were given.
+async fn create(call: &mut Call<'_>, changes: Vec<Setting>) -> Result<(), SqsError> {
+    check_dead_letter_queue(call, &changes)?;
+    match describe(call).await {
+        Ok(queue) => {
+            if with_changes(queue.settings.clone(), changes) == queue.settings {
+                return Ok(());
+            }
+            Err(SqsError::new(ErrorCode::QueueNameExists, "the queue already exists with other attributes"))
+        }
+        Err(error) if error.code == ErrorCode::QueueDoesNotExist => {
+            let settings = with_changes(attributes::default_settings(call.name), changes);
+            call.node.put_queue(call.account, call.name, DEFAULT_SPOOL, settings, call.wait()).await?;
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn dead_letter_sources(call: &mut Call<'_>) -> Result<BTreeSet<String>, SqsError> {
+    let Response::Queues(queues) = call.run(Request::List).await? else { return Err(SqsError::unexpected()) };
+    let sources = queues.into_iter().filter(|queue| queue.settings.dead_letter.as_deref() == Some(call.name));
+    Ok(sources.map(|queue| queue.name).collect())
+}
+
+/// SQS lets a dead-letter queue be deleted, so its sources lose their redrive policy first.
+async fn delete(call: &mut Call<'_>) -> Result<Value, SqsError> {
+    let sources = dead_letter_sources(call).await?;
+    if !sources.iter().all(|source| call.covers(source)) {
+        let message = "this is the dead-letter queue of a queue that the key's prefixes do not cover";
+        return Err(SqsError::new(ErrorCode::AccessDenied, message));
+    }
+    let detach = Request::Manage(Manage::Patch(attributes::no_redrive_policy()));
+    for source in &sources {
+        call.node.queue(call.account, source, &detach, call.wait()).await?;
+    }
+    call.node.delete_queue(call.account, call.name, call.wait()).await?;
+    Ok(json!({}))
+}
+
+/// A page of the URLs of those sorted names that the key covers.
+fn list<'a>(call: &Call<'_>, names: impl Iterator<Item = &'a String>, page: &Page, member: &str) -> Value {
+    let mut names = names.filter(|name| **name >= page.from && call.covers(name));
+    let urls = Vec::from_iter(names.by_ref().take(page.limit).map(|name| queue_url(call.head, name)));
+    let mut output = json!({});
+    if !urls.is_empty() {
+        output[member] = urls.into();
+    }
+    if let Some(next) = names.next().filter(|_| page.wants_token) {
+        output["NextToken"] = next.as_str().into();
+    }
+    output
+}

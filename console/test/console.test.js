@@ -124,7 +124,11 @@ test("keys are created, used to sign in, and revoked", async () => {
   };
   await click("Keys", "link");
   const [admin, sender] = [await create("admin"), await create("send")];
-  await page.getByRole("row", { name: /send/ }).getByRole("button").click();
+  const row = page.getByRole("row", { name: /send/ });
+  await row.getByRole("button", { name: "SQS credential" }).click();
+  await row.getByRole("button", { name: "Replace SQS credential" }).waitFor();
+  assert.match(await row.getByRole("status").innerText(), /AWS_ACCESS_KEY_ID=HW\w+ AWS_SECRET_ACCESS_KEY=\w+/);
+  await row.getByRole("button", { name: "Revoke" }).click();
   await see("revoked");
   await shot("keys");
   await click("Sign out");

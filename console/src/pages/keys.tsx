@@ -12,6 +12,16 @@ interface Key {
   note: string;
   state: string;
   expires_ms: number | null;
+  sqs_access_key_id: string | null;
+}
+
+function SqsCredential({ of: key }: { of: Key }): VNode {
+  const create = async (): Promise<string> => {
+    const created = await api<{ sqs_access_key_id: string; sqs_secret_access_key: string }>("POST", `/v1/keys/${key.id}/sqs`);
+    return `Copy the secret now; it is not shown again: AWS_ACCESS_KEY_ID=${created.sqs_access_key_id} AWS_SECRET_ACCESS_KEY=${created.sqs_secret_access_key}`;
+  };
+  if (!key.sqs_access_key_id) return <Form submit="SQS credential" action={create} />;
+  return <Form submit="Replace SQS credential" confirm={`Clients that use ${key.sqs_access_key_id} will stop working. Replace it?`} action={create} />;
 }
 
 export function KeysPage(): VNode {
@@ -24,6 +34,7 @@ export function KeysPage(): VNode {
     key.account,
     key.note,
     time(key.expires_ms),
+    key.state === "active" && <SqsCredential key={key.id} of={key} />,
     key.state !== "revoked" && <Form key={key.id} submit="Revoke" confirm={`Revoke key ${key.id}?`} action={() => api("DELETE", `/v1/keys/${key.id}`)} />,
   ]);
   const create = async (field: (name: string) => string, all: FormData): Promise<string> => {
@@ -37,7 +48,7 @@ export function KeysPage(): VNode {
   const empty = "No keys: this server is open to local programs. The first key needs the admin scope, and closes it.";
   return (
     <>
-      <Card title="API keys" of={keys}><Table head={["ID", "State", "Scopes", "Prefixes", "Account", "Note", "Expires", ""]} rows={rows} empty={empty} /></Card>
+      <Card title="API keys" of={keys}><Table head={["ID", "State", "Scopes", "Prefixes", "Account", "Note", "Expires", "", ""]} rows={rows} empty={empty} /></Card>
       {keys.data && (
         <Card title="New key">
           <Form submit="Create key" action={create}>

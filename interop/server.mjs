@@ -39,7 +39,7 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
 
 /** Below the range from which the system draws ports for outgoing connections, so that a restart gets it back. */
-async function freePort() {
+export async function freePort() {
   for (let port = 20_000 + ((process.pid * 37) % 12_000); ; port = 20_000 + ((port + 1 - 20_000) % 12_000)) {
     const probe = createServer()
     const free = await new Promise((resolve) => {
@@ -71,7 +71,8 @@ export class Server {
     server.process = spawn(HIGHWATER, words, { stdio: ["ignore", "pipe", "inherit"], env: environment() })
     for await (const line of createInterface(server.process.stdout)) {
       if (line.startsWith("lab is ready")) {
-        server.baseUrl = line.match(/http:[^,\s]+/g)[node - 1]
+        server.urls = line.match(/http:[^,\s]+/g)
+        server.baseUrl = server.urls[node - 1]
         return server
       }
     }

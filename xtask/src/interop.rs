@@ -34,6 +34,15 @@ pub fn clients(words: &[&str]) -> Result<()> {
     run("node", &options.into_iter().chain(programs.iter().map(String::as_str)).collect::<Vec<_>>())
 }
 
+/// Runs the SQS tests that are too slow for the gate.
+pub fn sqs() -> Result<()> {
+    install_all()?;
+    install_python(&folder().join("sqs/requirements.txt"), &target().join("sqs-venv"))?;
+    let suites = text(&folder().join("sqs/suites.test.mjs"))?;
+    let failover = text(&folder().join("sqs/failover.test.mjs"))?;
+    run("node", &["--test", "--test-force-exit", "--test-reporter=spec", "--test-timeout=600000", &suites, &failover])
+}
+
 /// Runs one script against `@atproto/pds` and Highwater, and compares the responses.
 pub fn compare_pds() -> Result<()> {
     run("node", &["-e", "process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)"])

@@ -42,6 +42,7 @@ usage: cargo xtask <command>
   packages      test the wheel and the npm package of the last debug build
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
+  sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
   compare-pds  compare responses with those of @atproto/pds
   sqlite-newest  run the VFS and host tests on the SQLite of the newest apsw, better-sqlite3 and libsqlite3-sys
   semver  compare the Rust API of the library crates with a revision, the latest release by default
@@ -88,6 +89,7 @@ fn run() -> Result<()> {
             dist::bench(rest)
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
+        ["sqs"] => process::build().and_then(|()| interop::sqs()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
         ["sqlite-newest"] => tools::check(&["build", "tests", "sqlite"]).and_then(|()| sqlite::newest()),
         ["fix"] => gate::fix(),

@@ -59,7 +59,7 @@ pub(super) fn sequence_number(id: u64) -> String {
 pub(super) struct ReceiptHandle {
     pub token: String,
     pub id: u64,
-    /// IDs are reused after a restore, a move or lost writes.
+    /// IDs are reused after a restore or lost writes.
     pub sent_at: Millis,
 }
 

@@ -1,15 +1,15 @@
-//! One function per decoder, fed with bytes that nobody vouches for.
+//! Fuzz targets: one function per decoder, called with arbitrary bytes.
 //!
 //! # Purpose
-//! A decoder may refuse bytes; it must not panic, loop, or allocate more than its input is long. Each function here is
+//! A decoder may reject its input; it must not panic, loop, or allocate more than its input is long. Each function here is
 //! one libFuzzer target (`RUSTC_BOOTSTRAP=1 cargo fuzz run NAME --features link`, by hand) and runs over the kept
 //! corpus, and over cut and flipped versions of it, as a test.
 //!
 //! # Modules
 //! - `cluster`: peer messages, cluster metadata and spools
-//! - `folders`: targets that damage and open whole directories
-//! - `repositories`: what others send of repositories
-//! - `residence`: a store that is used as the input says; the other targets are here
+//! - `folders`: targets that corrupt a directory and then open it
+//! - `repositories`: AT Protocol repository data from other servers
+//! - `residence`: a store driven by operations taken from the input. The other targets are in this file
 //!
 //! # Invariants
 //! A function returns for every input.
@@ -50,7 +50,7 @@ pub use folders::{sqlite_folder, store_folder, wal_folder};
 pub use repositories::{repo_archive, repo_commit, repo_data, repo_json, repo_node};
 pub use residence::store_residence;
 
-/// A disk in memory with one file of these bytes.
+/// An in-memory disk with one file that holds these bytes.
 fn disk_with(path: &str, data: &[u8]) -> SimDisk {
     let disk = SimDisk::new(0);
     let path = Path::new(path);
@@ -60,7 +60,7 @@ fn disk_with(path: &str, data: &[u8]) -> SimDisk {
     disk
 }
 
-/// A log whose newest segment holds these bytes: it opens, is refused, or says who is damaged.
+/// A WAL whose newest segment holds these bytes. It opens, is rejected, or reports which owners are corrupt.
 pub fn wal_segment(data: &[u8]) {
     let disk = disk_with("/wal/0000000000000001.segment", data);
     let options = WalOptions { segment_bytes: 64 << 10, log_bytes_max: 1 << 20, ..WalOptions::default() };
@@ -69,7 +69,7 @@ pub fn wal_segment(data: &[u8]) {
     }
 }
 
-/// A backup's manifest; whatever it says, no path in it leads out of the folder.
+/// A backup's manifest. No accepted path leaves the backup directory.
 pub fn backup_manifest(data: &[u8]) {
     if let Ok(manifest) = Manifest::decode(Bytes::copy_from_slice(data), Path::new("/backup/manifest")) {
         let leads_out =
@@ -79,14 +79,14 @@ pub fn backup_manifest(data: &[u8]) {
     }
 }
 
-/// An owner's index.
+/// A store's index file.
 pub fn store_index(data: &[u8]) {
     let disk = disk_with("/store/index-0000000000000001", data);
     let owner = OwnerId::group(GroupId(0));
     drop(Store::open(Arc::new(disk), Path::new("/store"), owner, StoreOptions::default()));
 }
 
-/// The file that says where a data file went.
+/// The stub file of an offloaded data file.
 pub fn store_marker(data: &[u8]) {
     if let Some(again) = highwater_store::cold::marker_again(data, OwnerId(7), 3) {
         assert_eq!(again, data, "one marker has one spelling");
@@ -102,7 +102,7 @@ pub fn stream_command(data: &[u8]) {
     }
 }
 
-/// A stream's stored state, and what is stored of its group.
+/// A stream's stored state, and its group's metadata.
 pub fn stream_state(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
     for key in [1 << 52, 1 << 63] {
@@ -113,7 +113,7 @@ pub fn stream_state(data: &[u8]) {
     drop(Machine::load(StreamOptions::default(), data, Vec::new()));
 }
 
-/// A change of keys and accounts, a stored record of each kind, and what a request presents.
+/// A control command, a stored record of each kind, and a credential from a request.
 pub fn control_records(data: &[u8]) {
     let record = Bytes::copy_from_slice(data);
     if let Ok(command) = highwater_control::Command::decode(record.clone()) {
@@ -130,7 +130,7 @@ pub fn control_records(data: &[u8]) {
     }
 }
 
-/// A message of a firehose, by itself, and to a follower who has the account's key and gets the same bytes as its repository.
+/// A firehose message: decoded alone, and passed to a consumer that has the account's key and fetches the same bytes as its repository.
 pub fn consumer_frame(data: &[u8]) {
     let message = Bytes::copy_from_slice(data);
     let (mut follower, now) = (Follower::default(), Millis(1_700_000_000_000));
@@ -143,7 +143,7 @@ pub fn consumer_frame(data: &[u8]) {
     }
 }
 
-/// What a Raft group stores and sends.
+/// Raft entries, state and messages.
 pub fn consensus_records(data: &[u8]) {
     let record = Bytes::copy_from_slice(data);
     drop(Entry::decode(1, record.clone()));
@@ -152,14 +152,14 @@ pub fn consensus_records(data: &[u8]) {
     drop(Message::decode(record));
 }
 
-/// The log of a database: record after record.
+/// A database's commit log.
 pub fn commit_record(data: &[u8]) {
     let mut decoder = Decoder::checking();
     let mut rest = data;
     while let Ok(Some(_)) = decoder.next(&mut rest) {}
 }
 
-/// What a database remembers beside its log: both slots, and the body of one as it is behind its checksum.
+/// A database's state file: both slots, and the body of one slot without its checksum.
 pub fn sqlite_meta(data: &[u8]) {
     let disk = disk_with("/d/meta", data);
     let file = disk.open(Path::new("/d/meta"), OpenMode::Write).expect("just written");
@@ -288,7 +288,7 @@ pub fn sqs_request(data: &[u8]) {
     highwater_http::parse_sqs_request(&action, authorization, parts.next().unwrap_or_default());
 }
 
-/// The body of an append to a JSON stream: the array that a read would answer with is JSON, and gives it again.
+/// The body of an append to a JSON stream: the array that a read returns is valid JSON, and parses to the same messages.
 pub fn http_json(data: &[u8]) {
     if let Some(array) = highwater_http::json_anything(data) {
         assert!(serde_json::from_slice::<Vec<serde::de::IgnoredAny>>(&array).is_ok(), "others read what is stored");
@@ -296,7 +296,7 @@ pub fn http_json(data: &[u8]) {
     }
 }
 
-/// An HTTP answer: a status in the first two bytes, header lines, and a body behind an empty line.
+/// An HTTP response: a status in the first two bytes, header lines, an empty line and a body.
 pub fn client_answer(data: &[u8]) {
     let Some((status, rest)) = data.split_first_chunk::<2>() else { return };
     let text = String::from_utf8_lossy(rest);
@@ -310,7 +310,7 @@ pub fn client_answer(data: &[u8]) {
     }
 }
 
-/// A record of a server of accounts, applied to one with an account; a stored row, a list of blobs, and the rest of what is stored.
+/// A PDS log record, applied to a PDS with one account; and each kind of stored PDS object.
 pub fn pds_records(data: &[u8]) {
     highwater_pds::State::default().private.load(highwater_pds::AccountId(1), Bytes::copy_from_slice(data)).ok();
     let data = Bytes::copy_from_slice(data);
@@ -332,7 +332,7 @@ pub fn pds_records(data: &[u8]) {
     std::hint::black_box(highwater_pds::State::default().load_blobs(highwater_pds::AccountId(1), data)).ok();
 }
 
-/// What was read is stored and read again as it is, and answers every cursor.
+/// A decoded value survives a round trip, and accepts any cursor.
 fn pds_state(mut state: highwater_pds::State) {
     for cursor in [0, 1, 1 << 40, u64::MAX] {
         std::hint::black_box(highwater_pds::cursor::start(Some(cursor), &state.events, &state.sequence));
@@ -352,7 +352,7 @@ fn pds_row(account: &highwater_pds::Account) -> Bytes {
     out.into_vec().into()
 }
 
-/// What an operator leaves for a restore, what a subscriber says it saw, and the names that a request's host and a setting give.
+/// A restore marker, a subscriber's cursor, and host names from requests and settings.
 pub fn pds_texts(data: &[u8]) {
     if let Ok(marker) = highwater_pds::restore::Marker::parse(data) {
         let again = highwater_pds::restore::Marker::parse(marker.to_string().as_bytes());
@@ -370,7 +370,7 @@ pub fn pds_texts(data: &[u8]) {
 #[cfg(test)]
 mod tests;
 
-/// A token, of a session or of service auth: it is refused, or says something.
+/// A session or service-auth token.
 pub fn xrpc_token(data: &[u8]) {
     std::hint::black_box(highwater_xrpc::jose::token_anything(data));
 }
@@ -380,7 +380,7 @@ pub fn xrpc_request(data: &[u8]) {
     std::hint::black_box(highwater_xrpc::fuzz::request_anything(data));
 }
 
-/// A key file, and a secret under a key: each is read or refused.
+/// A key file, and an encrypted secret.
 pub fn host_secret(data: &[u8]) {
     use highwater_host::Sealer as _;
     use highwater_host::key_file::KeyFile;
@@ -389,7 +389,7 @@ pub fn host_secret(data: &[u8]) {
     std::hint::black_box(key.and_then(|key| key.open(data)));
 }
 
-/// The small files of a directory of accounts: one that is taken for something is that, byte for byte.
+/// The small files of a PDS directory. An accepted one encodes to the same bytes.
 pub fn host_files(data: &[u8]) {
     use highwater_host::{backup, layout, witness};
     let bytes = Bytes::copy_from_slice(data);

@@ -1,4 +1,7 @@
-//! One copy of one spool, in either role.
+//! The replication state machine of one copy (replica) of a spool, as its primary or as a follower.
+//!
+//! A copy takes messages only from the newest epoch that it has stored a promise for. That promise, its seal, is what
+//! stops an old primary. See `docs/internals/spools.md`.
 
 use crate::follower::Follower;
 use crate::log::{Log, PendingBatch};

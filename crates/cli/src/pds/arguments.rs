@@ -4,7 +4,7 @@ use crate::manage::arguments::Target;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
-/// What can be done with a server of accounts.
+/// The subcommands of `highwater pds`.
 #[derive(Debug, Subcommand)]
 pub enum PdsCommand {
     /// Manage PDS accounts

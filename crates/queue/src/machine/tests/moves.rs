@@ -133,6 +133,12 @@ impl World {
         self.step_until(|world| !world.task().has_work_left());
     }
 
+    /// Lets as much time pass at the target as has passed at the source.
+    fn advance_target_clock(&mut self) {
+        self.target.wall = self.source.wall + 7 * HOUR_MS;
+        self.target.primary.set_time(0, Millis(self.target.wall));
+    }
+
     fn is_frozen(&self) -> bool {
         self.source.primary.available("q") == Err(Error::Switching)
     }
@@ -241,6 +247,7 @@ fn target_equals_source_after_any_faults() {
             workload.step(&mut world.source);
         }
         workload.commit_pending(&mut world.source);
+        world.advance_target_clock();
         world.start();
         for _ in 0..600 {
             match workload.random.below(40) {
@@ -262,8 +269,7 @@ fn target_equals_source_after_any_faults() {
                     if world.source.epoch != epoch {
                         workload.pending.clear();
                     }
-                    world.target.wall = world.source.wall + 7 * HOUR_MS;
-                    world.target.primary.set_time(0, Millis(world.target.wall));
+                    world.advance_target_clock();
                 }
                 16 => world.source.fail_over(),
                 _ => {}

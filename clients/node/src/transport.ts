@@ -66,11 +66,12 @@ export class Transport {
 
   async request<T>(method: string, path: string, body?: object, { signal, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
+    const text = JSON.stringify(body, rejectNonFinite);
     let unconfirmed: QueueError | undefined;
     for (;;) {
       const current = this.#current;
       try {
-        return (await this.attempt(this.#servers[current], method, this.root + path, JSON.stringify(body))) as T;
+        return (await this.attempt(this.#servers[current], method, this.root + path, text)) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
@@ -172,4 +173,10 @@ function read(variable: string): string {
   if (!path) return "";
   const data = readFileSync(path);
   return new TextDecoder(data[0] === 0xff ? "utf-16le" : data[0] === 0xfe ? "utf-16be" : "utf-8").decode(data);
+}
+
+/** JSON turns such a number into null, which the server takes for a missing field. */
+function rejectNonFinite(field: string, value: unknown): unknown {
+  if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${field} must be a finite number`);
+  return value;
 }

@@ -144,3 +144,9 @@ test("SIGTERM lets the running handler finish", async () => {
   assert.deepEqual(await once(child, "exit"), [0, null]);
   await assertStats(queue, { acked: 1, ready: 1 });
 });
+
+test("a delay that is not a number is rejected", async () => {
+  const queue = await create([]);
+  await assert.rejects(queue.send("later", { delaySeconds: NaN }), /delaySeconds must be a finite number/);
+  await assertStats(queue, { sent: 0 });
+});

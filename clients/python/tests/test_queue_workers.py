@@ -45,6 +45,11 @@ class QueueCase(Case):
 
 
 class Clients(QueueCase):
+    def test_delay_with_a_fraction_is_accepted(self) -> None:
+        queue = self.create()
+        queue.send("later", delay_seconds=600.5)
+        self.assert_stats(queue, delayed=1)
+
     def test_batches_and_every_kind_of_settle(self) -> None:
         queue = self.create(retry_delay=(60, 60), dedup_window_seconds=60)
         self.assertEqual(queue.update(max_attempts=5)["retryDelay"], {"min": 60, "max": 60})

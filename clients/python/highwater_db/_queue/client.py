@@ -75,7 +75,7 @@ class Client:
         key: str | None = None,
         group: str | None = None,
         priority: int | None = None,
-        delay_seconds: int | None = None,
+        delay_seconds: float | None = None,
         ttl_seconds: int | None = None,
         attributes: Mapping[str, str] | None = None,
     ) -> str:
@@ -144,7 +144,7 @@ class Client:
         await self._settle_one(Settlement(message))
 
     async def nack(
-        self, message: Message | str, *, delay_seconds: int | None = None, reason: str | None = None
+        self, message: Message | str, *, delay_seconds: float | None = None, reason: str | None = None
     ) -> None:
         """Counts a failed attempt. The message returns after `delay_seconds` or the queue's retry delay."""
         await self._settle_one(Settlement(message, "nack", delay_seconds=delay_seconds, reason=reason))

@@ -60,7 +60,7 @@ class NewMessage:
     key: str | None = None
     group: str | None = None
     priority: int | None = None
-    delay_seconds: int | None = None
+    delay_seconds: float | None = None
     ttl_seconds: int | None = None
     attributes: Mapping[str, str] | None = None
 
@@ -72,7 +72,7 @@ class Settlement:
     message: Message | str
     op: Literal["ack", "nack", "release", "extend", "dead-letter"] = "ack"
     _: KW_ONLY
-    delay_seconds: int | None = None
+    delay_seconds: float | None = None
     lease_seconds: int | None = None
     reason: str | None = None
 
@@ -112,6 +112,11 @@ def encode_settings(settings: Settings) -> Json:
     return encoded
 
 
+def _whole_seconds(seconds: float | None) -> int | None:
+    """Rounds up, so that a message is never early. Other types are left for the server to reject."""
+    return math.ceil(seconds) if isinstance(seconds, float) else seconds
+
+
 def encode_message(message: NewMessage) -> Json:
     body = message.body
     if not isinstance(body, str | bytes | bytearray | memoryview):
@@ -122,7 +127,7 @@ def encode_message(message: NewMessage) -> Json:
         key=message.key,
         group=message.group,
         priority=message.priority,
-        delay_seconds=message.delay_seconds,
+        delay_seconds=_whole_seconds(message.delay_seconds),
         ttl_seconds=message.ttl_seconds,
         attributes=dict(message.attributes or {}),
     )
@@ -150,7 +155,7 @@ def encode_settlement(settlement: Settlement) -> Json:
     return json_fields(
         lease=lease,
         op=settlement.op,
-        delay_seconds=settlement.delay_seconds,
+        delay_seconds=_whole_seconds(settlement.delay_seconds),
         lease_seconds=settlement.lease_seconds,
         # A long reason or a lone surrogate would make the server reject the whole batch.
         reason=str(reason)[:_REASON_CHARS_MAX].encode(errors="replace").decode() if reason else None,

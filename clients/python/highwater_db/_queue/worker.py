@@ -139,7 +139,7 @@ class Worker:
         _log.error("message %s failed on attempt %s", message.id, message.attempts, exc_info=error)
         if isinstance(error, PermanentFailure):
             return Settlement(message, "dead-letter", reason=_text(str, error) or "failed permanently")
-        return self._failure(message, _text(ascii, error))
+        return self._failure(message, _text(repr, error))
 
     def _failure(self, message: Message, reason: str) -> Settlement:
         delay = backoff_seconds(message.attempts) if self._settings.get("retryDelay") is None else None

@@ -1,4 +1,4 @@
-//! Streams and databases on three nodes, against one node and against Ursula.
+//! Benchmarks streams and databases on three nodes, compared with one node and with Ursula, another stream server.
 
 use crate::cell::Row;
 use crate::daemon::{block_on, retry};

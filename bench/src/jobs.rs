@@ -1,4 +1,5 @@
-//! The Python and Node.js workers, beside RQ and `BullMQ`. The scripts in `bench/peers/jobs` do the measuring.
+//! Benchmarks the Python and Node.js queue workers against RQ and `BullMQ`. The scripts in `bench/peers/jobs` do the
+//! measuring.
 
 use crate::cell::Row;
 use crate::nodes::{Nodes, Setup};

@@ -1,4 +1,5 @@
-//! Measurements beside their physical limits, in one run, with the durability named.
+//! The benchmark runner. Each result is reported with its durability, and with the machine's physical limits as
+//! measured in the same run.
 //!
 //! `highwater-bench all [--seconds N] [--json FILE]` measures every cell; `smoke` runs each for a moment and only says
 //! that it works. Figures are ratios: an absolute time on a shared machine says little.

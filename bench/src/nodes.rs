@@ -1,4 +1,5 @@
-//! `highwater serve` with default settings: one node, or a cluster whose nodes connect to each other directly.
+//! Starts `highwater serve` with default settings for a benchmark: one node, or a cluster whose nodes connect to each
+//! other directly.
 
 use crate::cell::Row;
 use crate::daemon::{Daemon, block_on, free_address, retry};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 pub const PREFIX: &str = "/v1/stream/bench";
 
-/// A name, the durability of its writes, and its measurement.
+/// A benchmark: its name, a description of its writes' durability, and the function that runs it.
 pub type Workload = (&'static str, &'static str, fn(Setup<'_>) -> Result<Vec<Row>>);
 
 #[derive(Clone, Copy)]

@@ -1,4 +1,4 @@
-//! One queue, against our streams and against other brokers. Every connection has one request in flight.
+//! Benchmarks one queue against Highwater streams and other brokers. Every connection has one request in flight.
 
 use crate::appends;
 use crate::cell::Row;

@@ -1,4 +1,4 @@
-//! `highwater serve` against the `durable-streams` server, in alternating runs.
+//! Benchmarks `highwater serve` against the `durable-streams` server, in alternating runs.
 
 use crate::daemon::Daemon;
 use crate::load::Load;

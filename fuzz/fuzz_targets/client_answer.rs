@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::client_answer`.
+//! Fuzzes the client's parsing of HTTP responses. See `highwater_fuzz::client_answer`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::client_answer(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::cluster_topology`.
+//! Fuzzes the decoding of cluster topologies and their changes. See `highwater_fuzz::cluster_topology`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::cluster_topology(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::consensus_records`.
+//! Fuzzes the decoding of Raft's stored records and messages. See `highwater_fuzz::consensus_records`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::consensus_records(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::control_records`.
+//! Fuzzes the decoding of commands and records for API keys, accounts and plans. See `highwater_fuzz::control_records`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::control_records(data));

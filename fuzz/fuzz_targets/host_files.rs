@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::host_files`.
+//! Fuzzes the decoding of the PDS directory's metadata files. See `highwater_fuzz::host_files`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::host_files(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::host_secret`.
+//! Fuzzes the decoding of the PDS key file and encrypted secrets. See `highwater_fuzz::host_secret`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::host_secret(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::http_json`.
+//! Fuzzes the parsing of appends to a JSON stream. See `highwater_fuzz::http_json`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::http_json(data));

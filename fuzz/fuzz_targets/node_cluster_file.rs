@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::node_cluster_file`.
+//! Fuzzes the decoding of a node's cluster file. See `highwater_fuzz::node_cluster_file`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::node_cluster_file(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::node_member`.
+//! Fuzzes the decoding of a node's member file. See `highwater_fuzz::node_member`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::node_member(data));

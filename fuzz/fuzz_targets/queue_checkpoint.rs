@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::queue_checkpoint`.
+//! Fuzzes the decoding of a spool's checkpoint. See `highwater_fuzz::queue_checkpoint`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::queue_checkpoint(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::queue_record`.
+//! Fuzzes the decoding of a spool's log records. See `highwater_fuzz::queue_record`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::queue_record(data));

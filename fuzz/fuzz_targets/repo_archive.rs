@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::repo_archive`.
+//! Fuzzes the reading of CAR files. See `highwater_fuzz::repo_archive`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::repo_archive(data));

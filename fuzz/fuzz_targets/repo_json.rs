@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::repo_json`.
+//! Fuzzes the parsing of JSON values. See `highwater_fuzz::repo_json`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::repo_json(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::sqlite_folder`.
+//! Fuzzes opening a replicated database with corrupt files. See `highwater_fuzz::sqlite_folder`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::sqlite_folder(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::sqlite_snapshot`.
+//! Fuzzes the decoding of a database snapshot's manifest. See `highwater_fuzz::sqlite_snapshot`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::sqlite_snapshot(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::store_residence`.
+//! Fuzzes the loading and eviction of a store's objects. See `highwater_fuzz::store_residence`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::store_residence(data));

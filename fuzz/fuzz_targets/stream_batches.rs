@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::stream_batches`.
+//! Fuzzes the decoding of the claims and batches in a database's stream. See `highwater_fuzz::stream_batches`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::stream_batches(data));

@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::stream_command`.
+//! Fuzzes the decoding of stream commands. See `highwater_fuzz::stream_command`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::stream_command(data));

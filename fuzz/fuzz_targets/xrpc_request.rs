@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::xrpc_request`.
+//! Fuzzes the parsing of XRPC queries, write inputs and subscriber messages. See `highwater_fuzz::xrpc_request`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::xrpc_request(data));

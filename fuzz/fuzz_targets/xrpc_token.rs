@@ -1,4 +1,4 @@
 #![no_main]
-//! See `highwater_fuzz::xrpc_token`.
+//! Fuzzes the parsing of session and service auth tokens. See `highwater_fuzz::xrpc_token`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::xrpc_token(data));

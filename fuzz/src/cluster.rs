@@ -1,4 +1,4 @@
-//! Peer messages, cluster metadata and spools.
+//! Fuzz targets for peer messages, cluster metadata and spools.
 
 use bytes::Bytes;
 use highwater_base::wire;

@@ -1,4 +1,4 @@
-//! Whole directories that earlier programs wrote, damaged as the input says, and opened.
+//! Fuzz targets that corrupt a directory written by an earlier version, as the input directs, and then open it.
 
 use highwater_base::{GroupId, OwnerId};
 use highwater_disk::{Disk as _, OpenMode, SimDisk};
@@ -8,16 +8,16 @@ use highwater_wal::{Log, Options as WalOptions};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A file of a directory, and what it held.
+/// A golden file's path and original contents.
 type Golden = (PathBuf, &'static [u8]);
 
-/// Bytes of one damage.
+/// The input bytes that describe one corruption.
 const DAMAGE_BYTES: usize = 8;
 
-/// Damages are applied up to this many; more hit the same few files again.
+/// The most corruptions that are applied; more would only hit the same few files again.
 const DAMAGES_MAX: usize = 64;
 
-/// Lays the files down and damages them: every eight bytes of `script` are one damage.
+/// Writes the files to a simulated disk, with one corruption for every eight bytes of `script`.
 fn damaged(files: &[Golden], script: &[u8]) -> SimDisk {
     let mut contents: Vec<Option<Vec<u8>>> = files.iter().map(|(_, bytes)| Some(bytes.to_vec())).collect();
     for damage in script.chunks_exact(DAMAGE_BYTES).take(DAMAGES_MAX) {
@@ -53,7 +53,7 @@ fn damaged(files: &[Golden], script: &[u8]) -> SimDisk {
     disk
 }
 
-/// A bound database's files. It opens, and then what it says can be asked for; or it is refused and left as it was.
+/// A bound database's files. The database opens and can be queried, or it is rejected and left unchanged.
 pub fn sqlite_folder(script: &[u8]) {
     let path = Path::new("/d/app.db");
     let layout = Layout::of(path);
@@ -85,7 +85,7 @@ pub fn sqlite_folder(script: &[u8]) {
     assert!(again.is_ok(), "what opened and was closed opens again: {:?}", again.err());
 }
 
-/// A log's directory. It opens and is replayed, or it is refused.
+/// A WAL directory. It opens and is replayed, or it is rejected.
 pub fn wal_folder(script: &[u8]) {
     macro_rules! golden {
         ($name:literal) => {
@@ -112,7 +112,7 @@ pub fn wal_folder(script: &[u8]) {
     assert!(highwater_wal::decode_anything(script, script.len() as u64) <= 7, "there are seven decoders");
 }
 
-/// An owner's index and payload. It opens and every object is read, or refused.
+/// A store's index and payload. It opens and every object is read, or it is rejected.
 pub fn store_folder(script: &[u8]) {
     let files: [Golden; 2] = [
         (PathBuf::from("/store/data-00000001"), include_bytes!("../../crates/store/golden/v3/data-00000001")),

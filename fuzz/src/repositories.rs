@@ -1,4 +1,4 @@
-//! What others send of repositories: archives, values, commits and nodes.
+//! Fuzz targets for untrusted repository data: CAR files, values, commits and tree nodes.
 
 use bytes::Bytes;
 use highwater_repo::data::{decode, encode};
@@ -21,7 +21,7 @@ fn read(data: &[u8], piece_bytes: usize) -> Result<Contents, car::CarError> {
     Ok((reader.finish()?, blocks))
 }
 
-/// An archive, whole and in pieces; and as the sections that somebody keeps. A repository in it is read to its end.
+/// A CAR file, read at once, in chunks, and as stored sections. A repository in it is read to its end.
 pub fn repo_archive(data: &[u8]) {
     for section in car::Sections::new(data).flatten() {
         assert!(section.1.end <= data.len(), "a block lies within the bytes");
@@ -40,7 +40,7 @@ pub fn repo_archive(data: &[u8]) {
     }
 }
 
-/// A value in its one encoding.
+/// A value in the canonical CBOR encoding.
 pub fn repo_data(data: &[u8]) {
     if let Ok(value) = decode(Bytes::copy_from_slice(data)) {
         assert_eq!(encode(&value), data, "one value has one encoding");
@@ -49,7 +49,7 @@ pub fn repo_data(data: &[u8]) {
     }
 }
 
-/// A value as clients write it.
+/// A value in JSON, as clients send it.
 pub fn repo_json(data: &[u8]) {
     if let Ok((lexicon, record)) = serde_json::from_slice::<(highwater_repo::lexicon::Document, Value)>(data) {
         let (id, mut catalog) = (lexicon.id().to_owned(), highwater_repo::lexicon::Catalog::default());
@@ -70,7 +70,7 @@ pub fn repo_commit(data: &[u8]) {
     }
 }
 
-/// A node's block, as the root of a tree of which nothing else is there.
+/// A tree node's block, as the root of a tree whose other blocks are missing.
 pub fn repo_node(data: &[u8]) {
     let root = Cid::of(Codec::DagCbor, data);
     let blocks = BTreeMap::from([(root, Bytes::copy_from_slice(data))]);
@@ -89,7 +89,7 @@ pub fn repo_node(data: &[u8]) {
     }
 }
 
-/// Reads a tree in all the ways that there are, until something is missing.
+/// Reads a tree through every access method, until a block is missing.
 fn explore(tree: &Tree, blocks: &BTreeMap<Cid, Bytes>) {
     let mut walk = Walk::new(tree);
     while let Ok(Some(_)) = walk.next(blocks) {}

@@ -1,4 +1,5 @@
-//! A store whose objects come into memory, leave it, change and move as the input says, held to one vector of bytes each.
+//! A fuzz target that loads, evicts, changes and moves a store's objects as the input directs, and compares each with a
+//! model of its bytes.
 
 use bytes::Bytes;
 use highwater_base::{GroupId, OwnerId};
@@ -15,13 +16,13 @@ use std::sync::{Arc, Mutex};
 /// Bytes of one step: what happens, to which object, and how much of it.
 const STEP_BYTES: usize = 3;
 
-/// Steps are taken up to this many; a base of several blocks needs some dozens.
+/// The step limit. A base index of several blocks needs a few dozen steps.
 const STEPS_MAX: usize = 400;
 
-/// Objects that there are.
+/// The number of objects.
 const OBJECTS: u64 = 24;
 
-/// What was found earlier and is kept, to be offered when it may be wrong.
+/// How many earlier lookup results are kept, to be offered to the store when they may be stale.
 const KEPT_MAX: usize = 8;
 
 const FOLDER: &str = "/store";
@@ -88,7 +89,7 @@ fn owner() -> OwnerId {
     OwnerId::group(GroupId(3))
 }
 
-/// Opens the store, leaving on disk what `mask` says, and holds what it says to the model.
+/// Opens the store, leaving the objects that `mask` selects on disk, and checks it against the model.
 fn open(disk: &SimDisk, model: &BTreeMap<u64, Object>, mask: u8) -> Store {
     let opening = Store::opening(Arc::new(disk.clone()), Path::new(FOLDER), owner(), options()).expect("a sound index");
     let mut expected = model.iter();
@@ -109,7 +110,7 @@ impl World {
         Self { disk, log: Arc::default(), store, model, changed, kept, running, step: 0 }
     }
 
-    /// What was admitted is what the object is.
+    /// Checks that a loaded object matches the model.
     fn check_found(&self, found: &Found) {
         let expected = self.model.get(&found.key()).map(Object::state);
         assert_eq!(found.state(), expected.as_ref(), "object {}", found.key());
@@ -201,7 +202,7 @@ impl World {
         self.kept.clear();
     }
 
-    /// A base with a changed byte: what a lookup says of any object is what was, or nothing.
+    /// Corrupts one byte of a base index. A lookup must return the original data or nothing.
     fn damage(&mut self, place: usize) {
         let Some(pin) = self.store.pin() else { return };
         let path = Path::new(FOLDER).join(&pin.files()[0].name);
@@ -260,7 +261,7 @@ impl World {
     }
 }
 
-/// Every three bytes are a step. Whatever the steps are, every object has its bytes and its state.
+/// Every three input bytes are one step. After any steps, every object must have the expected bytes and state.
 pub fn store_residence(script: &[u8]) {
     let mut world = World::new();
     for step in script.chunks_exact(STEP_BYTES).take(STEPS_MAX) {

@@ -1,4 +1,4 @@
-//! The console: types, lints, that the committed bundle is current, and the browser tests.
+//! Checks the web console: types, lints, whether the committed bundle is current, and the browser tests.
 
 use crate::{interop, process};
 use anyhow::{Result, ensure};

@@ -1,4 +1,5 @@
-//! Three Ursula 0.11.5 nodes, with the settings of `bench/peers/run.py`.
+//! Starts three nodes of Ursula 0.11.5, another stream server, for comparison. The settings are those of
+//! `bench/peers/run.py`.
 
 use crate::daemon::{Daemon, free_address};
 use crate::subject::{Dialect, Subject};

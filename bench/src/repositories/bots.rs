@@ -1,4 +1,4 @@
-//! What validation, blob references and proxying add to a request. The two sides of each comparison alternate.
+//! Benchmarks the overhead of validation, blob references and proxying. The two sides of each comparison alternate.
 
 use super::SYNCED;
 use super::subject::{Account, Host, Subject, free_address, program};

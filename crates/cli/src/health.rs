@@ -63,7 +63,7 @@ fn get_over_tls(host: &str) -> Result<(u16, String)> {
     Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
 }
 
-/// The status and the body of the answer.
+/// The status and the body of the response.
 pub fn ask(host: &str) -> Result<(u16, String)> {
     let with_port = if host.rsplit(']').next().is_some_and(|rest| rest.contains(':')) {
         host.to_owned()

@@ -1,4 +1,4 @@
-//! What belongs to an installation besides the executable: the extension, completions and man pages.
+//! Provides the parts of an installation besides the executable: the SQLite extension, completions and man pages.
 
 use crate::arguments::{Arguments, ExtensionCommand};
 use crate::exit::{self, Status};

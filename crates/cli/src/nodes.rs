@@ -1,4 +1,4 @@
-//! `--nodes`: further addresses of a cluster.
+//! `--nodes`: additional addresses of a cluster, for failover.
 
 use crate::exit::{self, Status};
 use anyhow::Result;

@@ -12,7 +12,7 @@ use thiserror::Error;
 /// Why a replica's stored state is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecoveryError {
-    /// The base's index and term must be at least 1.
+    /// The index and term of the base (the snapshot metadata that the log starts from) must be at least 1.
     #[error("the log's base is at index 0 or term 0")]
     BaseUnset,
     /// A term or an index that no group will ever reach.
@@ -90,7 +90,7 @@ impl RecoveredLog {
         self.base.index + self.entries.len() as u64
     }
 
-    /// The current base. [`Self::take_committed`] advances it.
+    /// The snapshot metadata that the log starts from. [`Self::take_committed`] advances it.
     #[must_use]
     pub fn base(&self) -> &Base {
         &self.base
@@ -125,7 +125,7 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Adds the next stored hard state. An older one than the base's is covered by it.
+    /// Merges the next stored hard state into the base's. The term and the commit index never decrease.
     pub fn hard_state(&mut self, state: HardState) {
         let known = &mut self.base.hard_state;
         if state.term > known.term || (state.term == known.term && known.vote == 0) {

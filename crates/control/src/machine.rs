@@ -1,4 +1,4 @@
-//! Applies control commands.
+//! The control plane's state machine: applies the commands that change API keys, accounts and plans.
 
 use crate::command::{Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
 use crate::credential::{KeyId, SqsCredential};
@@ -30,13 +30,13 @@ pub struct Applied {
     pub changed: bool,
 }
 
-/// Every key, account and plan.
+/// The state of all API keys, accounts and plans.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     view: Arc<View>,
     /// Keys by the ID of the request that created them.
     requests: BTreeMap<String, KeyId>,
-    /// Objects of accounts and plans.
+    /// The object keys under which accounts and plans are stored.
     objects: BTreeSet<u64>,
     /// A count of record updates, to detect whether a command changed anything.
     updates: u64,
@@ -89,7 +89,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// The current state, for publishing.
+    /// A read-only view of the current state, for authentication and authorization.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view)

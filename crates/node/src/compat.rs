@@ -1,4 +1,4 @@
-//! Released paths of items that have moved.
+//! Keeps the old paths of moved public items, so that code written for an earlier release still compiles.
 
 pub use crate::api::{config, json, route, usage};
 pub use crate::data_dir::{cluster_file, member, restore_marker as restored};

@@ -1,4 +1,4 @@
-//! Snapshots, their parts and retention on the node with its threads, on a real disk and through crashes.
+//! Tests snapshots, their parts and retention on a threaded node, on a real disk and across crashes.
 
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
@@ -241,7 +241,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
         assert!(matches!(published, Ok(Outcome::Published { .. })), "{published:?}");
         assert_eq!(snapshot(&handle, 10).await, [two, one].concat());
     });
-    // And between the commit's answer and whatever follows it.
+    // And between the commit's response and the next operation.
     let left = left.fork(2);
     drop(node);
     left.power_loss();
@@ -249,7 +249,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
     assert_eq!(runtime.block_on(snapshot(&node.handle(), 10)).len(), 1_200_000);
 }
 
-/// A full disk is an answer: nothing half staged stays, and what was there before is whole.
+/// A full disk returns an error. No partly staged data remains, and earlier data is intact.
 #[test]
 fn full_disk_rejects_parts_and_keeps_the_published_snapshot() {
     let disk = SimDisk::new(3);

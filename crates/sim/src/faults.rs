@@ -1,4 +1,4 @@
-//! What goes wrong beside single messages.
+//! Injects faults other than those of single messages, such as crashes and database takeovers.
 
 use crate::database::Database;
 use crate::database::retention::check_nothing_expires;
@@ -39,7 +39,7 @@ const FAILING: [Operation; 14] = [
 impl World {
     /// Lets something go wrong, and plans the next.
     /// # Errors
-    /// A promise that broke over it.
+    /// An invariant violation that the fault caused.
     pub(crate) fn fault(&mut self) -> Checked {
         if self.healed {
             return Ok(());
@@ -171,7 +171,7 @@ impl World {
         self.schedule.after(20 + self.random.below(500), Event::DatabaseStart(index));
     }
 
-    /// Another process restores the database and goes on with it, while the old one may still run.
+    /// Another process restores the database and continues writing, while the old one may still run.
     pub(crate) fn take_over(&mut self, index: usize) -> Checked {
         let stream = self.databases[index].stream.clone();
         let processes = self.databases.iter().filter(|database| database.stream == stream).count();

@@ -145,7 +145,7 @@ impl ClientRequest {
         }
     }
 
-    /// The reply to a request that got no answer.
+    /// The result of a request that got no response.
     #[must_use]
     pub fn unanswered(&self, why: &str) -> Reply {
         match self {

@@ -28,7 +28,7 @@ pub enum Return {
 pub struct Copy {
     /// Milliseconds until it arrives.
     pub delay_ms: u64,
-    /// How its answer comes back.
+    /// How the response is delivered.
     pub returns: Return,
 }
 
@@ -88,7 +88,7 @@ impl Network {
         vec![Copy { delay_ms, returns: Return::Plain }]
     }
 
-    /// Milliseconds until an answer arrives; nothing if it is lost.
+    /// Milliseconds until a response arrives; `None` if it is lost.
     pub fn answer(&self, to: Party, now_ms: u64, swarm: &Swarm, random: &mut SplitMix) -> Option<u64> {
         let delay_ms = self.delay(swarm, random);
         let lost = !self.healed && (self.is_cut(to, now_ms) || chance(random, swarm.lose_answer));

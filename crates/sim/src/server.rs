@@ -310,7 +310,7 @@ impl Server {
         answers
     }
 
-    /// Keeps a located read until [`Server::fetch`]; other requests go on meanwhile, as they do in production.
+    /// Keeps a located read until [`Server::fetch`]; other requests proceed meanwhile, as they do in production.
     pub fn keep(&mut self, token: u64, request: ReadRequest, located: ReadLocated) {
         self.fetches.push((token, request, located));
     }

@@ -86,7 +86,7 @@ pub enum FaultKind {
     DatabasePause,
     /// A database's files are replaced by an older copy of them.
     DatabaseOldFiles,
-    /// Another process restores a database and goes on with it.
+    /// Another process restores a database and continues writing to it.
     Takeover,
 }
 

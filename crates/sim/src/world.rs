@@ -53,7 +53,7 @@ pub enum Event {
     Space(Option<usize>),
 }
 
-/// A request that waits for its answer.
+/// A request that waits for its response.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) from: Party,
@@ -451,7 +451,7 @@ impl World {
         self.outstanding.remove(&party);
     }
 
-    /// Whether a party waits for an answer.
+    /// Whether a party waits for a response.
     #[must_use]
     pub fn waits(&self, party: Party) -> bool {
         self.outstanding.contains_key(&party)

@@ -1,4 +1,7 @@
 //! Extents locate an object's bytes. A size-tiered policy decides which ones the next run merges.
+//!
+//! An *object* is a byte sequence stored under one key, such as a stream. A *run* is the consecutive blocks that one
+//! checkpoint writes for one object.
 
 use crate::data::{BLOCK_BYTES, BLOCK_PAYLOAD_BYTES};
 use highwater_wal::Location;

@@ -1,4 +1,4 @@
-//! How a store is kept.
+//! The size settings and limits of a store.
 
 use crate::cold::ColdStore;
 use crate::data::FILE_BYTES_MAX;

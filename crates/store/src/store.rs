@@ -1,4 +1,4 @@
-//! The store of one owner, as the thread that applies its commands uses it.
+//! One WAL owner's store: the interface for the thread that applies the owner's commands.
 
 use crate::checkpoint::sweep::Sweep;
 use crate::checkpoint::{Checkpoint, CheckpointDone, CheckpointError, FileState, LogExtents, Work};

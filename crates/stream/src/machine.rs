@@ -1,4 +1,4 @@
-//! The streams of one group, and what each command does to them.
+//! The state machine for the streams of one Raft group: applies commands to their metadata.
 
 use crate::append;
 use crate::command::{Append, Command, Create, Operation};
@@ -39,7 +39,8 @@ type Done = (Outcome, Vec<Effect>);
 /// The metadata of all streams in one group: paths, offsets and producers, but no data.
 ///
 /// An *object* is a key under which `store` keeps bytes and state. A stream's object is the incarnation ID it was
-/// created with. Each snapshot part and each name record ([`crate::links`]) has its own.
+/// created with, which distinguishes it from other streams that had the same path. Each snapshot part has its own
+/// object, as does each name record ([`crate::links`]), which maps a path's key to stream objects.
 ///
 /// Records need not all be in memory. Before [`Self::apply`] or a query, [`Self::missing`] and its variants list those
 /// to load with [`Self::admit`]. The result then does not depend on what else is in memory.
@@ -51,7 +52,7 @@ pub struct Machine {
     names: BTreeSet<(u64, u64)>,
     /// The streams in memory.
     streams: BTreeMap<u64, Box<Stream>>,
-    /// The stream object of each staged or snapshot part in memory.
+    /// The stream object of each part in memory, whether it belongs to a snapshot or is staged (uploaded for one).
     parts: BTreeMap<u64, u64>,
     content_types: BTreeSet<Arc<str>>,
     usages: Usages,
@@ -63,7 +64,7 @@ pub struct Machine {
     changed: BTreeSet<u64>,
     residence: Residence,
     hands: eviction::ClockHands,
-    /// Fork cleanup that the last sweep found due; not part of the state.
+    /// Fork cleanup that the last expiry sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
 }
 
@@ -178,7 +179,7 @@ impl Machine {
         self.put(object, Box::new(stream));
     }
 
-    /// Deletes an expired stream that the sweep has not reached.
+    /// Deletes an expired stream that the expiry sweep has not reached.
     fn free_path(&mut self, path: &str, at: Millis) -> Result<Vec<Effect>, Refusal> {
         if self.absent(path) == Refusal::SoftDeleted {
             return Err(ForkError::PathReserved.into());
@@ -276,7 +277,7 @@ impl Machine {
         self.totals.sliding
     }
 
-    /// The number of history events.
+    /// The number of history events. One is recorded after each restore, and changes every incarnation ID.
     #[must_use]
     pub fn history_events(&self) -> u64 {
         self.group.events

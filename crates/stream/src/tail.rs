@@ -1,4 +1,4 @@
-//! What subscriptions observe of streams.
+//! The end positions of streams, as subscriptions observe them.
 
 use highwater_base::Offset;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What the sources must not contain.
+//! Checks the sources for forbidden content, such as I/O in pure crates and markers of unfinished work.
 
 use crate::process::root;
 use crate::sizes::source_files;

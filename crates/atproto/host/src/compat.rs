@@ -1,4 +1,4 @@
-//! Released names of items that have been renamed.
+//! Keeps the old names of renamed public items, so that code written for an earlier release still compiles.
 
 use highwater_pds::AccountId;
 use highwater_repo::Cid;

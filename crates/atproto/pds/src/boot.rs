@@ -68,7 +68,7 @@ pub enum Warning {
     ClockBehind(u64),
     /// A witness file records a different startup or higher numbers than the directory.
     WitnessDiffers,
-    /// A restore began without outside knowledge of the numbers that the lost run issued.
+    /// A restore began without outside knowledge of the numbers that were issued after the backup.
     NumbersUntold,
     /// Nothing was written for this many seconds.
     Away(u64),

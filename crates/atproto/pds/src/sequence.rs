@@ -1,4 +1,4 @@
-//! Firehose sequence numbers. None is reused, and a restore skips past those that the lost run may have issued.
+//! Firehose sequence numbers. None is reused: a restore skips those that may have been issued after the backup.
 //!
 //! An event is visible only once durable, so numbering continues from the last durable event and nothing is reserved
 //! ahead.

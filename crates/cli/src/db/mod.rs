@@ -1,4 +1,4 @@
-//! `highwater db …`: a database and its stream.
+//! `highwater db …`: commands for a SQLite database and the stream that it replicates to.
 
 pub mod arguments;
 mod bind;

@@ -1,4 +1,4 @@
-//! Sending what is pending.
+//! `highwater db push`: sends a database's pending commits to its stream.
 
 use super::disk;
 use crate::exit::{self, Status};
@@ -46,7 +46,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
     Ok(())
 }
 
-/// What is said when the time is over: this process ends, so that nothing goes on by itself.
+/// The timeout message. Replication does not continue, because this process exits.
 fn late(commits: u64, waited_ms: u64, trouble: &str) -> String {
     let why = if trouble.is_empty() { "no response yet" } else { trouble };
     format!(

@@ -1,4 +1,4 @@
-//! How far a database is replicated.
+//! `highwater db status`: shows a database's replication progress.
 
 use super::disk;
 use crate::exit::{self, Status};

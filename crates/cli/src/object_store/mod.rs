@@ -1,4 +1,4 @@
-//! The object store that a setting names.
+//! Opens the object store at a configured URL.
 
 #[cfg(feature = "s3")]
 mod s3;

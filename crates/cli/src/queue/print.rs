@@ -1,4 +1,4 @@
-//! Responses as tables.
+//! Prints queue and spool responses as tables.
 
 use crate::{manage, output};
 use anyhow::Result;

@@ -1,4 +1,4 @@
-//! Where the log goes, and in which form.
+//! Configures the destination and format of the server's log.
 
 use crate::config::Settings;
 use anyhow::{Context as _, Result, bail};

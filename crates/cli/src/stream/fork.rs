@@ -1,4 +1,4 @@
-//! The two addresses of `highwater stream fork`.
+//! Resolves the source and the destination of `highwater stream fork`.
 
 use crate::exit::{self, Status};
 use anyhow::Result;

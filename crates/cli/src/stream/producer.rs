@@ -1,4 +1,4 @@
-//! The producer of `stream append`.
+//! Chooses the producer ID and sequence number that `stream append` writes with.
 //!
 //! A stream remembers a limited number of producers, so runs reuse IDs. A lock file gives a run sole use of its ID, and
 //! the server reports where the previous run stopped. Runs share an epoch, because expired epochs raise the stream's

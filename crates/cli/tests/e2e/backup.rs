@@ -1,4 +1,4 @@
-//! The server's disk is lost, and comes back from a backup.
+//! Tests backing up a server, and restoring it after its disk is lost.
 
 use crate::bed::{Server, folder, highwater, highwater_with, text, wait_for};
 use crate::content::stock;

@@ -260,7 +260,7 @@ impl Drop for Server {
     }
 }
 
-/// How a run of a program ended, and what it said.
+/// A finished program's exit status and output.
 pub struct Ran {
     pub status: i32,
     pub stdout: Vec<u8>,

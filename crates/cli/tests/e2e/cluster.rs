@@ -1,4 +1,4 @@
-//! The features of a single node on a cluster, and the runbooks for lost disks.
+//! Tests that single-node features work on a cluster, and the runbooks for lost disks.
 
 use crate::bed::{Ran, Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;

@@ -51,7 +51,7 @@ fn offload_to_a_folder_reports_and_survives_its_absence() {
     assert_eq!(status(&server)["place"], store_url.as_str());
     assert!(content(&server, 4));
 
-    // The folder's disk is gone: what is here is served, what is there is not, and writes go on.
+    // The archive's disk is gone. Local data is still served, offloaded data is not, and writes continue.
     let away = folder.path().join("away");
     fs::rename(&archive, &away).expect("renamed");
     let (code, body) = read_at(&server, 0);

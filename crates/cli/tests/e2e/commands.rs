@@ -23,7 +23,8 @@ fn json_stream_is_printed_byte_for_byte() {
     assert_eq!(printed.lines().count(), 1, "{printed}");
 }
 
-/// Without an offset a read of a stream whose first bytes are gone was refused, and nothing said where to begin.
+/// Regression: a read without an offset was rejected if the stream's first bytes were gone, and nothing said where to
+/// start.
 #[test]
 fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! What a database holds, read by stock SQLite without the extension.
+//! Test helpers that read and compare databases with stock SQLite, without the extension.
 
 use crate::bed::{Ran, program, text};
 use std::path::Path;

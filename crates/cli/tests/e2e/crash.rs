@@ -1,4 +1,4 @@
-//! A writer killed with SIGKILL again and again, alone and together with its server.
+//! Repeatedly kills a database writer with SIGKILL, alone and together with its server.
 
 use crate::bed::{Server, extension, folder, highwater, program, script, signal, text, wait_for};
 use crate::content::{assert_same, stock};
@@ -64,7 +64,7 @@ fn number(line: &str, what: &str) -> u64 {
     number.unwrap_or_else(|| panic!("the writer said {line:?}, not what it {what}"))
 }
 
-/// Every commit that was reported is there; of the one on its way all or nothing.
+/// Every reported commit is present, and the one in flight is complete or absent.
 fn assert_kept(round: u64, reported: u64, found: u64) {
     assert!(found >= reported, "round {round}: commit {reported} was reported, and {found} were found");
     assert!(found <= reported + 1, "round {round}: only {reported} commits were reported, and {found} were found");
@@ -145,7 +145,7 @@ fn a_writer_that_is_interrupted_leaves_a_database_that_serves_at_once() {
     assert_restored(folder.path(), file, url, reported);
 }
 
-/// One commit in many requests: the run of its parts is broken off by both deaths, and begun again.
+/// A commit that spans many requests is interrupted by both kills, and its parts are sent again from the start.
 #[test]
 fn multi_request_commit_is_atomic_across_crashes() {
     let folder = folder();

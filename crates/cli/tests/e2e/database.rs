@@ -1,4 +1,4 @@
-//! What the owner of a bound database sees while the server dies, and what others see of the owner.
+//! Tests a replicated database when its server or its owning process is killed or frozen.
 
 use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::{assert_same, stock, stock_write};
@@ -22,7 +22,7 @@ fn commits_go_on_while_the_server_is_dead_and_reach_it_once_after_its_restart() 
     session.all(&["CREATE TABLE t (n INTEGER PRIMARY KEY, text TEXT)", "INSERT INTO t VALUES (0, 'before')"]);
     session.synced(file);
     for outage in 1..=3 {
-        // Killed while commits are on their way, so that some answer is lost.
+        // Killed while commits are in flight, so that some response is lost.
         for n in 0..40 {
             session.all(&[&format!("INSERT INTO t VALUES ({}, hex(randomblob(200)))", outage * 100 + n)]);
             if n == 20 {

@@ -1,4 +1,4 @@
-//! Restores, read-only copies, and what bind and restore find at their path.
+//! Tests restores, read-only copies, and how bind and restore handle existing files at their path.
 
 use crate::bed::{Server, folder, highwater, text};
 use crate::content::{stock, stock_write};

@@ -1,4 +1,4 @@
-//! The server on a network: TLS, several listeners, its log, and its end.
+//! Tests TLS, multiple listeners, logging and shutdown of the server.
 
 use crate::bed::{Ran, Server, folder, free_port, highwater, program, text, wait_for};
 use serde_json::Value;
@@ -53,7 +53,7 @@ fn certificate_reloads_and_an_invalid_one_is_rejected() {
     }
 }
 
-/// The event that a line of a log in JSON tells; with such a log there are no other lines.
+/// The event of one JSON log line. In this log format, every line must be JSON.
 fn event(line: &str, log: &str) -> String {
     let line: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error} in {line}\n{log}"));
     assert!(line["timestamp"].is_string() && line["level"].is_string() && line["message"].is_string(), "{line}");

@@ -1,4 +1,4 @@
-//! Databases that stock SQLite made before they were bound.
+//! Tests binding databases that stock SQLite created.
 
 use crate::bed::{Server, folder, highwater, text};
 use crate::content::{assert_same, stock, stock_write};
@@ -50,7 +50,7 @@ fn a_file_of_any_page_size_and_vacuum_mode_is_bound_sent_and_restored_equal() {
         highwater(["db", "restore", url, text(&copy)]).ok();
         assert!(std::fs::read(&file).expect("a file") == std::fs::read(&copy).expect("a file"), "{name}: bytes differ");
 
-        // It goes on as any other, VACUUM and all.
+        // It then works like any other database, including VACUUM.
         let mut session = Session::on(&file);
         let numbers = ["none", "full", "incremental"];
         assert_eq!(session.value("PRAGMA auto_vacuum"), numbers.iter().position(|n| *n == auto_vacuum).expect("known"));

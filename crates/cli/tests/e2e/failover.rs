@@ -1,4 +1,4 @@
-//! Further node addresses. One server that moves to another port stands for two nodes of one cluster.
+//! Tests failover to additional node addresses. One server that moves to another port simulates two nodes of a cluster.
 
 use crate::bed::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::content::stock;

@@ -12,7 +12,7 @@ enum Vfs {
     Default,
 }
 
-/// Create, write, `synced()`, status, reopen in another process, restore, and go on from the restored file.
+/// Create, write, `synced()`, status, reopen in another process, restore, and continue from the restored file.
 fn live(python: &Path, module: &str, vfs: Vfs) {
     let folder = folder();
     let server = Server::start(folder.path());

@@ -1,4 +1,4 @@
-//! A server with keys, its tools, and a database that replicates to it.
+//! Tests the command line and database replication against a server that requires API keys.
 
 use crate::bed::{Ran, Server, folder, program, text, wait_for};
 use crate::session::{PYTHON, Session, uri};
@@ -16,7 +16,7 @@ fn condition(session: &mut Session, file: &Path) -> String {
     session.status(file)["replication"]["condition"].as_str().unwrap_or_default().to_owned()
 }
 
-/// A host's key expires in the middle of its work and is replaced later: it goes on by itself, nothing is lost.
+/// An application's key expires while in use and is replaced later. Replication resumes automatically, without loss.
 #[test]
 fn a_database_waits_out_whatever_its_key_and_its_account_are_refused_for() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! Several writers that append to a server through its deaths, and the book of what it acknowledged to them.
+//! A load generator: several writers append while the server is killed, and record which writes it acknowledged.
 
 use crate::bed::{Server, wait_for};
 use highwater_client::{
@@ -17,7 +17,7 @@ pub fn stream(url: &str) -> Stream {
     Stream::new(Arc::new(client), StreamUrl::parse(url).expect("a URL"))
 }
 
-/// The bytes of one write: they name their writer and number, have a length of their own, and end in `;`.
+/// The body of one write. It contains the writer and the write's number, varies in length, and ends in `;`.
 fn body(writer: &str, number: u64) -> Vec<u8> {
     let length = 20 + (number.wrapping_mul(2_654_435_761) % 6_000) as usize;
     let mut bytes = format!("{writer}:{number}:").into_bytes();
@@ -40,9 +40,9 @@ pub struct Book {
     pub acknowledged: Vec<Acknowledged>,
     /// Each producer's newest receipt.
     receipts: BTreeMap<String, (Key, Receipt)>,
-    /// Writes of producers that have no answer yet.
+    /// Producer writes that have no response yet.
     pending: BTreeMap<String, u64>,
-    /// Keyless writes that have no answer and never will.
+    /// Keyless writes whose outcome is unknown, because the response was lost.
     pub unknown: u64,
     /// Streams whose deletion was acknowledged.
     pub deleted: Vec<String>,
@@ -51,7 +51,7 @@ pub struct Book {
 pub struct Load {
     base: String,
     book: Mutex<Book>,
-    /// No new write begins while it holds; one on its way goes on.
+    /// While set, no new write starts. Writes in flight continue.
     paused: AtomicBool,
     ended: AtomicBool,
     in_flight: AtomicU64,
@@ -103,7 +103,7 @@ impl Load {
         }
     }
 
-    /// Lets every write that is on its way end, and no other begin.
+    /// Stops new writes, and lets those in flight finish.
     pub fn pause(&self) {
         self.paused.store(true, Ordering::SeqCst);
         wait_for("the writers to pause", || (self.in_flight.load(Ordering::SeqCst) == 0).then_some(()));
@@ -113,7 +113,7 @@ impl Load {
         self.paused.store(false, Ordering::SeqCst);
     }
 
-    /// A producer that repeats each write until it has an answer.
+    /// A producer that retries each write until it gets a response.
     fn keyed(&self, name: &str, producer: &str) {
         let stream = self.stream(name);
         let mut number = 0;
@@ -146,7 +146,7 @@ impl Load {
         }
     }
 
-    /// A writer without a key: it cannot know of a write without an answer, and never repeats one.
+    /// A writer without a key. It cannot learn the outcome of a write that got no response, and never retries one.
     fn keyless(&self, name: &str, writer: &str) {
         let stream = self.stream(name);
         let mut number = 0;
@@ -174,7 +174,7 @@ impl Load {
         }
     }
 
-    /// Makes streams, writes to them and deletes them.
+    /// Creates streams, writes to them and deletes them.
     fn deleter(&self) {
         let mut number = 0;
         while self.turn() {
@@ -189,7 +189,7 @@ impl Load {
         }
     }
 
-    /// Everything that a stream holds now, the leader having confirmed that it leads.
+    /// Reads a whole stream with a linearizable read.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let (stream, mut bytes) = (self.stream(name), Vec::new());
         loop {
@@ -204,7 +204,7 @@ impl Load {
         }
     }
 
-    /// Whatever was acknowledged is there; nothing applied twice; what was deleted stays so.
+    /// Checks that acknowledged writes are present, none applied twice, and deleted streams stay deleted.
     pub fn check(&self) {
         let book = self.book();
         let mut held: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
@@ -230,7 +230,7 @@ impl Load {
         }
     }
 
-    /// A repeat of each producer's newest acknowledged write is answered with the original receipt.
+    /// Checks that a retry of each producer's newest acknowledged write returns the original receipt.
     pub fn repeat_newest(&self) {
         let book = self.book();
         for (producer, (key, receipt)) in &book.receipts {
@@ -256,7 +256,7 @@ fn append(stream: &Stream, body: &[u8], key: Option<Key>) -> highwater_client::A
     stream.append(&append).1
 }
 
-/// The stream is a sequence of whole writes, and no write of a writer comes twice or before an earlier one of its own.
+/// Checks that the stream consists of complete writes, and that each writer's appear at most once and in order.
 fn assert_each_once(name: &str, bytes: &[u8], book: &Book) {
     let mut last: BTreeMap<String, u64> = BTreeMap::new();
     let mut at = 0;

@@ -1,4 +1,5 @@
-//! Real processes on the real disk: the server, the tools, and SQLite hosts with the extension, killed and cut off.
+//! End-to-end tests with real processes on the real disk: the server, the tools, and programs that load the SQLite
+//! extension, including kills and network failures.
 
 mod backup;
 mod bed;

@@ -1,4 +1,4 @@
-//! What is packaged fits the program: the unit, the container file, and the settings that both start it with.
+//! Checks the systemd unit, the container file and their settings against the program.
 
 use crate::bed::{Ran, folder, highwater, program, text};
 use std::fs;
@@ -31,7 +31,7 @@ fn the_packaged_settings_are_ones_that_the_server_takes() {
     };
     let found = check(&packaged("highwater.toml")).json();
     assert_eq!(found["listeners"][0]["keys_required"], false);
-    // What is commented out is a proposal that must parse too; it is refused for its missing certificate alone.
+    // Commented-out settings are examples and must parse too. They are rejected only for the missing certificate.
     let lines = read("highwater.toml");
     let proposal = lines.split_once("# [[listener]]").expect("a proposal").1;
     let proposal: String = proposal.lines().map(|line| line.trim_start_matches('#').trim().to_owned() + "\n").collect();

@@ -1,4 +1,4 @@
-//! The reference pages say what the program does: its flags, and the members of its JSON.
+//! Checks that the reference pages match the program's flags and JSON fields.
 
 use crate::bed::{Ran, Server, folder, highwater, highwater_with, program, text, wait_for};
 use crate::content::stock_write;

@@ -1,4 +1,4 @@
-//! Reports about comparable servers, each kept as a test that tells its story, against a real server.
+//! Regression tests for failures reported against comparable servers, run on a real server.
 
 use crate::bed::{SOON, Server, folder, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Follows a stream by long-poll from its start, through every death of its server, until `done` and at its end.
+/// Follows a stream by long-poll from its start, across server crashes, until `done` is set and it reaches the end.
 fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
     let (stream, mut bytes) = (stream(url), Vec::new());
     let mut waited_ms_max = 0;

@@ -36,7 +36,7 @@ fn copied(folder: &Path) -> (Server, PathBuf, Session, PathBuf) {
     (server, file, owner, copy)
 }
 
-/// Inserts `n` until the owner has stopped; its status then.
+/// Inserts `n` until the owner has stopped, and returns its status.
 fn stops(owner: &mut Session, file: &Path, n: u32) -> Value {
     wait_for("the owner to stop", || {
         // Waits for a rejection.
@@ -68,7 +68,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     let restored = folder.path().join("restored.db");
     highwater(["db", "restore", &url, text(&restored)]).ok();
     assert_eq!(stock(&restored, "SELECT group_concat(n) FROM t"), "1\n");
-    // And the file still has all of it, which is what verifying a stopped database tells.
+    // The local file still has every commit, as verifying the stopped database reports.
     let kept: String = stock(&file, "SELECT group_concat(n) FROM t");
     assert!(kept.starts_with("1,2,3,4"), "{kept}");
     let found = highwater(["db", "verify", text(&file), &url, "--json"]);

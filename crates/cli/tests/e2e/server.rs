@@ -1,4 +1,4 @@
-//! The server killed, ended and started again while several writers append to it.
+//! Tests server startup, and kills, shutdowns and restarts while several writers append.
 
 use crate::bed::{Ran, Server, folder, free_port, program, text, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};

@@ -1,4 +1,5 @@
-//! A Python process with the extension that runs one statement after the other, and can be killed in between.
+//! Test helper: a Python process that loads Highwater's SQLite extension and runs SQL statements one at a time. A test
+//! can kill it between statements.
 
 use crate::bed::{extension, highwater, program, script, text};
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ impl Session {
         session
     }
 
-    /// Debian's Python with a database open through the named VFS.
+    /// Starts Debian's Python and opens a database through the extension's VFS, as the connection `main`.
     pub fn on(path: &Path) -> Self {
         let mut session = Self::python();
         session.open("main", &uri(path)).expect("the database opens");
@@ -83,12 +84,12 @@ impl Session {
         Self::outcome(&self.call(&json!({ "do": "open", "connection": connection, "uri": uri })))
     }
 
-    /// Runs one statement on `main`; its rows.
+    /// Runs one statement on `main` and returns its rows.
     pub fn run(&mut self, sql: &str) -> Result<Vec<Value>, Failed> {
         self.timed(sql).map(|(rows, _)| rows)
     }
 
-    /// Runs one statement on `main`; its rows, and the time it took there.
+    /// Runs one statement on `main`. Returns its rows, and the duration measured in the Python process.
     pub fn timed(&mut self, sql: &str) -> Result<(Vec<Value>, Duration), Failed> {
         let answer = self.call(&json!({ "do": "run", "connection": "main", "sql": sql }));
         Self::outcome(&answer)?;
@@ -119,7 +120,7 @@ impl Session {
         self.value(&format!("SELECT highwater_synced('{}', 30000)", path.display()));
     }
 
-    /// The database's status, as its process tells it.
+    /// The database's status, as this process reports it.
     #[track_caller]
     pub fn status(&mut self, path: &Path) -> Value {
         let page = self.value(&format!("SELECT highwater_status('{}')", path.display()));
@@ -131,12 +132,12 @@ impl Session {
         self.process.id()
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) {
         self.end();
     }
 
-    /// Closes every connection and ends.
+    /// Closes every connection and exits the process.
     pub fn finish(mut self) {
         self.input = None;
         let status = self.process.wait().expect("it ends");
@@ -156,13 +157,13 @@ impl Drop for Session {
     }
 }
 
-/// What `highwater db status` shows of a database; `None` until its owner published something.
+/// The output of `highwater db status`; `None` until a process that opened the database has published a status.
 pub fn published(file: &Path) -> Option<Value> {
     let ran = highwater(["db", "status", text(file), "--json"]);
     (ran.status == 0).then(|| ran.json())
 }
 
-/// A database bound to a new stream of the server.
+/// Creates a database that replicates to a new stream at `url`, with `highwater db bind`.
 pub fn bound(folder: &Path, url: &str) -> PathBuf {
     let path = folder.join("app.db");
     highwater(["db", "bind", text(&path), url]).ok();

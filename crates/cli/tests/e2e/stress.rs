@@ -1,4 +1,4 @@
-//! Many connections of one process.
+//! Stress test: concurrent writers and checkpoints on many SQLite connections of one process.
 
 use crate::bed::{Ran, Server, extension, folder, highwater, program, script, text};
 use crate::content::assert_same;

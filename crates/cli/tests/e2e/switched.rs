@@ -1,4 +1,4 @@
-//! Another server, another stream or an older one where the database's own used to be.
+//! Tests a database whose URL now leads to a different server, a recreated stream or an older copy of its stream.
 
 use crate::bed::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::content::{assert_same, stock};

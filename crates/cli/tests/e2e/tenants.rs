@@ -1,4 +1,4 @@
-//! Plans, SQS credentials and a tenant's text, through the command line.
+//! Tests plans, SQS credentials and the escaping of tenant-supplied text, through the command line.
 
 use crate::bed::{Server, folder, highwater, wait_for};
 use crate::lab::Lab;

@@ -1,4 +1,4 @@
-//! Streams that cannot be reached, or are reached and do not answer.
+//! Tests a database whose server is unreachable, or accepts connections and never responds.
 
 use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::assert_same;
@@ -196,7 +196,7 @@ fn a_slow_link_that_accepts_bytes_is_not_given_up() {
     let url = &format!("http://127.0.0.1:{port}/v1/stream/apps/slow");
     let file = &bound(folder.path(), url);
     let mut session = Session::on(file);
-    // 300 KB of bytes that do not compress: one batch, longer on its way than the time without progress that is allowed.
+    // 300 KB of incompressible bytes: one batch, whose transfer takes longer than the stall timeout.
     session.all(&["CREATE TABLE t (bytes BLOB)", "INSERT INTO t VALUES (randomblob(300000))"]);
     let begun = Instant::now();
     session.synced(file);

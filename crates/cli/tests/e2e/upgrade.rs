@@ -1,4 +1,4 @@
-//! Data written by a released version opens whole. `fixtures/write.sh` made the archive.
+//! Tests that data written by a released version opens intact. `fixtures/write.sh` created the archive.
 
 use crate::bed::{Ran, Server, folder, highwater, program, text};
 use crate::content::{assert_same, stock};

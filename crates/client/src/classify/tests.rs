@@ -1,3 +1,5 @@
+//! Tests of response classification.
+
 use super::*;
 use proptest::prelude::*;
 use ursula_headers::write_outcome::inventory::{INVENTORY, Sample, Write};

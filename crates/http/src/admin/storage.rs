@@ -1,4 +1,4 @@
-//! Metrics of disk use per group, and of the scrub.
+//! Renders the metrics of disk use per Raft group, of the scrub and of the object store.
 
 use crate::core::metrics::{family, label, number};
 use highwater_node::{ColdStatus, GroupStatus, Status};

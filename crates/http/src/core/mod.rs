@@ -1,4 +1,4 @@
-//! What every service needs and none owns: listeners, TLS, connections, request bodies, CORS and metrics.
+//! HTTP infrastructure that all services share: listeners, TLS, connections, request bodies, CORS and metrics.
 
 pub(crate) mod access;
 pub(crate) mod body;

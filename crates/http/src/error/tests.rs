@@ -1,3 +1,5 @@
+//! Tests of HTTP error responses.
+
 use super::*;
 use std::fmt::Write;
 use std::path::Path;

@@ -49,7 +49,7 @@ impl AppendHead {
 }
 
 /// Handles POST on a stream. The protocol fixes the order of checks: headers, routing, early result, backpressure,
-/// body, and then the stream's own.
+/// body, and last the checks against the stream's state.
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,

@@ -1,6 +1,8 @@
-//! The order of a write's checks: size, headers, routing, early result, backpressure, body, and then the stream's own.
+//! Tests the order in which a write is checked: size, headers, routing, early result, backpressure, body, and last the
+//! checks against the stream's state. An *early result* is the response to a retry of an applied write, which is sent
+//! without reading the body.
 //!
-//! Each test fails every step from one on, and checks that only that step responds.
+//! Each test makes one step and all later steps fail, and checks that the response comes from that step.
 
 use crate::fake::{Fake, Stage, digest};
 use crate::wire::{Answer, Server, request};

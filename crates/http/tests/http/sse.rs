@@ -14,7 +14,7 @@ fn open(server: &Server, query: &str) -> Events {
     Events::open(server, &format!("{PATH}?live=sse&{query}"), &[])
 }
 
-/// Waits until so many readers wait at the tail.
+/// Waits until the given number of readers wait at the tail.
 fn until(fake: &Fake, count: usize) {
     let start = Instant::now();
     while fake.waiting() != count {

@@ -1,4 +1,4 @@
-//! Reads of a fork that begin in the bytes of its ancestors.
+//! Serves reads of a forked stream that start in data inherited from its ancestors.
 
 use super::Handle;
 use crate::api::json;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
-/// The age at which a count is renewed, while requests go on. It bounds how late other nodes' requests are seen.
+/// The age at which a count is renewed, without pausing requests. It bounds how late other nodes' requests are seen.
 const COUNT_AGE_MS: u64 = 250;
 
 /// The least time between two counts, so that an account at its limit cannot keep a node counting.

@@ -1,4 +1,4 @@
-//! What a checkpoint records about its partition (`docs/formats/raft.md`).
+//! The partition metadata that a checkpoint stores (`docs/formats/raft.md`).
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};

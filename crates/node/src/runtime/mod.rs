@@ -1,4 +1,4 @@
-//! What every partition has, whichever service it runs and however it is replicated.
+//! The partition runtime: the code that all partitions share, regardless of their service and replication protocol.
 
 pub(crate) mod checkpoint;
 pub(crate) mod error;

@@ -1,4 +1,4 @@
-//! What a service adds to a partition, and the loop that drives the two.
+//! The interface between a partition and its service, and the loop that drives both.
 
 use super::error::PartitionError;
 use super::input::{Answer, Now, Output};

@@ -1,4 +1,4 @@
-//! What a follower's frames replay to after checkpoints, reclaim and a power cut.
+//! Tests the replay of a follower's WAL frames after checkpoints, segment reclamation and power loss.
 
 use super::error::PartitionError;
 use super::meta::Meta;

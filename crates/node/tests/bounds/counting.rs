@@ -8,7 +8,7 @@ static PEAK: AtomicI64 = AtomicI64::new(0);
 
 struct Counting;
 
-/// What an allocator hands out for so many bytes: in steps of 16, with 8 of its own before each.
+/// The allocator's real cost of `bytes`: an 8-byte header is added, and sizes are rounded up to multiples of 16.
 fn cost(bytes: usize) -> i64 {
     (bytes + 8).next_multiple_of(16) as i64
 }
@@ -41,7 +41,7 @@ pub fn held() -> i64 {
     HELD.load(Ordering::Relaxed)
 }
 
-/// The most that `work` held above what was held before it.
+/// The peak memory use during `work`, above the use before it.
 pub fn peak_of(work: impl FnOnce()) -> i64 {
     let before = held();
     PEAK.store(before, Ordering::Relaxed);
@@ -49,7 +49,7 @@ pub fn peak_of(work: impl FnOnce()) -> i64 {
     PEAK.load(Ordering::Relaxed) - before
 }
 
-/// Nanoseconds for which this thread ran; a machine that is busy with others does not count.
+/// This thread's CPU time in nanoseconds, which excludes time spent on other processes.
 pub fn ran_ns() -> u64 {
     let status = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     status.split_whitespace().next().and_then(|ns| ns.parse().ok()).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! A node without threads on the operating system's disk, and what it reads of which files.
+//! Test fixture: a threadless node on the real disk that counts the bytes read from data files and from indexes.
 
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
@@ -35,7 +35,7 @@ impl Watcher for Read {
     }
 }
 
-/// The operating system's disk, counting.
+/// The real disk, with counters of the bytes read.
 #[derive(Clone, Default)]
 pub struct CountingDisk(pub Arc<Read>);
 
@@ -51,11 +51,11 @@ impl Host {
         Self::open_with(data, disk, Config::new(data).hot_metadata_bytes)
     }
 
-    /// The same with so many bytes of memory for streams.
+    /// Like [`Self::open`], with a memory budget for stream metadata.
     pub fn open_with(data: &Path, disk: &CountingDisk, hot_metadata_bytes: u64) -> Self {
         let mut random = SplitMix::new(7);
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk::new(OsDisk::new(), disk.0.clone()));
-        // Small enough that most of what a test does has left the log when it ends.
+        // Small enough that checkpoints move most of a test's data out of the WAL before the test ends.
         let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (16 << 20, 128 << 20, 2 << 20);
         let config =
             Config { wal_segment_bytes, wal_bytes_max, checkpoint_bytes, hot_metadata_bytes, ..Config::new(data) };
@@ -64,7 +64,7 @@ impl Host {
         Self { node, random, token: 0 }
     }
 
-    /// Does writes that have come together, and all that they lead to; every one must apply.
+    /// Submits the writes as one batch, then syncs and checkpoints. Every write must succeed.
     pub fn write(&mut self, writes: impl IntoIterator<Item = (String, Operation)>) {
         let mut inputs = Vec::new();
         for (path, operation) in writes {
@@ -93,7 +93,7 @@ impl Host {
         (path.to_owned(), Operation::Append(append))
     }
 
-    /// Asks for bytes; the answer, unless the reader waits.
+    /// Submits a read. Returns its result, or `None` if the reader is waiting.
     pub fn read(&mut self, request: ReadRequest) -> Option<Answer> {
         self.token += 1;
         self.node.turn([Input::Read { token: self.token, request }]);
@@ -105,7 +105,7 @@ pub fn request(path: &str, from: ReadFrom, wait_ms: Option<u64>) -> ReadRequest 
     ReadRequest { path: path.to_owned(), incarnation: None, from, length_max: u64::MAX, leader: false, wait_ms }
 }
 
-/// Why a read was not answered with bytes.
+/// The error of a failed read.
 pub fn refused(answer: &Answer) -> Option<&Unavailable> {
     match answer {
         Answer::Read(Err(why)) => Some(why),

@@ -1,4 +1,4 @@
-//! What must not grow: memory, work and reading, with many streams, many readers and much payload.
+//! Tests that memory, CPU time and disk reads stay bounded with many streams, many readers and much data.
 //!
 //! Memory is counted for the whole process, so that one test runs at a time.
 
@@ -10,7 +10,7 @@ mod streams;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Keeps the other tests of this program away.
+/// Keeps the other tests of this binary from running concurrently.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)

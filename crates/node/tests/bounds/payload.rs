@@ -1,4 +1,4 @@
-//! Very much payload.
+//! Tests that a very long stream is written and read in bounded memory.
 
 use crate::alone;
 use crate::counting::{held, peak_of};

@@ -1,4 +1,4 @@
-//! Very many readers that wait.
+//! Tests the memory cost of waiting readers, and the limit on their number.
 
 use crate::alone;
 use crate::counting::held;

@@ -1,4 +1,4 @@
-//! Very many streams.
+//! Tests memory use, append cost and restart reads with very many streams.
 
 use crate::alone;
 use crate::counting::{held, ran_ns};
@@ -23,7 +23,8 @@ fn make(host: &mut Host, numbers: std::ops::Range<u64>, body: &'static [u8]) {
     }
 }
 
-/// The whole node: machines, places of their bytes, log, everything. Paths have 24 bytes; the next ten are 16 more.
+/// Counts the whole node, including state machines, data locations and the WAL. Paths have 24 bytes; ten more would
+/// cost another 16.
 #[test]
 fn a_hundred_thousand_idle_streams_cost_300_bytes_each_and_a_restart_reads_no_payload() {
     let _alone = alone();
@@ -132,7 +133,7 @@ fn work(host: &mut Host) -> u64 {
     ran_ns() - begun
 }
 
-/// The story: 300 parallel creates took 4 ms each, one after another (electric #4703).
+/// Regression test for electric #4703: 300 parallel creates took 4 ms each, one after another.
 #[test]
 fn three_hundred_creates_that_come_together_share_one_sync() {
     let _alone = alone();

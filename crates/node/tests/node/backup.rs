@@ -1,4 +1,4 @@
-//! A backup is taken from a node that goes on, and what is restored from it is what was acknowledged before it began.
+//! Tests online backups: a restore contains the writes that were acknowledged before the backup began.
 
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
@@ -293,7 +293,8 @@ fn a_copy_that_broke_off_is_no_backup_and_a_backup_that_ended_is_not_read() {
     assert!(ids.iter().all(|id| handle.end_backup(id)));
 }
 
-/// Whatever operation of a restore the power fails at: afterwards there is a data directory, whole and marked, or none.
+/// After a power failure at any step of a restore, the data directory is either complete with its restore marker, or
+/// absent.
 #[test]
 fn interrupted_restore_is_complete_or_rejected() {
     let runtime = runtime();

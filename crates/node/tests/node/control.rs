@@ -1,4 +1,4 @@
-//! The group of keys, accounts and plans beside those of the streams.
+//! Tests the control group, which stores keys, accounts and plans, alongside the stream groups.
 
 use crate::harness::{Host, config};
 use highwater_base::{Digest, Millis};

@@ -1,18 +1,18 @@
-//! The crash matrix: a script of writes, stopped at every operation on the disk, then the power fails.
+//! The crash matrix: runs a script of writes, with a power failure at each disk operation in turn.
 //!
-//! Afterwards every acknowledged write is there with its receipt, a write without an answer is there whole or not at
-//! all and can be repeated, and a deleted stream stays deleted.
+//! Afterwards every acknowledged write is present with its receipt, an unacknowledged write is either complete or
+//! absent and can be retried, and a deleted stream stays deleted.
 
 use crate::harness::{Host, Written, create, delete, keyed, receipt};
 use highwater_base::Incarnation;
 use highwater_stream::{Operation, Outcome, Receipt, Refusal};
 use std::collections::BTreeMap;
 
-/// One step of the script. Every write can be repeated until it is answered.
+/// One step of the script. Every write can be retried until it gets a response.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Create(&'static str),
-    /// A keyed append of so many bytes, with this sequence number.
+    /// A keyed append with the given length and sequence number.
     Append(&'static str, u64, usize),
     Close(&'static str, u64),
     Delete(&'static str),
@@ -82,7 +82,7 @@ impl Model {
     }
 }
 
-/// Runs the script from step `from` until an answer fails to come; returns the step that has none.
+/// Runs the script from step `from` until a step gets no response, and returns that step.
 fn run(host: &mut Host, from: usize, model: &mut Model) -> usize {
     for (number, step) in SCRIPT.iter().enumerate().skip(from) {
         let token = host.issue();

@@ -1,4 +1,4 @@
-//! The data directory: made once, of an empty one, for one server.
+//! Tests the data directory: it is initialized once, only if empty, and used by one server at a time.
 
 use crate::harness::{Host, config};
 use highwater_base::random::SplitMix;

@@ -269,7 +269,7 @@ fn full_disk_after(prepare: impl FnOnce(&mut Host)) -> (Host, usize) {
     panic!("the disk was never full after {kept} bytes");
 }
 
-/// The story: the page on full disks says to delete streams, and the delete was refused because the disk was full.
+/// Regression: the page on full disks says to delete streams, but the delete was rejected because the disk was full.
 #[test]
 fn delete_reclaims_space_on_a_full_disk() {
     let (mut host, _) = full_disk_with_a_prepared_log();

@@ -122,7 +122,7 @@ impl Host {
         (token, Input::Write { token, proposal: Proposal::new(Millis(self.at), path.to_owned(), operation) })
     }
 
-    /// Gives one input and lets everything it leads to happen; the answer, if there is one by then.
+    /// Submits one input and runs all the work that it causes. Returns the response, if there is one by then.
     pub fn request(&mut self, token: u64, input: Input<u64>) -> Option<Answer> {
         let at = Millis(self.at);
         let node = self.node();

@@ -125,7 +125,7 @@ fn a_crash_while_the_history_is_recorded_leaves_one_event() {
     }
 }
 
-/// Nothing is answered between the start and the event: neither from the old history nor from a guess.
+/// No request gets a response between startup and the history event, so none reflects the old history or a guess.
 #[test]
 fn requests_are_retryable_until_the_restore_is_recorded() {
     let mut host = Host::serving(7);
@@ -148,7 +148,7 @@ fn requests_are_retryable_until_the_restore_is_recorded() {
     assert!(host.node().core().refusals().iter().all(Option::is_none));
 }
 
-/// A group that cannot be read cannot record its event. The others go on, and the mark stays for it.
+/// An unreadable group cannot record its history event. The others continue, and the restore marker stays for it.
 #[test]
 fn marker_stays_while_a_group_is_corrupt() {
     let mut host = Host::with(8, Config { groups: 2, ..config() });

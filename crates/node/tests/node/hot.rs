@@ -1,4 +1,4 @@
-//! Streams that are on disk alone: they answer like all others, only later.
+//! Tests that streams evicted from memory behave like all others, apart from the time to load them.
 
 use crate::harness::{Host, append, config_cold, create, delete};
 use highwater_base::Offset;
@@ -86,7 +86,7 @@ fn a_stream_on_disk_alone_is_read_written_deleted_and_made_again() {
     assert_eq!((host.content(&path(3)), streams(&mut host)), (Some(Vec::new()), STREAMS as u64));
 }
 
-/// Everything about one stream is answered in its order, and another stream does not wait for it.
+/// Requests for one stream complete in order, and another stream does not wait for them.
 #[test]
 fn requests_waiting_for_a_load_keep_their_order() {
     let mut host = cold(2);
@@ -120,7 +120,7 @@ fn requests_waiting_for_a_load_keep_their_order() {
     assert!(matches!(host.answer(header), Some(Answer::Head(Ok(Ok(head)))) if head.next == Offset(start + 6)));
 }
 
-/// What a write lacks is on its way before its entry is durable.
+/// The records that a write needs start loading before its entry is durable.
 #[test]
 fn a_write_looks_its_stream_up_while_the_log_is_synced() {
     let mut host = cold(3);
@@ -180,7 +180,7 @@ fn an_index_that_could_not_be_read_is_read_again() {
     assert!(matches!(host.answer(token), Some(Answer::Head(Ok(Ok(_))))));
 }
 
-/// One that cannot be read at all stops its group: nothing of it is answered from what happens to be in memory.
+/// An unreadable index stops its group, so that no response is based on whatever happens to be in memory.
 #[test]
 fn unreadable_index_stops_the_group_with_a_reason() {
     let mut host = cold(6);

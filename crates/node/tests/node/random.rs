@@ -1,6 +1,6 @@
-//! Random writes under random trouble against a model of three lines: what a stream holds.
+//! Runs random writes under random faults, and compares each stream's contents with a minimal model.
 //!
-//! A write without an answer is repeated under its key until it has one, as a client would; a repeat that applied a
+//! A write that gets no response is retried with the same producer key, as a client would. A retry that applied a
 //! second time, or one that never applied, shows in the bytes.
 
 use crate::harness::{Host, config, config_cold, create, delete, keyed};
@@ -78,7 +78,7 @@ impl World {
         stream.seq += 1;
     }
 
-    /// Repeats a write until it is answered for good, through crashes and full disks.
+    /// Retries a write across crashes and full disks until it gets a definite response.
     fn until_answered(&mut self, path: &str, operation: impl Fn(&mut Host) -> Operation) {
         for attempt in 0..20 {
             let operation = operation(&mut self.host);

@@ -1,4 +1,4 @@
-//! Reads: of more than memory, after a restart, and waiting ones.
+//! Tests reads: of streams larger than the WAL, after a restart, and waiting at the tail.
 
 use crate::harness::{Host, config, create, delete, keyed};
 use highwater_base::{Offset, limits};
@@ -11,7 +11,7 @@ fn waiting(path: &str, from: ReadFrom, wait_ms: u64) -> ReadRequest {
     ReadRequest { wait_ms: Some(wait_ms), leader: false, ..Host::read_request(path, from) }
 }
 
-/// Begins to wait; the token under which the answer will come.
+/// Starts a waiting read, and returns its reply handle.
 fn wait(host: &mut Host, request: ReadRequest) -> u64 {
     let token = host.token();
     let answer = host.request(token, Input::Read { token, request });

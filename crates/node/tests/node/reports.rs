@@ -1,4 +1,4 @@
-//! Reports about comparable servers, each kept as a test that tells its story, on a simulated disk.
+//! Regression tests for failures reported against comparable servers, run on a simulated disk.
 
 use crate::harness::{Host, append, create, delete};
 use highwater_base::Random;

@@ -1,4 +1,4 @@
-//! Parts of snapshots and retention in the store, step by step.
+//! Step-by-step tests of how snapshot parts and retention affect the store.
 
 use crate::harness::{Host, config, create};
 use bytes::Bytes;

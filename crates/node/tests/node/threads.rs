@@ -194,7 +194,7 @@ fn a_stream_larger_than_the_log_is_written_and_read_while_checkpoints_run() {
     runtime.block_on(async {
         create(&handle, "s").await;
         for i in 0..64 {
-            // A log that is full for a moment is an answer; the client tries again.
+            // A briefly full WAL returns an error, and the client retries.
             loop {
                 match handle.write("s".to_owned(), append(&chunk(i), None)).await {
                     Ok(answer) => break drop(answer.result.expect("taken")),

@@ -1,4 +1,4 @@
-//! What a write is answered, and when.
+//! Tests the content and timing of responses to writes.
 
 use crate::harness::{Host, append, config, delete, keyed, receipt};
 use highwater_base::{Offset, limits};

@@ -1,4 +1,4 @@
-//! What the VFS would do: transactions, syncs and checkpoints.
+//! Simulates the VFS's calls to the engine: transactions, syncs and checkpoints.
 
 use super::{Context, Database, pages};
 use crate::swarm::chance;

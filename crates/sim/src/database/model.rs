@@ -1,4 +1,4 @@
-//! A local log as its process made it: the database after each commit.
+//! A model of one process's commit log: the expected database after each commit.
 
 use crate::invariants::{Checked, Invariant, hold};
 use std::collections::BTreeMap;

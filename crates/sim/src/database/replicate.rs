@@ -1,5 +1,5 @@
-//! The replicator's machine, driven by the world instead of threads; what is done for each of its actions is what the
-//! production driver does.
+//! Drives the replicator's state machine from the simulator instead of threads. Each action is performed as the
+//! production driver performs it.
 
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
@@ -112,7 +112,7 @@ impl Database {
         self.step(Event::Synced { id, target_lsn }, context);
     }
 
-    /// Tells the machine of an event, and keeps what it wants done.
+    /// Passes an event to the state machine, and records the actions that it requests.
     pub fn step(&mut self, event: Event, context: &mut Context<'_>) {
         let (Some(engine), Some(replicator)) = (&self.engine, &mut self.replicator) else { return };
         step(replicator, engine, event, context.now_ms);

@@ -1,4 +1,4 @@
-//! Another process restores a database from its stream and goes on with it.
+//! Simulates another process that restores a database from its stream and continues writing to it.
 
 use super::model::{Model, difference};
 use super::{Context, Database, FILE, RestoredFrom, create_directory, lineage, read_image};

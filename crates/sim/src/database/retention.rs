@@ -1,4 +1,4 @@
-//! Applications with wrong clocks write commits and decide what has expired.
+//! Simulates snapshot retention when the applications that write commits have wrong clocks.
 
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Millis;

@@ -1,4 +1,4 @@
-//! Close: with last bytes or without.
+//! Close: closes a stream, with or without a final append.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::ClientRequest;

@@ -1,4 +1,4 @@
-//! Seeds that once broke a promise, and those of many kinds of runs: replayed always.
+//! Replays a fixed set of seeds: those that once violated an invariant, and others that cover many kinds of run.
 
 use crate::worlds::WORLDS;
 

@@ -1,4 +1,4 @@
-//! One seed gives one run.
+//! Tests that the same seed always produces the same trace.
 
 use crate::worlds::WORLDS;
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
-//! Random seeds, within one budget of time for all of them.
+//! Runs random seeds until a shared time budget is spent.
 //!
-//! `HIGHWATER_SIM_SECONDS` sets the budget, of which a third goes to the world of accounts, and `HIGHWATER_SIM_FIRST` the first
-//! seed; `HIGHWATER_SIM_SEED` replays one seed and prints its trace, `HIGHWATER_SIM_PDS_SEED` one of the world of accounts.
+//! `HIGHWATER_SIM_SECONDS` sets the budget, of which a third goes to the PDS simulation, and `HIGHWATER_SIM_FIRST` the
+//! first seed. `HIGHWATER_SIM_SEED` replays one seed and prints its trace; `HIGHWATER_SIM_PDS_SEED` does so for the
+//! PDS.
 
 use crate::worlds::{WORLDS, World};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The network's relay, in virtual time, reading what a restored server really sends.
+//! Tests a model of the AT Protocol relay against the real firehose output of a restored PDS, in virtual time.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -77,7 +77,7 @@ fn kept() -> Swarm {
     }
 }
 
-/// A server of so many accounts that was restored, and a relay that had read the lost run to its end.
+/// A restored server with the given number of accounts, and a relay that had read all events before the restore.
 fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
     let mut server = Server::new(&kept(), 1);
     server.start().expect("it starts");
@@ -225,7 +225,7 @@ impl Wire {
     }
 }
 
-/// Lets the relay read until it is through, while accounts go on writing; how many minutes that took.
+/// Runs the relay until it has caught up, while accounts keep writing. Returns the minutes that took.
 fn read(wire: &mut Wire, dids: &[(AccountId, Did)]) -> u64 {
     let frames: Vec<u64> = {
         let mut all = wire.server.host().expect("it runs").subscribe(Some(0)).expect("subscribed");

@@ -1,4 +1,6 @@
 //! Crashes the PDS at every operation of short scenarios.
+//!
+//! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use highwater_sim::pds::stories::{crowded, life, restore};
 use highwater_sim::server::Death;
@@ -49,7 +51,7 @@ fn a_restore_may_die_at_any_operation() {
 /// first start's crash points, because all pairs take too long for the gate.
 const STRIDE: usize = 4;
 
-/// The same with a start that goes on with the restore, and dies in turn at an operation of its own.
+/// Crashes a restore, and then also crashes the startup that resumes it.
 #[test]
 fn a_restore_that_is_gone_on_with_may_die_at_any_operation() {
     let operations = restore(1, &[], Death::Power).unwrap_or_else(|broken| panic!("{broken}"));

@@ -1,25 +1,25 @@
-//! The worlds that are run, each with what is kept for it.
+//! The simulations that the tests run, each with its corpus of seeds.
 
 use highwater_sim::{Failure, Report, pds, run};
 
-/// Runs a seed; whether its trace is printed.
+/// Runs a seed. The flag says whether to print its trace.
 pub type Run = fn(u64, bool) -> Result<Report, Box<Failure>>;
 
-/// A world.
+/// One simulation.
 pub struct World {
-    /// What it is called.
+    /// Its name.
     pub name: &'static str,
     /// Runs it.
     pub run: Run,
     /// The variable that names one seed to be replayed.
     pub seed_variable: &'static str,
-    /// What runs are meant to meet.
+    /// The coverage events that its runs should reach.
     pub meetings: &'static [&'static str],
-    /// Its part of the budget of random runs, of three.
+    /// Its share of the time budget for random runs, in thirds.
     pub share: u32,
     /// Seeds that are run twice.
     pub repeated: u64,
-    /// Seeds that once broke a promise, and those of many kinds of runs: a line each, with what it is kept for.
+    /// Seeds that once violated an invariant or that cover many kinds of run: one per line, with the reason to keep it.
     corpus: &'static str,
 }
 
@@ -34,7 +34,7 @@ pub const STREAMS: World = World {
     corpus: include_str!("../../corpus/seeds.txt"),
 };
 
-/// A server of accounts with those who follow it.
+/// A PDS with its firehose consumers.
 pub const ACCOUNTS: World = World {
     name: "accounts",
     run: pds::run,
@@ -45,11 +45,11 @@ pub const ACCOUNTS: World = World {
     corpus: include_str!("../../corpus/pds.txt"),
 };
 
-/// All of them.
+/// All simulations.
 pub const WORLDS: [&World; 2] = [&STREAMS, &ACCOUNTS];
 
 impl World {
-    /// A run that keeps every promise.
+    /// Runs a seed, which must violate no invariant.
     pub fn keeps(&self, seed: u64, print: bool) -> Report {
         (self.run)(seed, print).unwrap_or_else(|failure| panic!("{failure}"))
     }

@@ -1,4 +1,5 @@
-//! What a claim records besides ownership. It takes part of the nonce, so that every release can read the claim.
+//! Metadata that an owner records in its claim. It occupies part of the nonce, so that every release can read the
+//! claim.
 
 use super::codec::{Claim, NONCE_BYTES};
 use highwater_base::{Millis, Random};

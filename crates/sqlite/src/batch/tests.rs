@@ -1,3 +1,5 @@
+//! Tests of the batch format.
+
 use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;

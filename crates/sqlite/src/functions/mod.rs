@@ -104,7 +104,7 @@ pub unsafe fn define(host: &'static Host, connection: *mut Connection) -> Result
     Ok(())
 }
 
-/// Runs a function's body and hands SQLite its answer, error or panic.
+/// Runs a function's body and passes its result, error or panic to SQLite.
 ///
 /// # Safety
 /// As SQLite calls a function: `context` is its context, and `values` points to `count` arguments.

@@ -104,7 +104,7 @@ unsafe fn load(connection: *mut Connection, error: *mut *mut c_char, routines: *
     }
 }
 
-/// Prepares a new connection: its functions, and the reason if its database was refused.
+/// Prepares a new connection: its functions, and the reason if its database was rejected.
 fn connected(host: &'static Host, connection: *mut Connection) -> Result<(), Failure> {
     // SAFETY: SQLite runs entry points on an open connection.
     unsafe {

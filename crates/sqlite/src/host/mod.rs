@@ -1,4 +1,4 @@
-//! The SQLite library the extension was loaded into, and what the process keeps for it.
+//! Per-process state for each SQLite library that loaded the extension.
 //!
 //! Every library in a process has its own list of VFSs: Python's, Node's and a bundled one each load the extension for
 //! themselves. They share the open databases.

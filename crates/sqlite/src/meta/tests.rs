@@ -1,3 +1,5 @@
+//! Tests of the `meta` file.
+
 use super::*;
 use highwater_disk::{Disk, File, OpenMode, SimDisk};
 use proptest::prelude::*;
@@ -66,7 +68,7 @@ fn the_largest_meta_fits_into_its_slot() {
     assert_eq!(MetaFile::open(file(&disk)).expect("open").1, meta);
 }
 
-/// Whatever a save was torn into by a loss of power, the last synced state or a later one is read.
+/// However a power loss tears a save, the last synced state or a later one is read.
 #[test]
 fn a_torn_save_leaves_the_last_synced_one() {
     for seed in 0..200 {

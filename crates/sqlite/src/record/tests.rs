@@ -1,3 +1,5 @@
+//! Tests of commit record encoding and decoding.
+
 use super::*;
 use proptest::prelude::*;
 use std::io;

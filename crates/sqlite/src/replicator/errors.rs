@@ -5,7 +5,7 @@ use crate::engine::StopReason;
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
-/// Why `synced()` did not resolve. Commits go on replicating in every case but a stop.
+/// Why `synced()` did not resolve. Replication continues in every case except a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SyncedError {
     /// The wait timed out.

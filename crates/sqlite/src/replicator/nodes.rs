@@ -1,4 +1,4 @@
-//! The further node addresses of a database.
+//! Stores the additional node addresses that a database can fail over to.
 //!
 //! They are kept in the text file `nodes` beside `meta`, so they can change without touching the binding.
 

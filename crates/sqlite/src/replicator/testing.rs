@@ -13,11 +13,11 @@ use std::time::Duration;
 
 /// What happens to the next write.
 pub(in crate::replicator) enum Fault {
-    /// It is not taken, and this is the answer.
+    /// The write is not applied, and gets this response.
     Refuse(Raw),
-    /// It is taken, and the connection breaks instead of an answer.
+    /// The write is applied, and the connection breaks before the response.
     Break,
-    /// It is taken, and no answer comes for so long.
+    /// The write is applied, and no response is sent for this long.
     Stall(Duration),
 }
 

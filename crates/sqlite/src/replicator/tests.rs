@@ -1,4 +1,5 @@
-//! Whole databases: an engine on a simulated disk, a replicator on real threads and sockets, a server that misbehaves.
+//! Tests replication end to end: an engine on a simulated disk, a replicator on real threads and sockets, and a server
+//! with injected faults.
 
 use super::machine::tests::model::Raw;
 use super::testing::{Fault, TestServer};
@@ -111,7 +112,7 @@ fn acknowledged_commits_are_restored_on_another_machine() {
     assert_eq!((restored.lsn, restored.epoch, restored.incomplete), (22, 1, false));
     assert!(image(&disk, second) == before, "every byte");
 
-    // It goes on under a new epoch, and the old one learns that it is fenced.
+    // It continues under a new epoch, and the old one learns that it is fenced.
     let old = open(&disk, first);
     let new = open(&disk, second);
     new.commit(2, 7);

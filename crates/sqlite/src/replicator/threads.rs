@@ -1,4 +1,4 @@
-//! The process's sender threads: a few for all databases, none while nothing is to be done.
+//! The pool of sender threads that all databases of a process share. Threads start on demand and exit when idle.
 
 use crate::spawn::spawn;
 use std::collections::{BTreeMap, VecDeque};

@@ -179,7 +179,7 @@ impl Database {
         self.engine.stop(StopReason::new(StopCode::LogFailed, text));
     }
 
-    /// Remembers why something was refused, for `PRAGMA highwater_error`.
+    /// Records why an operation was rejected, for `PRAGMA highwater_error`.
     pub fn refused(&self, text: &str) {
         // In a forked child the lock may never be released, and the reason is always the fork.
         if self.is_ours() {
@@ -189,7 +189,7 @@ impl Database {
         }
     }
 
-    /// Why something was refused last; empty if nothing was.
+    /// The reason for the latest rejection; empty if there was none.
     #[must_use]
     pub fn last_error(&self) -> String {
         if !self.is_ours() {

@@ -1,4 +1,4 @@
-//! An error on its way to SQLite.
+//! The VFS's error type: a SQLite result code and a message.
 
 use crate::ffi::code;
 use std::ffi::c_int;

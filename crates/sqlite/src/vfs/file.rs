@@ -1,4 +1,4 @@
-//! From SQLite's calls on an open file to [`VfsFile`], and errors and panics back to result codes.
+//! Dispatches SQLite's calls on an open file to [`VfsFile`], and converts errors and panics to result codes.
 
 use crate::ffi::{FileBase, IoMethods, code};
 use crate::vfs::failure::Failure;
@@ -148,7 +148,7 @@ static METHODS: IoMethods = IoMethods {
     unfetch: Some(x_unfetch),
 };
 
-/// Calls a file and turns its answer into a result code; a panic stops the database and is `SQLITE_IOERR`.
+/// Calls a file and converts its result to a result code. A panic stops the database and returns `SQLITE_IOERR`.
 ///
 /// # Safety
 /// `file` is open and one of ours.

@@ -1,4 +1,4 @@
-//! What checkpoints let go of, and what they must not.
+//! Tests syncs and checkpoints: which log records are released, and which must be kept.
 
 use crate::fixture::{Fixture, number, path};
 use highwater_disk::sim::Operation;

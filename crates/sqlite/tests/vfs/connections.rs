@@ -79,7 +79,7 @@ fn checkpoints_and_restarts_of_the_wal_at_full_speed_lose_no_page() {
                 let process = Fixture::on(&fixture.disk);
                 let connection = if mode == "RESTART" { fixture.open() } else { process.open() };
                 while !over.load(Ordering::Relaxed) {
-                    // BUSY is an answer; pages that go missing are not.
+                    // BUSY is an acceptable result; missing pages are not.
                     drop(connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")));
                 }
             })

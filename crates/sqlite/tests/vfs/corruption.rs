@@ -1,4 +1,4 @@
-//! Files that change on disk: no commit is built on them.
+//! Tests that corruption of files on disk is detected before a commit builds on it.
 
 use crate::fixture::{Fixture, integrity, number, path};
 use highwater_disk::{Disk, OpenMode};

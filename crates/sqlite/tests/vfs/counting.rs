@@ -1,4 +1,4 @@
-//! What the tests count of a disk, and a panic that they plant in it.
+//! Test helper that counts disk operations and can inject a panic into one.
 
 use highwater_disk::File;
 use highwater_disk::watched::{Call, Watcher};

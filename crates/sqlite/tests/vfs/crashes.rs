@@ -1,5 +1,5 @@
-//! The crash matrix: the machine or the process dies at every operation on the disk. What was acknowledged under
-//! `synchronous=FULL` is there afterwards, everything else is whole or absent, and the database goes on.
+//! The crash matrix: crashes the machine or the process at each disk operation. Commits acknowledged under
+//! `synchronous=FULL` survive, all others are complete or absent, and the database stays usable.
 
 use crate::fixture::{Fixture, integrity, number};
 use highwater_disk::SimDisk;
@@ -77,7 +77,7 @@ enum Death {
     Power,
 }
 
-/// Runs the script to its death at every `stride`-th operation, and then to its end.
+/// Runs the script with a crash at every `stride`-th operation, and then to its end.
 fn matrix(synchronous: &str, death: Death, stride: usize) {
     let base = start(7);
     let dry = base.fork(1);
@@ -103,7 +103,7 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
         let durable = matches!(death, Death::Process) || synchronous == "FULL";
         let found = check(&disk, &progress, durable, &context);
 
-        // It goes on from there, and survives a second death with nothing lost.
+        // The database accepts more commits, and survives a second crash without loss.
         let mut again = Progress::default();
         script(&Fixture::on(&disk), "FULL", &mut again).unwrap_or_else(|error| panic!("{context}: {error}"));
         disk.power_loss();

@@ -1,4 +1,5 @@
-//! The stream of a bound database: filled as its replicator fills it, and rebuilt as a restore rebuilds it.
+//! A test double of a bound database's stream. It is written as the replicator writes it, and read as a restore reads
+//! it.
 
 use crate::fixture::{path, stream};
 use crate::script::Random;
@@ -48,7 +49,7 @@ impl Mirror {
         Self { bytes: Vec::new(), random: Random::new(seed), parts: 0, seen: Seen::default() }
     }
 
-    /// An owner takes the stream, and begins again with the record that was on its way.
+    /// An owner claims the stream, and starts again with the record that was in flight.
     pub fn claim(&mut self, engine: &Engine) {
         let progress = engine.progress();
         let resume = engine.record_start(progress.acknowledged).expect("what is not acknowledged is in the log");

@@ -1,4 +1,4 @@
-//! Scenarios that others met, each named after what went wrong for them.
+//! Regression tests for failures reported against comparable systems, each named after the failure.
 
 use crate::fixture::{Fixture, integrity, number, path};
 use highwater_disk::sim::Operation;

@@ -1,4 +1,4 @@
-//! Random SQL from a seed, and its answers as text.
+//! Generates random SQL from a seed, and renders its results as text.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;

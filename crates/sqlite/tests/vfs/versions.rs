@@ -1,4 +1,4 @@
-//! What the VFS accepts from any SQLite, whatever the order and size of its writes to the `-wal`.
+//! Tests that the VFS handles the different orders and sizes in which SQLite versions write to the `-wal`.
 
 use crate::fixture::{Fixture, integrity, number};
 use rusqlite::{Connection, ffi};

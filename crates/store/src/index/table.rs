@@ -1,5 +1,6 @@
 //! The in-memory table of a base or a delta: each block's position, first key and Bloom filter. This is all that memory
-//! holds of evicted objects.
+//! holds of evicted objects. The *base* is the full listing at the start of an index file, and a *delta* holds the
+//! changes of one later checkpoint.
 //!
 //! A block takes 24 bytes and each key 10 bits of its filter, so an object of a base takes about two bytes.
 
@@ -7,9 +8,9 @@ use super::record::Record;
 use highwater_base::codec::DecodeError;
 use std::ops::Range;
 
-/// Bloom filter bits per key. With [`HASHES`] hashes, one absent key in 120 passes.
+/// Bloom filter bits per key. With [`HASHES`] hashes, the false positive rate is 1 in 120.
 const BITS_PER_KEY: usize = 10;
-/// A lookup tries every delta, so their filters let only one in 5,000 pass.
+/// A lookup tries every delta, so their filters have a lower false positive rate: 1 in 5,000.
 const DELTA_BITS_PER_KEY: usize = 20;
 const HASHES: u64 = 7;
 const WORD_BITS: usize = u64::BITS as usize;

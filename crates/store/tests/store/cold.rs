@@ -223,7 +223,7 @@ fn generation_never_changes_objects_of_another() {
     let mut world = filled(&disk, with(fake.clone()));
     let first = world.store.plan_cold().candidates[0].file;
     world.move_one(first, LIFE, 1).expect("sound");
-    // Take the backup here. The original goes on to offload more.
+    // Take the backup here. The original then offloads more.
     let copy = disk.fork(9);
     world.move_all().expect("sound");
     let newer = fake.objects().clone();

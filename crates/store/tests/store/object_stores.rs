@@ -107,7 +107,7 @@ pub fn with(tier: Arc<dyn ColdTier>) -> Options {
     Options { cold: Some(ColdStore(tier)), ..small() }
 }
 
-/// Where a folder as object store lies on a simulated disk.
+/// The path of the directory-backed object store on a simulated disk.
 pub const FOLDER: &str = "/cold";
 
 pub fn folder(disk: &SimDisk) -> Options {
@@ -136,7 +136,7 @@ impl World {
         self.reader.move_outward(file, Outward { life, nonce }, &mut |_| true)
     }
 
-    /// Moves everything that may move; how many files did.
+    /// Offloads every eligible file, and returns their number.
     pub fn move_all(&self) -> Result<usize, MoveError> {
         let candidates = self.store.plan_cold().candidates;
         let mut moved = 0;

@@ -1,4 +1,4 @@
-//! A checkpoint's files can be copied while the store goes on.
+//! Tests that a checkpoint's files can be copied while the store keeps changing.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::{Disk, OpenMode};

@@ -1,4 +1,4 @@
-//! What opening reads, and how the index grows.
+//! Tests how much a store reads when it opens, and how its index grows.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::Disk;

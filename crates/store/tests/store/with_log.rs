@@ -123,7 +123,7 @@ fn a_stream_ten_times_larger_than_the_log_lives_on_a_real_disk() {
     assert!(status.stored_bytes > 4 << 20 && status.files > 1, "{status:?}");
 }
 
-/// Opens, appends and checkpoints until the disk dies; how many bytes were acknowledged.
+/// Opens, appends and checkpoints until the disk fails. Returns the number of acknowledged bytes.
 fn run_script(disk: &SimDisk) -> u64 {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let Ok(mut node) = Node::open(&shared, &root(), small(), log_options()) else { return 0 };

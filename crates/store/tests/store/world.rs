@@ -337,7 +337,7 @@ impl World {
         self.begin_compaction(0)
     }
 
-    /// Begins a checkpoint that moves so many bytes out of mostly dead files.
+    /// Begins a checkpoint that moves the given number of bytes out of mostly dead files.
     pub fn begin_compaction(&mut self, bytes_max: u64) -> Checkpoint {
         self.evict_some();
         let applied = self.commands.len() as u64;
@@ -346,7 +346,7 @@ impl World {
         self.store.begin_compaction(applied, meta(applied).into(), changed, bytes_max)
     }
 
-    /// Ends a checkpoint; whether it was done.
+    /// Ends a checkpoint, and returns whether it succeeded.
     pub fn end(&mut self, result: Result<CheckpointDone, CheckpointError>) -> Result<(), String> {
         match result {
             Ok(done) => {

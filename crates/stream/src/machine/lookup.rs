@@ -1,4 +1,4 @@
-//! From an object back to its stream, for corruption reports and listings.
+//! Maps a stored object back to its stream, for corruption reports and listings.
 
 use super::Machine;
 use crate::fork::Phase;

@@ -1,4 +1,4 @@
-//! A few words in which transcripts and tests ask the machine things.
+//! A small command language in which transcripts and tests send requests to the state machine.
 //!
 //! One line is one request:
 //! ```text

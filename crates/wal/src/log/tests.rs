@@ -1,3 +1,5 @@
+//! Unit tests of the log.
+
 use super::*;
 use bytes::Bytes;
 use highwater_disk::SimDisk;

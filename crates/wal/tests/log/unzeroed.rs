@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 const SEGMENT: u64 = 4 << 20;
 const LARGE: usize = 512 << 10;
-/// So many large batches fit into one segment.
+/// The number of large batches that fit into one segment.
 const FITTING: u64 = 7;
 
 fn open(disk: &SimDisk) -> (Log, Recovered) {

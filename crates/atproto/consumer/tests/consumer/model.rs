@@ -1,4 +1,6 @@
 //! Checks the PDS state machine with a follower over random account histories.
+//!
+//! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use crate::machine::Machine;
 use crate::stream::{BEGIN, create, delete, update};

@@ -1,4 +1,4 @@
-//! Private values of accounts.
+//! Tests that an account's unpublished values, such as preferences, persist until the account is erased.
 
 use crate::support::Server;
 use highwater_host::Change;

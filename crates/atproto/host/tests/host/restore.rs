@@ -107,7 +107,7 @@ fn restore_announces_every_account_at_a_newer_revision() {
     let report = files::read(&lost.copy, &restored.report).expect("read").expect("a report");
     let report = std::str::from_utf8(&report).expect("text");
     assert_eq!(report.matches("did:web:").count(), lost.active.len());
-    // A consumer of the lost run resumes. It is told of the gap and receives all of the above.
+    // A consumer resumes with a cursor from after the backup. It is notified of the gap and receives all of the above.
     let mut consumer = server.host.subscribe(Some(newest_lost)).expect("the cursor is below the ceiling");
     let got = support::drain(&mut consumer);
     assert_eq!(Message::of(&got[0]).kind, "#info");

@@ -1,3 +1,5 @@
+//! Tests of DID and handle allocation.
+
 use super::*;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;

@@ -1,3 +1,5 @@
+//! Tests of relay checks and crawl request scheduling.
+
 use super::*;
 
 /// Runs 45 minutes with one write a second for the first `writes` seconds. Returns the seconds of the crawl requests.

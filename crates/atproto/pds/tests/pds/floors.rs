@@ -1,4 +1,6 @@
 //! Property tests: no sequence number is reused, under any series of backups, restores and clock changes.
+//!
+//! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::restore::{self, Lost, Marker, Plan, RestoreError};

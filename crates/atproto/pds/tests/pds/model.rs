@@ -1,4 +1,6 @@
 //! A model test with random account changes, crashes and restores.
+//!
+//! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use crate::server::{Server, encoded, follower};
 use highwater_base::planted::{Bug, plant};

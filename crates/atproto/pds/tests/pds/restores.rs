@@ -1,4 +1,6 @@
 //! Interrupted restores, restore markers and startup warnings.
+//!
+//! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use crate::server::{Server, Stopped, follower};
 use highwater_pds::Witness;

@@ -1,3 +1,5 @@
+//! Tests of the data model and its encodings.
+
 use super::*;
 use proptest::prelude::*;
 use serde::de::DeserializeSeed as _;

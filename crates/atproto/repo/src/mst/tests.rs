@@ -1,3 +1,5 @@
+//! Tests of the Merkle search tree.
+
 use super::node::Node;
 use super::*;
 use crate::cid::Codec;

@@ -1,3 +1,5 @@
+//! Tests signatures and public keys, including the published test vectors.
+
 use crate::vectors::cases;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

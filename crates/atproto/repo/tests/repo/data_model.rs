@@ -1,3 +1,5 @@
+//! Tests the encoding, CIDs and validation of values, including the published test vectors.
+
 use crate::vectors::cases;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

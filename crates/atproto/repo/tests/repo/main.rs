@@ -1,4 +1,4 @@
-//! The published vectors of the protocol, and whole repositories.
+//! Tests against the protocol's published test vectors, and tests of whole repositories.
 
 mod crosscheck;
 mod crypto;

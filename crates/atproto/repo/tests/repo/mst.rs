@@ -1,3 +1,5 @@
+//! Tests the Merkle search tree against the published test vectors.
+
 use crate::vectors::{cases, lines};
 use bytes::Bytes;
 use highwater_repo::mst::{Step, Walk, invert, layer_of};

@@ -1,3 +1,5 @@
+//! Tests writes and commits on whole repositories.
+
 use crate::repository::{Repository, create, path, record};
 use highwater_repo::Tree;
 use highwater_repo::mst::{Step, TreeError, Walk};

@@ -1,3 +1,5 @@
+//! Tests the syntax of identifiers, datetimes and language tags against the published test vectors.
+
 use crate::vectors::lines;
 use highwater_repo::syntax::*;
 use highwater_repo::{Cid, Tid};

@@ -181,7 +181,7 @@ pub fn run(clients: &Clients, folder: &Path, mut owner: Owner) -> Vec<Event> {
         wait_for("the standby", || (successor.last_commit() == owner.last_commit()).then_some(()));
         history.push(Event::Restored { rows: successor.rows() });
         successor.sync(true, &mut history);
-        // Without a commit, only a confirmed read tells the owner that it is fenced.
+        // Without a commit, the owner learns that it is fenced only from a confirmed read.
         owner.sync(below(2) == 0, &mut history);
         let Owner { session, machine, .. } = std::mem::replace(&mut owner, successor);
         session.finish();

@@ -1,4 +1,4 @@
-//! Clients record what a real cluster tells them under faults, and checkers compare that with the guarantees.
+//! Clients record a real cluster's responses under faults, and checkers compare them with the guarantees.
 
 mod clients;
 mod databases;

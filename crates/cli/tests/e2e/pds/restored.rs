@@ -1,4 +1,6 @@
-//! Restores of an older backup, after which consumers must converge.
+//! Tests that firehose consumers end up with the backup's records after the PDS is restored from an older backup.
+//!
+//! The *lost run* is what the server did after the backup was taken, which the restore discards.
 
 use super::consumer::Consumer;
 use super::{Account, base, create, get, newest, operate};
@@ -121,7 +123,8 @@ fn restore_events_survive_a_second_startup() {
     drill(true);
 }
 
-/// Without the marker, a lost run's cursor is in the future. It is rejected, and the log says what to do.
+/// Without the restore marker, a cursor from the lost run is in the future. It is rejected, and the log says what to
+/// do.
 #[test]
 fn unmarked_restore_logs_advice_on_a_future_cursor() {
     let folder = folder();
@@ -133,7 +136,7 @@ fn unmarked_restore_logs_advice_on_a_future_cursor() {
     assert!(server.log().contains("highwater pds mark-restored"), "{url}: {}", server.log());
 }
 
-/// One command marks both streams and accounts.
+/// One command writes the restore markers of both the streams and the PDS.
 #[test]
 fn marking_the_data_directory_marks_the_pds() {
     let folder = folder();
@@ -150,7 +153,7 @@ fn marking_the_data_directory_marks_the_pds() {
     highwater(["pds", "mark-restored", "--data", text(&server.data), "--min-rev", "x"]).fails(2, &["--min-rev"]);
 }
 
-/// Events written at startup are replayed, and do not count as live lag.
+/// Startup events are replayed even if they overflow the firehose's ring buffer, and do not count as live lag.
 #[test]
 fn startup_events_beyond_the_ring_are_replayed() {
     const ACCOUNTS: usize = 2_100;

@@ -1,3 +1,5 @@
+//! Tests of request header parsing.
+
 use super::*;
 use axum::http::HeaderValue;
 use proptest::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests of splitting and joining JSON messages.
+
 use super::*;
 use proptest::prelude::*;
 use serde_json::Value;

@@ -1,3 +1,5 @@
+//! Tests of stream path parsing.
+
 use super::*;
 use proptest::prelude::*;
 

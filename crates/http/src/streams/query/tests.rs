@@ -1,3 +1,5 @@
+//! Tests of read query parsing.
+
 use super::*;
 use proptest::prelude::*;
 

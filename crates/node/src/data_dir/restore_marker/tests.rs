@@ -1,3 +1,5 @@
+//! Tests of the restore marker and the identity file.
+
 use super::*;
 use highwater_base::random::SplitMix;
 use highwater_disk::{OsDisk, SimDisk};

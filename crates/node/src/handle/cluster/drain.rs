@@ -1,4 +1,4 @@
-//! Why a drain cannot finish.
+//! Explains why draining a node cannot finish.
 
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::health::Impairment;

@@ -1,3 +1,5 @@
+//! Tests of binding a database file to a stream.
+
 mod crash;
 
 use super::fresh::empty_page;

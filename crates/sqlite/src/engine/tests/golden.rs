@@ -1,6 +1,6 @@
-//! Files of every version that was ever released open, and say what they said then.
+//! Golden tests: files of every released format version still open, with the same contents.
 //!
-//! `HIGHWATER_GOLDEN=write` makes the files of a new version; those that are there are never rewritten.
+//! `HIGHWATER_GOLDEN=write` creates the files of a new version. Existing files are never rewritten.
 
 use super::host::*;
 use crate::engine::{ClaimWon, Layout};

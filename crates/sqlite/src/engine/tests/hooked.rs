@@ -1,4 +1,4 @@
-//! Hooks that a test hangs on calls of the disk.
+//! Test hooks that run on disk calls.
 
 use highwater_disk::watched::{Call, Watcher};
 use std::path::{Path, PathBuf};

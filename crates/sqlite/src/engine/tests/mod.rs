@@ -1,4 +1,4 @@
-//! The engine on a disk that dies, fills up and forgets.
+//! Tests the engine on a simulated disk that crashes, fills up and loses unsynced writes.
 
 mod crash;
 mod golden;

@@ -31,7 +31,7 @@ fn found(disk: &SimDisk) -> Vec<u8> {
 }
 
 /// dqlite #309, P16: the disk runs full in the middle of a commit. The commit fails, the database stays usable, and
-/// goes on once there is space.
+/// accepts commits again once there is space.
 #[test]
 fn a_commit_that_does_not_fit_on_the_disk_fails_alone() {
     let disk = bound(1);

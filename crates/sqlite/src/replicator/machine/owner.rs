@@ -257,7 +257,8 @@ impl Machine {
             return;
         }
         if matches!(self.state, State::Unclaimed) {
-            // It may be the claim of an earlier process of this database. The check before a claim tells.
+            // It may be the claim of an earlier process of this database. The check that precedes a claim determines
+            // that.
             return self.claim_again(0, false);
         }
         let (code, what) = match opening(&chunk.body) {

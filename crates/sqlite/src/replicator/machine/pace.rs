@@ -73,7 +73,7 @@ impl Sizing {
         self.advertised = limit.unwrap_or(u64::MAX);
     }
 
-    /// A body of `bytes` was refused as too large. `false` if nothing smaller is worth trying.
+    /// A body of `bytes` was rejected as too large. `false` if nothing smaller is worth trying.
     pub(super) fn too_large(&mut self, bytes: u64, limit: Option<u64>) -> bool {
         let next = match limit {
             Some(limit) if limit < bytes => limit,

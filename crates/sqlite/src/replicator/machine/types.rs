@@ -85,7 +85,7 @@ pub enum Reply {
         body_bytes: u64,
         /// Their digest.
         digest: Digest,
-        /// Milliseconds from the first byte to the answer.
+        /// Milliseconds from the first byte to the response.
         took_ms: u64,
     },
     /// Nothing was sent: the local files could not be read or written.
@@ -163,7 +163,7 @@ pub enum Action {
 pub enum Condition {
     /// The outcome is still unknown.
     Retrying,
-    /// The token was refused twice.
+    /// The token was rejected twice.
     Unauthorized,
     /// The token may not write this database.
     Forbidden,

@@ -1,3 +1,5 @@
+//! Tests of finding commits in writes to the `-wal`.
+
 use super::*;
 
 const PAGE: u32 = 512;

@@ -1,3 +1,5 @@
+//! Tests of the shared SSE event buffer.
+
 use super::super::encode::Form;
 use super::*;
 use proptest::prelude::*;

@@ -1,3 +1,5 @@
+//! Tests of SSE encoding.
+
 use super::*;
 use proptest::prelude::*;
 

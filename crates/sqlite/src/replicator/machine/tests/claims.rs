@@ -349,7 +349,7 @@ fn a_large_batch_that_never_gets_through_is_given_up_for_smaller_ones_under_a_ne
     assert_eq!(owner.machine.snapshot().batch_bytes, BATCH_BYTES_MAX);
     owner.log.commit(4_000, &mut owner.random);
     owner.sent.clear();
-    // A layer swallows two megabytes and gives no answer.
+    // An intermediary accepts two megabytes and never responds.
     owner.bytes_per_s = 100_000;
     owner.writes_meet((0..5).map(|_| lost()));
     owner.step(Event::Wanted);
@@ -367,7 +367,7 @@ fn a_thousand_idle_callers_cost_one_read() {
         let mut environment = Environment { now_ms: owner.now, log: &owner.log, random: &mut owner.random };
         owner.machine.step(Event::Synced { id: WaiterId(id), target_lsn }, &mut environment, &mut out);
     }
-    // The first call's read is on its way when the others come: they need one that starts after them, and share it.
+    // The first call's read is in flight when the others arrive. They need one that starts after them, and share it.
     let Some(Action::Send(Request::Tail { at, .. })) = out.pop() else { panic!("one read: {out:?}") };
     assert!(out.is_empty());
     let reply = Reply::Read(owner.server.read(at, 4096));

@@ -1,4 +1,4 @@
-//! Every answer to an append and what is done about it.
+//! Table tests of how the replicator handles each response to an append.
 
 use super::model::{INCARNATION, Raw};
 use super::scenario::{Fate, Owner, Sent};

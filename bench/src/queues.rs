@@ -1,5 +1,7 @@
 //! Benchmarks one queue against Highwater streams and other brokers. Every connection has one request in flight.
 
+mod sqs;
+
 use crate::appends;
 use crate::cell::Row;
 use crate::daemon::retry;
@@ -23,10 +25,11 @@ const BYTES: usize = 1 << 10;
 const ONE: &str = "numReplicas = 1, fdatasync before every response";
 const THREE: &str = "numReplicas = 3, numSync = 1, fdatasync on two nodes before every response";
 
-pub const TABLE: [Workload; 10] = [
+pub const TABLE: [Workload; 11] = [
     ("sends: 1 KiB, one copy", ONE, sends),
     ("batches: 100 messages of 1 KiB, 16 connections", ONE, batches),
     ("cycle: send, receive and ack, 1 KiB, 64 workers", ONE, cycle),
+    ("sqs: signed requests, 1 KiB, 64 connections", ONE, sqs::rows),
     ("replicated: 1 KiB, three copies, 64 connections", THREE, replicated),
     ("failover: primary killed", THREE, failover),
     ("backlog: 1 and 10 million messages of 32 B", ONE, backlog),

@@ -182,7 +182,11 @@ impl Machine {
             Request::Export(export) => return self.export(export),
             Request::Import(import) => return Ok(self.propose_import(*import)),
             Request::Receive(receive) => Response::Messages(self.receive(queue?, &receive)?, None),
-            Request::Describe => Response::Queue(Box::new(self.describe(queue?)), false),
+            Request::Describe => {
+                let number = queue?;
+                self.run_timers(number);
+                Response::Queue(Box::new(self.describe(number)), false)
+            }
             Request::List => Response::Queues(self.describe_all()),
             Request::Browse { state, from, limit } => self.browse(queue?, state, from, limit),
             Request::Peek(id) => {

@@ -5,6 +5,7 @@ mod databases;
 mod disk;
 mod faults;
 mod queues;
+mod sqs;
 mod streams;
 mod upgrade;
 
@@ -18,24 +19,38 @@ use std::path::Path;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-/// Runs all workloads during `disturb`, and checks their histories.
-fn check_during(folder: &Path, lab: &Lab, disturb: impl FnOnce(&Clients)) -> (streams::History, queues::History) {
+/// Runs all workloads during `disturb`, and checks their histories. `with_sqs` needs this release on every node.
+fn check_during(
+    folder: &Path,
+    lab: &Lab,
+    with_sqs: bool,
+    disturb: impl FnOnce(&Clients),
+) -> (streams::History, queues::History) {
     let clients = &Clients::new(&lab.urls);
     streams::create(clients);
     queues::create(clients);
     let owner = databases::create(clients, folder);
     lab.healthy();
-    let (streams, queues, databases) = scope(|scope| {
+    if with_sqs {
+        sqs::create(clients);
+    }
+    let (streams, queues, databases, sqs) = scope(|scope| {
+        let sqs = with_sqs.then(|| scope.spawn(|| sqs::run(clients)));
         let streams = scope.spawn(|| streams::run(clients));
         let queues = scope.spawn(|| queues::run(clients));
         let databases = scope.spawn(|| databases::run(clients, folder, owner));
         let disturbed = catch_unwind(AssertUnwindSafe(|| disturb(clients)));
         clients.stop();
         disturbed.unwrap_or_else(|panic| resume_unwind(panic));
-        (streams.join().expect("streams"), queues.join().expect("queues"), databases.join().expect("databases"))
+        let sqs = sqs.map(|sqs| sqs.join().expect("sqs"));
+        (streams.join().expect("streams"), queues.join().expect("queues"), databases.join().expect("databases"), sqs)
     });
     println!("{}\n{}\n{}", streams.summary(), queues.summary(), databases::summary(&databases));
-    let violations = [streams.check(), queues.check(), databases::check(&databases)].concat();
+    let mut violations = [streams.check(), queues.check(), databases::check(&databases)].concat();
+    if let Some(sqs) = sqs {
+        println!("{}", sqs.summary());
+        violations.extend(sqs.check());
+    }
     println!("{} violations", violations.len());
     assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
     for node in 1..=3 {
@@ -53,7 +68,7 @@ fn histories_hold_under_faults() {
     let folder = folder();
     let lab = Lab::with_shim(folder.path());
     let (mut injector, began) = (Injector::new(&lab), Instant::now());
-    check_during(folder.path(), &lab, |clients| {
+    check_during(folder.path(), &lab, true, |clients| {
         let skewed = clients::below(3) as u64 + 1;
         // The full disk, which is last, costs the most and comes a third as often as the others.
         let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len() * 3 - 2) / 3]);
@@ -85,7 +100,7 @@ fn a_rolling_restart_fails_no_write() {
     }
     let folder = folder();
     let lab = Lab::start(folder.path());
-    let (streams, queues) = check_during(folder.path(), &lab, |clients| {
+    let (streams, queues) = check_during(folder.path(), &lab, false, |clients| {
         for node in 1..=3 {
             sleep(Duration::from_secs(1));
             clients.avoid(Some(node));

@@ -30,7 +30,7 @@ pub fn check(old: &Path) {
     // While versions are mixed, a node can go back, and each version can rebuild a replica from the other.
     let steps =
         [(1, new, "stop"), (1, old, "stop"), (1, new, "stop"), (2, new, "wipe"), (3, old, "wipe"), (3, new, "stop")];
-    let (streams, queues) = check_during(folder.path(), &lab, |clients| {
+    let (streams, queues) = check_during(folder.path(), &lab, false, |clients| {
         for (step, (node, executable, action)) in steps.into_iter().enumerate() {
             sleep(Duration::from_secs(3));
             if step > 2 {

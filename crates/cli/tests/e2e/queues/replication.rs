@@ -340,3 +340,20 @@ fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
         assert!(spool.bodies() == ["first", "precious", "last"] && !spool.reports_loss());
     }
 }
+
+#[test]
+fn long_poll_keeps_its_deadline_across_a_failover() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);
+    let api = Api::new(lab.url(2));
+    let spool = Spool::new(&api, (3, 1), &[1, 2, 3]);
+    api.settle(&spool.name, "ack", &api.receive(&spool.name)).is(204);
+    let began = std::time::Instant::now();
+    thread::scope(|scope| {
+        let poll = scope.spawn(|| api.call(&format!("POST queues/{}/receive", spool.name), json!({"waitSeconds": 14})));
+        thread::sleep(std::time::Duration::from_secs(7));
+        lab.act("kill", 1);
+        assert!([200, 503].contains(&poll.join().expect("a response").status));
+    });
+    assert!(began.elapsed().as_secs() < 21, "the wait began again at the failover");
+}

@@ -102,6 +102,7 @@ pub struct Machine {
     export_failures: BTreeMap<u64, String>,
     attempts_started: u64,
     schedules_held: bool,
+    leases_held: bool,
     /// Log time. It follows the wall clock forwards, and keeps running when that steps back.
     now: u64,
     wall: Millis,
@@ -153,6 +154,12 @@ impl Machine {
         self.now = (self.now + elapsed).max(wall.0);
         self.monotonic += elapsed;
         self.wall = wall;
+    }
+
+    /// Whether leases go on past their end. While no ack can be logged, ending them would only repeat jobs and use up
+    /// their attempts.
+    pub fn hold_leases(&mut self, held: bool) {
+        self.leases_held = held;
     }
 
     /// Lets the primary write records of a version, once every node can apply them.

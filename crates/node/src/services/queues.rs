@@ -151,6 +151,7 @@ impl<T: Token> Queues<T> {
             self.partition.serving.is_some() && self.partition.replication.current_term() == self.partition.serving;
         if serves {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);
+            self.machine.hold_leases(false);
         }
         serves
     }
@@ -174,6 +175,7 @@ impl<T: Token> Queues<T> {
     fn delivers(&mut self, cx: &Context<'_, T>) -> bool {
         if self.is_last_primary() {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);
+            self.machine.hold_leases(true);
             return true;
         }
         self.serves(cx)

@@ -26,12 +26,12 @@ impl Machine {
     /// Ends the leases and delays whose time has come.
     pub(super) fn run_timers(&mut self, number: u64) {
         let now = self.now;
-        let monotonic = self.monotonic;
+        let leases_end_by = (!self.leases_held).then_some(self.monotonic);
         let mut steps = 0;
         while steps < STEP_MAX {
             let (queue, chunks) = self.volatile(number);
             let index = &queue.delivery;
-            if let Some(&(_, id)) = index.deadlines.first().filter(|(end, _)| *end <= monotonic) {
+            if let Some(&(_, id)) = index.deadlines.first().filter(|(end, _)| Some(*end) <= leases_end_by) {
                 self.lapse(number, id);
             } else if let Some(&(_, id)) = index.delayed.first().filter(|(due, _)| *due <= now) {
                 let detail = chunks.detail(id).expect("an indexed message exists");

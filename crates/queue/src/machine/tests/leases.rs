@@ -187,3 +187,17 @@ fn sqs_receive_takes_a_run_and_blocks_its_group() {
     spool.fail_over();
     assert_eq!(spool.run("q", ack_by_id), Err(Error::StaleToken));
 }
+
+#[test]
+fn outage_without_acks_costs_one_attempt() {
+    let mut spool = Spool::new(Settings { max_attempts: 2, ..Settings::default() });
+    spool.fill(3);
+    spool.primary.hold_leases(true);
+    for id in 1..=3 {
+        assert_eq!(ids_of(&spool.receive("q", 1)), [id]);
+        spool.pass(100);
+    }
+    spool.primary.hold_leases(false);
+    spool.pass(1);
+    assert_eq!(Vec::from_iter(spool.receive("q", 3).iter().map(|message| message.attempts)), [2, 2, 2]);
+}

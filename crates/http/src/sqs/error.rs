@@ -154,7 +154,12 @@ impl From<Problem> for SqsError {
             Kind::Internal | Kind::DataCorrupt | Kind::OperationUnconfirmed => ErrorCode::InternalFailure,
             _ => ErrorCode::InvalidParameterValue,
         };
-        Self { code, counted_as: problem.shared_code(), message: problem.detail }
+        let counted_as = problem.shared_code();
+        let message = match problem.detail.strip_prefix("deadLetter ") {
+            Some(rest) => format!("RedrivePolicy's deadLetterTargetArn {rest}"),
+            None => problem.detail,
+        };
+        Self { code, counted_as, message }
     }
 }
 

@@ -90,7 +90,11 @@ impl Health {
         json!({ "count": self.0.len(), "problems": Vec::from_iter(problems) })
     }
 
+    /// Like the metrics of queues, these exist only on a server that has any.
     pub fn render(&self, out: &mut String) {
+        if self.0.is_empty() {
+            return;
+        }
         let count =
             |state| self.0.values().filter(|problem| problem.as_ref().map(|problem| problem.state) == state).count();
         let states = [None, Some(State::Stopped), Some(State::Failing), Some(State::AtLimit)];

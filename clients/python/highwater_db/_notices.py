@@ -28,8 +28,12 @@ def watch() -> None:
 
 
 def log(exiting: bool = False) -> None:
+    global _watching
     with _polling:
         lines = json.loads(call("SELECT highwater_notices(?)", exiting)) if _watching else []
+        if exiting:
+            # Under the same lock, so that a waiting poll adds nothing after the last line.
+            _watching = False
     for line in lines:
         # Also the line about resuming, because Python shows nothing below this level by default.
         _logger.warning("highwater: %s", line)
@@ -42,11 +46,8 @@ def _poll() -> None:
 
 
 def _at_exit() -> None:
-    global _watching
     log()
     log(exiting=True)
-    with _polling:
-        _watching = False
 
 
 def _after_fork_in_child() -> None:

@@ -5,12 +5,9 @@
 
 use crate::peers::Peers;
 use crate::rejection::Rejection;
-use crate::spool::{Spool, outdated};
+use crate::spool::{DEFAULT_SPOOL, Spool, outdated};
 use crate::topology::{Change, Topology};
 use crate::version::V4;
-
-/// The spool that every account has. Users cannot create one of this name.
-pub const DEFAULT_SPOOL: &str = "default";
 
 /// The `numReplicas` of a default spool whose account has no limit on it.
 pub const DEFAULT_REPLICAS: usize = 3;

@@ -1,6 +1,5 @@
 //! The replicated record of each spool, and which spool holds each queue.
 
-use crate::growth::DEFAULT_SPOOL;
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::zones::Zones;
@@ -8,6 +7,9 @@ use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The spool that every account has. Users cannot create one of this name.
+pub const DEFAULT_SPOOL: &str = "default";
 
 /// Spools that have copies. Each is part of every report of its nodes.
 pub const ACTIVE_SPOOLS_MAX: usize = 1_024;

@@ -12,7 +12,7 @@ use highwater_control::Resource;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use highwater_cluster::growth::DEFAULT_SPOOL;
+pub use highwater_cluster::spool::DEFAULT_SPOOL;
 
 /// A spool across the cluster, from the nodes' latest reports.
 #[derive(Debug, Clone, PartialEq, Eq)]

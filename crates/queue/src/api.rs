@@ -2,6 +2,7 @@
 
 pub use crate::chunk::Failure;
 pub use crate::dedup::DedupKey;
+pub use crate::message::State;
 pub use crate::task::{Caller, Task, TaskKind, TaskState};
 
 use crate::error::{Error, check_count, check_name, check_range, check_text};
@@ -158,19 +159,6 @@ pub enum Settle {
     Extend(u64),
     /// Since version 2: lets the lease run out now, which counts an attempt.
     Lapse,
-}
-
-/// The state of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
-    /// It can be received, or waits for an earlier one of its group.
-    Ready,
-    /// It is not due yet.
-    Delayed,
-    /// A receiver has it.
-    Leased,
-    /// It failed, and its queue has no dead-letter queue.
-    Dead,
 }
 
 /// A response.

@@ -72,6 +72,19 @@ pub struct TypedValue {
     pub value: Bytes,
 }
 
+/// The state of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum State {
+    /// It can be received, or waits for an earlier one of its group.
+    Ready,
+    /// It is not due yet.
+    Delayed,
+    /// A receiver has it.
+    Leased,
+    /// It failed, and its queue has no dead-letter queue.
+    Dead,
+}
+
 /// A message to send.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Message {

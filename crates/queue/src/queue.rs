@@ -1,11 +1,10 @@
 //! One queue: its stored state, the indexes derived from the chunks, and when its messages are deliverable.
 
-use crate::api::State;
 use crate::chunk::{Chunk, Chunks, Detail, Slot};
 use crate::dedup::{DedupKey, DedupKeys};
 use crate::delivery::{DeliveryIndex, Hold, Lease};
 use crate::format::since_2;
-use crate::message::{Hash, Sequence};
+use crate::message::{Hash, Sequence, State};
 use crate::schedule::Schedule;
 use crate::settings::Settings;
 use crate::task::Attempt;

@@ -1,4 +1,4 @@
-//! The SQS credential of a key.
+//! Tests of the SQS credential that an API key can have.
 
 use crate::formats::commands;
 use highwater_base::Millis;

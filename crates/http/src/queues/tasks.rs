@@ -1,4 +1,5 @@
-//! Redrives and moves. A task's ID is its spool's number and its number there.
+//! The endpoints of background tasks: redriving dead letters, and moving a queue to another spool (a replicated set of
+//! queues). A task's ID is its spool's number and its number there.
 
 use super::call::{Call, Reply, reply};
 use super::input::{self, Empty};

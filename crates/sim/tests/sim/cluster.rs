@@ -196,7 +196,7 @@ fn weakened_restart_rule_is_found() {
 
 #[test]
 fn impaired_nodes_lose_no_stream_and_give_up_their_groups() {
-    explore(run_impaired::<Streams>, 6, &IMPAIRMENTS);
+    explore(run_impaired::<Streams>, 7, &IMPAIRMENTS);
 }
 
 #[test]

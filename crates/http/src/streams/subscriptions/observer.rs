@@ -1,4 +1,5 @@
-//! Copies the tails of followed streams from their groups into the subscription log.
+//! Records the end offset of each subscribed stream in the replicated subscription log, so that subscribers are woken
+//! for new data.
 
 use super::state::Subscriptions;
 use crate::error::Error;

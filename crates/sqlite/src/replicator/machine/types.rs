@@ -1,4 +1,4 @@
-//! The machine's events, actions and status types.
+//! The replicator state machine's events, actions and status types.
 
 use crate::batch::Claim;
 use crate::engine::{Acknowledgement, ClaimWon, LogPosition, Seal, StopReason};

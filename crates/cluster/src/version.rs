@@ -12,5 +12,8 @@ pub const V3: u16 = 3;
 /// Adds version 2 of queue records and requests, and the account limits and spool changes that go with them.
 pub const V4: u16 = 4;
 
+/// Adds chunked snapshots of streams and the replicated PDS.
+pub const V5: u16 = 5;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V4;
+pub const NEWEST: u16 = V5;

@@ -418,12 +418,13 @@ impl Planted {
 }
 
 impl Clock for Planted {
+    /// Only the shard reads this clock. A caller also reads the monotonic one, before it enters the shard.
     fn wall(&self) -> Millis {
+        self.meet();
         Millis(1)
     }
 
     fn monotonic(&self) -> u64 {
-        self.meet();
         SystemClock::new().monotonic()
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::health::Health;
 use crate::lease::{DRIFT_MS, LEASE_MS};
+use crate::partition::PartitionId;
 use crate::peers::{Peers, SILENCE_MS_MAX};
 use crate::report::{ReplicaId, ReplicaReport};
 use crate::spool::{Decision, Elected, Spool, SpoolChange};
@@ -89,7 +90,7 @@ impl Elections {
         Self { since, timers: BTreeMap::new() }
     }
 
-    /// The next change to each spool that needs one. Spool `n` is partition `groups + n`.
+    /// The next change to each spool that needs one.
     pub fn decide(
         &mut self,
         topology: &Topology,
@@ -105,7 +106,8 @@ impl Elections {
             let timers = self.timers.entry(number).or_default();
             timers.observe(spool, peers, self.since, now);
             let is_growing = topology.pending_sync(number).is_some();
-            let view = SpoolView { spool, is_growing, partition: groups + number, peers, timers: *timers, now };
+            let partition = PartitionId::Spool(number).number(groups);
+            let view = SpoolView { spool, is_growing, partition, peers, timers: *timers, now };
             if let Some(decision) = view.decide(wall) {
                 changes.push(SpoolChange::Decide(number, spool.epoch, decision));
             }

@@ -3,6 +3,7 @@
 //! `numReplicas` rises at once. The new `numSync` stays pending, and elections keep the old rule, until the primary reports
 //! that enough copies hold every acknowledged write. See `docs/internals/spools.md`.
 
+use crate::partition::PartitionId;
 use crate::peers::Peers;
 use crate::rejection::Rejection;
 use crate::spool::{DEFAULT_SPOOL, Spool, outdated};
@@ -53,12 +54,12 @@ impl Topology {
         changes
     }
 
-    /// The changes that record a higher `numSync` which a primary already keeps. Spool `n` is partition `groups + n`.
+    /// The changes that record a higher `numSync` which a primary already keeps.
     #[must_use]
     pub fn sync_changes(&self, groups: u32, peers: &Peers) -> Vec<Change> {
         let change = |(&number, &pending): (&u32, &usize)| {
             let spool = self.spools.by_number.get(&number)?;
-            let primary = peers.live(spool.elected()?.primary, groups + number)?;
+            let primary = peers.live(spool.elected()?.primary, PartitionId::Spool(number).number(groups))?;
             let sync = primary.raised_sync?;
             let is_news = sync > spool.sync || sync == pending;
             let epoch = spool.epoch;

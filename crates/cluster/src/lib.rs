@@ -5,6 +5,7 @@
 //! its group to that placement.
 //!
 //! # Modules
+//! - `partition`: the identity of a partition
 //! - [`topology`]: the replicated list of nodes and the placement of groups
 //! - `placement`: spreading replicas and leaders evenly
 //! - [`report`]: each node's report on its replicas
@@ -39,6 +40,7 @@ pub mod lag;
 pub mod lease;
 pub mod membership;
 pub mod monitor;
+mod partition;
 pub mod peers;
 mod placement;
 mod rejection;
@@ -49,6 +51,7 @@ pub mod upkeep;
 pub mod version;
 pub mod zones;
 
+pub use partition::PartitionId;
 pub use peers::Peers;
 pub use rejection::Rejection;
 pub use report::{NodeReport, ReplicaId, ReplicaReport};

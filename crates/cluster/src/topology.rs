@@ -1,5 +1,6 @@
 //! The nodes of a cluster and the placement of its groups: a state machine of the control group.
 
+use crate::partition::PartitionId;
 use crate::peers::Peers;
 use crate::placement::{REPLICAS, rebalance};
 use crate::rejection::Rejection;
@@ -389,6 +390,22 @@ impl Topology {
             return Err(Rejection::NotInitialized);
         }
         self.nodes.get_mut(&id).filter(|node| node.state != NodeState::Removed).ok_or(Rejection::UnknownNode(id))
+    }
+
+    /// The partitions that exist, in a cluster of `groups` stream groups. A spool exists once it has copies.
+    pub fn partitions(&self, groups: u32) -> impl Iterator<Item = PartitionId> {
+        PartitionId::permanent(groups).chain(self.spools.active().map(|(spool, _)| PartitionId::Spool(spool)))
+    }
+
+    /// The nodes that should hold a partition of a cluster.
+    #[must_use]
+    pub fn placement(&self, id: PartitionId) -> Placement {
+        let voters = match id {
+            PartitionId::Streams(group) => self.groups.get(group as usize),
+            PartitionId::Control => return self.control_placement(),
+            PartitionId::Spool(spool) => self.spools.by_number.get(&spool).map(|spool| &spool.nodes),
+        };
+        Placement { voters: voters.cloned().unwrap_or_default(), learners: Vec::new() }
     }
 
     /// The nodes that were not removed.

@@ -18,7 +18,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_base::{NodeId, Random};
 use highwater_cluster::history::History;
 use highwater_cluster::spool::Spools;
-use highwater_cluster::{Change, ReplicaId, SpoolChange};
+use highwater_cluster::{Change, PartitionId, ReplicaId, SpoolChange};
 use highwater_consensus::Base;
 use highwater_disk::{Disk, File};
 use highwater_queue::{Handled, Machine, Request, Response};
@@ -177,10 +177,10 @@ impl Survivor {
             let replica = found.and_then(|mut replay| {
                 let mut replica = Replica::check(&replay, &opener.log)?;
                 // The recovery applies the whole log. The stored commit index usually lags behind the latest spools.
-                if number == groups && !active(Bug::RecoverOmitsSpools) {
+                if stores.id(number) == PartitionId::Control && !active(Bug::RecoverOmitsSpools) {
                     replay.apply_all()?;
                 }
-                if number > groups {
+                if stores.id(number).is_spool() {
                     replay.apply_all()?;
                     replica.queues = queue_sizes(&mut replay);
                 }
@@ -282,7 +282,8 @@ fn queue_sizes(replay: &mut Replay) -> BTreeMap<String, u64> {
 
 /// Finds the queues whose creation or move is in a surviving spool, but reached only lost replicas of the control group.
 fn find_unlisted(survivors: &[Survivor], spools: &Spools, groups: u32) -> Vec<Relisted> {
-    let queues_in = |spool: u32| best(survivors, groups + spool).map(|(_, replica)| &replica.queues);
+    let queues_in =
+        |spool: u32| best(survivors, PartitionId::Spool(spool).number(groups)).map(|(_, replica)| &replica.queues);
     let mut largest = BTreeMap::<(&str, &str), (u64, Relisted)>::new();
     for (number, spool) in spools.active() {
         for (queue, &bytes) in queues_in(number).into_iter().flatten() {
@@ -380,16 +381,18 @@ impl Plan {
             survivors.push(Survivor::open(config, disk, data, random)?);
         }
         let groups = survivors[0].cluster.groups;
-        let (control, _) = best(&survivors, groups).ok_or_else(|| {
+        let (control, _) = best(&survivors, PartitionId::Control.number(groups)).ok_or_else(|| {
             OpenError::Settings(
                 "no survivor has an intact control group, which holds the keys. Restore a backup".into(),
             )
         })?;
         let spools = &survivors[control].spools;
-        let listed = BTreeSet::from_iter((0..=groups).chain(spools.active().map(|(spool, _)| groups + spool)));
+        let listed = PartitionId::permanent(groups).chain(spools.active().map(|(spool, _)| PartitionId::Spool(spool)));
+        let listed = BTreeSet::from_iter(listed.map(|id| id.number(groups)));
         let deleted = |spool: u32| spool <= spools.last_number && !spools.by_number.contains_key(&spool);
         let held = survivors.iter().flat_map(|one| one.replicas.keys().copied());
-        let unlisted = held.filter(|number| *number > groups && !deleted(number - groups));
+        let unlisted = held
+            .filter(|number| PartitionId::from_number(*number, groups).as_spool().is_some_and(|spool| !deleted(spool)));
         let numbers =
             BTreeSet::from_iter(listed.iter().copied().chain(unlisted.filter(|_| !active(Bug::RecoverOmitsSpools))));
         let steps = numbers.into_iter().map(|number| Step::new(&survivors, number, listed.contains(&number))).collect();
@@ -431,7 +434,7 @@ impl Plan {
                 self.survivors[*at].keep(*number, &own.data.join(&skipped.kept), progress)?;
             }
             let path = stores.path(*number, newest.unwrap_or(0) + 1);
-            let relists = *number == stores.groups && !self.relisted.is_empty();
+            let relists = stores.id(*number) == PartitionId::Control && !self.relisted.is_empty();
             match from {
                 Some(0) if !relists => continue,
                 Some(at) => self.survivors[*at].copy_to(*number, &path, node, &self.relisted, progress)?,

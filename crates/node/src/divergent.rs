@@ -5,6 +5,7 @@ use crate::data_dir::restore_marker;
 use crate::open::{OpenError, check_joinable};
 use crate::runtime::stores::{DIVERGENT, Stores};
 use highwater_base::Random;
+use highwater_cluster::PartitionId;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,10 +37,10 @@ pub fn export(
     let groups = ClusterFile::read(&**disk, data)?.ok_or_else(unknown)?.groups;
     let stores = Stores { disk: Arc::clone(disk), root: to.join("store"), groups };
     let (owner, _) = kept.file_name().and_then(|name| name.to_str()?.split_once("-term-")).ok_or_else(unknown)?;
-    let number = (0..=groups).find(|number| stores.owner(*number).to_string() == owner).ok_or_else(unknown)?;
+    let id = PartitionId::permanent(groups).find(|id| id.owner().to_string() == owner).ok_or_else(unknown)?;
     check_joinable(&**disk, to)?;
     let failed = |error| OpenError::Io { path: to.to_owned(), error };
-    stores.copy(kept, &stores.path(number, 0), progress).map_err(failed)?;
+    stores.copy(kept, &stores.path(id.number(groups), 0), progress).map_err(failed)?;
     restore_marker::write_mark(&**disk, to, random).map_err(failed)?;
     // Last, so that no server starts on a partial copy. The new cluster ID keeps it apart from the original.
     ClusterFile::draw(groups, random).write(&**disk, to).map_err(failed)

@@ -14,6 +14,7 @@ use crate::threads::Shared;
 use crate::threads::backups::{Part, Session};
 use bytes::Bytes;
 use highwater_base::Digest;
+use highwater_cluster::PartitionId;
 use highwater_disk::OpenMode;
 use std::collections::BTreeMap;
 use std::io;
@@ -45,25 +46,28 @@ impl Handle {
         let mut pins = BTreeMap::new();
         let mut absent = Vec::new();
         // Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
-        let mut numbers = Vec::from_iter((0..=groups).rev());
+        let mut remaining = Vec::from_iter(PartitionId::permanent(groups).rev());
         let mut spools = Vec::new();
-        let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| groups + spool));
+        let active =
+            || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| PartitionId::Spool(spool)));
         let mut listed = Arc::clone(&self.routes().topology.spools.queues);
         // A queue that changes spools between their checkpoints could be in neither, so they are all taken again.
-        while let Some(number) = numbers.pop().or_else(|| self.queue_moved_since(&listed).then_some(groups)) {
-            if number == groups {
+        while let Some(id) = remaining.pop().or_else(|| self.queue_moved_since(&listed).then_some(PartitionId::Control))
+        {
+            if id == PartitionId::Control {
                 spools = active();
                 listed = Arc::clone(&self.routes().topology.spools.queues);
-                pins.retain(|name, _| (0..groups).any(|group| *name == crate::shard::owner(group, groups).to_string()));
+                pins.retain(|name: &String, _| PartitionId::from_name(name).is_some_and(PartitionId::is_streams));
             }
-            let group = crate::shard::owner(number, groups);
+            let number = self.number_of(id);
+            let group = id.owner();
             match self.export(number).await {
-                Ok(_) if number == groups && spools != active() => numbers.push(groups),
+                Ok(_) if id == PartitionId::Control && spools != active() => remaining.push(id),
                 Ok(pin) => {
                     pins.insert(group.to_string(), pin);
-                    numbers.append(&mut spools);
+                    remaining.append(&mut spools);
                 }
-                Err(why @ Unavailable::NoLeader { .. }) if except_damaged && number > groups => {
+                Err(why @ Unavailable::NoLeader { .. }) if except_damaged && id.is_spool() => {
                     absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
                 }
                 Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {

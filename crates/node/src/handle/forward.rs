@@ -180,7 +180,7 @@ impl Handle {
     /// A checkpoint that holds every acknowledged write of a partition, from its leader.
     pub(crate) async fn export(&self, partition: u32) -> Result<Box<dyn Export>, Unavailable> {
         let local = || async move { Ok(Box::new(self.pin(partition).await?) as Box<dyn Export>) };
-        if self.forwarding().is_none() && partition <= self.groups() {
+        if self.forwarding().is_none() && !self.id_of(partition).is_spool() {
             return local().await;
         }
         let remote = |node| async move {

@@ -18,6 +18,7 @@ use crate::shard::{Input, Proposal, ShardCore};
 use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
 use forward::{Request, Retry};
 use highwater_base::{GroupId, Incarnation, Millis};
+use highwater_cluster::PartitionId;
 use highwater_control::View;
 use highwater_store::Pin;
 use highwater_stream::{Head, Operation, ProducerKey, Refusal};
@@ -106,7 +107,8 @@ impl Handle {
         }
         let proposal = Proposal::control(self.wall(), operation);
         let local = || self.control_here(Reply::Control, proposal.clone());
-        self.routed(self.groups(), Retry::WRITE, || Request::Control(proposal.clone()), local).await
+        self.routed(self.number_of(PartitionId::Control), Retry::WRITE, || Request::Control(proposal.clone()), local)
+            .await
     }
 
     pub(crate) async fn control_here<R>(
@@ -154,6 +156,14 @@ impl Handle {
     #[must_use]
     pub fn groups(&self) -> u32 {
         self.shared.refusals.len() as u32
+    }
+
+    pub(crate) fn id_of(&self, number: u32) -> PartitionId {
+        PartitionId::from_number(number, self.groups())
+    }
+
+    pub(crate) fn number_of(&self, id: PartitionId) -> u32 {
+        id.number(self.groups())
     }
 
     /// Whether this node considers itself the leader of a stream's group.

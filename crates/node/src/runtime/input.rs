@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
+use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V3, V4};
 use highwater_cluster::{Change, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
@@ -99,9 +100,13 @@ impl Proposal {
     /// The number of the partition that orders it.
     #[must_use]
     pub fn partition(&self, groups: u32) -> u32 {
+        self.partition_id(groups).number(groups)
+    }
+
+    pub(crate) fn partition_id(&self, groups: u32) -> PartitionId {
         match &self.place {
-            Place::Stream(path) => crate::api::route::group_of(path, groups).0,
-            Place::Control => groups,
+            Place::Stream(path) => PartitionId::Streams(crate::api::route::group_of(path, groups).0),
+            Place::Control => PartitionId::Control,
         }
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod load;
 pub(crate) mod meta;
 pub(crate) mod partition;
 pub(crate) mod replay;
+pub(crate) mod request;
 pub(crate) mod service;
 pub(crate) mod stores;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One replica of one partition: its log, its store, and the proposals that wait for them.
 
 use super::checkpoint::CheckpointState;
-use super::input::{Answer, Output};
+use super::input::{Answer, Output, Proposal};
 use super::journal::Journal;
 use super::meta::Meta;
 use super::replay::Changes;
@@ -114,6 +114,15 @@ impl<T> Partition<T> {
         self.proposals.insert(index, Waiting { caller: caller.take(), bytes });
         *uncommitted += bytes;
         Some(index)
+    }
+
+    /// Proposes a caller's write, or responds that this replica does not lead.
+    pub fn propose_write(&mut self, token: T, proposal: Proposal, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
+        let mut caller = Some((token, proposal.failure()));
+        self.propose(proposal.record, &mut caller, uncommitted);
+        if let Some((token, failure)) = caller {
+            out.push(Output::Answer(token, failure(self.no_leader())));
+        }
     }
 
     /// Asks for a confirmation of leadership, and returns its context.

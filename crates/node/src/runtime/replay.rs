@@ -6,9 +6,9 @@ use super::journal::{FRAME_BASE, FRAME_ENTRY, FRAME_HARD_STATE, FRAME_INDEX, Jou
 use super::meta::Meta;
 use super::stores::Stores;
 use bytes::Bytes;
+use highwater_base::NodeId;
 use highwater_base::codec::Reader;
-use highwater_base::{NodeId, OwnerId};
-use highwater_cluster::ReplicaId;
+use highwater_cluster::{PartitionId, ReplicaId};
 use highwater_consensus::{Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
 use highwater_store::{Opening, Store};
 use highwater_wal::{Location, LogReader, ReplayedFrame};
@@ -35,9 +35,9 @@ pub(crate) trait StateMachine: Any + Send {
     fn detach(&mut self, _node: NodeId) {}
 }
 
-/// Loads an owner's machine from its checkpoint, within a memory budget in bytes.
+/// Loads a partition's machine from its checkpoint, within a memory budget in bytes.
 pub(crate) type LoadMachine =
-    fn(OwnerId, Bytes, Opening, u64) -> Result<(Box<dyn StateMachine>, Store), PartitionError>;
+    fn(PartitionId, Bytes, Opening, u64) -> Result<(Box<dyn StateMachine>, Store), PartitionError>;
 
 /// Everything needed to open a partition of this node.
 pub(crate) struct Opener {
@@ -89,7 +89,7 @@ impl Opener {
             Journal::new(owner, self.log.clone(), (meta.base.index, meta.base.term), meta.position, retains);
         journal.history = meta.history();
         let Meta { base, machine, replica, position, history } = meta;
-        let (machine, store) = (self.load)(owner, machine, opening, self.hot_bytes_max)?;
+        let (machine, store) = (self.load)(self.stores.id(number), machine, opening, self.hot_bytes_max)?;
         let mut replay = Replay {
             directory,
             replica,

@@ -5,6 +5,7 @@ use super::input::{Answer, Now, Output};
 use super::journal::SubmittedBatch;
 use super::partition::Partition;
 use super::replay::StateMachine;
+use super::request::Request;
 use crate::api::{GroupState, GroupStatus, Unavailable};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed, Role};
 use highwater_wal::{Frame, Location};
@@ -22,7 +23,19 @@ pub(crate) struct Context<'a, T> {
     pub may_free: bool,
     /// Whether the time is certain enough to delete data for its age.
     pub may_expire: bool,
+    /// Whether this node belongs to a cluster.
+    pub is_member: bool,
+    /// The peer protocol version that every node supports.
+    pub protocol: u16,
     pub out: &'a mut Vec<Output<T>>,
+}
+
+impl<T> Context<'_, T> {
+    /// Responds to a request that belongs to another service.
+    pub fn reject_misrouted(&mut self, token: T, request: &Request) {
+        let why = Unavailable::Internal("the request reached a partition of another service".to_owned());
+        self.out.push(Output::Answer(token, request.failure()(why)));
+    }
 }
 
 /// The result of applying a command.
@@ -45,6 +58,14 @@ pub(crate) trait Service<T> {
     fn partition(&self) -> &Partition<T>;
     fn partition_mut(&mut self) -> &mut Partition<T>;
     fn machine(&mut self) -> &mut dyn StateMachine;
+
+    /// Takes a request that the shard has admitted, and responds now or in a later turn. Returns whether a turn is due.
+    fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool;
+
+    /// Whether it takes this request even though the replica is not serving.
+    fn takes_without_majority(&self, _request: &Request) -> bool {
+        false
+    }
 
     /// Applies a committed command. An error stops the partition.
     fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError>;

@@ -3,7 +3,8 @@
 //! A snapshot is written to a new directory, `g3.1` after `g3`, so that no reader or backup of the old store can touch
 //! its files. An empty marker file says which directory counts.
 
-use highwater_base::{GroupId, OwnerId};
+use highwater_base::OwnerId;
+use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
 use std::collections::BTreeSet;
 use std::io;
@@ -32,15 +33,6 @@ fn is_marker(name: &str) -> bool {
     [STAGED, ACTIVE, RETIRED].contains(&name)
 }
 
-/// The WAL owner of a partition: stream groups come first, then the control group, then spools.
-pub(crate) fn owner(number: u32, groups: u32) -> OwnerId {
-    match number.checked_sub(groups) {
-        None => OwnerId::group(GroupId(number)),
-        Some(0) => OwnerId::CONTROL,
-        Some(spool) => OwnerId::spool(spool),
-    }
-}
-
 #[derive(Clone)]
 pub(crate) struct Stores {
     pub disk: Arc<dyn Disk>,
@@ -49,8 +41,12 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
+    pub fn id(&self, number: u32) -> PartitionId {
+        PartitionId::from_number(number, self.groups)
+    }
+
     pub fn owner(&self, number: u32) -> OwnerId {
-        owner(number, self.groups)
+        self.id(number).owner()
     }
 
     pub fn path(&self, number: u32, generation: u64) -> PathBuf {
@@ -92,11 +88,7 @@ impl Stores {
     pub fn list(&self) -> io::Result<BTreeSet<(u32, u64)>> {
         let parse = |name: &String| {
             let (owner, generation) = name.split_once('.').unwrap_or((name, "0"));
-            let number = match owner.split_at_checked(1)? {
-                ("g", number) => number.parse().ok()?,
-                ("s", number) => self.groups.checked_add(number.parse().ok()?)?,
-                _ => self.groups,
-            };
+            let number = PartitionId::from_name(owner)?.number(self.groups);
             let generation = generation.parse().ok()?;
             self.path(number, generation).ends_with(name).then_some((number, generation))
         };

@@ -5,6 +5,7 @@ use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output, Proposal};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
+use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
 use highwater_base::NodeId;
@@ -14,7 +15,7 @@ use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::topology::{self, TAG, Topology};
 use highwater_cluster::upkeep::AbsenceWatch;
-use highwater_cluster::{Change, NodeState, Peers, ReplicaId};
+use highwater_cluster::{Change, NodeState, PartitionId, Peers, ReplicaId};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
 use highwater_control::{Command, Machine, View};
 use highwater_store::{Keep, Opening, Store};
@@ -145,7 +146,9 @@ impl<T> Control<T> {
         let topology = &self.state.topology;
         let is_empty = |node: u64| {
             let elsewhere = |ids: &[ReplicaId]| ids.iter().all(|id| id.node() != node);
-            (0..=groups).all(|number| peers.leader(number).is_some_and(|leader| elsewhere(&leader.voters)))
+            let has_left =
+                |id: PartitionId| peers.leader(id.number(groups)).is_some_and(|leader| elsewhere(&leader.voters));
+            PartitionId::permanent(groups).all(has_left)
                 && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
         };
         let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
@@ -213,6 +216,14 @@ impl<T> Service<T> for Control<T> {
 
     fn machine(&mut self) -> &mut dyn StateMachine {
         &mut self.state
+    }
+
+    fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
+        match request {
+            Request::Write(proposal) => self.partition.propose_write(token, proposal, cx.uncommitted, cx.out),
+            other => cx.reject_misrouted(token, &other),
+        }
+        true
     }
 
     fn apply(&mut self, entry: &Entry, _: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {

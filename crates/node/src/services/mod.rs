@@ -16,7 +16,8 @@ use crate::runtime::replay::{Replay, StateMachine};
 use crate::runtime::service::Service;
 use bytes::Bytes;
 use control::{Control, ControlState};
-use highwater_base::{GroupId, NodeId, OwnerId, Random};
+use highwater_base::{GroupId, NodeId, Random};
+use highwater_cluster::PartitionId;
 use highwater_consensus::Group;
 use highwater_replica::SpoolCopy;
 use highwater_store::{Opening, Store};
@@ -32,9 +33,9 @@ pub(crate) enum Slot<T> {
     Down(GroupState),
 }
 
-/// Loads the machine that an owner runs.
+/// Loads the machine that a partition runs.
 pub(crate) fn load(
-    owner: OwnerId,
+    id: PartitionId,
     meta: Bytes,
     opening: Opening,
     hot_bytes_max: u64,
@@ -42,39 +43,37 @@ pub(crate) fn load(
     fn boxed((machine, store): (impl StateMachine, Store)) -> (Box<dyn StateMachine>, Store) {
         (Box::new(machine), store)
     }
-    if owner == OwnerId::CONTROL {
-        ControlState::load(&meta, opening).map(boxed)
-    } else if owner.as_spool().is_some() {
-        queues::load(&meta, opening).map(boxed)
-    } else {
-        StreamState::load(meta, opening, hot_bytes_max).map(boxed)
+    match id {
+        PartitionId::Streams(_) => StreamState::load(meta, opening, hot_bytes_max).map(boxed),
+        PartitionId::Control => ControlState::load(&meta, opening).map(boxed),
+        PartitionId::Spool(_) => queues::load(&meta, opening).map(boxed),
     }
 }
 
 impl<T> Slot<T> {
     /// Starts the replication and the service of a partition whose log was replayed.
     pub fn start(
-        id: GroupId,
-        owner: OwnerId,
+        number: u32,
+        id: PartitionId,
         replay: Replay,
         mark: Option<Mark>,
         random: &mut dyn Random,
     ) -> Result<Self, String> {
         let Replay { directory, replica, store, machine, log, journal, checkpoint, .. } = replay;
         let archive = journal.retained.clone();
-        let replication: Box<dyn Replication> = if owner.as_spool().is_some() {
+        let replication: Box<dyn Replication> = if id.is_spool() {
             Box::new(PrimaryCopy::new(replica, SpoolCopy::open(replica, log, archive)))
         } else {
             let mut group =
                 Group::open_archived(NodeId(replica.0), log, archive, random).map_err(|error| error.to_string())?;
-            if owner != OwnerId::CONTROL {
+            if id != PartitionId::Control {
                 group.piggyback_commits();
             }
             Box::new(Raft::new(replica, group))
         };
         let partition = Partition {
-            id,
-            owner,
+            id: GroupId(number),
+            owner: id.owner(),
             replica,
             directory,
             replication,
@@ -96,15 +95,15 @@ impl<T> Slot<T> {
             compacted_bytes: 0,
         };
         fn state<M: StateMachine>(machine: Box<dyn Any>) -> M {
-            *machine.downcast().expect("`load` chose the machine by the same owner")
+            *machine.downcast().expect("`load` chose the machine by the same ID")
         }
-        Ok(if owner == OwnerId::CONTROL {
-            Self::Control(Box::new(Control::new(partition, state(machine))))
-        } else if owner.as_spool().is_some() {
-            let key = std::array::from_fn(|_| random.next_u64() as u8);
-            Self::Queues(Box::new(queues::Queues::new(partition, state(machine), key)))
-        } else {
-            Self::Streams(Box::new(Streams::new(partition, state(machine), mark)))
+        Ok(match id {
+            PartitionId::Streams(_) => Self::Streams(Box::new(Streams::new(partition, state(machine), mark))),
+            PartitionId::Control => Self::Control(Box::new(Control::new(partition, state(machine)))),
+            PartitionId::Spool(_) => {
+                let key = std::array::from_fn(|_| random.next_u64() as u8);
+                Self::Queues(Box::new(queues::Queues::new(partition, state(machine), key)))
+            }
         })
     }
 }

@@ -6,6 +6,7 @@ use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Output, Token};
 use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::{Changes, StateMachine};
+use crate::runtime::request::Request as ServiceRequest;
 use crate::runtime::service::{Applied, Context, Service};
 use highwater_cluster::version::V4;
 use highwater_consensus::Entry;
@@ -23,7 +24,7 @@ const WAITING_WRITES_MAX: usize = 65_536;
 
 const EXPIRY_LOG_INTERVAL_MS: u64 = 60_000;
 
-pub(crate) const FAILURE: Failure = |why| Answer::Queue(Err(why));
+const FAILURE: Failure = |why| Answer::Queue(Err(why));
 
 pub(crate) fn load(meta: &[u8], opening: Opening) -> Result<(Machine, Store), PartitionError> {
     let corrupt = PartitionError::CorruptCheckpoint;
@@ -138,7 +139,7 @@ impl<T> Queues<T> {
     }
 
     /// Sets the protocol version that every node supports.
-    pub fn set_protocol(&mut self, protocol: u16) {
+    fn set_protocol(&mut self, protocol: u16) {
         self.machine.set_cluster_version(if protocol >= V4 { Version::Two } else { Version::One });
     }
 }
@@ -162,7 +163,7 @@ impl<T: Token> Queues<T> {
     }
 
     /// Whether it takes this request as the last primary: one that writes nothing, for a queue that allows it.
-    pub fn takes_without_majority(&self, queue: &str, request: &Request) -> bool {
+    fn takes_as_last_primary(&self, queue: &str, request: &Request) -> bool {
         let is_delivery = matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe);
         let settings = || self.machine.settings(self.machine.number(queue).ok()?);
         is_delivery
@@ -181,8 +182,8 @@ impl<T: Token> Queues<T> {
         self.serves(cx)
     }
 
-    pub fn request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
-        let is_taken = if self.takes_without_majority(queue, &request) { self.delivers(cx) } else { self.serves(cx) };
+    fn queue_request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
+        let is_taken = if self.takes_as_last_primary(queue, &request) { self.delivers(cx) } else { self.serves(cx) };
         let answer = if !is_taken {
             FAILURE(self.partition.no_leader())
         } else if self.unapplied.is_full() && request.is_write() {
@@ -316,6 +317,19 @@ impl<T: Token> Service<T> for Queues<T> {
         &mut self.machine
     }
 
+    fn request(&mut self, token: T, request: ServiceRequest, cx: &mut Context<'_, T>) -> bool {
+        self.set_protocol(cx.protocol);
+        match request {
+            ServiceRequest::Queue { queue, request, .. } => self.queue_request(token, &queue, request, cx),
+            other => cx.reject_misrouted(token, &other),
+        }
+        true
+    }
+
+    fn takes_without_majority(&self, request: &ServiceRequest) -> bool {
+        matches!(request, ServiceRequest::Queue { queue, request, .. } if self.takes_as_last_primary(queue, request))
+    }
+
     fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
         let result = apply(&mut self.machine, entry, location, &mut self.partition.store)?;
         self.unapplied.remove_up_to(entry.index);
@@ -352,6 +366,7 @@ impl<T: Token> Service<T> for Queues<T> {
     }
 
     fn tick(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
+        self.set_protocol(cx.protocol);
         if !self.delivers(cx) {
             // A last primary that has learned of a later epoch may still have receivers.
             self.step_down(&self.partition.no_leader(), cx.out);

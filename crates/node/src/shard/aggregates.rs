@@ -118,7 +118,7 @@ impl<T: Token> ShardCore<T> {
 
     fn count_starting(&self) -> usize {
         self.running_partitions()
-            .filter(|group| group.id.0 <= self.groups() && group.state != GroupState::Serving)
+            .filter(|group| !self.id_of(group.id.0).is_spool() && group.state != GroupState::Serving)
             .count()
     }
 

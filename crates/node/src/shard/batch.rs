@@ -69,7 +69,7 @@ impl<T: Token> ShardCore<T> {
         for (number, submitted) in &batch.submitted {
             let (own, others) = rest.split_at(submitted.frames);
             rest = others;
-            let stream = *number < self.groups();
+            let stream = self.id_of(*number).is_streams();
             for location in own {
                 self.bulk.logged(location.length.into(), stream);
             }

@@ -49,7 +49,8 @@ impl<T: Token> ShardCore<T> {
             .or(due)
             .or_else(pressed)
             .or_else(|| {
-                let spools = reclaim.then(ready)?.filter(|g| g.id.0 > self.groups() && g.checkpoint.logged_bytes > 0);
+                let spools =
+                    reclaim.then(ready)?.filter(|g| self.id_of(g.id.0).is_spool() && g.checkpoint.logged_bytes > 0);
                 spools.max_by_key(|g| g.checkpoint.logged_bytes).map(|g| g.id)
             });
         // Compact only when no other checkpoint is due: releasing the WAL is more urgent.

@@ -4,7 +4,7 @@ use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::Surroundings;
 use crate::runtime::input::Envelope;
 use highwater_cluster::report::{Grants, NodeReportV3};
-use highwater_cluster::{NodeReport, NodeState, Peers, Placement, Spool, Topology, lease, version};
+use highwater_cluster::{NodeReport, NodeState, PartitionId, Peers, Placement, Spool, Topology, lease, version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -167,19 +167,16 @@ impl<T: Token> ShardCore<T> {
     /// The nodes that should hold a partition.
     #[must_use]
     pub fn placement(&self, number: u32) -> Placement {
-        let topology = &self.cluster.routes.topology;
-        match number.checked_sub(self.groups()) {
-            _ if !self.is_member() => Placement { voters: vec![self.cluster.node], learners: Vec::new() },
-            Some(0) => topology.control_placement(),
-            Some(spool) => Placement {
-                voters: self.cluster.spool(spool).map(|spool| spool.nodes.clone()).unwrap_or_default(),
-                learners: Vec::new(),
-            },
-            None => Placement {
-                voters: topology.groups.get(number as usize).cloned().unwrap_or_default(),
-                learners: Vec::new(),
-            },
+        if self.is_member() {
+            self.cluster.routes.topology.placement(self.id_of(number))
+        } else {
+            Placement { voters: vec![self.cluster.node], learners: Vec::new() }
         }
+    }
+
+    /// The record of the spool that a partition is, if it is one.
+    pub(super) fn spool_of(&self, number: u32) -> Option<&Spool> {
+        self.cluster.spool(self.id_of(number).as_spool()?)
     }
 
     pub(super) fn become_member(&mut self, mut addresses: BTreeMap<u64, String>) {
@@ -251,11 +248,11 @@ impl<T: Token> ShardCore<T> {
         let current = self.check_control(now, out);
         self.reconcile_partitions(current, now, out);
         self.plan_rebuilds(current, now, out);
-        let groups = self.groups();
-        if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
+        let number = self.control_number();
+        if let Some(Slot::Control(control)) = self.slots.get_mut(&number) {
             control.govern(&self.cluster.peers, now, &mut self.uncommitted_bytes);
             if control.partition.replication.has_ready() {
-                self.dirty.insert(groups);
+                self.dirty.insert(number);
             }
         }
         true
@@ -268,7 +265,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Updates this node's own entry among the peers, and queues the report for the others if it is due.
     fn publish_report(&mut self, now: Now) {
-        let grants = match self.slots.get(&self.groups()) {
+        let grants = match self.slots.get(&self.control_number()) {
             Some(Slot::Control(control)) => control.granter.grants.clone(),
             _ => Grants::default(),
         };
@@ -296,7 +293,6 @@ impl<T: Token> ShardCore<T> {
 
     /// Gives each replica the cluster's state. `current` says whether the topology can be relied on.
     fn reconcile_partitions(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
-        let groups = self.groups();
         let yielding = self.is_yielding();
         let process = self.cluster.process;
         let lease_end = lease::lease_end(&self.cluster.peers, process, self.cluster.routes.control_applied);
@@ -304,11 +300,12 @@ impl<T: Token> ShardCore<T> {
             self.release(number, out);
             // An old topology must not undo a newer placement.
             let placement = if current { self.placement(number) } else { Placement::default() };
+            let spool_number = self.id_of(number).as_spool();
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
-            let spool_number = number.saturating_sub(groups);
+
             partition.replication.reconcile(&Surroundings {
-                spool: self.cluster.spool(spool_number),
-                pending_sync: self.cluster.routes.topology.pending_sync(spool_number),
+                spool: spool_number.and_then(|spool| self.cluster.spool(spool)),
+                pending_sync: spool_number.and_then(|spool| self.cluster.routes.topology.pending_sync(spool)),
                 process,
                 lease_end,
                 partition: number,
@@ -324,7 +321,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn publish_routes(&mut self, out: &mut Vec<Output<T>>) {
-        let (topology, control_applied) = match self.slots.get(&self.groups()) {
+        let (topology, control_applied) = match self.slots.get(&self.control_number()) {
             Some(Slot::Control(control)) => {
                 (Arc::clone(&control.state.topology), control.partition.replication.status().applied)
             }
@@ -337,7 +334,7 @@ impl<T: Token> ShardCore<T> {
         let served = peers.up().flat_map(|(_, peer)| &peer.report.replicas).filter(|(_, replica)| replica.serves);
         let leaders: BTreeMap<u32, u64> =
             served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect();
-        let spools = topology.spools.active().map(|(spool, _)| self.groups() + spool);
+        let spools = topology.spools.active().map(|(spool, _)| self.number_of(PartitionId::Spool(spool)));
         let unserved = spools.filter(|number| !leaders.contains_key(number));
         let last_primaries = unserved.filter_map(|number| Some((number, peers.leader(number)?.id.node()))).collect();
         let up = peers.up().map(|(id, _)| id).collect();
@@ -352,7 +349,8 @@ impl<T: Token> ShardCore<T> {
     /// Updates readiness and the published keys. Returns whether the control replica is caught up with its leader.
     fn check_control(&mut self, now: Now, out: &mut Vec<Output<T>>) -> bool {
         let groups = self.groups();
-        let current = self.cluster.is_control_current(groups);
+        let control_number = self.control_number();
+        let current = self.cluster.is_control_current(control_number);
         if !self.is_member() {
             return current;
         }
@@ -368,12 +366,12 @@ impl<T: Token> ShardCore<T> {
             );
             out.push(Output::Unpublish);
         }
-        if cluster.routes.leaders.keys().any(|number| *number != groups) {
+        if cluster.routes.leaders.keys().any(|number| *number != control_number) {
             cluster.led_at = now.monotonic;
         }
         let recent = |at: u64| now.monotonic <= at + UNREADY_MS;
         cluster.ready = started && cluster.current_at.is_some_and(recent) && recent(cluster.led_at);
-        if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
+        if let Some(Slot::Control(control)) = self.slots.get_mut(&control_number) {
             control.set_current(cluster.current_at.is_some(), out);
         }
         current

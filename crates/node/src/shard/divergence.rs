@@ -17,13 +17,14 @@ const DIVERGED: &str = "its history differs from its group's, so it must not vot
 impl<T: Token> ShardCore<T> {
     /// Checks every replica against a node's latest report.
     pub(super) fn compare_histories(&mut self, node: u64) {
-        let groups = self.groups();
+        let stores = &self.opener.stores;
         let peers = &self.cluster.peers;
         let mut outvoted = Vec::new();
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
             let number = partition.id.0;
             let Some(other) = peers.replica(node, number).filter(|_| partition.leaving.is_none()) else { continue };
-            let comparison = Comparison { partition: number, spool: number > groups, id: partition.replica, peers };
+            let comparison =
+                Comparison { partition: number, spool: stores.id(number).is_spool(), id: partition.replica, peers };
             partition.conflicts.retain(|id| id.node() != node || *id == other.id);
             if !partition.conflicts.contains(&other.id) && comparison.conflicts_with(&partition.journal.history, other)
             {
@@ -65,7 +66,7 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn snapshot_drops_writes(&self, partition: &Partition<T>, snapshot: &Meta) -> bool {
         let own = &partition.journal.history;
         let last = own.last();
-        let spool = self.cluster.spool(partition.id.0.saturating_sub(self.groups()));
+        let spool = self.spool_of(partition.id.0);
         let expected = partition.replication.holds_lost_writes()
             || spool.is_some_and(|spool| spool.was_inherited(last.term, last.index));
         !expected && snapshot.history().contradicts(&own.summary()) && !active(Bug::UncheckedHistory)
@@ -73,7 +74,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether a copy that is to be removed may hold writes that an election gave up.
     pub(super) fn holds_dropped_writes(&self, number: u32) -> bool {
-        let spool = self.cluster.spool(number.saturating_sub(self.groups()));
+        let spool = self.spool_of(number);
         spool.zip(self.running(number)).is_some_and(|(spool, partition)| {
             spool.may_have_dropped(partition.journal.history.last().term, partition.replication.status().last)
         })

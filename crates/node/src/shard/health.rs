@@ -88,7 +88,7 @@ impl<T: Token> ShardCore<T> {
         let symptoms = Symptoms {
             node,
             peers,
-            control_voters: peers.replica(node, self.groups()).map_or(&[], |control| &control.voters),
+            control_voters: peers.replica(node, self.control_number()).map_or(&[], |control| &control.voters),
             stalled: self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS,
             disk_full: self.vitals.disk_low || self.log_room.is_some() || self.full.is_some(),
             now: now.monotonic,
@@ -172,13 +172,13 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn spool_copies(&self) -> usize {
-        self.slots.len() - self.slots.range(..=self.groups()).count()
+        self.slots.keys().filter(|number| self.id_of(**number).is_spool()).count()
     }
 
     /// Whether opening this partition would take descriptors that the WAL and the connections need.
     pub(super) fn lacks_descriptors_for(&self, number: u32) -> bool {
         self.vitals.spools_max.is_some_and(|max| {
-            number > self.groups() && !self.slots.contains_key(&number) && self.spool_copies() >= max as usize
+            self.id_of(number).is_spool() && !self.slots.contains_key(&number) && self.spool_copies() >= max as usize
         })
     }
 

@@ -26,7 +26,7 @@ pub use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, Sna
 pub use crate::runtime::input::{Answer, Input, Now, Output, Packet, Place, Proposal, ReadLocated, Routes, Token};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
-pub(crate) use crate::runtime::stores::owner;
+
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, checkpoint_spools, open_group, replay};
 
@@ -34,11 +34,12 @@ use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
+use crate::runtime::request::{Query, Request};
 use crate::runtime::service::{Context, Pending};
 use crate::services::Slot;
-use crate::services::streams::Query;
 use aggregates::Aggregates;
 use highwater_base::limits;
+use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ struct Full {
 pub struct ShardCore<T> {
     options: ShardOptions,
     opener: Arc<Opener>,
-    /// The partitions on this node, by number: stream groups, then the control group, then spools.
+    /// The partitions on this node, by [`PartitionId::number`].
     slots: BTreeMap<u32, Slot<T>>,
     cluster: cluster::Cluster,
     rebuilds: rebuild::Rebuilds,
@@ -123,7 +124,7 @@ impl<T: Token> ShardCore<T> {
         self.start_clock(now);
         for (number, slot) in &self.slots {
             if slot.running().is_none() {
-                out.push(Output::Abandon(owner(*number, self.groups())));
+                out.push(Output::Abandon(self.id_of(*number).owner()));
             }
             self.dirty.insert(*number);
         }
@@ -144,15 +145,21 @@ impl<T: Token> ShardCore<T> {
             self.aggregates.invalidate_all();
         }
         match input {
-            Input::Write { token, proposal } => self.propose(token, proposal, now, out),
-            Input::Head { token, path, at } => self.query(token, Query::Head { path, at }, now, out),
-            Input::Read { token, request } => self.query(token, Query::Read(request), now, out),
+            Input::Write { token, proposal } => self.request(token, Request::Write(proposal), now, out),
+            Input::Head { token, path, at } => self.request(token, Request::Query(Query::Head { path, at }), now, out),
+            Input::Read { token, request } => self.request(token, Request::Query(Query::Read(request)), now, out),
             Input::Early { token, path, incarnation, key } => {
-                self.query(token, Query::Early { path, incarnation, key }, now, out)
+                self.request(token, Request::Query(Query::Early { path, incarnation, key }), now, out)
             }
-            Input::Snapshot { token, question } => self.query(token, Query::Snapshot(question), now, out),
-            Input::Locate { token, path, object, range } => self.locate(token, &path, object, range, out),
-            Input::Queue { token, spool, queue, request } => self.queue(token, spool, &queue, request, now, out),
+            Input::Snapshot { token, question } => {
+                self.request(token, Request::Query(Query::Snapshot(question)), now, out)
+            }
+            Input::Locate { token, path, object, range } => {
+                self.request(token, Request::Locate { path, object, range }, now, out)
+            }
+            Input::Queue { token, spool, queue, request } => {
+                self.request(token, Request::Queue { spool, queue, request }, now, out)
+            }
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
@@ -239,7 +246,9 @@ impl<T: Token> ShardCore<T> {
     ) -> Result<(), String> {
         let may_write = self.may_write_own_record();
         let may_free = self.may_free_space();
-        let control = number == self.groups();
+        let is_member = self.is_member();
+        let protocol = self.routes().topology.version();
+        let control = self.id_of(number) == PartitionId::Control;
         let service = self.slots.get_mut(&number).and_then(Slot::service_mut);
         let Some(service) = service.filter(|service| service.partition().is_running()) else { return Ok(()) };
         let applied = |partition: &Partition<T>| control.then(|| partition.replication.status().applied);
@@ -248,7 +257,8 @@ impl<T: Token> ShardCore<T> {
         let outputs = out.len();
         let uncommitted = &mut self.uncommitted_bytes;
         let may_expire = self.vitals.clock.may_expire();
-        let mut cx = Context { now, uncommitted, waiters_left, may_write, may_free, may_expire, out };
+        let mut cx =
+            Context { now, uncommitted, waiters_left, may_write, may_free, may_expire, is_member, protocol, out };
         let changed = service.turn(&mut self.next, &mut cx)?;
         if changed || waiting != service.waiting() {
             self.aggregates.invalidate();
@@ -282,16 +292,22 @@ impl<T: Token> ShardCore<T> {
         self.ticks += 1;
         self.bulk.tick();
         let protocol = self.routes().topology.version();
-        for slot in self.slots.values_mut() {
-            if let Slot::Queues(queues) = slot {
-                queues.set_protocol(protocol);
-            }
-        }
+        let is_member = self.is_member();
         let may_write = self.may_write_own_record();
         let may_free = self.may_free_space();
         let may_expire = self.vitals.clock.may_expire();
         let uncommitted = &mut self.uncommitted_bytes;
-        let mut cx = Context { now, uncommitted, waiters_left: &mut 0, may_write, may_free, may_expire, out };
+        let mut cx = Context {
+            now,
+            uncommitted,
+            waiters_left: &mut 0,
+            may_write,
+            may_free,
+            may_expire,
+            is_member,
+            protocol,
+            out,
+        };
         for service in
             self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().is_running())
         {
@@ -347,7 +363,19 @@ impl<T: Token> ShardCore<T> {
         self.slots.values().filter_map(Slot::running)
     }
 
-    /// How many groups the streams have, which is also the number of the control group.
+    pub(crate) fn id_of(&self, number: u32) -> PartitionId {
+        self.opener.stores.id(number)
+    }
+
+    pub(crate) fn number_of(&self, id: PartitionId) -> u32 {
+        id.number(self.groups())
+    }
+
+    fn control_number(&self) -> u32 {
+        self.number_of(PartitionId::Control)
+    }
+
+    /// How many groups the streams have.
     fn groups(&self) -> u32 {
         self.opener.stores.groups
     }

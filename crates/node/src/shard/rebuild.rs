@@ -9,7 +9,7 @@ use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use highwater_base::random::SplitMix;
 use highwater_base::{GroupId, NodeId, Random as _};
-use highwater_cluster::ReplicaId;
+use highwater_cluster::{PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl<T: Token> ShardCore<T> {
                 "this node has less data than it confirmed earlier: its disk was restored or cloned. The affected replicas are rebuilt from other nodes"
             );
         }
-        if number > self.groups() {
+        if self.id_of(number).is_spool() {
             // It may turn out to be the spool's last copy.
             self.begin_leaving(number, ROLLED_BACK, None);
         } else {
@@ -92,8 +92,8 @@ impl<T: Token> ShardCore<T> {
 
     /// `current` says whether the topology can be relied on.
     pub(super) fn plan_rebuilds(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
-        let spools = self.cluster.routes.topology.spools.active().map(|(spool, _)| self.groups() + spool);
-        let numbers: BTreeSet<u32> = (0..=self.groups()).chain(spools).chain(self.slots.keys().copied()).collect();
+        let listed = self.cluster.routes.topology.partitions(self.groups()).map(|id| self.number_of(id));
+        let numbers: BTreeSet<u32> = listed.chain(self.slots.keys().copied()).collect();
         for number in numbers {
             let paused = self.rebuilds.backoff.get(&number).is_some_and(|backoff| now.monotonic < backoff.until);
             if paused || self.rebuilds.running.contains_key(&number) {
@@ -123,19 +123,19 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         let node = self.cluster.node;
-        let spool = number.saturating_sub(self.groups());
-        let spools = &self.cluster.routes.topology.spools;
-        match self.cluster.spool(spool).filter(|_| current) {
+        let id = self.id_of(number);
+        let last_spool = self.cluster.routes.topology.spools.last_number;
+        match self.spool_of(number).filter(|_| current) {
             Some(spool) if spool.copies.is_empty() && spool.nodes.contains(&node) && self.running(number).is_none() => {
                 return self.create_copy(number, out);
             }
-            None if current && (1..=spools.last_number).contains(&spool) => {
+            None if current && id.as_spool().is_some_and(|spool| spool <= last_spool) => {
                 return self.close_for(number, Task::Remove { keep: Keep::Nothing }, GroupState::Starting, out);
             }
             _ => {}
         }
         let Some(leader) = self.cluster.peers.leader(number).filter(|leader| leader.id.node() != node) else { return };
-        let placed = number == self.groups() || self.placement(number).contains(node);
+        let placed = id == PartitionId::Control || self.placement(number).contains(node);
         if !placed && leader.members().all(|id| id.node() != node) {
             let disputed = self.running(number).is_some_and(|partition| !partition.conflicts.is_empty());
             if current && leader.serves && self.slots.contains_key(&number) && !disputed {
@@ -150,7 +150,7 @@ impl<T: Token> ShardCore<T> {
         }
         let wanted = match self.running(number) {
             Some(partition) => partition.replication.needs_snapshot() || self.may_repair(partition, now),
-            None => placed && leader.serves && (current || number == self.groups()),
+            None => placed && leader.serves && (current || id == PartitionId::Control),
         };
         let rebuilds = &mut self.rebuilds;
         if wanted && rebuilds.running.values().filter(|task| matches!(task, Task::Fetch { .. })).count() < FETCHES_MAX {
@@ -172,7 +172,7 @@ impl<T: Token> ShardCore<T> {
 
     /// What to keep of a spool's files that are not open and are about to be replaced or removed.
     fn closed_copy(&self, number: u32) -> Keep {
-        match self.cluster.spool(number.saturating_sub(self.groups())) {
+        match self.spool_of(number) {
             Some(spool) if self.running(number).is_none() => Keep::IfDropped(Box::new(spool.clone())),
             _ => Keep::Nothing,
         }
@@ -181,7 +181,7 @@ impl<T: Token> ShardCore<T> {
     /// The name under which a diverged copy is kept: its spool, its last epoch, and the LSNs that the spool lacks.
     fn divergent_name(&self, partition: &Partition<T>) -> String {
         let Base { term, index, .. } = partition.replication.base();
-        let spool = self.cluster.spool(partition.id.0 - self.groups());
+        let spool = self.spool_of(partition.id.0);
         let later = spool.iter().flat_map(|spool| &spool.history).filter(|past| past.epoch > term);
         let common = later.map(|past| past.lsn).min().filter(|lsn| *lsn < index).unwrap_or(0);
         let name = format!("{}-epoch-{term}-lsn-{}-{index}", partition.owner, common + 1);
@@ -204,7 +204,7 @@ impl<T: Token> ShardCore<T> {
         let stays = |id: &ReplicaId| peers.live(*id, number).is_some_and(|other| !other.corrupt || *id >= own);
         partition.corrupt_since.is_some_and(|since| now.monotonic >= since + CORRUPT_MS_MIN)
             && peers.leader(number).is_some_and(|leader| {
-                let spare = leader.voters.len() >= 3 || number > self.groups();
+                let spare = leader.voters.len() >= 3 || self.id_of(number).is_spool();
                 leader.id != own && !leader.corrupt && spare && leader.voters.iter().all(stays)
             })
     }
@@ -224,7 +224,7 @@ impl<T: Token> ShardCore<T> {
                 replay.journal.retains = self.is_member();
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
                 out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
-                let slot = Slot::start(id, owner, *replay, None, &mut self.rebuilds.random);
+                let slot = Slot::start(number, self.id_of(number), *replay, None, &mut self.rebuilds.random);
                 self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
                 self.dirty.insert(number);
             }

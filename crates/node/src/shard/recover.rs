@@ -7,8 +7,9 @@ use crate::api::GroupState;
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::journal::FRAME_BASE;
 use crate::runtime::replay::{Opener, Replay};
-use crate::runtime::stores::{Stores, owner};
-use highwater_base::{GroupId, NodeId, OwnerId, Random};
+use crate::runtime::stores::Stores;
+use highwater_base::{NodeId, OwnerId, Random};
+use highwater_cluster::PartitionId;
 use highwater_consensus::Base;
 use highwater_disk::Disk;
 use highwater_store::StoreReader;
@@ -58,11 +59,6 @@ impl Recovery<'_> {
     }
 }
 
-/// The owners of all slots, in order.
-fn owners(groups: u32) -> impl Iterator<Item = OwnerId> {
-    (0..=groups).map(move |number| owner(number, groups))
-}
-
 /// Writes the first record of every group that has none yet, and makes it durable. Once in a node's life.
 /// # Errors
 /// The log's.
@@ -73,7 +69,8 @@ pub fn bootstrap(
     groups: u32,
 ) -> Result<(), AppendError> {
     let base = Base::bootstrap(node);
-    let frames: Vec<Frame> = owners(groups)
+    let frames: Vec<Frame> = PartitionId::permanent(groups)
+        .map(PartitionId::owner)
         .filter(|owner| recovered.owners().get(owner).is_none_or(|o| o.frames == 0))
         .map(|owner| Frame { owner, kind: FRAME_BASE, position: base.index, payload: base.encode() })
         .collect();
@@ -121,27 +118,28 @@ impl<T> ShardCore<T> {
         // If the directory cannot be listed, opening each group reports it.
         let stored = opener.stores.list().unwrap_or_default();
         let logged = recovery.recovered.owners().iter().filter(|(_, found)| found.frames > 0);
-        let logged = logged.filter_map(|(owner, _)| {
-            owner.as_group().map(|id| id.0).or(owner.as_spool().and_then(|spool| spool.checked_add(groups)))
-        });
-        let required = if member { groups..=groups } else { 0..=groups };
-        let numbers: BTreeSet<u32> = required.chain(stored.iter().map(|(number, _)| *number)).chain(logged).collect();
-        let open = |number: &u32| (owner(*number, groups), open_group(recovery, &opener, *number, member));
+        let logged = logged.filter_map(|(owner, _)| PartitionId::from_owner(*owner));
+        let required = PartitionId::permanent(groups).filter(|id| !member || *id == PartitionId::Control);
+        let mut numbers = BTreeSet::from_iter(required.chain(logged).map(|id| id.number(groups)));
+        numbers.extend(stored.iter().map(|(number, _)| *number));
+        let open = |number: &u32| (opener.stores.owner(*number), open_group(recovery, &opener, *number, member));
         let mut replays: BTreeMap<_, _> = numbers.iter().map(open).collect();
         let segment_newest = replay(recovery.recovered, &mut replays);
 
         let mut slots = BTreeMap::new();
         let mut readers = Vec::new();
         let mut failures = BTreeMap::<_, Vec<_>>::new();
-        for (number, (owner, replay)) in numbers.into_iter().zip(replays) {
+        for number in numbers {
+            let id = opener.stores.id(number);
+            let Some(replay) = replays.remove(&id.owner()) else { continue };
             let started = replay.and_then(|replay| {
                 let Some(mut replay) = replay else { return Ok((Slot::Down(GroupState::Starting), None)) };
                 check_replayed(recovery, &opener, &mut replay, member)?;
                 let reader = replay.store.reader(log.clone());
-                Ok((Slot::start(GroupId(number), owner, replay, recovery.mark, random)?, Some(reader)))
+                Ok((Slot::start(number, id, replay, recovery.mark, random)?, Some(reader)))
             });
             let (slot, reader) = started.unwrap_or_else(|reason| {
-                failures.entry(reason.clone()).or_default().push(owner.to_string());
+                failures.entry(reason.clone()).or_default().push(id.owner().to_string());
                 (Slot::Down(GroupState::Damaged(reason)), None)
             });
             slots.insert(number, slot);
@@ -213,7 +211,7 @@ pub(crate) fn open_group(
     let unreadable = |error| format!("cannot read {}: {error}", stores.root.display());
     let directory = match stores.current(number).map_err(unreadable)? {
         Some(directory) => directory,
-        None if member || number > recovery.groups => return Ok(None),
+        None if member || stores.id(number).is_spool() => return Ok(None),
         None => stores.path(number, 0),
     };
     if recovery.mark.is_none() && stores.is_retired(&directory).map_err(unreadable)? {
@@ -234,9 +232,10 @@ pub(crate) fn open_group(
 pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
     let opener = recovery.opener(log);
     let stored = opener.stores.list().unwrap_or_default();
-    let spools =
-        BTreeSet::from_iter(stored.iter().map(|(number, _)| *number).filter(|number| *number > recovery.groups));
-    let open = |number: u32| (owner(number, recovery.groups), open_group(recovery, &opener, number, true));
+    let spools = BTreeSet::from_iter(
+        stored.iter().map(|(number, _)| *number).filter(|number| opener.stores.id(*number).is_spool()),
+    );
+    let open = |number: u32| (opener.stores.owner(number), open_group(recovery, &opener, number, true));
     let mut replays = spools.into_iter().map(open).collect();
     replay(recovery.recovered, &mut replays);
     for (owner, found) in replays {

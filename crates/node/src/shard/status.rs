@@ -47,7 +47,7 @@ impl<T: Token> ShardCore<T> {
     /// The control group, for the status page.
     #[must_use]
     pub fn control_status(&self) -> GroupStatus {
-        self.group_status(self.groups())
+        self.group_status(self.control_number())
     }
 
     fn group_status(&self, number: u32) -> GroupStatus {
@@ -67,13 +67,14 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether the spool of this partition still waits for copies, or for a `numSync`, that the cluster has the nodes for.
     pub(crate) fn is_growing(&self, partition: u32, account: &str) -> bool {
-        let Some(Slot::Control(control)) = self.slots.get(&self.groups()) else { return false };
-        self.routes().topology.is_growing(partition - self.groups(), control.state.wanted_replicas(account))
+        let Some(Slot::Control(control)) = self.slots.get(&self.control_number()) else { return false };
+        let wanted = control.state.wanted_replicas(account);
+        self.id_of(partition).as_spool().is_some_and(|spool| self.routes().topology.is_growing(spool, wanted))
     }
 
     /// The keys in a member's control replica, which may be outdated.
     pub(crate) fn stored_keys(&self) -> Option<Arc<View>> {
-        match self.slots.get(&self.groups()) {
+        match self.slots.get(&self.control_number()) {
             Some(Slot::Control(control)) if self.is_member() => Some(control.logged_keys()),
             _ => None,
         }

@@ -1,13 +1,16 @@
 //! Explains why draining a node cannot finish.
 
 use crate::shard::{ShardCore, Token};
+use highwater_cluster::PartitionId;
 use highwater_cluster::health::Impairment;
 
 impl<T: Token> ShardCore<T> {
     /// The first thing that keeps a draining node's replicas from moving; `None` while they move.
     pub(super) fn drain_obstacle(&self, node: u64, groups: u32) -> Option<String> {
-        for number in (0..=groups).rev() {
-            let name = if number == groups { "the control group".to_owned() } else { format!("group {number}") };
+        for id in PartitionId::permanent(groups).rev() {
+            let number = self.number_of(id);
+            let name =
+                if id == PartitionId::Control { "the control group".to_owned() } else { format!("group {number}") };
             let status = self.partition_status(number);
             if status.leader.is_none() {
                 return Some(format!("{name} has no leader"));
@@ -20,7 +23,7 @@ impl<T: Token> ShardCore<T> {
         }
         for (number, spool) in self.routes().topology.spools.active() {
             let name = &spool.name;
-            let partition = groups + number;
+            let partition = self.number_of(PartitionId::Spool(number));
             let copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
             if !copies.contains(&node) {
                 continue;
@@ -32,8 +35,7 @@ impl<T: Token> ShardCore<T> {
                 return Some(format!("spool {name} needs {why}"));
             }
             let holds_none = |target: &&u64| self.peers().replica(**target, partition).is_none();
-            if let Some(target) =
-                spool.nodes.iter().filter(holds_none).find(|target| self.is_at_spool_limit(**target, groups))
+            if let Some(target) = spool.nodes.iter().filter(holds_none).find(|target| self.is_at_spool_limit(**target))
             {
                 return Some(format!(
                     "spool {name} needs node {target}, whose limit on open files allows no more spools"
@@ -43,8 +45,9 @@ impl<T: Token> ShardCore<T> {
         None
     }
 
-    fn is_at_spool_limit(&self, node: u64, groups: u32) -> bool {
-        let copies = self.peers().get(node).map_or(0, |peer| peer.report.replicas.range(groups + 1..).count());
+    fn is_at_spool_limit(&self, node: u64) -> bool {
+        let held = self.peers().get(node).into_iter().flat_map(|peer| peer.report.replicas.keys());
+        let copies = held.filter(|number| self.id_of(**number).is_spool()).count();
         self.peers().health(node).and_then(|health| health.spools_max).is_some_and(|max| copies >= max as usize)
     }
 

@@ -20,7 +20,7 @@ use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Input, Proposal, Routes};
 use crate::threads::{Reply, ShardMessage};
-use highwater_cluster::{Change, topology};
+use highwater_cluster::{Change, PartitionId, topology};
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -74,7 +74,8 @@ impl Handle {
             return Ok(Err(Rejection::Conflict(UPGRADE_FIRST.to_owned())));
         }
         let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
-        self.routed(self.groups(), Retry::WRITE, || Request::Topology(change.clone()), local).await
+        self.routed(self.number_of(PartitionId::Control), Retry::WRITE, || Request::Topology(change.clone()), local)
+            .await
     }
 
     /// Checks a zone before a node is admitted to it.

@@ -3,6 +3,7 @@
 use crate::api::{Impairment, Unavailable};
 use crate::handle::Handle;
 use crate::shard::{ShardCore, Token};
+use highwater_cluster::PartitionId;
 use highwater_cluster::{Node, NodeState, ReplicaId, Spool};
 use highwater_peer::LinkStatus;
 use serde::{Deserialize, Serialize};
@@ -265,9 +266,11 @@ impl Handle {
                 nodes.push(core.node_status(id, info, link, count));
             }
             let groups = Vec::from_iter((0..count).map(|id| core.partition_status(id)));
-            let control = core.partition_status(count);
+            let control = core.partition_status(core.number_of(PartitionId::Control));
             let spools = routes.topology.spools.by_number.iter();
-            let spools = Vec::from_iter(spools.map(|(number, spool)| core.spool_summary(count + number, spool)));
+            let spools = Vec::from_iter(
+                spools.map(|(number, spool)| core.spool_summary(core.number_of(PartitionId::Spool(*number)), spool)),
+            );
             let impaired = nodes.iter().any(|node| node.info.state != NodeState::Removed && node.impairment.is_some());
             let healthy = !impaired
                 && control.healthy

@@ -29,8 +29,7 @@ impl Handle {
     /// If the partition has no leader.
     pub async fn replace_corrupt_leader(&self, name: &str) -> Result<bool, Unavailable> {
         let routes = self.routes();
-        let named =
-            routes.leaders.iter().find(|(number, _)| crate::shard::owner(**number, self.groups()).to_string() == name);
+        let named = routes.leaders.iter().find(|(number, _)| self.id_of(**number).owner().to_string() == name);
         let (Some((&partition, &leader)), Some(network)) = (named, self.forwarding()) else { return Ok(false) };
         let remote = |node| async move {
             if network.transport.version(node) < Some(V3) {

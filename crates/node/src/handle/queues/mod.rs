@@ -20,6 +20,7 @@ use crate::api::usage::LimitReached;
 use crate::api::{Durability, Unavailable};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
+use highwater_cluster::PartitionId;
 use highwater_cluster::version::V4;
 use highwater_cluster::{Rejection, SpoolChange};
 use highwater_queue::api::Manage;
@@ -86,7 +87,9 @@ impl Handle {
         match self.shared.routes.borrow().topology.spools.of_queue(account, queue) {
             Some(spool) => Ok(spool),
             None if self.ready() => Err(Error::QueueNotFound.into()),
-            None => Err(QueueError::Control(Unavailable::NoLeader { group: self.groups() }.into())),
+            None => {
+                Err(QueueError::Control(Unavailable::NoLeader { group: self.number_of(PartitionId::Control) }.into()))
+            }
         }
     }
 

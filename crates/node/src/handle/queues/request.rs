@@ -10,6 +10,7 @@ use crate::network::CallError;
 use crate::read_budget::ClientId;
 use crate::shard::Input;
 use crate::threads::Reply;
+use highwater_cluster::PartitionId;
 use highwater_cluster::version::V4;
 use highwater_queue::api::{Receive, Settle};
 use highwater_queue::format::Version1;
@@ -92,7 +93,7 @@ impl Handle {
         let retry = if request.is_write() { Retry { timeout: confirm_wait, ..Retry::WRITE } } else { Retry::READ };
         let remote = |node| self.forward_to(node, spool, queue, remaining(request, began).into_owned());
         let local = || async move { self.queue_here(spool, queue, &remaining(request, began)).await };
-        let partition = self.groups() + spool;
+        let partition = self.number_of(PartitionId::Spool(spool));
         // Also on a single node, which elects itself after every start.
         let attempts = self.at_leader(partition, retry, remote, local);
         let Request::Receive(receive) = request else { return attempts.await };

@@ -5,6 +5,7 @@ use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
 use crate::services::control::plan_replicas;
 use crate::shard::{ShardCore, Token};
+use highwater_cluster::PartitionId;
 use highwater_cluster::growth::{DEFAULT_REPLICAS, default_sync};
 use highwater_cluster::health::Health;
 use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
@@ -190,7 +191,7 @@ impl Handle {
             let activation = self.query_core(move |core| core.activation(number)).await??;
             self.change_spool(activation).await?;
             drop(guard);
-            let partition = self.groups() + number;
+            let partition = self.number_of(PartitionId::Spool(number));
             let mut routes = self.shared.routes.subscribe();
             let has_primary = routes.wait_for(|routes| routes.leaders.contains_key(&partition));
             // The spool exists even if its first election takes longer.
@@ -241,12 +242,12 @@ impl Handle {
     /// # Errors
     /// `Spool` after a shutdown.
     pub async fn spools(&self, account: &str) -> Result<Vec<SpoolStatus>, QueueError> {
-        let groups = self.groups();
         let default = self.default_spool(account);
         let listed = self.query_core(move |core| {
             let spools = core.routes().topology.spools.of_account(&default.account);
+            let partition = |spool| core.number_of(PartitionId::Spool(spool));
             let mut spools =
-                Vec::from_iter(spools.map(|(number, spool)| core.spool_status(groups + number, spool.clone())));
+                Vec::from_iter(spools.map(|(number, spool)| core.spool_status(partition(number), spool.clone())));
             if spools.iter().all(|status| status.spool.name != DEFAULT_SPOOL) {
                 spools.push(core.spool_status(u32::MAX, default));
             }

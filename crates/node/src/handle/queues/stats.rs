@@ -4,6 +4,7 @@ use super::SpoolStatus;
 use crate::api::Unavailable;
 use crate::api::usage::Count;
 use crate::handle::Handle;
+use highwater_cluster::PartitionId;
 use highwater_control::{PerResource, Resource};
 use highwater_queue::api::Description;
 use highwater_queue::{Request, Response};
@@ -20,10 +21,10 @@ impl Handle {
     /// # Errors
     /// After a shutdown.
     pub async fn active_spools(&self) -> Result<BTreeMap<u32, SpoolStatus>, Unavailable> {
-        let groups = self.groups();
         self.query_core(move |core| {
             let active = core.routes().topology.spools.active();
-            active.map(|(number, spool)| (number, core.spool_status(groups + number, spool.clone()))).collect()
+            let partition = |spool| core.number_of(PartitionId::Spool(spool));
+            active.map(|(number, spool)| (number, core.spool_status(partition(number), spool.clone()))).collect()
         })
         .await
     }
@@ -76,7 +77,8 @@ impl Handle {
     /// The queues of these spools, by spool and name. Leaves out a spool whose primary is missing or silent.
     pub async fn describe_queues(&self, spools: BTreeSet<u32>) -> BTreeMap<u32, BTreeMap<String, Description>> {
         let (routes, mut calls) = (self.routes(), JoinSet::new());
-        for spool in spools.into_iter().filter(|spool| routes.leaders.contains_key(&(self.groups() + spool))) {
+        let has_primary = |spool: &u32| routes.leaders.contains_key(&self.number_of(PartitionId::Spool(*spool)));
+        for spool in spools.into_iter().filter(has_primary) {
             let handle = self.clone();
             calls.spawn(async move {
                 let served = tokio::time::timeout(TIMEOUT, handle.in_spool(spool, "", &Request::List, TIMEOUT)).await;

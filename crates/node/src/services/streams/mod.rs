@@ -10,14 +10,15 @@ mod wait;
 
 pub use feed::Changes;
 pub(crate) use machine::StreamState;
-pub(crate) use read::{PendingRead, Query};
+pub(crate) use read::PendingRead;
 
 use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output, Token};
+use crate::runtime::input::{Answer, Now, Output, Place, Token};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::StateMachine;
+use crate::runtime::request::{Query, Request};
 use crate::runtime::service::{Applied, Context, Service};
 use highwater_base::Millis;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
@@ -65,13 +66,13 @@ impl<T> Streams<T> {
     }
 
     /// Gives a record the leader's time, which does not go back when a node with a slower clock takes over.
-    pub fn stamp(&mut self, record: &mut [u8], now: Now) {
+    fn stamp(&mut self, record: &mut [u8], now: Now) {
         self.clock = self.clock.max(now.wall);
         Command::restamp(&mut record[ENTRY_HEADER_BYTES..], self.clock);
     }
 
     /// Takes a read. Returns whether a turn is due.
-    pub fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
+    fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
         match pending.question {
             Query::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
             _ => self.enqueue_read(pending),
@@ -108,6 +109,25 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn machine(&mut self) -> &mut dyn StateMachine {
         &mut self.state
+    }
+
+    fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
+        match request {
+            Request::Write(mut proposal) => {
+                if let Place::Stream(path) = &proposal.place {
+                    // The stream is loaded while the WAL is synced.
+                    self.prefetch(path);
+                }
+                if cx.is_member {
+                    self.stamp(&mut proposal.record, cx.now);
+                }
+                self.partition.propose_write(token, proposal, cx.uncommitted, cx.out);
+            }
+            Request::Query(question) => return self.query(PendingRead { token, question }, cx.now, cx.out),
+            Request::Locate { object, range, .. } => self.locate_object(token, object, range, cx.out),
+            other => cx.reject_misrouted(token, &other),
+        }
+        true
     }
 
     fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {

@@ -8,32 +8,14 @@ use super::Streams;
 use super::cache::Parked;
 use super::wait::Waiter;
 use crate::api::json;
-use crate::api::snapshot::SnapshotQuestion;
+use crate::runtime::request::Query;
+
 use crate::api::{ReadRequest, Unavailable, WriteAnswer};
 use crate::runtime::input::{Answer, Now, Output, ReadLocated};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;
 use highwater_stream::{ProducerKey, ReadFrom, ReadScope, Refusal};
 use std::collections::BTreeMap;
-
-/// A read-only query.
-pub(crate) enum Query {
-    Head { path: String, at: Millis },
-    Read(ReadRequest),
-    Early { path: String, incarnation: Incarnation, key: ProducerKey },
-    Snapshot(SnapshotQuestion),
-}
-
-impl Query {
-    /// The stream that it is about.
-    pub fn path(&self) -> &str {
-        match self {
-            Self::Head { path, .. } | Self::Early { path, .. } => path,
-            Self::Read(request) => &request.path,
-            Self::Snapshot(question) => &question.path,
-        }
-    }
-}
 
 /// A query and its reply handle.
 pub(crate) struct PendingRead<T> {
@@ -43,12 +25,7 @@ pub(crate) struct PendingRead<T> {
 
 impl<T> PendingRead<T> {
     pub fn refuse(self, why: Unavailable) -> Output<T> {
-        let answer = match self.question {
-            Query::Head { .. } => Answer::Head(Err(why)),
-            Query::Read(_) => Answer::Read(Err(why)),
-            Query::Early { .. } => Answer::Early(Err(why)),
-            Query::Snapshot(_) => Answer::Snapshot(Err(why)),
-        };
+        let answer = self.question.failure()(why);
         Output::Answer(self.token, answer)
     }
 }

@@ -1,0 +1,119 @@
+//! The identity of a partition.
+//!
+//! Packets, reports and errors name a partition by a number: stream groups come first, then the control group, then the
+//! spools. Only this module knows that order.
+
+use highwater_base::{GroupId, OwnerId};
+
+/// A replicated log with its store and its service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartitionId {
+    /// A Raft group of streams.
+    Streams(u32),
+    /// The control group.
+    Control,
+    /// A spool, by its number, which starts at 1.
+    Spool(u32),
+}
+
+impl PartitionId {
+    /// The partition with this number, in a cluster of `groups` stream groups.
+    #[must_use]
+    pub fn from_number(number: u32, groups: u32) -> Self {
+        match number.checked_sub(groups) {
+            None => Self::Streams(number),
+            Some(0) => Self::Control,
+            Some(spool) => Self::Spool(spool),
+        }
+    }
+
+    /// Its number in a cluster of `groups` stream groups.
+    #[must_use]
+    pub fn number(self, groups: u32) -> u32 {
+        match self {
+            Self::Streams(group) => group,
+            Self::Control => groups,
+            Self::Spool(spool) => groups.saturating_add(spool),
+        }
+    }
+
+    /// The partitions that every cluster has: the stream groups, then the control group.
+    pub fn permanent(groups: u32) -> impl DoubleEndedIterator<Item = Self> {
+        (0..groups).map(Self::Streams).chain([Self::Control])
+    }
+
+    /// The partition that owns these WAL frames, if any does.
+    #[must_use]
+    pub fn from_owner(owner: OwnerId) -> Option<Self> {
+        if owner == OwnerId::CONTROL {
+            return Some(Self::Control);
+        }
+        let streams = owner.as_group().map(|group| Self::Streams(group.0));
+        streams.or(owner.as_spool().map(Self::Spool))
+    }
+
+    /// The owner of its WAL frames and data files. Its text is the name of the partition's directory.
+    #[must_use]
+    pub fn owner(self) -> OwnerId {
+        match self {
+            Self::Streams(group) => OwnerId::group(GroupId(group)),
+            Self::Control => OwnerId::CONTROL,
+            Self::Spool(spool) => OwnerId::spool(spool),
+        }
+    }
+
+    /// The partition with this name, such as `g3`, `control` or `s1`.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        let id = match name.split_at_checked(1)? {
+            ("g", group) => Self::Streams(group.parse().ok()?),
+            ("s", spool) => Self::Spool(spool.parse().ok()?),
+            _ => Self::Control,
+        };
+        (id.owner().to_string() == name).then_some(id)
+    }
+
+    /// Its spool number, if it is a spool.
+    #[must_use]
+    pub fn as_spool(self) -> Option<u32> {
+        if let Self::Spool(spool) = self { Some(spool) } else { None }
+    }
+
+    /// Whether it is a spool, which is replicated by primary-copy and not by Raft.
+    #[must_use]
+    pub fn is_spool(self) -> bool {
+        matches!(self, Self::Spool(_))
+    }
+
+    /// Whether it is a stream group.
+    #[must_use]
+    pub fn is_streams(self) -> bool {
+        matches!(self, Self::Streams(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Numbers are on the wire and names are on disk, so neither may change.
+    #[test]
+    fn numbers_and_names_are_stable() {
+        let known = [
+            (PartitionId::Streams(0), 0, "g0"),
+            (PartitionId::Streams(15), 15, "g15"),
+            (PartitionId::Control, 16, "control"),
+            (PartitionId::Spool(1), 17, "s1"),
+        ];
+        for (id, number, name) in known {
+            assert_eq!(id.number(16), number);
+            assert_eq!(id.owner().to_string(), name);
+            assert_eq!(PartitionId::from_number(number, 16), id);
+            assert_eq!(PartitionId::from_name(name), Some(id));
+            assert_eq!(PartitionId::from_owner(id.owner()), Some(id));
+        }
+        for name in ["", "g", "g01", "s+1", "lost+found", "control.1"] {
+            assert_eq!(PartitionId::from_name(name), None, "{name}");
+        }
+    }
+}

@@ -10,10 +10,13 @@ use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, is_transient
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, Asked};
 use serde_json::{Value, json};
+use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
+/// How long a relay may be silent. `pds announce` waits ten seconds for this server, which must respond before that.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(7);
 /// Characters that are kept of a relay's text, which reaches terminals and logs.
 const TEXT_CHARS_MAX: usize = 200;
 
@@ -62,7 +65,7 @@ impl Relays {
             url: url.clone(),
             known: Known { monitor: monitor.clone(), ..Known::default() }.into(),
         };
-        let options = Options { token: TokenSource::none(), ..Options::from_environment() };
+        let options = Options { token: TokenSource::none(), patience: RELAY_TIMEOUT, ..Options::from_environment() };
         Self {
             relays: settings.relays.iter().map(relay).collect(),
             host,
@@ -209,7 +212,11 @@ impl Announcer for Relays {
             let message = Some(format!("crawl requested {} s ago; use --force to repeat", ago / 1_000));
             Asked { url: relay.url.clone(), outcome: "recent", message }
         };
-        self.relays.iter().map(announce).collect()
+        // All at once, so that silent relays do not add up.
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter(self.relays.iter().map(|relay| scope.spawn(move || announce(relay))));
+            threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+        })
     }
 
     fn relays(&self) -> Value {

@@ -230,3 +230,18 @@ fn half_the_relay_budget_logs_one_warning() {
         wait_for("the number of warnings", || (count() == warnings).then_some(()));
     }
 }
+
+/// Regression: the command timed out on its own server, which was waiting for a relay.
+#[test]
+fn announce_reports_silent_relays() {
+    let folder = folder();
+    let relay = Relay::start();
+    let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let urls = silent.each_ref().map(|listener| format!("http://{}", listener.local_addr().expect("an address")));
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.options[1] = format!("{},{}", urls.join(","), relay.url);
+    server.restart();
+    let ran = highwater(["pds", "announce", "--json", "--url", &super::base(&server)]);
+    let report: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("a report");
+    assert_eq!([0, 1, 2].map(|index| &report["relays"][index]["outcome"]), ["failed", "failed", "asked"]);
+}

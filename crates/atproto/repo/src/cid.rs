@@ -119,6 +119,25 @@ impl FromStr for Cid {
     }
 }
 
+/// Whether `text` is a version 1 CID in base32, with any codec and hash function.
+pub(crate) fn is_version_1(text: &str) -> bool {
+    let decoded = text.strip_prefix(PREFIX).and_then(|digits| BASE32.decode(digits.as_bytes()).ok());
+    let Some([VERSION, fields @ ..]) = decoded.as_deref() else { return false };
+    let digest = || {
+        let (_codec, rest) = split_varint(fields)?;
+        let (_hash_function, rest) = split_varint(rest)?;
+        split_varint(rest)
+    };
+    digest().is_some_and(|(length, digest)| length == digest.len() as u64)
+}
+
+/// Reads an unsigned varint, which has at most nine bytes.
+fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let last = bytes.iter().take(9).position(|byte| byte & 0x80 == 0)?;
+    let (varint, rest) = bytes.split_at(last + 1);
+    Some((varint.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)), rest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,6 +153,20 @@ mod tests {
         let raw = Cid::of(Codec::Raw, b"bytes");
         assert_eq!(raw.to_string().parse(), Ok(raw));
         assert!(raw.names(b"bytes") && !raw.names(b"other"));
+    }
+
+    #[test]
+    fn version_1_allows_any_codec_and_hash_but_no_wrong_length() {
+        let text = |bytes: &[&[u8]]| format!("b{}", BASE32.encode(&bytes.concat()));
+        let dag_json_blake2b = [1, 0xa9, 0x02, 0xa0, 0xe4, 0x02, 32];
+        assert!(is_version_1(TEXT) && is_version_1(&text(&[&dag_json_blake2b, &[7; 32]])));
+        for length in [0, 31, 33] {
+            assert!(!is_version_1(&text(&[&dag_json_blake2b, &vec![7; length]])), "{length}");
+        }
+        for other in ["", "b", "undefined", &TEXT[..TEXT.len() - 3], &TEXT.to_uppercase(), &text(&[&[1], &[0xff; 40]])]
+        {
+            assert!(!is_version_1(other), "{other}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Loads the lexicons that records are validated against.
 
 use highwater_repo::lexicon::{Catalog, Document};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -25,12 +26,32 @@ fn at<E: ToString>(path: &Path) -> impl Fn(E) -> LoadError {
 #[must_use]
 pub fn built_in() -> Arc<Catalog> {
     static CATALOG: LazyLock<Arc<Catalog>> = LazyLock::new(|| {
-        let documents = serde_json::from_str::<Vec<_>>(include_str!(concat!(env!("OUT_DIR"), "/lexicons.json")));
+        let documents = serde_json::from_str(include_str!(concat!(env!("OUT_DIR"), "/lexicons.json")));
+        let mut documents = documents.expect("the built-in lexicons are JSON");
+        update(&mut documents);
         let mut catalog = Catalog::default();
-        documents.expect("the built-in lexicons are valid").into_iter().for_each(|document| catalog.add(document));
+        for document in documents {
+            catalog.add(serde_json::from_value(document).expect("the built-in lexicons are valid"));
+        }
         Arc::new(catalog)
     });
     Arc::clone(&CATALOG)
+}
+
+/// Applies the rules that were published after the newest package of lexicon files. Review them when it is upgraded.
+fn update(documents: &mut Vec<Value>) {
+    if let Some(video) = documents.iter_mut().find(|document| document["id"] == "app.bsky.embed.video") {
+        let fields = &mut video["defs"]["main"]["properties"];
+        fields["alt"] = json!({ "type": "string" });
+        fields["video"]["maxSize"] = 300_000_000.into();
+    }
+    let field = "hideFromAlgorithmicRecommendations";
+    let record = json!({ "type": "object", "required": [field], "properties": { field: { "type": "boolean" } } });
+    documents.push(json!({
+        "lexicon": 1,
+        "id": "app.bsky.actor.contentVisibilityDeclaration",
+        "defs": { "main": { "type": "record", "key": "literal:self", "record": record } },
+    }));
 }
 
 /// The built-in lexicons, overridden by every `.json` file in a folder and its subfolders.

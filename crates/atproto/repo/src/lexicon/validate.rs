@@ -2,7 +2,7 @@
 
 use super::schema::{Definitions, Format, Object, Schema, Text};
 use crate::data::Map;
-use crate::{Tid, Value, syntax};
+use crate::{Tid, Value, cid, syntax};
 use std::fmt::{Debug, Display};
 use thiserror::Error;
 use unicode_segmentation::UnicodeSegmentation as _;
@@ -141,7 +141,7 @@ fn string(rules: &Text, text: &String) -> Checked {
     let (valid, expected) = match format {
         Format::AtIdentifier => (syntax::is_at_identifier(text), "a handle or DID"),
         Format::AtUri => (syntax::is_at_uri(text), "an AT URI"),
-        Format::Cid => (syntax::is_cid_text(text), "a CID"),
+        Format::Cid => (cid::is_version_1(text), "a CID"),
         Format::Datetime => (syntax::is_datetime(text), "a datetime with a time zone, such as 2026-01-31T12:00:00Z"),
         Format::Did => (syntax::is_did(text), "a DID"),
         Format::Handle => (syntax::is_handle(text), "a handle"),

@@ -61,3 +61,33 @@ fn an_operator_adds_lexicons_from_a_folder() {
     assert!(save("._note.json", "no name").is_ok() && save("README.md", "no name").is_ok());
     assert!(save("copy.json", "#main").expect_err("a duplicate").contains("also defined in"));
 }
+
+#[test]
+fn built_in_lexicons_follow_the_published_rules() {
+    const CID: &str = "bafyreiclp443lavogvhj3d2ob2cxbfuscni2k5jk7bebjzg7khl3esabwq";
+    const BLOB: &str = "bafkreiclp443lavogvhj3d2ob2cxbfuscni2k5jk7bebjzg7khl3esabwq";
+    let server = Server::start();
+    let account = server.account();
+    let now = "2026-01-01T00:00:00Z";
+    let like =
+        |cid: &str| json!({ "subject": { "uri": "at://a.test/app.bsky.feed.post/a", "cid": cid }, "createdAt": now });
+    let video = |size: u64| {
+        let video = json!({ "$type": "blob", "ref": { "$link": BLOB }, "mimeType": "video/mp4", "size": size });
+        json!({ "text": "", "createdAt": now, "embed": { "$type": "app.bsky.embed.video", "video": video, "alt": "a".repeat(11_000) } })
+    };
+    let visibility = "app.bsky.actor.contentVisibilityDeclaration";
+    for (collection, record, expected) in [
+        ("app.bsky.feed.like", like(CID), "valid"),
+        ("app.bsky.feed.like", like("undefined"), "InvalidRequest"),
+        // Blobs are looked up after validation.
+        (POST, video(300_000_000), "BlobNotFound"),
+        (POST, video(300_000_001), "InvalidRequest"),
+        (visibility, json!({}), "InvalidRequest"),
+        (visibility, json!({ "hideFromAlgorithmicRecommendations": true }), "valid"),
+    ] {
+        let rkey = (collection == visibility).then_some("self");
+        let input = json!({ "repo": account.did.as_str(), "collection": collection, "rkey": rkey, "record": record });
+        let body = server.write(&account, "createRecord", &input).json();
+        assert_eq!(body.get("error").unwrap_or(&body["validationStatus"]), expected, "{collection}: {body}");
+    }
+}

@@ -30,6 +30,7 @@ const QUICKSTARTS = {
     const post = await agent.post({ text: rich.text, facets: rich.facets, embed })
     assert.equal(post.validationStatus, "valid")
     await agent.like(post.uri, post.cid)
+    await agent.deletePost((await agent.post({ text: "A mistake" })).uri)
     await agent.follow(FRIEND.did)
     await agent.setAdultContentEnabled(true)
     assert.equal((await agent.getPreferences()).moderationPrefs.adultContentEnabled, true)
@@ -43,6 +44,7 @@ const QUICKSTARTS = {
     await bot.login({ identifier: handle, password })
     const images = [{ data: new Blob([PNG], { type: "image/png" }), alt: "A dot" }]
     await bot.like(await bot.post({ text: `Hello @${FRIEND.handle}`, images }))
+    await (await bot.post({ text: "A mistake" })).delete()
     await bot.follow(FRIEND.did)
     if (online) assert.equal((await once(bot, "follow"))[0].user.did, FRIEND.did)
     const { data } = await bot.agent.get("app.bsky.notification.listNotifications", { params: {} })
@@ -67,12 +69,13 @@ for (const online of [true, false]) {
     after(() => server.finish())
 
     for (const [client, quickstart] of Object.entries(QUICKSTARTS)) {
-      test(`${client} logs in, posts an image and a mention, likes, follows and reads notifications`, async () => {
+      test(`${client} logs in, posts an image and a mention, deletes a post, likes, follows and reads notifications`, async () => {
         const account = await operate(server, "account", "create")
         assert.deepEqual(await quickstart(account, online), online ? ["follow"] : [])
         const reader = new AtpAgent({ service: server.baseUrl }).com.atproto
         const stored = async (collection) => (await reader.repo.listRecords({ repo: account.did, collection })).data.records[0]
         const post = await stored("app.bsky.feed.post")
+        assert.notEqual(post.value.text, "A mistake")
         assert.equal(post.value.facets[0].features[0].did, FRIEND.did)
         const image = await reader.sync.getBlob({ did: account.did, cid: post.value.embed.images[0].image.ref.toString() })
         assert.deepEqual(Buffer.from(image.data), PNG)

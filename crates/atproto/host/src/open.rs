@@ -16,7 +16,7 @@ use crate::witness::Witnesses;
 use crate::worker::{RECORD, ShutdownGuard, Worker};
 use highwater_base::OwnerId;
 use highwater_disk::Disk;
-use highwater_pds::names::Zone;
+
 use highwater_pds::state::Effect;
 use highwater_pds::{AccountId, Record, State};
 use highwater_store::{Keep, Opening, Store, StoreReader, Visited};
@@ -92,14 +92,14 @@ impl Host {
 /// Rejects a zone in which the existing accounts would not resolve. The first account's zone is authoritative.
 fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
     let zone = zone(options)?;
-    match state.accounts.values().next().and_then(|first| Zone::of(&first.did)) {
-        Some(theirs) if theirs != zone => Err(OpenError::ZoneOther {
+    match state.accounts.values().next().and_then(|first| zone.conflict_with(&first.did)) {
+        Some(theirs) => Err(OpenError::ZoneOther {
             directory: paths.directory.clone(),
             accounts: state.accounts.len() as u64,
-            theirs: theirs.to_string(),
+            theirs,
             zone: zone.to_string(),
         }),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 

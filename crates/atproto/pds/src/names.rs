@@ -4,6 +4,7 @@
 mod tests;
 mod words;
 
+use crate::account::Account;
 use crate::state::State;
 use highwater_repo::syntax::{Did, Handle};
 use std::fmt;
@@ -112,13 +113,22 @@ impl fmt::Display for Zone {
 }
 
 impl Zone {
-    /// The zone of a DID, or `None` if Highwater could not have allocated it.
+    /// The zone of a DID, or `None` if Highwater could not have allocated it or it does not name its zone's port.
     #[must_use]
     pub fn of(did: &Did) -> Option<Self> {
         let host = did.as_str().strip_prefix("did:web:")?.replace("%3A", ":");
         // On localhost, the zone itself can be an account's DID.
         let below = if without_port(&host) == "localhost" { &host } else { host.split_once('.')?.1 };
         below.parse().ok()
+    }
+
+    /// The zone that `did` needs, as an operator would set it, if that is not this one.
+    #[must_use]
+    pub fn conflict_with(&self, did: &Did) -> Option<String> {
+        match Self::of(did) {
+            Some(theirs) => (theirs != *self).then(|| theirs.to_string()),
+            None => (did.as_str().ends_with(".localhost") && self.port.is_none()).then(|| "localhost:PORT".to_owned()),
+        }
     }
 
     /// Its host name.
@@ -141,7 +151,14 @@ impl Zone {
         format!("did:web:{host}{port}").parse().ok()
     }
 
-    /// The DID whose document is served at this host, ignoring the port. The account may not exist.
+    /// The account whose DID document is served at this host, ignoring the port.
+    #[must_use]
+    pub fn account_at<'a>(&self, state: &'a State, host: &str) -> Option<&'a Account> {
+        let with_port = self.did_at(host)?;
+        state.by_did(with_port.as_str()).or_else(|| state.by_did(did_without_port(host)?.as_str()))
+    }
+
+    /// The DID of this host, with the zone's port if it has one. See [`Self::account_at`].
     #[must_use]
     pub fn did_at(&self, host: &str) -> Option<Did> {
         let host = without_port(host).to_ascii_lowercase();
@@ -198,7 +215,10 @@ impl Zone {
         mut random: impl FnMut() -> u64,
     ) -> Result<Names, NameError> {
         // One host is never the DID of one account and the handle of another.
-        let host_taken = |host: &str| taken(host) || self.did_of_host(host).is_none_or(|did| taken(did.as_str()));
+        let host_taken = |host: &str| {
+            let dids = [self.did_of_host(host), did_without_port(host)];
+            taken(host) || dids.iter().any(|did| did.as_ref().is_none_or(|did| taken(did.as_str())))
+        };
         let handle = match handle {
             Some(text) => {
                 let handle = self.custom_handle(text).map_or_else(|| self.handle(text), Ok)?;
@@ -219,7 +239,7 @@ impl Zone {
         let did = (0..DRAWS_MAX).find_map(|_| {
             let digits = format!("{:016x}", random());
             let host = format!("{}.{}", &digits[..LABEL_DIGITS], self.host);
-            let did = self.did_of_host(&host)?;
+            let did = did_without_port(&host)?;
             (!host_taken(&host) && host != handle.as_str()).then_some(did)
         });
         Ok(Names { did: did.ok_or(NameError::Exhausted)?, handle })
@@ -236,6 +256,11 @@ impl Zone {
 #[must_use]
 pub fn is_taken(state: &State, name: &str) -> bool {
     state.by_did(name).is_some() || state.by_handle(name).is_some()
+}
+
+/// New DIDs have no port, because the SDKs cannot parse an AT URI whose DID has both a dot and a percent sign.
+fn did_without_port(host: &str) -> Option<Did> {
+    format!("did:web:{}", without_port(host).to_ascii_lowercase()).parse().ok()
 }
 
 fn without_port(host: &str) -> &str {

@@ -1,6 +1,6 @@
 //! Timestamps and their AT Protocol format.
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::{DateTime, NaiveDate, SecondsFormat, Utc};
 use std::fmt;
 
 /// Microseconds since 1970.
@@ -19,6 +19,17 @@ impl Micros {
     pub fn seconds_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0) / 1_000_000
     }
+
+    /// Whole years since a date or an RFC 3339 datetime, by the UTC calendar. 0 if it is later, and `None` if it is neither.
+    #[must_use]
+    pub fn years_since(self, earlier: &str) -> Option<u32> {
+        let earlier = match DateTime::parse_from_rfc3339(earlier) {
+            Ok(time) => time.naive_utc().date(),
+            Err(_) => earlier.parse::<NaiveDate>().ok()?,
+        };
+        let today = DateTime::from_timestamp_millis((self.0 / 1_000) as i64)?.date_naive();
+        Some(today.years_since(earlier).unwrap_or(0))
+    }
 }
 
 /// Formats as an AT Protocol datetime with milliseconds, such as `2026-01-31T12:00:00.000Z`.
@@ -32,6 +43,20 @@ impl fmt::Display for Micros {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn years_are_complete_on_the_anniversary() {
+        let march_first_2024 = Micros(1_709_251_200_000_000);
+        for (earlier, years) in [
+            ("2006-03-01T23:00:00.000Z", Some(18)),
+            ("2006-03-01T23:00:00-02:00", Some(17)),
+            ("2006-03-02", Some(17)),
+            ("2030-01-01", Some(0)),
+            ("yesterday", None),
+        ] {
+            assert_eq!(march_first_2024.years_since(earlier), years, "{earlier}");
+        }
+    }
 
     #[test]
     fn timestamp_formats_as_protocol_datetime() {

@@ -1,9 +1,11 @@
 //! The `app.bsky` methods that are served here: preferences, and what a client needs to log in without an AppView.
 
+use crate::app_texts::{FORBIDDEN_PREFERENCES, NO_PROFILE};
 use crate::auth::Scope;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::response;
+use highwater_pds::AccountId;
 use highwater_repo::data::Encoded;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,21 +15,40 @@ const PREFERENCES_BYTES_MAX: usize = 256 << 10;
 /// Holds the birth date, so app passwords neither see nor replace it. It is stored separately for that reason.
 const PERSONAL_TYPE: &str = "app.bsky.actor.defs#personalDetailsPref";
 
+/// Derived from the birth date for every session, and never stored.
+const AGE_TYPE: &str = "app.bsky.actor.defs#declaredAgePref";
+
+const GENERAL_STORE: &str = "preferences";
+const PERSONAL_STORE: &str = "preferences.personal";
+
 /// Names of the private values that a session may use.
 fn stores(scope: Scope) -> &'static [&'static str] {
-    if scope == Scope::Full { &["preferences", "preferences.personal"] } else { &["preferences"] }
+    if scope == Scope::Full { &[GENERAL_STORE, PERSONAL_STORE] } else { &[GENERAL_STORE] }
+}
+
+fn stored_preferences(call: &Call, account: AccountId, store: &str) -> Result<Vec<Value>> {
+    let stored = call.context.host.state(|state| state.private.get(account, store));
+    if stored.is_empty() {
+        return Ok(Vec::new());
+    }
+    serde_json::from_slice(&stored).map_err(|error| response::damaged(&error))
 }
 
 /// `app.bsky.actor.getPreferences`
 pub async fn get_preferences(call: Call) -> Result {
     let access = call.access()?;
-    let mut preferences = Vec::new();
-    for name in stores(access.scope) {
-        let stored = call.context.host.state(|state| state.private.get(access.account, name));
-        if !stored.is_empty() {
-            preferences
-                .extend(serde_json::from_slice::<Vec<Value>>(&stored).map_err(|error| response::damaged(&error))?);
-        }
+    let mut preferences = stored_preferences(&call, access.account, GENERAL_STORE)?;
+    // An earlier release stored whatever age a client claimed.
+    preferences.retain(|one| one["$type"] != AGE_TYPE);
+    let personal = stored_preferences(&call, access.account, PERSONAL_STORE)?;
+    let age = personal.iter().find_map(|one| call.context.host.now().years_since(one["birthDate"].as_str()?));
+    if access.scope == Scope::Full {
+        preferences.extend(personal);
+    }
+    if let Some(age) = age {
+        preferences.push(
+            json!({ "$type": AGE_TYPE, "isOverAge13": age >= 13, "isOverAge16": age >= 16, "isOverAge18": age >= 18 }),
+        );
     }
     response::secret(&json!({ "preferences": preferences }))
 }
@@ -39,13 +60,14 @@ pub async fn put_preferences(mut call: Call) -> Result {
         preferences: Vec<Value>,
     }
     let access = call.access()?;
-    let Input { preferences } = call.json_up_to(PREFERENCES_BYTES_MAX).await?;
+    let Input { mut preferences } = call.json_up_to(PREFERENCES_BYTES_MAX).await?;
     if !preferences.iter().all(|one| one["$type"].as_str().is_some_and(|kind| kind.starts_with("app.bsky."))) {
         return Err(Error::invalid("every preference needs a $type in the app.bsky namespace"));
     }
+    preferences.retain(|one| one["$type"] != AGE_TYPE);
     let (personal, general): (Vec<_>, Vec<_>) = preferences.into_iter().partition(|one| one["$type"] == PERSONAL_TYPE);
     if !personal.is_empty() && access.scope != Scope::Full {
-        return Err(Error::invalid(format!("an app password cannot set {PERSONAL_TYPE}")));
+        return Err(Error::invalid(format!("{FORBIDDEN_PREFERENCES}: {PERSONAL_TYPE} needs the account password")));
     }
     let values =
         stores(access.scope).iter().copied().zip([general, personal].map(|list| Value::from(list).to_string()));
@@ -57,7 +79,8 @@ pub async fn put_preferences(mut call: Call) -> Result {
 pub async fn get_profile(call: Call) -> Result {
     let actor = call.query.required("actor")?;
     let row = call.context.host.state(|state| state.named(actor).cloned());
-    let row = row.ok_or_else(|| Error::invalid("profile not found; accounts on other servers need pds.appview_url"))?;
+    let row =
+        row.ok_or_else(|| Error::invalid(format!("{NO_PROFILE}; accounts on other servers need pds.appview_url")))?;
     let (host, id) = (call.reads(&row), row.id);
     let record = match host {
         Ok(host) => call::reading(&call.context, move || Ok(host.record(id, "app.bsky.actor.profile/self")?)).await?,

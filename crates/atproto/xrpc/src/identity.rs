@@ -4,9 +4,9 @@
 
 use crate::services::Services;
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{Request, Response, Uri, header};
 use bytes::Bytes;
-use highwater_http::outbound::{Limits, Outbound};
+use highwater_http::outbound::{Limits, Outbound, OutboundError};
 use highwater_pds::names::is_resolvable;
 use highwater_repo::syntax::is_did;
 use lru::LruCache;
@@ -23,6 +23,7 @@ const FOUND_MS: u64 = 10 * 60_000;
 /// Short, because the owner may be editing DNS records right now.
 const FAILED_MS: u64 = 10_000;
 const ENDPOINT_BYTES_MAX: usize = 512;
+const REDIRECTS_MAX: usize = 3;
 
 /// What a name resolved to, or why it did not.
 pub(crate) type Resolved = Result<String, String>;
@@ -55,14 +56,45 @@ impl Cache {
     }
 }
 
-async fn get(client: &Outbound, url: &str) -> Result<Bytes, String> {
+async fn fetch(client: &Outbound, url: &str) -> Result<Response<Bytes>, String> {
     let request = Request::get(url).body(Body::empty()).map_err(|error| error.to_string())?;
-    let response = client.fetch(request, LOOKUP).await.map_err(|error| error.to_string())?;
+    client.fetch(request, LOOKUP).await.map_err(|error| error.to_string())
+}
+
+fn successful_body(response: Response<Bytes>) -> Result<Bytes, String> {
     if response.status().is_success() { Ok(response.into_body()) } else { Err(format!("status {}", response.status())) }
 }
 
+/// Fetches a file over HTTPS. The client checks the address of every redirect as it does the first.
+async fn get_following_redirects(client: &Outbound, mut url: String) -> Result<Bytes, String> {
+    for _ in 0..=REDIRECTS_MAX {
+        let response = fetch(client, &url).await?;
+        let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
+        let Some(location) = location else { return successful_body(response) };
+        let next = location.to_str().ok().and_then(|location| redirect_target(&url, location));
+        url = next.ok_or("it redirects to something other than an HTTPS URL")?;
+    }
+    Err(format!("it redirects more than {REDIRECTS_MAX} times"))
+}
+
+/// The HTTPS URL that a `Location` header in the response for `url` names.
+fn redirect_target(url: &str, location: &str) -> Option<String> {
+    let base: Uri = url.parse().ok()?;
+    let target = if location.starts_with("//") {
+        format!("https:{location}")
+    } else if location.starts_with('/') {
+        format!("https://{}{location}", base.authority()?)
+    } else if location.split('/').next()?.contains(':') {
+        location.to_owned()
+    } else {
+        format!("https://{}{}/{location}", base.authority()?, base.path().rsplit_once('/')?.0)
+    };
+    (target.parse::<Uri>().ok()?.scheme_str() == Some("https")).then_some(target)
+}
+
 pub(crate) async fn get_json(client: &Outbound, url: &str) -> Result<Value, String> {
-    serde_json::from_slice(&get(client, url).await?).map_err(|_| "the response is not JSON".to_owned())
+    serde_json::from_slice(&successful_body(fetch(client, url).await?)?)
+        .map_err(|_| "the response is not JSON".to_owned())
 }
 
 pub(crate) fn did(text: Option<&str>) -> Resolved {
@@ -93,7 +125,9 @@ pub(crate) async fn handle_at_domain(services: &Services, handle: &str) -> Resol
         _ => return Err("its TXT records name several DIDs".to_owned()),
     }
     let dns = records.map_or_else(|error| error.to_string(), |_| "no TXT record".to_owned());
-    let file = get(&services.outbound, &format!("https://{handle}/.well-known/atproto-did")).await;
+    let file = get_following_redirects(&services.outbound, format!("https://{handle}/.well-known/atproto-did"));
+    let file =
+        tokio::time::timeout(LOOKUP.timeout, file).await.unwrap_or_else(|_| Err(OutboundError::Timeout.to_string()));
     let found = file.and_then(|file| did(highwater_base::text::decode(file.into()).ok().as_deref().map(str::trim)));
     found.map_err(|https| format!("DNS: {dns}; HTTPS: {https}"))
 }
@@ -117,7 +151,7 @@ pub(crate) async fn endpoint(services: &Services, did: &str, id: &str) -> Resolv
     let mut listed = document["service"].as_array().into_iter().flatten();
     let service = listed.find(|service| service["id"] == format!("#{id}") || service["id"] == format!("{did}#{id}"));
     let url = service.ok_or("the DID document has no such service")?["serviceEndpoint"].as_str();
-    let uri = url.filter(|url| url.len() <= ENDPOINT_BYTES_MAX).and_then(|url| url.parse::<axum::http::Uri>().ok());
+    let uri = url.filter(|url| url.len() <= ENDPOINT_BYTES_MAX).and_then(|url| url.parse::<Uri>().ok());
     // Only the origin counts, so a document cannot steer requests to another path.
     let origin = uri.and_then(|uri| Some(format!("{}://{}", uri.scheme()?, uri.authority()?)));
     origin.ok_or_else(|| "the service endpoint is not a URL".to_owned())

@@ -6,6 +6,7 @@
 //!
 //! # Modules
 //! - [`mod@router`], [`methods`], [`error`]: routing, the method table and the error table
+//! - `app_texts`: error texts that the Bluesky app matches
 //! - [`call`], [`query`]: a request, its body and its parameters
 //! - [`context`], [`options`]: shared state, limits and timeouts
 //! - [`auth`], [`sessions`], [`jose`], [`passwords`]: authentication, sessions, tokens and password hashes
@@ -26,6 +27,7 @@
 //! `disk`, `wal` or `store`. All storage access goes through the `host` crate.
 
 mod admin;
+mod app_texts;
 mod blobs;
 mod bsky;
 mod compat;

@@ -1,5 +1,6 @@
 //! DID documents, handle resolution and the server's self-description.
 
+use crate::app_texts::UNRESOLVED_HANDLE;
 use crate::call::Call;
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
@@ -59,8 +60,7 @@ fn service(options: &Options) -> Json {
 pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> Result {
     let asked = host(&head).unwrap_or_default();
     let zone = context.host.zone();
-    let did = zone.did_at(asked);
-    let account = did.and_then(|did| context.host.state(|state| state.by_did(did.as_str()).cloned()));
+    let account = context.host.state(|state| zone.account_at(state, asked).cloned());
     let document = match account {
         Some(account) => document(&account, &context.options),
         None if is_zone(zone, asked) => {
@@ -108,7 +108,7 @@ pub async fn resolve_handle(call: Call) -> Result {
     } else {
         resolve_remote(&call.context, call.party(), &handle).await?
     };
-    let did = did.map_err(|why| Error::new(Name::HandleNotFound, format!("cannot resolve {handle}: {why}")))?;
+    let did = did.map_err(|why| Error::new(Name::HandleNotFound, format!("{UNRESOLVED_HANDLE} {handle}: {why}")))?;
     response::json(&json!({ "did": did }))
 }
 

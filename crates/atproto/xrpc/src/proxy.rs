@@ -2,7 +2,9 @@
 //!
 //! Source: atproto XRPC specification, "Service Proxying".
 
+use crate::app_texts::WRONG_METHOD;
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::identity;
 use crate::jose::SERVICE_SECONDS_MAX;
@@ -11,15 +13,20 @@ use crate::server::{is_audience, may_call, service_token};
 use crate::services::{AppView, Services};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use highwater_http::outbound::{Outbound, OutboundError};
-use highwater_repo::syntax::{is_at_uri, is_nsid};
+use highwater_repo::syntax::{is_at_uri, is_did, is_nsid};
 use http_body_util::BodyExt as _;
+use serde_json::Value;
 use std::sync::Arc;
 
 const HEADER: &str = "atproto-proxy";
 const HEADER_BYTES_MAX: usize = 512;
 const APPVIEW: &str = "bsky_appview";
+const NOTIFICATIONS: &str = "bsky_notif";
+
+/// These name their service in the body, whatever the `atproto-proxy` header says.
+const PUSH_METHODS: [&str; 2] = ["app.bsky.notification.registerPush", "app.bsky.notification.unregisterPush"];
 
 /// Everything else is dropped, including cookies and the client's address.
 const REQUEST_HEADERS: [&str; 6] = [
@@ -53,6 +60,20 @@ impl<'a> Target<'a> {
         let AppView { url, did } = services.appview.clone().ok_or_else(absent)?;
         Ok(Self { client: &services.configured, url, did })
     }
+
+    /// The service with this DID and ID, or the configured AppView if there is none.
+    async fn resolve(context: &'a Context, service: Option<(&str, &str)>) -> Result<Self> {
+        let services = &context.services;
+        let Some((did, id)) = service else { return Self::appview(services) };
+        let name = format!("{did}#{id}");
+        let url = context.identities.get(&name, context.clock.monotonic(), identity::endpoint(services, did, id)).await;
+        let url = url.map_err(|why| Error::invalid(format!("cannot resolve {name}: {why}")))?;
+        Ok(Self { client: &services.outbound, url, did: did.to_owned() })
+    }
+}
+
+fn is_appview(services: &Services, did: &str) -> bool {
+    services.appview.as_ref().is_some_and(|own| own.did == did)
 }
 
 /// The DID and service ID of the `atproto-proxy` header.
@@ -61,6 +82,16 @@ fn requested(call: &Call) -> Result<Option<(&str, &str)>> {
     let valid = value.to_str().ok().filter(|text| text.len() <= HEADER_BYTES_MAX && is_audience(text));
     let parts = valid.and_then(|text| text.split_once('#'));
     parts.map(Some).ok_or_else(|| Error::invalid("the atproto-proxy header must have the form <did>#<service>"))
+}
+
+/// As [`requested`], but `None` for the configured AppView.
+fn other_service(call: &Call) -> Result<Option<(&str, &str)>> {
+    Ok(requested(call)?.filter(|(did, id)| *id != APPVIEW || !is_appview(&call.context.services, did)))
+}
+
+/// Whether the request or the settings name a service to forward it to.
+pub(crate) fn has_target(call: &Call) -> bool {
+    call.head.headers.contains_key(HEADER) || call.context.services.appview.is_some()
 }
 
 /// Whether a request goes to another service. `local` says that this server implements the method.
@@ -72,37 +103,32 @@ pub(crate) fn handles(call: &Call, nsid: &str, local: bool) -> Result<bool> {
         "app.bsky.actor.getPreferences" | "app.bsky.actor.putPreferences" => {
             requested(call)?.is_some_and(|(did, id)| id != APPVIEW || appview.is_some_and(|own| own.did != did))
         }
-        _ if nsid.starts_with("app.bsky.") => is_nsid(nsid) && (named || appview.is_some() || !local),
+        _ if nsid.starts_with("app.bsky.") => is_nsid(nsid) && (has_target(call) || !local),
         _ => named && !local && is_nsid(nsid),
     })
 }
 
 /// Forwards a request on behalf of its account.
-pub(crate) async fn forward(call: Call, nsid: &str) -> Result {
+pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     if ![Method::GET, Method::HEAD, Method::POST].contains(&call.head.method) {
         let error = Error::new(Name::MethodNotAllowed, "XRPC methods use GET or POST");
         return Err(error.with(header::ALLOW, HeaderValue::from_static("GET, HEAD, POST, OPTIONS")));
     }
     let context = Arc::clone(&call.context);
-    let services = &context.services;
-    let is_default =
-        |(did, id): &(&str, &str)| *id == APPVIEW && services.appview.as_ref().is_some_and(|own| own.did == *did);
-    let other = requested(&call)?.filter(|service| !is_default(service));
-    if other.is_none() {
-        Target::appview(services)?;
+    let is_push = PUSH_METHODS.contains(&nsid) && call.head.method == Method::POST;
+    if !is_push && other_service(&call)?.is_none() {
+        Target::appview(&context.services)?;
     }
     let scope = call.access()?.scope;
-    may_call(scope, Some(nsid)).map_err(|error| Error::new(Name::InvalidToken, error.message().to_owned()))?;
+    may_call(scope, Some(nsid))
+        .map_err(|error| Error::new(Name::InvalidToken, format!("{WRONG_METHOD}: {}", error.message())))?;
     let permit = context.upstream.take(call.party(), 1)?;
-    let (names, now_ms) = (&context.identities, context.clock.monotonic());
-    let target = match other {
-        None => Target::appview(services)?,
-        Some((did, id)) => {
-            let service = format!("{did}#{id}");
-            let url = names.get(&service, now_ms, identity::endpoint(services, did, id)).await;
-            let url = url.map_err(|why| Error::invalid(format!("cannot resolve {service}: {why}")))?;
-            Target { client: &services.outbound, url, did: did.to_owned() }
-        }
+    let (target, body) = if is_push {
+        read_push_request(&context, &mut call).await?
+    } else {
+        let other = other_service(&call)?;
+        let target = Target::resolve(&context, other).await?;
+        (target, streamed_body(&mut call)?)
     };
     // The AppView passes this token on to the feed generator.
     let (audience, method) = match nsid {
@@ -116,14 +142,33 @@ pub(crate) async fn forward(call: Call, nsid: &str) -> Result {
     row.may_act()?;
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;
-    send(call, nsid, &target, Some(token), permit).await
+    send(call, nsid, &target, body, Some(token), permit).await
 }
 
-/// Forwards a public read to the configured AppView, without a token.
+/// Forwards a public read to the requested service or the AppView, without a token.
 pub(crate) async fn forward_anonymously(call: Call, nsid: &str) -> Result {
     let context = Arc::clone(&call.context);
     let permit = context.lookups.take(call.party(), 1)?;
-    send(call, nsid, &Target::appview(&context.services)?, None, permit).await
+    let other = other_service(&call)?;
+    let target = Target::resolve(&context, other).await?;
+    send(call, nsid, &target, Body::empty(), None, permit).await
+}
+
+/// The notification service that a device token is for, and the body to send it.
+async fn read_push_request<'a>(context: &'a Context, call: &mut Call) -> Result<(Target<'a>, Body)> {
+    let input: Value = call.json().await?;
+    let did = input["serviceDid"].as_str().filter(|did| is_did(did));
+    let did = did.ok_or_else(|| Error::invalid("the field serviceDid must be a DID"))?;
+    let other = (!is_appview(&context.services, did)).then_some((did, NOTIFICATIONS));
+    Ok((Target::resolve(context, other).await?, input.to_string().into()))
+}
+
+fn streamed_body(call: &mut Call) -> Result<Body> {
+    let limits = call.context.services.proxy;
+    match call.head.method {
+        Method::POST => Ok(Body::new(call.take_body(limits.response_bytes_max, limits.timeout)?)),
+        _ => Ok(Body::empty()),
+    }
 }
 
 async fn feed_generator(target: &Target<'_>, feed: &str) -> Result<String> {
@@ -141,12 +186,38 @@ fn only(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> HeaderMap {
     headers.iter().filter(|(name, _)| keep(name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-async fn send(mut call: Call, nsid: &str, target: &Target<'_>, token: Option<String>, permit: Reservation) -> Result {
+/// Whether the media type is `application/json` or ends in `+json`.
+fn is_json(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    media_type == "application/json" || media_type.ends_with("+json")
+}
+
+/// The name of an error for which the other service sent only a status.
+fn name_of(status: StatusCode) -> Name {
+    match status.as_u16() {
+        401 => Name::AuthenticationRequired,
+        403 => Name::Forbidden,
+        404 => Name::NotFound,
+        413 => Name::PayloadTooLarge,
+        415 => Name::UnsupportedMediaType,
+        429 => Name::RateLimitExceeded,
+        _ if status.is_client_error() => Name::InvalidRequest,
+        501 => Name::MethodNotImplemented,
+        504 => Name::UpstreamTimeout,
+        _ => Name::UpstreamFailure,
+    }
+}
+
+async fn send(
+    call: Call,
+    nsid: &str,
+    target: &Target<'_>,
+    body: Body,
+    token: Option<String>,
+    permit: Reservation,
+) -> Result {
     let limits = call.context.services.proxy;
-    let body = match call.head.method {
-        Method::POST => Body::new(call.take_body(limits.response_bytes_max, limits.timeout)?),
-        _ => Body::empty(),
-    };
     let query = call.head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut request = Request::builder().method(&call.head.method).uri(format!("{}/xrpc/{nsid}{query}", target.url));
     if let Some(token) = token {
@@ -161,15 +232,20 @@ async fn send(mut call: Call, nsid: &str, target: &Target<'_>, token: Option<Str
         Err(error @ OutboundError::Timeout) => return Err(failed(Name::UpstreamTimeout, error.to_string())),
         Err(error) => return Err(failed(Name::UpstreamFailure, error.to_string())),
     };
-    let is_json =
-        head.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
     let status = match head.status.as_u16() {
         // Our own 500 means that a write may have been applied here.
-        500 if is_json => StatusCode::BAD_GATEWAY,
-        400.. if is_json => head.status,
-        200..300 | 429 => head.status,
+        500 => StatusCode::BAD_GATEWAY,
+        200..300 | 400.. => head.status,
         _ => return Err(failed(Name::UpstreamFailure, format!("status {}", head.status))),
     };
+    if !status.is_success() && !is_json(&head.headers) {
+        // The status stays, because clients decide by it whether to retry.
+        let mut response = failed(name_of(status), format!("status {}", head.status)).into_response();
+        *response.status_mut() = status;
+        let describes_no_body = |name: &str| RESPONSE_HEADERS.contains(&name) && !name.starts_with("content-");
+        response.headers_mut().extend(only(&head.headers, describes_no_body));
+        return Ok(response);
+    }
     let mut response = Response::new(Body::new(body.map_err(move |error| {
         let _held_until_the_body_ends = &permit;
         error

@@ -50,7 +50,7 @@ fn lift_creates_a_fresh_commit_for_the_next_write() {
 fn startup_in_another_zone_is_rejected() {
     for (theirs, others) in [
         ("pds.example", &["pds.example.net", "example.pds.example", "localhost:4437"][..]),
-        ("localhost:4437", &["localhost:4440", "pds.example"]),
+        ("localhost:4437", &["pds.example"]),
     ] {
         let settings = |zone: &str| Options { zone: zone.to_owned(), ..options() };
         let (disk, clock) = (SimDisk::new(8), SetClock::new());
@@ -64,10 +64,10 @@ fn startup_in_another_zone_is_rejected() {
         drop(server);
         for other in others {
             let refused = try_open(&disk, &clock, settings(other), 3).err().expect("it is refused").to_string();
-            for words in ["1 accounts", theirs, other, "nothing was changed", "pds.zone"] {
+            for words in ["1 accounts", &theirs.replace("4437", "PORT"), other, "nothing was changed", "pds.zone"] {
                 assert!(refused.contains(words), "{words}: {refused}");
             }
-            assert_eq!(refused.contains("a listener on 127.0.0.1:4437"), theirs == "localhost:4437", "{refused}");
+            assert_eq!(refused.contains("a listener on 127.0.0.1:PORT"), theirs == "localhost:4437", "{refused}");
         }
         let server = try_open(&disk, &clock, settings(theirs), 4).expect("it opens where its accounts are");
         assert_eq!((server.boot.frames, server.frames()), (0, frames));

@@ -126,3 +126,21 @@ fn colliding_names_are_regenerated() {
     let next = next.expect("three words are free");
     assert_eq!(next.handle.as_str().split('-').count(), first.handle.as_str().split('-').count() + 1);
 }
+
+/// Release 0.1.0 put the port into the DIDs of localhost accounts.
+#[test]
+fn only_a_did_with_a_port_binds_a_localhost_zone_to_it() {
+    let local = zone("localhost:2583");
+    let new = local.give(None, |_| false, || 7).expect("names").did;
+    assert_eq!(new.as_str(), "did:web:0000000000.localhost");
+    let old = local.did_at("0000000000.localhost").expect("in the zone");
+    assert_eq!(local.give(None, |name| name == old.as_str(), || 7), Err(NameError::Exhausted));
+    for (other, needs_of_new, needs_of_old) in [
+        ("localhost:2583", None, None),
+        ("localhost:1", None, Some("localhost:2583")),
+        ("pds.example", Some("localhost:PORT"), Some("localhost:2583")),
+    ] {
+        assert_eq!(zone(other).conflict_with(&new).as_deref(), needs_of_new, "{other}");
+        assert_eq!(zone(other).conflict_with(&old).as_deref(), needs_of_old, "{other}");
+    }
+}

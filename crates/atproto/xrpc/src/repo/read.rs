@@ -1,5 +1,6 @@
 //! Record reads: `getRecord`, `listRecords` and `describeRepo`.
 
+use crate::app_texts::NO_RECORD;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::names;
@@ -71,7 +72,7 @@ fn to_json<T: Serialize>(what: &T) -> Result<Vec<u8>> {
 /// `com.atproto.repo.getRecord`
 pub async fn get_record(call: Call) -> Result {
     let repo = call.query.required("repo")?;
-    if call.context.services.appview.is_some() && call.context.host.state(|state| state.named(repo).is_none()) {
+    if crate::proxy::has_target(&call) && call.context.host.state(|state| state.named(repo).is_none()) {
         return crate::proxy::forward_anonymously(call, "com.atproto.repo.getRecord").await;
     }
     let ((host, account), collection) = (account(&call)?, collection(&call)?);
@@ -83,7 +84,7 @@ pub async fn get_record(call: Call) -> Result {
     let path = format!("{collection}/{rkey}");
     let read = call::reading(&call.context, move || {
         let found = host.record(account.id, &path)?.filter(|(cid, _)| wanted.is_none_or(|wanted| wanted == *cid));
-        let not_found = || Error::new(Name::RecordNotFound, format!("there is no record at {path}"));
+        let not_found = || Error::new(Name::RecordNotFound, format!("{NO_RECORD} at://{}/{path}", account.did));
         let (cid, record) = found.ok_or_else(not_found)?;
         to_json(&record_view(&account.did, &path, &cid, record))
     });

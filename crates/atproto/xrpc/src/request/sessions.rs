@@ -6,6 +6,7 @@
 //! Session changes are synced to the WAL before the response. A rotation lost in a crash would invalidate the token
 //! that the client already holds.
 
+use crate::app_texts::WRONG_SCOPE;
 use crate::auth::{Access, Authenticator, Scope};
 use crate::call::{self, Call};
 use crate::context::{Context, server_did};
@@ -263,7 +264,7 @@ impl Call {
         }
         Err(Error::new(
             Name::InvalidToken,
-            "an app password cannot manage the account: log in with the account password",
+            format!("{WRONG_SCOPE}: an app password cannot manage the account; log in with the account password"),
         ))
     }
 

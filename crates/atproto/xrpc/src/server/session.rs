@@ -1,5 +1,6 @@
 //! Session methods: create, refresh, get and delete.
 
+use crate::app_texts::WRONG_LOGIN;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::limits::Whom;
@@ -79,7 +80,7 @@ pub async fn create_session(mut call: Call) -> Result {
             let passwords = &call.auth()?.passwords;
             let fits = passwords.verify(call.party(), &login.password, kept.hash.as_deref()).await?;
             let hash = kept.hash.filter(|_| fits);
-            let wrong = || Error::new(Name::AuthenticationRequired, "the name or the password is wrong");
+            let wrong = || Error::new(Name::AuthenticationRequired, WRONG_LOGIN);
             (Grant::Full, Authority::Password(hash.ok_or_else(wrong)?))
         }
     };

@@ -40,3 +40,43 @@ fn only_local_profiles_work_without_an_appview() {
     home.change(&account, highwater_host::Change::TakeDown);
     assert_eq!(profile().refused(), refused(400, "RepoTakendown"));
 }
+
+#[test]
+fn the_age_group_comes_from_the_birth_date_alone() {
+    let home = AuthServer::new();
+    let (account, owner) = home.logged_in();
+    let app = home.app_token(&account, &owner);
+    let put = |token: &str, preference: Value| {
+        home.call("app.bsky.actor.putPreferences", token, Some(json!({ "preferences": [preference] })))
+    };
+    let age = |over_16: bool| json!({ "$type": "app.bsky.actor.defs#declaredAgePref", "isOverAge13": true, "isOverAge16": over_16, "isOverAge18": over_16 });
+    let year: u32 = home.server.host.now().to_string()[..4].parse().expect("a year");
+    let born = json!({ "$type": "app.bsky.actor.defs#personalDetailsPref", "birthDate": format!("{}-01-01T00:00:00Z", year - 15) });
+    assert_eq!(put(&owner, born.clone()).status, 200);
+    assert_eq!(put(&app, age(true)).status, 200);
+    let get = |token: &str| home.call("app.bsky.actor.getPreferences", token, None).ok()["preferences"].clone();
+    assert_eq!(get(&app), json!([age(false)]));
+    assert_eq!(get(&owner), json!([born, age(false)]));
+}
+
+#[test]
+fn errors_have_the_texts_that_the_app_matches() {
+    let home = AuthServer::new();
+    let (account, owner) = home.logged_in();
+    let app = home.app_token(&account, &owner);
+    let did = account.did.as_str();
+    let personal = json!({ "preferences": [{ "$type": "app.bsky.actor.defs#personalDetailsPref" }] });
+    let gate = format!("repo={did}&collection=app.bsky.feed.threadgate&rkey=a");
+    for (response, text) in [
+        (home.server.query("com.atproto.repo.getRecord", &gate), "Could not locate record: at://"),
+        (home.server.query("app.bsky.actor.getProfile", "actor=absent.pds.test"), "Profile not found"),
+        (home.try_login(did, "wrong password"), "Invalid identifier or password"),
+        (home.call("com.atproto.server.createAppPassword", &app, Some(json!({ "name": "b" }))), "Bad token scope"),
+        (
+            home.call("app.bsky.actor.putPreferences", &app, Some(personal)),
+            "Do not have authorization to set preferences: app.bsky.actor.defs#personalDetailsPref",
+        ),
+    ] {
+        assert!(response.json()["message"].to_string().contains(text), "{}", response.json());
+    }
+}

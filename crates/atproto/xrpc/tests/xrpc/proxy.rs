@@ -35,9 +35,23 @@ fn respond(stream: impl Read + Write, heads: &mpsc::Sender<String>) -> io::Resul
         format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     };
     let service = json!({ "id": "#main", "serviceEndpoint": "https://service.test/ignored?" });
+    let push = json!({ "id": "#bsky_notif", "serviceEndpoint": "https://service.test" });
+    let moved = |location: &str| full(&format!("301 Moved\r\nlocation: {location}"), "");
+    let host = field(&head, "host: ");
     let response = match head.split([' ', '?']).nth(1).unwrap_or_default().trim_start_matches("/xrpc/com.example.") {
         "/.well-known/did.json" => {
-            full("200 OK", &json!({ "id": "did:web:service.test", "service": [service] }).to_string())
+            full("200 OK", &json!({ "id": "did:web:service.test", "service": [service, push] }).to_string())
+        }
+        "/.well-known/atproto-did" if host == "moved.test" => moved("/old/did"),
+        "/old/did" => moved("https://service.test/.well-known/atproto-did"),
+        "/.well-known/atproto-did" if host == "loop.test" => moved("atproto-did"),
+        "/.well-known/atproto-did" if host == "plain.test" => moved("http://service.test/.well-known/atproto-did"),
+        "/xrpc/com.atproto.repo.getRecord" if head.contains("rkey=far") => full("200 OK", r#"{"value":"far"}"#),
+        "/xrpc/app.bsky.notification.registerPush" | "/xrpc/app.bsky.notification.unregisterPush" => {
+            full("200 OK", &String::from_utf8_lossy(&body))
+        }
+        path if path.starts_with("status") => {
+            full(&format!("{} No\r\nretry-after: 9\r\ncontent-type: text/html", &path[6..]), "<html>")
         }
         "/.well-known/atproto-did" => full("200 OK", "\u{feff}did:web:service.test\r\n"),
         "echo" => full("200 OK\r\nset-cookie: a=b\r\natproto-repo-rev: 7", &String::from_utf8_lossy(&body)),
@@ -66,8 +80,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(allow: &[Network], timeout: Duration) -> Self {
-        let issued =
-            rcgen::generate_simple_self_signed(["service.test".into(), "impostor.test".into()]).expect("a certificate");
+        let issued = rcgen::generate_simple_self_signed(
+            ["service", "impostor", "moved", "loop", "plain"].map(|name| format!("{name}.test")),
+        )
+        .expect("a certificate");
         let mut roots = rustls::RootCertStore::empty();
         roots.add(issued.cert.der().clone()).expect("a root");
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
@@ -132,7 +148,7 @@ fn bodies_are_streamed_in_both_directions() {
 fn upstream_faults_and_limits_become_xrpc_errors() {
     let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     assert_eq!(it.call(SERVICE, "com.example.rejects", None).refused(), refused(400, "Theirs"));
-    for method in ["com.example.redirects", "com.example.large", "com.example.html"] {
+    for method in ["com.example.redirects", "com.example.large"] {
         assert_eq!(it.call(SERVICE, method, None).refused(), refused(502, "UpstreamFailure"), "{method}");
     }
     assert_eq!(
@@ -163,7 +179,9 @@ fn nothing_is_proxied_without_permission() {
     assert_eq!(it.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
     assert_eq!(it.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], it.account.did.as_str());
     it.token = it.home.app_token(&it.account, &it.token);
-    assert_eq!(it.call(SERVICE, "Chat.Bsky.convo.getLog", None).refused(), refused(400, "InvalidToken"));
+    let chat = it.call(SERVICE, "Chat.Bsky.convo.getLog", None);
+    assert_eq!(chat.refused(), refused(400, "InvalidToken"));
+    assert!(chat.json()["message"].to_string().contains("Bad token method"));
     it.home.change(&it.account, Change::Lock);
     assert_eq!(it.call(SERVICE, "com.example.echo", None).refused(), refused(401, "AccountTakedown"));
     assert_eq!(it.heads.try_iter().count(), 0);
@@ -186,5 +204,59 @@ fn handles_and_dids_are_cached_for_ten_minutes() {
         assert_eq!(it.resolve("Service.test").ok()["did"], "did:web:service.test");
         assert_eq!(it.call(SERVICE, "com.example.echo", None).status, 200);
         assert_eq!(it.heads.try_iter().filter(|head| head.contains(".well-known")).count(), lookups);
+    }
+}
+
+#[test]
+fn an_error_without_json_keeps_its_status() {
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    for (sent, status, name) in [
+        (403, 403, "Forbidden"),
+        (410, 410, "InvalidRequest"),
+        (429, 429, "RateLimitExceeded"),
+        (500, 502, "UpstreamFailure"),
+        (503, 503, "UpstreamFailure"),
+    ] {
+        let response = it.call(SERVICE, &format!("com.example.status{sent}"), None);
+        assert_eq!(response.refused(), refused(status, name));
+        assert_eq!(response.header("retry-after"), Some("9"));
+    }
+}
+
+#[test]
+fn a_remote_record_is_read_from_the_requested_service_without_a_token() {
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let get = |repo: &str| {
+        it.call(SERVICE, &format!("com.atproto.repo.getRecord?repo={repo}&collection=com.example.note&rkey=far"), None)
+    };
+    assert_eq!(get("did:web:far.test").ok()["value"], "far");
+    assert!(it.heads.try_iter().all(|head| !head.contains("authorization")));
+    assert_eq!(get(it.account.did.as_str()).refused(), refused(400, "RecordNotFound"));
+}
+
+#[test]
+fn a_push_token_goes_to_the_service_in_the_body() {
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    for method in ["app.bsky.notification.registerPush", "app.bsky.notification.unregisterPush"] {
+        let input = json!({ "serviceDid": "did:web:service.test", "token": "device" });
+        assert_eq!(it.call("did:web:impostor.test#main", method, Some(input.clone())).ok(), input);
+        let head = it.heads.try_iter().last().expect("a request");
+        let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
+        let expected = ServiceExpected { audience: "did:web:service.test", method, now: it.home.clock.seconds() };
+        token.verify(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
+        assert_eq!(
+            it.call(SERVICE, method, Some(json!({ "serviceDid": 1 }))).refused(),
+            refused(400, "InvalidRequest")
+        );
+    }
+}
+
+#[test]
+fn a_handle_follows_a_few_https_redirects() {
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    assert_eq!(it.resolve("moved.test").ok()["did"], "did:web:service.test");
+    for (handle, why) in [("loop.test", "more than 3 times"), ("plain.test", "other than an HTTPS URL")] {
+        let message = it.resolve(handle).json()["message"].to_string();
+        assert!(message.contains("Unable to resolve handle") && message.contains(why), "{message}");
     }
 }

@@ -32,25 +32,25 @@ fn unusable_settings_are_rejected_before_startup() {
     }
 }
 
-/// Regression: changing the port silently made localhost accounts unresolvable, and `health` did not report an unserved
-/// PDS.
+/// Regression: `health` did not report an unserved PDS.
 #[test]
-fn localhost_accounts_need_their_original_port() {
+fn localhost_accounts_survive_a_wrong_setting_and_a_new_port() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &["--handle", "first"]);
-    let port = server.port;
     server.kill();
-    server.port = free_port();
+    let key = folder.path().join("key");
+    highwater(["pds", "new-key", text(&key)]).ok();
+    server.options = ["--pds-encryption-file", text(&key)].map(str::to_owned).to_vec();
     server.restart();
-    let theirs = format!("localhost:{port}");
-    let words = ["1 accounts in the zone", &theirs, "nothing was changed", "restart with a listener on"];
-    highwater(["pds", "status", "--url", &base(&server)]).fails(5, &words);
+    let reason = "is not encrypted";
+    highwater(["pds", "status", "--url", &base(&server)]).fails(5, &[reason]);
     let health = highwater(["health", &base(&server), "--json"]).json();
-    assert!(health["ready"] == true && health["reason"].as_str().is_some_and(|why| why.contains(&theirs)), "{health}");
+    assert!(health["ready"] == true && health["reason"].as_str().is_some_and(|why| why.contains(reason)), "{health}");
     assert!(highwater(["health", &base(&server)]).ok().starts_with("ready; the PDS"));
     server.kill();
-    server.port = port;
+    server.options.clear();
+    server.port = free_port();
     server.restart();
     assert_eq!(operate(&server, &["account", "show", "first"])["did"], account.did);
     assert_eq!(highwater(["health", &base(&server)]).ok().trim(), "ready");

@@ -93,6 +93,19 @@ pub(super) struct NewMessage {
     /// The message expires this long after it, or its retry, is due.
     #[schema(minimum = 1, maximum = 1209600)]
     ttl_seconds: Option<u64>,
+    origin: Option<Origin>,
+}
+
+/// A position in a sender's own order, such as a row of a database's outbox. A queue stores a message only if its
+/// sequence is above all earlier ones of its source. Any other is a duplicate, whose ID is 0.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Origin {
+    #[schema(min_length = 1, max_length = 128)]
+    source: String,
+    /// Compared first by the first number. For an outbox they are the commit and the row.
+    #[schema(value_type = Vec<u64>, min_items = 2, max_items = 2)]
+    sequence: [u64; 2],
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -145,6 +158,8 @@ pub(super) struct Message {
     /// For a dead letter: its attempts in that queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     source_attempts: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
     #[schema(format = DateTime)]
     sent_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,8 +193,13 @@ impl NewMessage {
             match (self.delay_seconds, self.not_before) {
                 (seconds, None) => seconds.map(|seconds| seconds.saturating_mul(1_000)),
                 (None, Some(time)) => {
-                    let delay =
-                        date::moment(&time).map(|due| due.since(now)).filter(|ms| *ms <= RETENTION_SECONDS_MAX * 1_000);
+                    let delay_ms_max = RETENTION_SECONDS_MAX * 1_000;
+                    let mut delay = date::moment(&time).map(|due| due.since(now));
+                    if self.origin.is_some() {
+                        // An outbox checked the time by its own clock. A rejection would hold all its later rows.
+                        delay = delay.map(|ms| ms.min(delay_ms_max));
+                    }
+                    let delay = delay.filter(|ms| *ms <= delay_ms_max);
                     Some(delay.ok_or_else(|| {
                         Problem::invalid("notBefore", "must be an RFC 3339 time at most 14 days ahead")
                     })?)
@@ -192,6 +212,9 @@ impl NewMessage {
             key: self.key,
             group: self.group,
             attributes: self.attributes,
+            origin: self.origin.map(|Origin { source, sequence }| {
+                Box::new(highwater_queue::message::Origin { source, sequence: sequence.into() })
+            }),
             ..decode_body(self.body, self.encoding)?
         };
         Ok(highwater_queue::Message { content, delay_ms, ttl_seconds: self.ttl_seconds })
@@ -209,7 +232,7 @@ impl Message {
             State::Leased => MessageState::Leased,
             State::Dead => MessageState::Dead,
         };
-        let Content { mut attributes, key, group, priority, sent_at, sqs, .. } = content;
+        let Content { mut attributes, key, group, priority, sent_at, sqs, origin, .. } = content;
         for (name, typed) in sqs.iter().flat_map(|sqs| &sqs.attributes) {
             attributes.insert(name.clone(), attribute_text(typed));
         }
@@ -227,6 +250,7 @@ impl Message {
             reason,
             source_attempts: failure.as_ref().and_then(|failure| failure.attempts),
             source_queue: failure.map(|failure| failure.queue),
+            origin: origin.map(|origin| Origin { source: origin.source, sequence: origin.sequence.into() }),
             sent_at: date::render(sent_at),
             lease,
             lease_expires_at,
@@ -239,8 +263,9 @@ pub(crate) async fn store(
     messages: Vec<highwater_queue::Message>,
 ) -> Result<Vec<(u64, bool)>, Problem> {
     // A queue without a dedup window stores no keyed message, so repeating one never duplicates it.
+    let is_repeatable = |content: &Content| content.key.is_some() || content.origin.is_some();
     let retry =
-        if messages.iter().all(|message| message.content.key.is_some()) { Retry::SameKey } else { Retry::Never };
+        if messages.iter().all(|message| is_repeatable(&message.content)) { Retry::SameKey } else { Retry::Never };
     let batch = Batch::new(messages)?;
     if let Some(account) = call.authority.view.account(call.account) {
         auth::check_storage(call.node, &call.authority.view, account, batch.bytes())?;

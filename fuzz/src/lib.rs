@@ -8,6 +8,7 @@
 //! # Modules
 //! - `cluster`: peer messages, cluster metadata and spools
 //! - `folders`: targets that corrupt a directory and then open it
+//! - `outbox`: a database's outbox
 //! - `repositories`: AT Protocol repository data from other servers
 //! - `residence`: a store driven by operations taken from the input. The other targets are in this file
 //!
@@ -42,11 +43,13 @@ use std::sync::Arc;
 
 mod cluster;
 mod folders;
+mod outbox;
 mod repositories;
 mod residence;
 
 pub use cluster::{cluster_topology, node_member, peer_hello, peer_packet, queue_checkpoint, queue_record};
 pub use folders::{sqlite_folder, store_folder, wal_folder};
+pub use outbox::sqlite_outbox;
 pub use repositories::{repo_archive, repo_commit, repo_data, repo_json, repo_node};
 pub use residence::store_residence;
 

@@ -83,6 +83,20 @@ pub enum Bug {
     RecoverOmitsSpools,
     /// Replicas do not compare their histories.
     UncheckedHistory,
+    /// The outbox relay sends rows whose commit the stream has not acknowledged.
+    RelayUnacknowledged,
+    /// The outbox relay counts a send without a response as confirmed.
+    RelayForgetsFailure,
+    /// The outbox relay never retries a row that its queue has rejected.
+    RelayGivesUp,
+    /// The outbox relay does not notice that row IDs were reused.
+    RelayTrustsRowIds,
+    /// The outbox relay of a standby asks the replicator to send.
+    RelayClaims,
+    /// A queue stores a message at its source's watermark again.
+    WatermarkOffByOne,
+    /// An inbox worker acks a duplicate without waiting for replication.
+    AckUnsyncedDuplicate,
 }
 
 #[cfg(feature = "planted")]

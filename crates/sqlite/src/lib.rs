@@ -16,6 +16,7 @@
 //! - [`restore`], [`verify`]: a database from its stream, and against it
 //! - [`handover`]: catching up with another machine, and taking over from it
 //! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
+//! - `outbox`, `relay`: rows that become queue messages, and the thread that sends them
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
@@ -50,9 +51,12 @@ pub mod host;
 pub mod journal_format;
 pub mod log;
 pub mod meta;
+#[doc(hidden)]
+pub mod outbox;
 pub mod permissions;
 pub mod push;
 pub mod record;
+mod relay;
 pub mod repair;
 pub mod replicator;
 pub mod restore;

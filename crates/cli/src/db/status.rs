@@ -41,7 +41,7 @@ fn print(read: &StatusRead) -> Result<()> {
     let pending = read.status.pointer("/commits/pending_bytes").and_then(Value::as_u64).unwrap_or(0);
     let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
     let lost = Vec::from_iter(lost).join(", ");
-    output::table(&[
+    let mut rows = vec![
         ("path", at("/path")),
         ("stream", at("/url")),
         (
@@ -64,5 +64,27 @@ fn print(read: &StatusRead) -> Result<()> {
         ("reason", at("/ownership/reason")),
         ("explanation", at("/ownership/text")),
         ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),
-    ])
+    ];
+    rows.extend(outbox_rows(&read.status["outbox"]));
+    output::table(&rows)
+}
+
+/// A summary, and a row for each queue whose messages are held. Nothing for a database without an outbox.
+fn outbox_rows(outbox: &Value) -> Vec<(&'static str, String)> {
+    let Some(queues) = outbox["queues"].as_array() else { return Vec::new() };
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let pending = |counts: &Value| match counts["oldest_age_ms"].as_u64() {
+        Some(age_ms) => format!("{} pending, the oldest for {} s", counts["pending"], age_ms / 1_000),
+        None => "0 pending".to_owned(),
+    };
+    let off = "; off on this branch until SELECT highwater_enable_outbox()";
+    let mut rows = vec![("outbox", pending(outbox) + if outbox["enabled"] == false { off } else { "" })];
+    if outbox["last_error"].is_string() {
+        rows.push(("outbox error", text(&outbox["last_error"])));
+    }
+    for queue in queues.iter().filter(|queue| queue["condition"].is_string()) {
+        let cause = format!("{}: {}", text(&queue["condition"]), text(&queue["last_error"]));
+        rows.push(("outbox held", format!("{}: {} ({cause})", text(&queue["queue"]), pending(queue))));
+    }
+    rows
 }

@@ -6,6 +6,7 @@ use super::layout::Layout;
 use super::open::Recovery;
 use super::types::{LogPosition, StatusParts};
 use crate::meta::{Meta, MetaFile};
+use crate::outbox::{self, schema::Stamp};
 use highwater_base::{Clock, Millis};
 use highwater_disk::{Disk, OpenMode, SystemClock};
 use serde_json::{Value, json};
@@ -61,6 +62,7 @@ pub(super) fn page(
     (lsn, end): (u64, LogPosition),
     parts: StatusParts,
 ) -> Value {
+    let outbox = outbox::state::read(disk, &layout.outbox(), &Stamp::source_of(meta.binding.lineage));
     json!({
         "path": layout.database.display().to_string(),
         "url": meta.binding.url,
@@ -85,6 +87,7 @@ pub(super) fn page(
         "processes": 0,
         "standby": meta.epoch == 0 && meta.stop.is_none() && lsn == meta.acknowledged_lsn,
         "lost": super::lost::list(disk, layout),
+        "outbox": outbox.map(|machine| outbox::state::status(&machine, SystemClock::new().wall().0)),
         "retention_ms": read_json(disk, &layout.settings()).unwrap_or_default()["retention_ms"],
         "snapshot": read_json(disk, &layout.snapshot_state()).unwrap_or_default(),
     })

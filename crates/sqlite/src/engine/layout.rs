@@ -73,6 +73,11 @@ impl Layout {
         self.folder.join("copy")
     }
 
+    /// The outbox relay's state.
+    pub(crate) fn outbox(&self) -> PathBuf {
+        self.folder.join("outbox")
+    }
+
     /// The directory of database files that were set aside.
     pub(crate) fn lost(&self) -> PathBuf {
         self.folder.join("lost")

@@ -36,6 +36,7 @@ pub use types::*;
 use crate::guard::lock;
 use crate::log::{Log, SEGMENT_BYTES, is_out_of_descriptors};
 use crate::meta::{Meta, MetaFile};
+use crate::outbox::detect::may_have_outbox;
 use crate::record::Decoder;
 use crate::shared::{Lock, Shared, Table, Text, Word};
 use checked::{CheckedFile, Geometry};
@@ -136,6 +137,10 @@ impl Engine {
         // After recovery the checkpoint is at the end of the log.
         let all_acknowledged = opened.meta.acknowledged_lsn == opened.meta.checkpoint.lsn;
         shared.set(Word::Standby, (opened.meta.epoch == 0 && all_acknowledged).into());
+        // Without a timer, as in simulations, there is no relay.
+        if options.timer && may_have_outbox(&*opened.database, opened.meta.binding.page_size).unwrap_or(true) {
+            shared.set(Word::OutboxCommit, opened.meta.checkpoint.lsn);
+        }
         Ok(Self::new(disk, open::Opened { log: opened.log.share(shared.clone()), ..opened }, shared, options))
     }
 
@@ -201,6 +206,11 @@ impl Engine {
     #[must_use]
     pub fn database(&self) -> Arc<dyn File> {
         self.database.clone()
+    }
+
+    /// The number of the last commit.
+    pub(crate) fn last_lsn(&self) -> u64 {
+        self.log.confirmed().lsn
     }
 
     pub(crate) fn database_bytes(&self) -> u64 {

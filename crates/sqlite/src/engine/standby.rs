@@ -4,6 +4,7 @@
 //! had made it. Readers then keep their snapshots. The caller holds the write lock.
 
 use super::{AppendFailed, CommitShape, Engine, PageNumber};
+use crate::outbox::detect::mentions_outbox;
 use crate::record::Header;
 use crate::shared::wal_index::Index;
 use crate::shared::{Table, Word};
@@ -111,7 +112,13 @@ impl Engine {
         let Header { lsn, page_size, pages_after, .. } = commit.header;
         let first_frame = commit.chain.frames - commit.pages.len() as u32 + 1;
         let mut read_page = |at: usize, page: &mut [u8]| {
-            commit.wal.read_exact_at(page, frame_offset(first_frame + at as u32, page_size) + FRAME_HEADER_BYTES as u64)
+            let offset = frame_offset(first_frame + at as u32, page_size) + FRAME_HEADER_BYTES as u64;
+            commit.wal.read_exact_at(page, offset)?;
+            // Any commit of the other machine may have inserted outbox rows.
+            if self.shared.get(Word::OutboxCommit) != 0 || mentions_outbox(page) {
+                self.shared.raise(Word::OutboxCommit, lsn);
+            }
+            Ok(())
         };
         match self.append_record(CommitShape { page_size, pages_after, pages: &commit.pages }, &mut read_page) {
             Ok(_) => {}

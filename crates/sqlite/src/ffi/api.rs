@@ -5,6 +5,8 @@
 
 use crate::ffi::{Connection, Context, Destructor, FileBase, ScalarFunction, Value, Vfs, code};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// The oldest SQLite whose table holds every routine used here.
 pub const VERSION_MIN: c_int = 3_040_001;
@@ -15,40 +17,6 @@ const VERSION_TELL_MIN: c_int = 3_008_007;
 #[repr(C)]
 pub struct ApiRoutines {
     opaque: [u8; 0],
-}
-
-/// Indices of the routines used, in the table of 3.40.1.
-mod index {
-    pub const BUSY_TIMEOUT: usize = 14;
-    pub const ERRMSG: usize = 53;
-    pub const EXEC: usize = 55;
-    pub const FREE: usize = 58;
-    pub const LIBVERSION_NUMBER: usize = 67;
-    pub const RESULT_ERROR: usize = 80;
-    pub const RESULT_INT: usize = 82;
-    pub const RESULT_TEXT: usize = 85;
-    pub const VALUE_BYTES: usize = 103;
-    pub const VALUE_INT64: usize = 107;
-    pub const VALUE_TEXT: usize = 109;
-    pub const VALUE_TYPE: usize = 113;
-    pub const FILE_CONTROL: usize = 127;
-    pub const OPEN_V2: usize = 135;
-    pub const VFS_FIND: usize = 141;
-    pub const VFS_REGISTER: usize = 142;
-    pub const VFS_UNREGISTER: usize = 143;
-    pub const THREADSAFE: usize = 144;
-    pub const RESULT_ERROR_CODE: usize = 146;
-    pub const RANDOMNESS: usize = 148;
-    pub const CONTEXT_DB_HANDLE: usize = 149;
-    pub const CREATE_FUNCTION_V2: usize = 162;
-    pub const LOG: usize = 167;
-    pub const CLOSE_V2: usize = 179;
-    pub const DB_FILENAME: usize = 180;
-    pub const URI_PARAMETER: usize = 189;
-    pub const WAL_CHECKPOINT_V2: usize = 191;
-    pub const AUTO_EXTENSION: usize = 192;
-    pub const MALLOC64: usize = 197;
-    pub const FILENAME_DATABASE: usize = 246;
 }
 
 /// One SQLite library's routines. Copies share the host's table, which lives as long as the library.
@@ -68,6 +36,13 @@ macro_rules! routine {
         std::mem::transmute::<*const c_void, unsafe extern "C" fn($($argument),*) $(-> $result)?>($self.entry($index))
     };
 }
+
+// After the macro, which they use.
+mod index;
+mod statement;
+
+pub(crate) use statement::SqlError;
+pub use statement::SqlValue;
 
 impl Api {
     /// Wraps the routine table that SQLite passes to an extension's entry point.
@@ -109,6 +84,18 @@ impl Api {
     pub fn is_threadsafe(self) -> bool {
         // SAFETY: takes nothing and reads a constant.
         unsafe { routine!(self, index::THREADSAFE, fn() -> c_int)() != 0 }
+    }
+
+    /// Keeps the library mapped until the process ends, because background threads call it. Node.js would unload it
+    /// with the worker thread that loaded it.
+    pub(crate) fn pin(self) {
+        // SAFETY: `dladdr` fills the structure, and `RTLD_NOLOAD` only finds a library that is already loaded.
+        unsafe {
+            let mut found = std::mem::zeroed::<libc::Dl_info>();
+            if libc::dladdr(self.entry(index::STEP), &raw mut found) != 0 && !found.dli_fname.is_null() {
+                libc::dlopen(found.dli_fname, libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE);
+            }
+        }
     }
 
     /// Makes SQLite reseed `random()` at its next use.
@@ -202,6 +189,22 @@ impl Api {
         arguments: c_int,
         function: ScalarFunction,
     ) -> c_int {
+        // SAFETY: the caller's promise.
+        unsafe { self.create_function_with(connection, name, arguments, code::UTF8_DIRECTONLY, function) }
+    }
+
+    /// Defines an SQL function with these flags.
+    ///
+    /// # Safety
+    /// `connection` is open.
+    pub(crate) unsafe fn create_function_with(
+        self,
+        connection: *mut Connection,
+        name: &CStr,
+        arguments: c_int,
+        flags: c_int,
+        function: ScalarFunction,
+    ) -> c_int {
         type Create = unsafe extern "C" fn(
             *mut Connection,
             *const c_char,
@@ -217,7 +220,7 @@ impl Api {
         // SAFETY: the caller's promise; the other callbacks are absent.
         unsafe {
             let create = std::mem::transmute::<*const c_void, Create>(self.entry(index::CREATE_FUNCTION_V2));
-            create(connection, name.as_ptr(), arguments, code::UTF8_DIRECTONLY, null, Some(function), null, null, null)
+            create(connection, name.as_ptr(), arguments, flags, null, Some(function), null, null, null)
         }
     }
 
@@ -261,10 +264,9 @@ impl Api {
     #[must_use]
     pub unsafe fn is_interrupted(self, context: *mut Context) -> bool {
         // SAFETY: the caller's promise.
-        let connection =
-            unsafe { routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context) };
+        let connection = unsafe { self.caller(context) };
         // `sqlite3_is_interrupted` needs 3.41, but the tokenizer checks the same flag.
-        std::mem::ManuallyDrop::new(OwnConnection { api: self, connection }).run(c" ") == code::INTERRUPT
+        connection.run(c" ") == code::INTERRUPT
     }
 
     /// Sets a function's result to text.
@@ -453,6 +455,12 @@ impl Drop for OwnConnection {
             routine!(self.api, index::CLOSE_V2, fn(*mut Connection) -> c_int)(self.connection);
         }
     }
+}
+
+/// A database's URI, with a parameter that tells our VFS which background connection opens it.
+pub(crate) fn background_uri(path: &Path, parameter: &CStr) -> CString {
+    let path = percent_encoding::percent_encode(path.as_os_str().as_bytes(), percent_encoding::NON_ALPHANUMERIC);
+    clean(&format!("file:{path}?{}=1", parameter.to_string_lossy()))
 }
 
 /// The text up to its first NUL.

@@ -24,8 +24,14 @@ pub const NOTFOUND: c_int = 12;
 pub const FULL: c_int = 13;
 /// A file cannot be opened.
 pub const CANTOPEN: c_int = 14;
+/// A row violates a constraint.
+pub const CONSTRAINT: c_int = 19;
 /// The library is used in a way it does not support.
 pub const MISUSE: c_int = 21;
+/// `sqlite3_step`: there is another row.
+pub const ROW: c_int = 100;
+/// `sqlite3_step`: the statement has finished.
+pub const DONE: c_int = 101;
 /// `SQLITE_OK_LOAD_PERMANENTLY`: success, and the library stays mapped.
 pub const OK_LOAD_PERMANENTLY: c_int = 256;
 
@@ -117,6 +123,18 @@ pub const FCNTL_CKPT_START: c_int = 39;
 
 /// `sqlite3_create_function_v2`: UTF-8, and not to be called from schemas.
 pub const UTF8_DIRECTONLY: c_int = 1 | 0x0008_0000;
+/// `sqlite3_create_function_v2`: UTF-8, and safe in any schema.
+pub const UTF8_INNOCUOUS: c_int = 1 | 0x0020_0000;
+/// `sqlite3_txn_state`: a write transaction is open.
+pub const TXN_WRITE: c_int = 2;
+/// `sqlite3_value_type`: an integer.
+pub const TYPE_INTEGER: c_int = 1;
+/// `sqlite3_value_type`: a floating-point number.
+pub const TYPE_REAL: c_int = 2;
+/// `sqlite3_value_type`: text.
+pub const TYPE_TEXT: c_int = 3;
+/// `sqlite3_value_type`: a blob.
+pub const TYPE_BLOB: c_int = 4;
 /// `sqlite3_value_type`: NULL.
 pub const TYPE_NULL: c_int = 5;
 /// `sqlite3_wal_checkpoint_v2`: as much as possible without waiting.

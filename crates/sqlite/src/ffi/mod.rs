@@ -7,7 +7,7 @@ pub mod api;
 pub mod code;
 pub mod vtable;
 
-pub use api::{Api, ApiRoutines};
+pub use api::{Api, ApiRoutines, SqlValue};
 pub use vtable::{FileBase, IoMethods, Vfs};
 
 use std::ffi::c_void;

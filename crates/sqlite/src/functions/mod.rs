@@ -1,17 +1,21 @@
 //! The SQL functions.
 //!
-//! All are `SQLITE_DIRECTONLY`: a schema that came from elsewhere cannot bind or wait by being read.
+//! All but those in the outbox's schema are `SQLITE_DIRECTONLY`: a schema that came from elsewhere cannot bind or wait
+//! by being read.
 
 mod bind;
+mod outbox;
 mod synced;
 
 use crate::engine::{Engine, Layout, inspect};
-use crate::ffi::{Api, Connection, Context, ScalarFunction, Value, code};
+use crate::ffi::api::OwnConnection;
+use crate::ffi::{Api, Connection, Context, ScalarFunction, SqlValue, Value, code};
 use crate::host::{self, Host};
 use crate::vfs::failure::Failure;
 
 use std::ffi::{CStr, c_int};
 use std::io;
+use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -20,16 +24,27 @@ use std::time::Duration;
 /// A function's result.
 enum Answer {
     Text(String),
-    Integer(c_int),
+    Integer(i64),
 }
 
 /// The arguments of a running function.
 struct Arguments<'a> {
     api: Api,
+    context: *mut Context,
     values: &'a [*mut Value],
 }
 
 impl Arguments<'_> {
+    fn connection(&self) -> ManuallyDrop<OwnConnection> {
+        // SAFETY: the context is that of the running function, which outlives its arguments.
+        unsafe { self.api.caller(self.context) }
+    }
+
+    fn value(&self, at: usize) -> SqlValue<'_> {
+        // SAFETY: the values are those of the running function, which reads each in one way only.
+        self.values.get(at).map_or(SqlValue::Null, |value| unsafe { self.api.value(*value) })
+    }
+
     fn text(&self, at: usize) -> Option<String> {
         // SAFETY: the values are those of the running function.
         self.values.get(at).and_then(|value| unsafe { self.api.value_text(*value) })
@@ -51,30 +66,57 @@ impl Arguments<'_> {
     }
 }
 
-/// SQL functions: name, number of arguments, implementation.
-type Functions = [(&'static CStr, c_int, ScalarFunction); 10];
+/// An SQL function: name, number of arguments, flags, implementation.
+type Function = (&'static CStr, c_int, c_int, ScalarFunction);
 
 /// The functions of the host with the number `HOST`.
 ///
 /// A function learns its host from its own address: `sqlite3_user_data` would have to be called through that very
 /// host's routines.
-fn functions_of<const HOST: usize>() -> Functions {
-    [
-        (c"highwater_bind", 2, x_bind::<HOST>),
-        (c"highwater_bind", 3, x_bind::<HOST>),
-        (c"highwater_status", 1, x_status::<HOST>),
-        (c"highwater_synced", 1, x_synced::<HOST>),
-        (c"highwater_synced", 2, x_synced::<HOST>),
-        (c"highwater_sync_point", 1, x_sync_point::<HOST>),
-        (c"highwater_sync_wait", 3, x_sync_wait::<HOST>),
-        (c"highwater_detach", 1, x_detach::<HOST>),
-        (c"highwater_notices", 1, x_notices::<HOST>),
-        (c"highwater_default_vfs", 1, x_default_vfs::<HOST>),
+fn functions_of<const HOST: usize>() -> Vec<Function> {
+    vec![
+        (c"highwater_bind", 2, code::UTF8_DIRECTONLY, x_bind::<HOST>),
+        (c"highwater_bind", 3, code::UTF8_DIRECTONLY, x_bind::<HOST>),
+        (c"highwater_status", 1, code::UTF8_DIRECTONLY, x_status::<HOST>),
+        (c"highwater_synced", 1, code::UTF8_DIRECTONLY, x_synced::<HOST>),
+        (c"highwater_synced", 2, code::UTF8_DIRECTONLY, x_synced::<HOST>),
+        (c"highwater_sync_point", 1, code::UTF8_DIRECTONLY, x_sync_point::<HOST>),
+        (c"highwater_sync_wait", 3, code::UTF8_DIRECTONLY, x_sync_wait::<HOST>),
+        (c"highwater_detach", 1, code::UTF8_DIRECTONLY, x_detach::<HOST>),
+        (c"highwater_notices", 1, code::UTF8_DIRECTONLY, x_notices::<HOST>),
+        (c"highwater_default_vfs", 1, code::UTF8_DIRECTONLY, x_default_vfs::<HOST>),
+        outbox_function::<HOST, 0>(),
+        outbox_function::<HOST, 1>(),
+        outbox_function::<HOST, 2>(),
+        outbox_function::<HOST, 3>(),
+        outbox_function::<HOST, 4>(),
+        outbox_function::<HOST, 5>(),
+        outbox_function::<HOST, 6>(),
+        outbox_function::<HOST, 7>(),
     ]
 }
 
+type Body = fn(&Arguments<'_>) -> Result<Answer, Failure>;
+
+/// The outbox's functions: name, number of arguments, flags, implementation.
+const OUTBOX: [(&CStr, c_int, c_int, Body); 8] = [
+    (c"highwater_create_outbox", 0, code::UTF8_DIRECTONLY, outbox::create),
+    (c"highwater_enable_outbox", 0, code::UTF8_DIRECTONLY, outbox::enable),
+    (c"highwater_stamp", 0, code::UTF8_INNOCUOUS, outbox::stamp),
+    (c"highwater_check_message", 12, code::UTF8_INNOCUOUS, outbox::check_message),
+    (c"highwater_sent", 3, code::UTF8_INNOCUOUS, outbox::sent),
+    (c"highwater_prune_due", 1, code::UTF8_INNOCUOUS, outbox::prune_due),
+    (c"highwater_prune_from", 0, code::UTF8_INNOCUOUS, outbox::prune_from),
+    (c"highwater_prune_to", 0, code::UTF8_INNOCUOUS, outbox::prune_to),
+];
+
+fn outbox_function<const HOST: usize, const AT: usize>() -> Function {
+    let (name, arguments, flags, _) = OUTBOX[AT];
+    (name, arguments, flags, x_outbox::<HOST, AT>)
+}
+
 /// The functions of each host.
-const FUNCTIONS: [fn() -> Functions; host::HOSTS_MAX] = [
+const FUNCTIONS: [fn() -> Vec<Function>; host::HOSTS_MAX] = [
     functions_of::<0>,
     functions_of::<1>,
     functions_of::<2>,
@@ -94,9 +136,9 @@ const FUNCTIONS: [fn() -> Functions; host::HOSTS_MAX] = [
 /// `connection` is open.
 pub unsafe fn define(host: &'static Host, connection: *mut Connection) -> Result<(), Failure> {
     let functions = FUNCTIONS.get(host.number).map(|functions| functions()).into_iter().flatten();
-    for (name, arguments, function) in functions {
+    for (name, arguments, flags, function) in functions {
         // SAFETY: the caller's promise.
-        let defined = unsafe { host.api.create_function(connection, name, arguments, function) };
+        let defined = unsafe { host.api.create_function_with(connection, name, arguments, flags, function) };
         if defined != code::OK {
             return Err(Failure::new(defined, format!("internal: {} could not be defined", name.to_string_lossy())));
         }
@@ -118,12 +160,12 @@ unsafe fn answer<const HOST: usize>(
     let api = host.api;
     // SAFETY: the caller's promise.
     let values = unsafe { std::slice::from_raw_parts(values, usize::try_from(count).unwrap_or(0)) };
-    let result = catch_unwind(AssertUnwindSafe(|| body(host, &Arguments { api, values })));
+    let result = catch_unwind(AssertUnwindSafe(|| body(host, &Arguments { api, context, values })));
     // SAFETY: the caller's promise.
     unsafe {
         match result {
             Ok(Ok(Answer::Text(text))) => api.result_text(context, &text),
-            Ok(Ok(Answer::Integer(number))) => api.result_integer(context, number),
+            Ok(Ok(Answer::Integer(number))) => api.result_integer64(context, number),
             Ok(Err(failure)) => api.result_error(context, failure.code, &failure.text),
             Err(_) => api.result_error(context, code::ERROR, "internal: the extension panicked"),
         }
@@ -131,6 +173,15 @@ unsafe fn answer<const HOST: usize>(
 }
 
 // SAFETY of all below: SQLite calls them as it calls functions.
+
+unsafe extern "C" fn x_outbox<const HOST: usize, const AT: usize>(
+    context: *mut Context,
+    count: c_int,
+    values: *mut *mut Value,
+) {
+    let (.., body) = OUTBOX[AT];
+    unsafe { answer::<HOST>(context, count, values, |_, arguments| body(arguments)) }
+}
 
 unsafe extern "C" fn x_bind<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
@@ -206,7 +257,7 @@ unsafe extern "C" fn x_default_vfs<const HOST: usize>(context: *mut Context, cou
             let default = arguments.integer(0).unwrap_or(0) != 0;
             let failed = |code| Failure::new(code, "internal: the default VFS could not be changed");
             host.set_default(default).map_err(failed)?;
-            Ok(Answer::Integer(c_int::from(default)))
+            Ok(Answer::Integer(default.into()))
         });
     }
 }

@@ -5,7 +5,7 @@ use crate::host::{self, Host};
 use crate::vfs::registry::Frozen;
 use crate::vfs::upkeep;
 use std::cell::UnsafeCell;
-use std::sync::{MutexGuard, Once};
+use std::sync::{MutexGuard, Once, RwLockWriteGuard};
 
 pub use crate::fork_generation::generation;
 
@@ -13,6 +13,7 @@ pub use crate::fork_generation::generation;
 struct Held(UnsafeCell<Option<Locks>>);
 
 struct Locks {
+    _relays: RwLockWriteGuard<'static, ()>,
     _hosts: MutexGuard<'static, Vec<&'static Host>>,
     registry: Frozen<'static>,
     handles: MutexGuard<'static, file_locks::Handles>,
@@ -43,12 +44,13 @@ extern "C" fn at_exit() {
 
 unsafe extern "C" fn before() {
     // Use the normal lock order, to avoid a deadlock.
+    let relays = crate::relay::table::freeze();
     let hosts = host::hosts();
     let registry = host::registry().freeze();
     let upkeep = upkeep::freeze();
     let timer = timer::freeze();
     let handles = file_locks::handles();
-    let held = Locks { _hosts: hosts, registry, handles, _upkeep: upkeep, _timer: timer };
+    let held = Locks { _relays: relays, _hosts: hosts, registry, handles, _upkeep: upkeep, _timer: timer };
     // SAFETY: the locks were just taken, so no other fork is between its handlers.
     unsafe { *HELD.0.get() = Some(held) };
 }

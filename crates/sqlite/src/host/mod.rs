@@ -75,6 +75,7 @@ impl Host {
             return Err(code::ERROR);
         }
         fork::install();
+        api.pin();
         // SAFETY: the default VFS of a library stays registered.
         unsafe { Registered::new(api, below, VFS_NAME, Unbound::Refused, registry().clone())? };
         let host = Host { number, api, below, registry: registry().clone(), passing: OnceLock::new() };

@@ -26,7 +26,7 @@ pub(super) const LOCKS: usize = 48;
 pub(super) const POSITIONS: usize = 64;
 const MEMBERS: usize = 128;
 pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
-const _: () = assert!((Word::OwnerSeenAt as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+const _: () = assert!((Word::OutboxVersion as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
 
 /// A single shared value.
 #[derive(Debug, Clone, Copy)]
@@ -91,6 +91,10 @@ pub(crate) enum Word {
     ClaimTime,
     /// When a standby last saw the stream grow; 0 if it has since seen it at rest.
     OwnerSeenAt,
+    /// The last commit that may have inserted outbox rows; 0 if the database has no outbox.
+    OutboxCommit,
+    /// Counts the saves of the relay's state.
+    OutboxVersion,
 }
 
 /// An array of words, initially zero.

@@ -26,6 +26,8 @@ pub(crate) enum Lock {
     Sync,
     Meta,
     Once,
+    /// The right to relay the outbox. It is only ever tried, and so may be held around any other.
+    Relay,
 }
 
 pub(crate) struct Guard<'a>(&'a Shared, Lock);

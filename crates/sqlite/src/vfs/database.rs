@@ -7,6 +7,7 @@ use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
 use crate::handover::standby::Standby;
+use crate::relay::{Outbox, Relay};
 use crate::shared::{Lock, Word};
 use crate::vfs::capture::{Capture, FRAME_HEADER_BYTES, HEADER_BYTES};
 use crate::vfs::failure::Failure;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a writer waits while a checkpoint catches up with an oversized `-wal`.
@@ -58,6 +59,11 @@ pub struct Database {
     standby: Option<Standby>,
     /// The connection whose last attempt to write found new commits of another machine.
     caught_up: AtomicU64,
+    pub(crate) outbox: Arc<Outbox>,
+    /// Not set if commits are sent nowhere.
+    pub(crate) relay: OnceLock<Arc<Relay>>,
+    /// The relay's connection, which does not count as the application's.
+    relay_connection: AtomicU64,
 }
 
 impl Database {
@@ -85,6 +91,9 @@ impl Database {
             sqlite_version: AtomicI32::new(0),
             standby: None,
             caught_up: AtomicU64::new(u64::MAX),
+            outbox: Arc::new(Outbox::new(engine.clone())),
+            relay: OnceLock::new(),
+            relay_connection: AtomicU64::new(u64::MAX),
             engine,
         }
     }
@@ -136,9 +145,14 @@ impl Database {
             || [Word::CommitFrame, Word::Claimed].into_iter().any(|word| self.engine.shared.get(word) != 0)
     }
 
-    /// Whether any connection has it open.
+    pub(super) fn note_relay(&self, connection: ConnectionId) {
+        self.relay_connection.store(connection.0, Ordering::Release);
+    }
+
+    /// Whether any connection but the relay's has it open.
     pub(crate) fn is_connected(&self) -> bool {
-        !self.names().is_empty()
+        let relay = self.relay_connection.load(Ordering::Acquire);
+        self.names().keys().any(|connection| connection.0 != relay)
     }
 
     /// Forgets a connection with its locks.
@@ -438,7 +452,7 @@ impl Database {
         self.capture.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn holds(&self, connection: ConnectionId, slot: usize) -> bool {
+    pub(super) fn holds(&self, connection: ConnectionId, slot: usize) -> bool {
         self.locks.read(|locks| locks.holds(connection, slot))
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::engine::Synchronous;
 use crate::ffi::{Api, code};
+use crate::relay::Outbox;
 use crate::shared::Word;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
@@ -13,6 +14,9 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
+/// `xFileControl` of our own: stores a pointer to the [`MainFile`].
+pub(crate) const FCNTL_SELF: c_int = 0x4857_0002;
+
 /// The file of a bound database in one connection.
 pub struct MainFile {
     api: Api,
@@ -20,7 +24,8 @@ pub struct MainFile {
     registry: Arc<Registry>,
     database: Arc<Database>,
     connection: ConnectionId,
-    usage: Use,
+    /// `None` for the relay's connection, which the registry closes itself.
+    usage: Option<Use>,
     synchronous: AtomicU8,
     /// Whether the wal-index is mapped; only then may the connection write the file, in a checkpoint.
     mapped: AtomicBool,
@@ -49,11 +54,27 @@ impl MainFile {
             registry,
             database,
             connection,
-            usage,
+            usage: Some(usage),
             synchronous,
             mapped,
             copying: AtomicBool::new(false),
         }
+    }
+
+    /// Makes this the relay's connection.
+    pub(super) fn for_relay(mut self) -> Self {
+        self.database.note_relay(self.connection);
+        self.usage = None;
+        self
+    }
+
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.database.outbox
+    }
+
+    /// Whether this connection is in a write transaction.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.database.holds(self.connection, SLOT_WRITE)
     }
 
     /// SQLite writes the file of a WAL database only to copy the `-wal` into it. Anything else would be a change that
@@ -72,11 +93,16 @@ impl MainFile {
         [Synchronous::Off, Synchronous::Full].into_iter().find(is).unwrap_or_default()
     }
 
-    /// After a write, queues a background checkpoint if the database's own checkpoints do not keep up.
+    /// After a write, wakes the relay, and queues a background checkpoint if the database's own do not keep up.
     fn after_write(&self, slots: Slots) {
+        if !slots.has(SLOT_WRITE) || !self.database.is_ours() || self.usage != Some(Use::Application) {
+            return;
+        }
+        if let Some(relay) = self.database.relay.get() {
+            relay.after_write();
+        }
         // Without a timer, as in simulations, there are no background threads.
-        let maintained = self.usage == Use::Application && self.database.engine.options().timer;
-        if slots.has(SLOT_WRITE) && self.database.is_ours() && maintained && upkeep::lags(&self.database) {
+        if self.database.engine.options().timer && upkeep::lags(&self.database) {
             upkeep::schedule(self.api, self.vfs_name, &self.registry, self.database.path());
         }
     }
@@ -221,6 +247,10 @@ impl VfsFile for MainFile {
                 code::FCNTL_CKPT_START => self.copying.store(true, Ordering::Relaxed),
                 code::FCNTL_CKPT_DONE => self.copying.store(false, Ordering::Relaxed),
                 code::FCNTL_SIZE_HINT => {}
+                FCNTL_SELF => {
+                    self.database.ours()?;
+                    *argument.cast::<*const Self>() = self;
+                }
                 _ => return Err(Failure::code(code::NOTFOUND)),
             }
         }
@@ -267,7 +297,9 @@ impl Drop for MainFile {
         // After a fork the parent's locks, threads and connections are not this process's to end.
         if self.database.is_ours() {
             self.database.disconnect(self.connection);
-            self.registry.close(&self.database, self.usage);
+            if let Some(usage) = self.usage {
+                self.registry.close(&self.database, usage);
+            }
         }
     }
 }

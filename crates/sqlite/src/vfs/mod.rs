@@ -25,6 +25,7 @@ pub use wal_file::WalFile;
 use crate::engine::Engine;
 use crate::ffi::{Api, FileBase, Vfs, code};
 use crate::fork_generation::generation;
+use crate::relay;
 use failure::Failure;
 use file::VfsFile;
 use refused_file::RefusedFile;
@@ -208,13 +209,19 @@ impl Scope {
         // SAFETY: the caller's promise.
         let (path, upkeep) = unsafe { (path(name), self.api.uri_parameter(name, upkeep::PARAMETER).is_some()) };
         let refused = |failure: Failure| -> Box<dyn VfsFile> { Box::new(RefusedFile::new(self.api, failure)) };
+        let closed = || Failure::new(code::CANTOPEN, "closed: the application closed the database");
+        // SAFETY: the caller's promise.
+        if unsafe { self.api.uri_parameter(name, relay::table::PARAMETER) }.is_some() {
+            let Some(database) = self.registry.find(&path) else { return Opened::Ours(refused(closed())) };
+            let file = MainFile::new(self.api, &self.name, self.registry.clone(), database, Use::Upkeep, name);
+            return Opened::Ours(Box::new(file.for_relay()));
+        }
         // As the unix VFS does, or forked workers would all draw the same numbers.
         if self.seeded.swap(generation(), Ordering::Relaxed) != generation() {
             self.api.reseed();
         }
         let usage = if upkeep { Use::Upkeep } else { Use::Application };
         let database = if upkeep {
-            let closed = || Failure::new(code::CANTOPEN, "closed: the application closed the database");
             self.registry.join(&path).ok_or_else(closed)
         } else {
             match Engine::is_bound(&**self.registry.disk(), &path) {
@@ -238,6 +245,9 @@ impl Scope {
         {
             if let Some(replication) = self.registry.replication(database.path()) {
                 replication.activate();
+            }
+            if let Some(relay) = database.relay.get() {
+                relay.activate(self.api, &self.name);
             }
             if database.standby().is_some() {
                 upkeep::schedule(self.api, &self.name, &self.registry, database.path());

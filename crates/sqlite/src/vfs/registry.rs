@@ -8,6 +8,7 @@ use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
 use crate::handover::standby::Standby;
+use crate::relay::Relay;
 use crate::replicator::Replication;
 use crate::snapshot::Scheduler;
 use crate::spawn::spawn;
@@ -136,9 +137,14 @@ impl Open {
         }
     }
 
-    /// What is left stays in the log.
+    /// Waits for replication, and then for the outbox. Returns whether the commits are replicated.
     fn drain(&self, at_most: Duration) -> bool {
-        self.replication.as_ref().is_some_and(|replication| replication.drain(at_most))
+        let started = Instant::now();
+        let replicated = self.replication.as_ref().is_some_and(|replication| replication.drain(at_most));
+        if let Some(relay) = self.database.relay.get().filter(|_| replicated) {
+            relay.drain(at_most.saturating_sub(started.elapsed()));
+        }
+        replicated
     }
 }
 
@@ -169,6 +175,10 @@ impl Slot {
         if state.applications == 0
             && let Some(open) = state.open.take_if(|open| condition(open))
         {
+            // First, because closing its connection looks the database up.
+            if let Some(relay) = open.database.relay.get() {
+                relay.stop();
+            }
             if let Some(maps) = self.maps.upgrade() {
                 lock(&maps).open.remove(&(generation(), open.database.path().to_owned()));
             }
@@ -321,6 +331,8 @@ impl Registry {
         if self.sending == Sending::ToStream {
             let started = Replication::start(engine.clone(), client());
             let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
+            let relay = Relay::new(open.database.outbox.clone(), &replication, Box::new(client.clone()));
+            open.database.relay.get_or_init(|| relay.clone());
             let snapshots = Scheduler::new(engine.clone(), Box::new(client));
             let slot = Arc::downgrade(slot);
             let engine = engine.clone();
@@ -333,6 +345,7 @@ impl Registry {
                     }
                 } else if may_write {
                     scheduler.poll();
+                    relay.poll();
                 }
             }));
             open.replication = Some(replication);
@@ -445,7 +458,14 @@ impl Registry {
             } else {
                 lock(&open.watch).observe(self.clock.monotonic(), &open.observe())
             };
-            lines.extend(line.map(|line| format!("{}: {line}", open.database.path().display())));
+            let outbox_lines = match open.database.relay.get() {
+                Some(relay) if exiting => Vec::from_iter(relay.notice_at_exit()),
+                Some(relay) => relay.notices(),
+                None => Vec::new(),
+            };
+            for line in line.into_iter().chain(outbox_lines) {
+                lines.push(format!("{}: {line}", open.database.path().display()));
+            }
         }
         lines
     }

@@ -4,12 +4,12 @@
 //! keep it from finishing, the `-wal` and the log grow without limit. One thread per process, started on demand,
 //! checkpoints such databases. It also keeps standbys up to date.
 
+use crate::ffi::api::background_uri;
 use crate::ffi::{Api, code};
 use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::registry::Registry;
 use std::ffi::{CStr, CString};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -164,8 +164,7 @@ fn follow(work: &Work, database: &Database) {
 
 /// A database's URI, with the parameter that marks a background connection for our VFS.
 fn uri(path: &Path) -> CString {
-    let path = percent_encoding::percent_encode(path.as_os_str().as_bytes(), percent_encoding::NON_ALPHANUMERIC);
-    CString::new(format!("file:{path}?highwater_upkeep=1")).unwrap_or_default()
+    background_uri(path, PARAMETER)
 }
 
 /// The parameter of `uri`.

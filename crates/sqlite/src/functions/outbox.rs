@@ -1,0 +1,119 @@
+//! The outbox's SQL functions: those that the application calls, and those that the table's triggers call.
+
+use super::{Answer, Arguments};
+use crate::engine::wall;
+use crate::ffi::api::{OwnConnection, SqlError};
+use crate::ffi::{SqlValue, code};
+use crate::outbox::message::{Invalid, Message};
+use crate::outbox::schema::{self, ID_MAX, Stamp};
+use crate::relay::Outbox;
+use crate::vfs::failure::Failure;
+use crate::vfs::file;
+use crate::vfs::main_file::{FCNTL_SELF, MainFile};
+
+/// `highwater_create_outbox()`.
+pub(super) fn create(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    let connection = arguments.connection();
+    main_file(&connection)?;
+    atomically(&connection, schema::CREATE)
+}
+
+/// `highwater_enable_outbox()`. The choice is stored in the database, so that it holds on every machine.
+pub(super) fn enable(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    let connection = arguments.connection();
+    let stream = main_file(&connection)?.outbox().stream_path().replace('\'', "''");
+    // The stamp makes the relay look at this commit.
+    let sql = format!(
+        "CREATE TABLE IF NOT EXISTS main.highwater_outbox_enabled (stream TEXT PRIMARY KEY, stamp TEXT);
+         INSERT OR REPLACE INTO main.highwater_outbox_enabled VALUES ('{stream}', highwater_stamp());"
+    );
+    atomically(&connection, &sql)
+}
+
+fn atomically(connection: &OwnConnection, sql: &str) -> Result<Answer, Failure> {
+    let failed = |error: SqlError| Failure::new(error.code, error.text);
+    connection.execute("SAVEPOINT highwater_outbox").map_err(failed)?;
+    if let Err(error) = connection.execute(sql).and_then(|()| connection.execute("RELEASE highwater_outbox")) {
+        // It fails only if the error has already rolled back the transaction.
+        drop(connection.execute("ROLLBACK TO highwater_outbox; RELEASE highwater_outbox"));
+        return Err(failed(error));
+    }
+    Ok(Answer::Integer(1))
+}
+
+/// `highwater_stamp()`.
+pub(super) fn stamp(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    Ok(Answer::Text(current_stamp(arguments)?.to_string()))
+}
+
+fn current_stamp(arguments: &Arguments<'_>) -> Result<Stamp, Failure> {
+    let connection = arguments.connection();
+    let file = main_file(&connection)?;
+    // A function is not told which database's trigger calls it, and another database's stamp would lose messages.
+    if !file.is_writing() || connection.writes_attached_table(c"highwater_outbox") {
+        let text = "usage: only the main database's outbox takes rows, and not while an attached one is being written";
+        return Err(Failure::new(code::ERROR, text));
+    }
+    if !arguments.api.is_threadsafe() {
+        return Err(Failure::new(code::ERROR, "unsupported: the outbox needs a thread-safe build of SQLite"));
+    }
+    Ok(file.outbox().stamp())
+}
+
+/// `highwater_check_message(id, highest ID, stamp, the message's columns...)`.
+pub(super) fn check_message(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    let rejected = |invalid: Invalid| Failure::new(code::CONSTRAINT, invalid.to_string());
+    let id = arguments.value(0).integer().filter(|id| (1..=ID_MAX).contains(id));
+    if id.is_none() || id != arguments.value(1).integer() {
+        return Err(rejected(Invalid("id must be left out".to_owned())));
+    }
+    if arguments.value(2).text().and_then(Stamp::parse) != Some(current_stamp(arguments)?) {
+        return Err(rejected(Invalid("stamp must be left out".to_owned())));
+    }
+    let message = Message::parse(std::array::from_fn(|at| arguments.value(3 + at))).map_err(rejected)?;
+    message.check_due((wall().0 / 1_000) as i64).map_err(rejected)?;
+    Ok(Answer::Integer(1))
+}
+
+/// `highwater_sent(id, queue, stamp)`.
+pub(super) fn sent(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    let stamp = arguments.value(2).text().and_then(Stamp::parse);
+    let (SqlValue::Integer(id), Some(queue), Some(stamp)) = (arguments.value(0), arguments.value(1).text(), stamp)
+    else {
+        return Ok(Answer::Integer(0));
+    };
+    with_outbox(arguments, |outbox| outbox.machine().is_sent(id, queue, &stamp).into())
+}
+
+/// `highwater_prune_due(id)`.
+pub(super) fn prune_due(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    with_outbox(arguments, |outbox| outbox.is_prune_due(arguments.integer(0).unwrap_or(0)).into())
+}
+
+/// `highwater_prune_from()`.
+pub(super) fn prune_from(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    with_outbox(arguments, |outbox| outbox.machine().prunable_ids().map_or(i64::MAX, |ids| *ids.start()))
+}
+
+/// `highwater_prune_to()`.
+pub(super) fn prune_to(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    with_outbox(arguments, |outbox| outbox.machine().prunable_ids().map_or(0, |ids| *ids.end()))
+}
+
+fn with_outbox(arguments: &Arguments<'_>, query: impl FnOnce(&Outbox) -> i64) -> Result<Answer, Failure> {
+    let connection = arguments.connection();
+    Ok(Answer::Integer(query(main_file(&connection)?.outbox())))
+}
+
+fn main_file(connection: &OwnConnection) -> Result<&MainFile, Failure> {
+    let file = connection.main_file();
+    let mut found: *const MainFile = std::ptr::null();
+    // SAFETY: the file is open as long as its connection, and the operation stores a pointer to it.
+    unsafe {
+        if file::is_ours(file) {
+            file::file_of(file).control(FCNTL_SELF, (&raw mut found).cast())?;
+        }
+        let text = "not_bound: the outbox needs a main database that is bound to a stream and opened through Highwater";
+        found.as_ref().ok_or_else(|| Failure::new(code::ERROR, text))
+    }
+}

@@ -1,0 +1,78 @@
+//! Sends outbox messages to the queues of the server that holds the database's stream.
+
+use crate::engine::Engine;
+use crate::outbox::machine::Cause;
+use crate::replicator::ConnectOptions;
+use highwater_client::Options;
+use highwater_client::queue::{self, Method, QueueError, Queues};
+use serde_json::{Map, Value};
+use std::time::Duration;
+
+/// Time without progress after which a request fails. The server gives up on a spool after half of it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Characters of an error that are kept for the status.
+const ERROR_CHARS_MAX: usize = 400;
+
+/// The options for a new client.
+pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
+
+/// Splits a stream's URL into the server's and the stream's path, such as `/v1/stream/shops/one`.
+pub(super) fn split_url(url: &str) -> (&str, &str) {
+    let end_of_host = || url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
+    url.split_at(url.find("/v1/stream/").unwrap_or_else(end_of_host))
+}
+
+/// A connection, and the stream URL for which it was made.
+#[derive(Default)]
+pub(super) struct Sender(Option<(String, Queues)>);
+
+impl Sender {
+    /// Makes one attempt.
+    pub fn send(
+        &mut self,
+        engine: &Engine,
+        options: &ClientOptions,
+        queue: &str,
+        messages: Vec<Value>,
+    ) -> Result<(), Cause> {
+        let url = engine.binding().url;
+        let queues = match self.0.take() {
+            Some((connected_to, queues)) if connected_to == url => queues,
+            _ => connect(engine, options(), &url)?,
+        };
+        let count = messages.len();
+        let request = Value::Object(Map::from_iter([("messages".to_owned(), Value::Array(messages))]));
+        let response = queues.request(Method::POST, &queue::path(queue, "/messages/batch"), &request);
+        // A new client reads the token file again.
+        if !matches!(&response, Err(QueueError::Rejected(problem)) if problem.status == 401) {
+            self.0 = Some((url, queues));
+        }
+        match response {
+            Ok(sent) if sent["ids"].as_array().is_some_and(|ids| ids.len() == count) => Ok(()),
+            Ok(_) => Err(cause("unconfirmed", "the response is not from Highwater's queue API", false)),
+            Err(QueueError::Rejected(problem)) => {
+                let rejected = problem.status < 500 && problem.status != 408 && problem.code != "rate_limited";
+                Err(cause(&problem.code, &problem.detail, rejected))
+            }
+            Err(QueueError::NotSent(text)) => Err(cause("unreachable", &text, false)),
+            Err(QueueError::Unconfirmed(text)) => Err(cause("unconfirmed", &text, false)),
+        }
+    }
+}
+
+fn connect(engine: &Engine, options: Options, url: &str) -> Result<Queues, Cause> {
+    let options = ConnectOptions::from(Options { patience: REQUEST_TIMEOUT, ..options });
+    let client = options.or_remembered(engine.disk(), engine.layout()).and_then(ConnectOptions::connect);
+    let client = client.map_err(|error| cause(error.code(), &error.to_string(), true))?;
+    let (server, _) = split_url(url);
+    let mut queues = Queues::new(client.with_cluster_id(&engine.binding().cluster_id), server);
+    // The machine decides when to retry.
+    queues.retry_for = Duration::ZERO;
+    Ok(queues)
+}
+
+pub(super) fn cause(code: &str, text: &str, rejected: bool) -> Cause {
+    let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
+    Cause { code: printable(code), text: printable(text), rejected }
+}

@@ -1,0 +1,164 @@
+//! Reads the outbox table on the relay's own SQLite connection. It never writes.
+
+use crate::engine::Engine;
+use crate::ffi::api::{OwnConnection, SqlError, background_uri};
+use crate::ffi::{Api, code};
+use crate::outbox::machine::{Batch, Table};
+use crate::outbox::message::{MESSAGE_BYTES_MAX, Message};
+use crate::outbox::schema::{Row, Stamp};
+use std::ffi::CStr;
+use std::ops::RangeInclusive;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// The URI parameter that marks the relay's connection for our VFS.
+pub(crate) const PARAMETER: &CStr = c"highwater_relay";
+
+const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE name IN ('highwater_outbox', 'highwater_outbox_enabled')";
+const IS_ENABLED: &CStr = c"SELECT 1 FROM highwater_outbox_enabled WHERE stream = ?1";
+const ROWS: &CStr = c"SELECT id, queue, stamp, created_at FROM highwater_outbox
+    WHERE id BETWEEN ?1 AND ?2 AND (?4 IS NULL OR queue = ?4) ORDER BY id LIMIT ?3";
+/// The columns that [`Message::parse`] takes, then `not_before` in RFC 3339.
+const MESSAGE: &CStr = c"SELECT queue, \"key\", \"group\", priority, delay_seconds, unixepoch(not_before, 'auto'),
+    ttl_seconds, attributes, body,
+    CASE WHEN unixepoch(not_before, 'auto') > 0 THEN strftime('%Y-%m-%dT%H:%M:%fZ', not_before, 'auto') END
+    FROM highwater_outbox WHERE id = ?1";
+
+/// Held while a relay is inside SQLite. A child that was forked then would inherit SQLite's mutexes locked.
+static IN_SQLITE: RwLock<()> = RwLock::new(());
+
+/// Keeps the relays out of SQLite across a fork.
+pub(crate) fn freeze() -> RwLockWriteGuard<'static, ()> {
+    IN_SQLITE.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn enter() -> RwLockReadGuard<'static, ()> {
+    IN_SQLITE.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The relay's connection. It stays open, because opening one parses the whole schema.
+#[derive(Default)]
+pub(super) struct Reader(Option<OwnConnection>);
+
+// SAFETY: a thread-safe SQLite lets a connection move between threads, and the relay starts on no other.
+unsafe impl Send for Reader {}
+
+impl Reader {
+    /// Calls `read` on one snapshot of the table. `branch` is the stream's path if the database is a branch.
+    pub fn snapshot<T>(
+        &mut self,
+        (api, vfs): (Api, &CStr),
+        engine: &Engine,
+        branch: Option<&str>,
+        read: impl FnOnce(&Snapshot<'_>) -> Result<T, SqlError>,
+    ) -> Result<T, SqlError> {
+        let _in_sqlite = enter();
+        let connection = match self.0.take() {
+            Some(connection) => connection,
+            None => open(api, vfs, engine)?,
+        };
+        let connection = self.0.insert(connection);
+        connection.execute("BEGIN")?;
+        let result = Snapshot::take(connection, engine, branch).and_then(|snapshot| read(&snapshot));
+        // It fails only if an error has already ended the transaction.
+        drop(connection.execute("ROLLBACK"));
+        result
+    }
+
+    pub fn close(&mut self) {
+        let _in_sqlite = enter();
+        self.0 = None;
+    }
+}
+
+fn open(api: Api, vfs: &CStr, engine: &Engine) -> Result<OwnConnection, SqlError> {
+    let uri = background_uri(&engine.layout().database, PARAMETER);
+    let connection = api.open(&uri, vfs).map_err(|(code, text)| SqlError { code, text })?;
+    // Each commit of the application empties the page cache anyway.
+    connection.execute("PRAGMA busy_timeout = 1000; PRAGMA cache_size = -256")?;
+    Ok(connection)
+}
+
+/// An open read transaction.
+pub(super) struct Snapshot<'a> {
+    connection: &'a OwnConnection,
+    has_table: bool,
+    enabled: bool,
+    commit: u64,
+}
+
+impl<'a> Snapshot<'a> {
+    fn take(connection: &'a OwnConnection, engine: &Engine, branch: Option<&str>) -> Result<Self, SqlError> {
+        let mut has_table = false;
+        let mut has_enabled_table = false;
+        let mut tables = connection.prepare(TABLES)?;
+        while tables.step()? {
+            match tables.column(0).text() {
+                Some("highwater_outbox") => has_table = true,
+                _ => has_enabled_table = true,
+            }
+        }
+        let mut enabled = branch.is_none();
+        if !enabled && has_enabled_table {
+            let mut query = connection.prepare(IS_ENABLED)?;
+            query.start(&[], branch)?;
+            enabled = query.step()?;
+        }
+        // Only now, because the first read has fixed the snapshot.
+        Ok(Self { connection, has_table, enabled, commit: engine.visible_lsn() })
+    }
+
+    /// Encodes the batch's messages, and shortens it to those that fit into one request.
+    pub fn messages(&self, batch: &mut Batch) -> Result<Vec<serde_json::Value>, SqlError> {
+        let mut query = self.connection.prepare(MESSAGE)?;
+        let mut messages = Vec::with_capacity(batch.rows.len());
+        let mut bytes = 0;
+        for row in &batch.rows {
+            query.start(&[row.id], None)?;
+            query.step()?;
+            let columns = std::array::from_fn(|at| query.column(at as i32));
+            let message = Message::parse(columns).map_err(|invalid| malformed(row.id, &invalid.0))?;
+            bytes += message.size();
+            if bytes > MESSAGE_BYTES_MAX {
+                break;
+            }
+            messages.push(message.encode(row, query.column(9).text()));
+        }
+        batch.truncate(messages.len());
+        Ok(messages)
+    }
+}
+
+/// The triggers reject such a row, so something has dropped them.
+fn malformed(id: i64, problem: &str) -> SqlError {
+    SqlError { code: code::ERROR, text: format!("row {id} is malformed, and must be deleted: {problem}") }
+}
+
+impl Table for Snapshot<'_> {
+    type Error = SqlError;
+
+    fn rows(&self, ids: RangeInclusive<i64>, queue: Option<&str>, limit: usize) -> Result<Vec<Row>, SqlError> {
+        let mut rows = Vec::new();
+        if !self.has_table {
+            return Ok(rows);
+        }
+        let mut query = self.connection.prepare(ROWS)?;
+        query.start(&[*ids.start(), *ids.end(), limit as i64], queue)?;
+        while query.step()? {
+            let id = query.column(0).integer().unwrap_or_default();
+            let queue = query.column(1).text().ok_or_else(|| malformed(id, "it has no queue"))?.to_owned();
+            let stamp =
+                query.column(2).text().and_then(Stamp::parse).ok_or_else(|| malformed(id, "it has no stamp"))?;
+            let created_at = query.column(3).integer().unwrap_or_default().max(0).unsigned_abs();
+            rows.push(Row { id, queue, stamp, created_at });
+        }
+        Ok(rows)
+    }
+
+    fn commit(&self) -> u64 {
+        self.commit
+    }
+
+    fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+}

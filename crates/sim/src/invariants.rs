@@ -100,6 +100,16 @@ pub enum Invariant {
     AckIsFinal,
     /// Messages are first delivered in the order of their sends, and those of an ordered group one at a time.
     DeliveryInOrder,
+    /// Every outbox message in a queue comes from a commit that the stream holds.
+    JobsAreReplicated,
+    /// A queue stores each outbox row at most once, and those of one source in order.
+    JobsOnceInOrder,
+    /// An outbox row is pruned only after its queue has stored it.
+    PrunedIsStored,
+    /// Once the faults stop, every outbox row of the stream is in its queue.
+    JobsArrive,
+    /// An inbox worker acks a message only after the stream holds its marker.
+    AckFollowsMarker,
 }
 
 impl Invariant {
@@ -113,6 +123,11 @@ impl Invariant {
         match self {
             Self::MajorityServes => "any majority of intact replicas elects a leader",
             Self::LostWritesAreKept => "acknowledged writes that a group lost are kept for the operator",
+            Self::JobsAreReplicated => "every outbox message comes from a commit that the stream holds",
+            Self::JobsOnceInOrder => "a queue stores each outbox row once, and in order",
+            Self::PrunedIsStored => "an outbox row is pruned only after its queue has stored it",
+            Self::JobsArrive => "every outbox row of the stream reaches its queue",
+            Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
             Self::OneLease => "a message has at most one live lease",
             Self::AckIsFinal => "an acked message is not delivered again",
             Self::DeliveryInOrder => "messages are delivered in order",

@@ -17,6 +17,7 @@
 //! - [`oracle`], [`invariants`]: the checks
 //! - [`trace`]: what happened, and its hash
 //! - [`cluster`]: a world of three or five nodes
+//! - [`outbox`]: the outbox relay and a queue, between a database's machines
 //! - [`pds`]: a separate world, with a PDS and its firehose consumers
 //!
 //! # Invariants
@@ -40,6 +41,7 @@ pub mod network;
 pub mod objects;
 pub mod ops;
 pub mod oracle;
+pub mod outbox;
 pub mod pds;
 pub mod run;
 pub mod schedule;

@@ -11,6 +11,7 @@ use crate::message::{Hash, Item, Sequence, hash};
 use crate::queue::Queue;
 use crate::settings::Settings;
 use crate::task::TaskKind;
+use highwater_base::planted::{self, Bug};
 use std::collections::BTreeMap;
 
 /// The hashes of a message's dedup key and body. A queue may keep the keys of each group apart.
@@ -122,7 +123,11 @@ impl Machine {
     fn send_one(&mut self, number: u64, mut item: Item, from_end: u32) -> (u64, bool) {
         if let Some(origin) = item.origin.take() {
             let watermarks = &mut self.edit(number).stored.watermarks;
-            if watermarks.get(&origin.source).is_some_and(|watermark| origin.sequence <= *watermark) {
+            let is_repeat = |watermark: &Sequence| {
+                origin.sequence < *watermark
+                    || (origin.sequence == *watermark && !planted::active(Bug::WatermarkOffByOne))
+            };
+            if watermarks.get(&origin.source).is_some_and(is_repeat) {
                 return (0, true);
             }
             watermarks.insert(origin.source, origin.sequence);

@@ -3,6 +3,7 @@
 mod cluster;
 mod corpus;
 mod determinism;
+mod outbox;
 mod planted;
 mod random;
 mod relay;

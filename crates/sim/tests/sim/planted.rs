@@ -6,7 +6,7 @@ use highwater_sim::Invariant;
 
 /// Plants a bug and runs seeds from 1. A seed within the budget must violate one of these invariants, and must pass
 /// without the bug.
-fn found(world: &World, bug: Bug, seeds_max: u64, by: &[Invariant]) {
+pub fn found(world: &World, bug: Bug, seeds_max: u64, by: &[Invariant]) {
     plant(Some(bug));
     let failure = (1..=seeds_max).find_map(|seed| (world.run)(seed, false).err());
     plant(None);

@@ -1,6 +1,6 @@
 //! The simulations that the tests run, each with its corpus of seeds.
 
-use highwater_sim::{Failure, Report, pds, run};
+use highwater_sim::{Failure, Report, outbox, pds, run};
 
 /// Runs a seed. The flag says whether to print its trace.
 pub type Run = fn(u64, bool) -> Result<Report, Box<Failure>>;
@@ -45,7 +45,18 @@ pub const ACCOUNTS: World = World {
     corpus: include_str!("../../corpus/pds.txt"),
 };
 
-/// All simulations.
+/// The outbox relay with a queue. Its runs are short, so its tests use a fixed number of seeds.
+pub const OUTBOX: World = World {
+    name: "outbox",
+    run: outbox::run,
+    seed_variable: "HIGHWATER_SIM_OUTBOX_SEED",
+    meetings: &outbox::MEETINGS,
+    share: 0,
+    repeated: 4,
+    corpus: "",
+};
+
+/// The simulations that share the time budget for random runs.
 pub const WORLDS: [&World; 2] = [&STREAMS, &ACCOUNTS];
 
 impl World {

@@ -14,6 +14,7 @@ use host::{Database, Synchronous};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+pub use host::bind;
 pub use many::measure as many;
 pub use restore::child as restore_child;
 

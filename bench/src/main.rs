@@ -16,6 +16,7 @@ mod growth;
 mod jobs;
 mod load;
 mod nodes;
+mod outbox;
 mod peers;
 mod process;
 mod quantiles;
@@ -88,6 +89,8 @@ enum What {
     Cluster(Table),
     /// Measure queues against the brokers that are on PATH
     Queues(Table),
+    /// Measure what the outbox adds to a commit, and how fast it delivers
+    Outbox(Table),
     /// Measure what lexicon validation, blob references and proxying cost the PDS
     Pds {
         #[command(flatten)]
@@ -144,6 +147,7 @@ fn main() -> Result<()> {
         What::Growth(arguments) => table(&growth::TABLE, arguments),
         What::Cluster(arguments) => table(&cluster::TABLE, arguments),
         What::Queues(arguments) => table(&queues::TABLE, arguments),
+        What::Outbox(arguments) => table(&outbox::TABLE, arguments),
         What::Pds { options, baseline } => {
             measure(repositories::bots::cells(baseline), options, Duration::from_millis(500))
         }

@@ -117,5 +117,13 @@ fn held(file: &Path, condition: &str) -> Value {
 #[track_caller]
 fn drained(session: &mut Session, file: &Path) {
     session.synced(file);
-    wait_for("the outbox to drain", || (session.value("SELECT highwater_notices(1)") == "[]").then_some(()));
+    let newest = session.value("SELECT stamp FROM highwater_outbox ORDER BY id DESC LIMIT 1");
+    // The status cannot tell an empty outbox from one that is not scanned yet.
+    wait_for("the outbox to drain", || {
+        let state = std::fs::read_to_string(format!("{}-highwater/outbox", file.display())).ok()?;
+        let state: Value = serde_json::from_str(state.lines().next()?.split_once(' ')?.1).ok()?;
+        let stamp = &state["machine"]["newest"]["stamp"];
+        let is_scanned = newest == format!("{}:{}", stamp["source"].as_str()?, stamp["commit"]);
+        (is_scanned && state["machine"]["backlogs"] == json!({})).then_some(())
+    });
 }

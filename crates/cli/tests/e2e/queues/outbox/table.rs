@@ -219,7 +219,9 @@ fn a_database_that_never_enqueues_has_no_relay_and_no_table() {
     };
     let mut session = Session::on(&file);
     session.all(&["INSERT INTO table_with_a_rather_long_name_0 VALUES (1, 2)"]);
-    drained(&mut session, &file);
+    session.synced(&file);
+    // As an exit does, this starts the relay if there is anything to scan.
+    assert_eq!(session.value("SELECT highwater_notices(1)"), "[]");
     assert!(!threads(&session).contains("highwater-relay"));
     assert_eq!(session.status(&file)["outbox"], json!(null));
     assert_eq!(session.value("SELECT count(*) FROM sqlite_schema WHERE name LIKE 'highwater%'"), 0);

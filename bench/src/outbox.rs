@@ -168,7 +168,8 @@ fn drain(setup: Setup) -> Result<Vec<Row>> {
     shop.synced()?;
     shop.connection = Connection::open_in_memory()?;
     let path = shop.path.to_string_lossy();
-    ensure!(shop.connection.query_row("SELECT highwater_detach(?1)", [path], |row| row.get(0))?, "it is still open");
+    let detached: bool = shop.connection.query_row("SELECT highwater_detach(?1)", [path], |row| row.get(0))?;
+    ensure!(detached, "the database is still open");
     shop.create_queue()?;
 
     let started = Instant::now();

@@ -162,6 +162,49 @@ pub fn commit_record(data: &[u8]) {
     while let Ok(Some(_)) = decoder.next(&mut rest) {}
 }
 
+/// The body of a version 3 chunk, in a record whose checksums are correct. Applying it twice gives the same pages.
+pub fn commit_ranges(data: &[u8]) {
+    use highwater_sqlite::record::{Event, Header, VERSION_RANGES};
+    let Some((pages, body)) = data.split_first() else { return };
+    let page_count = 1 + u32::from(pages % 4);
+    let mut header = Header { lsn: 1, synced: 0, page_size: 512, pages_after: page_count, page_count }.encode();
+    header[4..6].copy_from_slice(&VERSION_RANGES.to_le_bytes());
+    let numbers = [page_count, body.len() as u32].into_iter().chain(1..=page_count).flat_map(u32::to_le_bytes);
+    let chunk = Vec::from_iter(numbers.chain(body.iter().copied()));
+    let record = [with_crc32c(&header[..44]), with_crc32c(&chunk)].concat();
+    let apply = |before: &[u8]| {
+        let mut previous = |number: u32, page: &mut [u8]| {
+            page.copy_from_slice(&before[(number as usize - 1) * 512..][..512]);
+            Ok(())
+        };
+        let mut decoder = Decoder::new().expect("a decoder");
+        let mut rest = record.as_slice();
+        decoder.next_onto(&mut rest, &mut previous).expect("a valid header");
+        match decoder.next_onto(&mut rest, &mut previous) {
+            Ok(Some(Event::Pages { images, .. })) => Some(images.to_vec()),
+            _ => None,
+        }
+    };
+    if let Some(after) = apply(&[7; 4 * 512]) {
+        assert_eq!(apply(&after), Some(after));
+    }
+}
+
+/// The payload of a compressed batch whose checksums are correct.
+pub fn compressed_batch(data: &[u8]) {
+    use highwater_sqlite::batch::{Batch, VERSION_COMPRESSED, encode_data_header};
+    if data.is_empty() {
+        return;
+    }
+    let mut header = encode_data_header(1, 1, 0, data);
+    header[8..10].copy_from_slice(&VERSION_COMPRESSED.to_le_bytes());
+    drop(Batch::decode(&[&with_crc32c(&header[..44]), data].concat().into()));
+}
+
+fn with_crc32c(bytes: &[u8]) -> Vec<u8> {
+    [bytes, &crc32c::crc32c(bytes).to_le_bytes()].concat()
+}
+
 /// A database's state file: both slots, and the body of one slot without its checksum.
 pub fn sqlite_meta(data: &[u8]) {
     let disk = disk_with("/d/meta", data);

@@ -15,6 +15,8 @@ const TARGETS: &[Target] = &[
     ("stream_state", crate::stream_state, &["crates/stream/golden"]),
     ("consensus_records", crate::consensus_records, &["crates/consensus/golden"]),
     ("commit_record", crate::commit_record, &["crates/sqlite/golden"]),
+    ("commit_ranges", crate::commit_ranges, &[]),
+    ("compressed_batch", crate::compressed_batch, &[]),
     ("stream_batches", crate::stream_batches, &["crates/sqlite/golden"]),
     ("sqlite_meta", crate::sqlite_meta, &["crates/sqlite/golden/commit-log-1"]),
     ("sqlite_folder", crate::sqlite_folder, &[]),

@@ -60,4 +60,5 @@ pub use queue::{QueueError, Queues};
 pub use roots::trusted_roots;
 pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
 pub use token::{TokenId, TokenSource};
+pub use transport::with_deadline;
 pub use url::{StreamUrl, UrlError};

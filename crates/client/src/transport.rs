@@ -1,6 +1,7 @@
 //! A TCP transport that times out when there is no progress, regardless of total time.
 
 use crate::failover::split_origin;
+use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -25,6 +26,35 @@ const PROBE_AFTER: Duration = Duration::from_secs(1);
 
 /// With failover: the connect timeout. It allows for one lost SYN.
 const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a blocked request checks its deadline.
+const DEADLINE_CHECK: Duration = Duration::from_millis(50);
+
+thread_local! {
+    static DEADLINE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Runs `requests`. Those that it sends from this thread give up at `deadline`, with an unknown outcome.
+pub fn with_deadline<T>(deadline: Instant, requests: impl FnOnce() -> T) -> T {
+    struct Restore(Option<Instant>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            DEADLINE.set(self.0);
+        }
+    }
+    let _restore = Restore(DEADLINE.replace(Some(deadline)));
+    requests()
+}
+
+/// Shortens `timeout` to this thread's deadline, and fails once that has passed.
+fn until_deadline(timeout: Duration) -> Result<Duration, Error> {
+    let Some(deadline) = DEADLINE.get() else { return Ok(timeout) };
+    let left = deadline.saturating_duration_since(Instant::now());
+    if left.is_zero() {
+        return Err(Error::Io(io::Error::new(io::ErrorKind::TimedOut, "no response before the caller's deadline")));
+    }
+    Ok(timeout.min(left))
+}
 
 /// Whether the node at `origin` is ready. A proxy may hide the route, so only a server error counts against it.
 pub(crate) fn probe(agent: &Agent, origin: &str) -> Result<bool, Error> {
@@ -74,9 +104,10 @@ impl Connector for ProgressConnector {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
         let timeout = if probed.is_some() { self.timeout.min(FAILOVER_CONNECT_TIMEOUT) } else { self.timeout };
-        let lookup = NextTimeout { after: self.timeout.into(), reason: Timeout::Resolve, ..details.timeout };
+        let lookup =
+            NextTimeout { after: until_deadline(self.timeout)?.into(), reason: Timeout::Resolve, ..details.timeout };
         for address in &DefaultResolver::default().resolve(details.uri, details.config, lookup)? {
-            match TcpStream::connect_timeout(address, timeout) {
+            match TcpStream::connect_timeout(address, until_deadline(timeout)?) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return self.tls.connect(details, Some(ProgressTransport::new(stream, self.timeout, probed)?));
@@ -95,14 +126,37 @@ pub(crate) struct ProgressTransport {
     /// With failover: the agent and origin for probing this node.
     probed: Option<(Agent, String)>,
     timeout: Duration,
+    /// The socket's timeouts are those for a thread with a deadline.
+    has_deadline: bool,
 }
 
 impl ProgressTransport {
     fn new(stream: TcpStream, timeout: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
-        let longest = if probed.is_some() { timeout.min(PROBE_AFTER) } else { timeout };
-        stream.set_read_timeout(Some((timeout / CHECKS_PER_TIMEOUT).min(longest).max(Duration::from_millis(1))))?;
-        stream.set_write_timeout(Some(longest))?;
-        Ok(Self { stream, buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES), probed, timeout })
+        let buffers = LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES);
+        let transport = Self { stream, buffers, probed, timeout, has_deadline: false };
+        transport.set_socket_timeouts()?;
+        Ok(transport)
+    }
+
+    fn set_socket_timeouts(&self) -> io::Result<()> {
+        let longest = match (self.has_deadline, &self.probed) {
+            (true, _) => self.timeout.min(DEADLINE_CHECK),
+            (false, Some(_)) => self.timeout.min(PROBE_AFTER),
+            (false, None) => self.timeout,
+        };
+        let read_timeout = (self.timeout / CHECKS_PER_TIMEOUT).min(longest).max(Duration::from_millis(1));
+        self.stream.set_read_timeout(Some(read_timeout))?;
+        self.stream.set_write_timeout(Some(longest))
+    }
+
+    /// Called before each read and write. A pooled connection serves threads with and without a deadline.
+    fn check_deadline(&mut self) -> Result<(), Error> {
+        until_deadline(self.timeout)?;
+        if self.has_deadline != DEADLINE.get().is_some() {
+            self.has_deadline = !self.has_deadline;
+            self.set_socket_timeouts()?;
+        }
+        Ok(())
     }
 
     /// Fails if it is pointless to wait any longer.
@@ -144,12 +198,15 @@ impl Transport for ProgressTransport {
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
         let (mut sent, mut progressed) = (0, Instant::now());
         while sent < amount {
+            self.check_deadline()?;
             // The socket timeout fires only if no byte was written. A partial write returns normally.
             match self.stream.write(&self.buffers.output()[sent..amount]) {
                 Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
                 Ok(taken) => (sent, progressed) = (sent + taken, Instant::now()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if is_timeout(&error) && self.probed.is_some() => self.check_stall(progressed, "sending")?,
+                Err(error) if is_timeout(&error) && (self.probed.is_some() || self.has_deadline) => {
+                    self.check_stall(progressed, "sending")?
+                }
                 Err(error) if is_timeout(&error) => return Err(no_progress("sending", self.timeout)),
                 Err(error) => return Err(Error::Io(error)),
             }
@@ -161,6 +218,7 @@ impl Transport for ProgressTransport {
         let mut progressed = Instant::now();
         let mut unsent = unsent_bytes(&self.stream);
         loop {
+            self.check_deadline()?;
             let input = self.buffers.input_append_buf();
             match self.stream.read(input) {
                 Ok(amount) => {

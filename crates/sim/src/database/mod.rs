@@ -235,6 +235,10 @@ impl Database {
             return Ok(());
         }
         let Some(engine) = self.open(context)? else { return Ok(()) };
+        // Logs and streams mix versions, as during an upgrade.
+        if self.random.below(4) == 0 {
+            engine.use_old_formats();
+        }
         let progress = engine.progress();
         let Ok(image) = read_image(&engine) else {
             // The disk fails again; the next start looks.

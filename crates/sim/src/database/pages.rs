@@ -44,10 +44,21 @@ pub fn transaction(before: &Image, page_size: u32, pages_max: u32, random: &mut 
     after.resize(pages_after as usize, blank);
     for number in &pages {
         let index = *number as usize - 1;
-        let old = if *number == 1 { before.first() } else { None };
-        after[index] = page(old, page_size, random);
+        after[index] = match before.get(index) {
+            Some(old) if random.below(2) == 0 => edited(old, random),
+            old => page(old.filter(|_| *number == 1), page_size, random),
+        };
     }
     Transaction { pages, after: Arc::new(after) }
+}
+
+/// The page with a few bytes changed, which a commit logs as a range.
+fn edited(old: &Page, random: &mut SplitMix) -> Page {
+    let mut bytes = old.to_vec();
+    let start = HEADER_BYTES + random.below((bytes.len() - HEADER_BYTES) as u64) as usize;
+    let end = bytes.len().min(start + 1 + random.below(200) as usize);
+    bytes[start..end].fill(random.next_u64() as u8);
+    bytes.into()
 }
 
 /// A page's bytes: noise, or mostly one byte so that it compresses; page 1 keeps its header.

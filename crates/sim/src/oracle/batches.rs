@@ -6,7 +6,7 @@ use bytes::Bytes;
 use highwater_sqlite::batch::{Batch, Body, Claim, Fault, HEADER_BYTES, Header};
 use highwater_sqlite::record::{Decoder, Event};
 use std::collections::BTreeMap;
-use std::fmt;
+use std::{fmt, io};
 
 /// Names a local log.
 pub type Lineage = [u8; 16];
@@ -51,7 +51,7 @@ impl Clone for Batches {
         let mut rest = &self.partial.raw[..];
         while let Some(decoder) = decoder.as_mut().filter(|_| !rest.is_empty()) {
             // These bytes were decoded before, so the output is discarded.
-            if decoder.next(&mut rest).is_err() {
+            if decoder.next_onto(&mut rest, &mut |_, _| Ok(())).is_err() {
                 break;
             }
         }
@@ -116,10 +116,7 @@ impl Batches {
     /// # Errors
     /// `StreamIsLogPrefix` and `EpochsInOrder`.
     pub fn push(&mut self, offset: u64, bytes: &[u8], databases: &Databases) -> Checked {
-        let (head, payload) = bytes.split_at(HEADER_BYTES);
-        let batch = head.first_chunk().map(Header::decode).transpose().ok().flatten();
-        let batch = batch.and_then(|header| header.with_payload(Bytes::copy_from_slice(payload)).ok());
-        match batch {
+        match Batch::decode(&Bytes::copy_from_slice(bytes)).ok() {
             Some(Batch { body: Body::Claim(claim), .. }) => self.claim(offset, &claim),
             Some(Batch { body: Body::Data(payload), header }) => self.data(offset, &header, &payload, databases),
             None => violated(Invariant::StreamIsLogPrefix, format!("the bytes at {offset} are no batch")),
@@ -170,7 +167,12 @@ impl Batches {
             },
         };
         let before = *rest;
-        let event = match decoder.next(rest) {
+        let mut previous = |number: u32, page: &mut [u8]| {
+            let image = self.image.get(number as usize - 1).ok_or(io::ErrorKind::NotFound)?;
+            page.copy_from_slice(image);
+            Ok(())
+        };
+        let event = match decoder.next_onto(rest, &mut previous) {
             Ok(event) => event,
             Err(error) => return broken(format!("commit {expected}: {error}")),
         };

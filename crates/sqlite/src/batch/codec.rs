@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::limits;
+use std::io;
 use thiserror::Error;
 
 /// The first bytes of every batch, and so of every database stream.
@@ -10,6 +11,13 @@ pub const MAGIC: [u8; 8] = *b"HWSQLDB\0";
 
 /// The format's version.
 pub const VERSION: u16 = 1;
+
+/// The version of a data batch whose payload is compressed.
+pub const VERSION_COMPRESSED: u16 = 2;
+
+/// A smaller payload shares its packet with the request's headers, so compression would only add latency.
+const COMPRESS_BYTES_MIN: usize = 1 << 10;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 48;
@@ -111,7 +119,7 @@ pub fn encode_claim(claim: &Claim) -> Vec<u8> {
         offset: 0,
         payload_crc: crc32c::crc32c(&payload),
     };
-    let mut bytes = encode_header(&header).to_vec();
+    let mut bytes = encode_header(VERSION, &header).to_vec();
     bytes.extend_from_slice(&payload);
     bytes
 }
@@ -124,12 +132,65 @@ pub fn encode_claim(claim: &Claim) -> Vec<u8> {
 pub fn encode_data_header(epoch: u64, lsn: u64, offset: u64, payload: &[u8]) -> [u8; HEADER_BYTES] {
     assert!(!payload.is_empty() && payload.len() as u64 <= PAYLOAD_BYTES_MAX, "a batch's payload has 1 byte to 32 MiB");
     let payload_crc = crc32c::crc32c(payload);
-    encode_header(&Header { kind: Kind::Data, payload_bytes: payload.len() as u32, epoch, lsn, offset, payload_crc })
+    let payload_bytes = payload.len() as u32;
+    encode_header(VERSION, &Header { kind: Kind::Data, payload_bytes, epoch, lsn, offset, payload_crc })
 }
 
-fn encode_header(header: &Header) -> [u8; HEADER_BYTES] {
+/// A complete data batch that holds `records` compressed, or `None` if that saves less than an eighth.
+///
+/// The same arguments give the same bytes.
+/// # Errors
+/// Those of the compressor.
+pub fn encode_compressed_data(epoch: u64, lsn: u64, offset: u64, records: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    if records.len() < COMPRESS_BYTES_MIN {
+        return Ok(None);
+    }
+    let frame = zstd::bulk::compress(records, COMPRESSION_LEVEL)?;
+    if frame.len() > records.len() / 8 * 7 {
+        return Ok(None);
+    }
+    let length = (records.len() as u32).to_le_bytes();
+    let payload_bytes = (length.len() + frame.len()) as u32;
+    let payload_crc = crc32c::crc32c_append(crc32c::crc32c(&length), &frame);
+    let header = Header { kind: Kind::Data, payload_bytes, epoch, lsn, offset, payload_crc };
+    Ok(Some([&encode_header(VERSION_COMPRESSED, &header)[..], &length, &frame].concat()))
+}
+
+fn decompress(payload: &[u8]) -> Result<Bytes, Fault> {
+    let invalid = Fault::Field("compressed payload");
+    let (length, frame) = payload.split_first_chunk().ok_or(invalid)?;
+    let length = u32::from_le_bytes(*length);
+    if !(1..=PAYLOAD_BYTES_MAX).contains(&length.into()) {
+        return Err(invalid);
+    }
+    match zstd::bulk::decompress(frame, length as usize) {
+        Ok(records) if records.len() == length as usize => Ok(records.into()),
+        _ => Err(invalid),
+    }
+}
+
+impl Batch {
+    /// Reads and checks one complete batch of any version. The body is decompressed; the header describes it as stored.
+    /// # Errors
+    /// See [`Fault`].
+    pub fn decode(bytes: &Bytes) -> Result<Self, Fault> {
+        let head = bytes.first_chunk().ok_or(Fault::Magic)?;
+        let mut batch = Header::decode(head)?.with_payload(bytes.slice(HEADER_BYTES..))?;
+        if version_of(head) == VERSION_COMPRESSED {
+            let Body::Data(payload) = &batch.body else { return Err(Fault::Field("kind")) };
+            batch.body = Body::Data(decompress(payload)?);
+        }
+        Ok(batch)
+    }
+}
+
+fn version_of(header: &[u8; HEADER_BYTES]) -> u16 {
+    u16::from_le_bytes([header[8], header[9]])
+}
+
+fn encode_header(version: u16, header: &Header) -> [u8; HEADER_BYTES] {
     let mut writer = Writer::new();
-    writer.raw(&MAGIC).u16(VERSION);
+    writer.raw(&MAGIC).u16(version);
     writer.u8(match header.kind {
         Kind::Claim => 1,
         Kind::Data => 2,
@@ -152,8 +213,8 @@ impl Header {
             return Err(Fault::Magic);
         }
         // The version comes before the checksum: a later format may place that elsewhere.
-        let version = u16::from_le_bytes([bytes[8], bytes[9]]);
-        if version != VERSION {
+        let version = version_of(bytes);
+        if version != VERSION && version != VERSION_COMPRESSED {
             return Err(Fault::Version(version));
         }
         let (checked, crc) = bytes.split_at(HEADER_BYTES - 4);
@@ -192,7 +253,7 @@ impl Header {
         }
     }
 
-    /// Checks a payload against this header.
+    /// Checks a payload against this header. A compressed payload needs [`Batch::decode`].
     /// # Errors
     /// `PayloadCrc`.
     pub fn with_payload(self, payload: Bytes) -> Result<Batch, Fault> {

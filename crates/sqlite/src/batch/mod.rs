@@ -8,7 +8,7 @@ mod stream;
 
 pub use codec::{
     Batch, Body, Claim, Fault, HEADER_BYTES, Header, Kind, MAGIC, NONCE_BYTES, PAYLOAD_BYTES_MAX, VERSION,
-    encode_claim, encode_data_header,
+    VERSION_COMPRESSED, encode_claim, encode_compressed_data, encode_data_header,
 };
 pub(crate) use note::CLOCK_TOLERANCE_MS;
 pub use note::ClaimNote;

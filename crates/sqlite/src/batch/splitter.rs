@@ -43,7 +43,7 @@ impl Splitter {
             return Ok(None);
         }
         let complete = Bytes::from(std::mem::take(&mut self.held));
-        let batch = header.with_payload(complete.slice(HEADER_BYTES..))?;
+        let batch = Batch::decode(&complete)?;
         self.offset += complete.len() as u64;
         Ok(Some(batch))
     }

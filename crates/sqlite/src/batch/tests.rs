@@ -50,15 +50,39 @@ fn only_a_claim_of_ours_opens_a_stream() {
     assert_eq!(opening(b"short"), Opening::Foreign(Fault::Magic));
     assert_eq!(opening(&data(1, 1, 0, b"x")), Opening::Foreign(Fault::Magic));
     let mut later = encode_claim(&claim(1));
-    later[8] = 2;
-    assert_eq!(opening(&later), Opening::Foreign(Fault::Version(2)));
+    later[8] = 3;
+    assert_eq!(opening(&later), Opening::Foreign(Fault::Version(3)));
 }
 
 #[test]
 fn the_next_versions_batches_are_refused() {
     let mut bytes = data(1, 1, 0, b"payload");
-    bytes[8..10].copy_from_slice(&2u16.to_le_bytes());
-    assert_eq!(split(&bytes, 64), Err(Fault::Version(2)));
+    bytes[8..10].copy_from_slice(&3u16.to_le_bytes());
+    assert_eq!(split(&bytes, 64), Err(Fault::Version(3)));
+}
+
+#[test]
+fn a_batch_is_compressed_only_if_that_pays_and_reads_back() {
+    let compress = |records: &[u8]| encode_compressed_data(7, 3, 1, records).expect("a compressor");
+    let text = b"order 1234 was shipped".repeat(100);
+    let mut noise = vec![0; 2_000];
+    blake3::Hasher::new().finalize_xof().fill(&mut noise);
+    assert_eq!((compress(&text[..1_000]), compress(&noise)), (None, None));
+    let bytes = compress(&text).expect("text compresses");
+    assert!(bytes.len() < 200 && compress(&text).as_ref() == Some(&bytes));
+    assert_eq!(Batch::decode(&bytes.into()).map(|batch| batch.body), Ok(Body::Data(text.into())));
+}
+
+#[test]
+fn a_compressed_batch_with_the_wrong_length_is_rejected() {
+    let frame = zstd::bulk::compress(&[1; 2_000], 1).expect("a compressor");
+    for length in [0, 1_999, 2_001, u32::MAX] {
+        let mut bytes = data(1, 1, 0, &[&length.to_le_bytes(), frame.as_slice()].concat());
+        bytes[8] = VERSION_COMPRESSED as u8;
+        let checksum = crc32c::crc32c(&bytes[..44]);
+        bytes[44..48].copy_from_slice(&checksum.to_le_bytes());
+        assert_eq!(split(&bytes, 64), Err(Fault::Field("compressed payload")), "{length}");
+    }
 }
 
 proptest! {

@@ -8,7 +8,7 @@ use crate::engine::file_locks::lock_process;
 use crate::engine::open::fingerprint;
 use crate::engine::pages::{Change, PageTable};
 use crate::meta::{Checkpoint, Meta};
-use crate::record::{Decoder, Event, page_hash};
+use crate::record::{Decoder, Event, PreviousPage, page_hash, pages_of};
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::BTreeSet;
 use std::io;
@@ -184,7 +184,7 @@ impl Restoring {
                 Some(Event::Commit { .. }) => {
                     let file = &self.file;
                     let state = &mut self.state;
-                    self.record.drain(&mut |event| state.event(file, event))?;
+                    self.record.drain(&mut pages_of(&**file), &mut |event| state.event(file, event))?;
                 }
             }
         }
@@ -390,10 +390,14 @@ impl Spool {
     }
 
     /// Gives the record's events to `each` and forgets it.
-    fn drain(&mut self, each: &mut dyn FnMut(&Event<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn drain(
+        &mut self,
+        previous: PreviousPage<'_>,
+        each: &mut dyn FnMut(&Event<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut decoder = self.decoder.take().map_or_else(Decoder::new, Ok)?;
         let mut decode = |mut input: &[u8]| -> io::Result<()> {
-            while let Some(event) = decoder.next(&mut input)? {
+            while let Some(event) = decoder.next_onto(&mut input, previous)? {
                 each(&event)?;
             }
             Ok(())

@@ -1,7 +1,9 @@
 //! Checkpoints and close, which release the log.
 
 use super::{Engine, LogPosition, StopCode, StopReason, lock};
+use crate::engine::apply::Applier;
 use crate::engine::open::{self, fingerprint};
+use crate::record::pages_of;
 use crate::shared::{Lock, Word};
 use highwater_disk::File;
 use std::io;
@@ -65,6 +67,21 @@ impl Engine {
         self.sync_log()?;
         self.database.sync_all().map_err(|error| self.fail("the database file cannot be synced", error))?;
         self.checkpointed(upto)
+    }
+
+    /// Checkpoints from the log, for a database that SQLite does not have open.
+    pub(super) fn replay_log(&self) -> io::Result<()> {
+        self.sync_log()?;
+        let from = self.meta().checkpoint;
+        let end = self.confirmed_end();
+        let replay = || {
+            let mut applier = Applier::new(self.database(), self.page_size(), from.pages)?;
+            self.log
+                .decode((from.position, end), &mut pages_of(&*self.database), &mut |event| applier.event(&event))?;
+            applier.finish()
+        };
+        replay().map_err(|error| self.fail("cannot write the log to the database file", error))?;
+        self.checkpointed(end)
     }
 
     /// Zeroes the pages that were added without being written before `upto`, since an earlier shrink may have left data

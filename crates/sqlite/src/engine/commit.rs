@@ -3,10 +3,11 @@
 use super::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
 };
+use crate::engine::current::Found;
 use crate::engine::hashes::Hashes;
 use crate::engine::pages::Change;
 use crate::log::{Appending, Entry};
-use crate::record::{Encoder, Header, lock_page};
+use crate::record::{Encoder, Header, lock_page, page_hash};
 use crate::shared::{Lock, Word};
 use highwater_disk::File;
 
@@ -16,6 +17,12 @@ use std::sync::atomic::Ordering;
 
 /// The database file grows in steps of this many bytes at least, so that small commits reserve rarely.
 const RESERVE_BYTES: u64 = 256 << 10;
+
+/// A commit compresses only chunks of this size, so that a bulk load does not fill the backlog. Smaller ones are
+/// compressed with their batch, outside the write lock.
+const COMPRESS_BYTES_MIN: usize = 64 << 10;
+/// The same once an eighth of the backlog is used, so that it lasts as long as possible during an outage.
+const COMPRESS_BYTES_MIN_BACKLOGGED: usize = 1 << 10;
 
 /// This process's unconfirmed record.
 #[derive(Default)]
@@ -65,6 +72,7 @@ impl Engine {
         }
         let pending_bytes = self.backlog_bytes();
         let max_pending_bytes = self.max_pending_bytes();
+        self.backlogged.store(pending_bytes >= max_pending_bytes / 8, Ordering::Relaxed);
         if pending_bytes >= max_pending_bytes {
             return Err(Refused::BacklogFull { pending_bytes, max_pending_bytes });
         }
@@ -144,7 +152,6 @@ impl Engine {
 
     fn encode(
         &self,
-
         commit: &CommitShape<'_>,
         kept: &Kept,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
@@ -156,28 +163,42 @@ impl Engine {
             Header { lsn: record.lsn, synced: record.synced.0, page_size, pages_after, page_count: kept.count };
         // A simulation has no timer, and its bytes must not depend on the clock.
         let time = if self.options.timer { Some(super::wall()) } else { *lock(&self.simulated_time) };
-        encoder.begin_at(header, time);
+        let old_formats = self.shared.uses_old_formats();
+        if old_formats {
+            encoder.begin_at(header, time);
+        } else {
+            encoder.begin_ranges(header, time, self.compress_bytes_min());
+        }
         let mut sink = |bytes: &[u8]| record.write(bytes);
         let mut hashes = Vec::with_capacity(kept.count as usize);
-        let mut leaves_wal = false;
-        for (index, number) in commit.pages[kept.range.clone()].iter().enumerate() {
-            if *number == kept.lock {
+        let mut recent = lock(&self.recent);
+        let mut buffers = vec![0; 2 * page_size as usize];
+        let (image, previous) = buffers.split_at_mut(page_size as usize);
+        for (index, &number) in commit.pages[kept.range.clone()].iter().enumerate() {
+            if number == kept.lock {
                 continue;
             }
-            let mut fill = |buffer: &mut [u8]| {
-                read_page(index, buffer)?;
-                leaves_wal |= *number == 1 && buffer[18..20] != [2, 2];
-                Ok(())
-            };
-            hashes.push((*number, encoder.page(*number, &mut fill, &mut sink).map_err(full_or_io)?));
-            if leaves_wal {
+            read_page(index, image).map_err(full_or_io)?;
+            if number == 1 && image[18..20] != [2, 2] {
                 return Err(AppendFailed::LeavesWal);
             }
+            let has_previous =
+                !old_formats && self.find_page(&recent, number, previous).map_err(full_or_io)? == Found::Image;
+            encoder.changed_page(number, has_previous.then_some(previous), image, &mut sink).map_err(full_or_io)?;
+            let hash = page_hash(number, image);
+            if recent.fits(kept.count) {
+                recent.insert(number, hash, image);
+            }
+            hashes.push((number, hash));
         }
         let change = self.hashes().stage(commit.pages_after, hashes).map_err(full_or_io)?;
         encoder.finish(change.checksum, &mut sink).map_err(full_or_io)?;
         encoder.give_back();
         Ok(change)
+    }
+
+    fn compress_bytes_min(&self) -> usize {
+        if self.backlogged.load(Ordering::Relaxed) { COMPRESS_BYTES_MIN_BACKLOGGED } else { COMPRESS_BYTES_MIN }
     }
 
     /// Commits the unconfirmed record, if there is one.

@@ -41,6 +41,17 @@ impl Hashes<'_> {
         Ok(())
     }
 
+    /// The page's hash, unless it has been neither read nor written since recovery.
+    pub fn known(&self, number: PageNumber) -> io::Result<Option<u64>> {
+        let (state, hash) = self.get(number)?;
+        Ok((state != IN_FILE).then_some(hash))
+    }
+
+    /// Records the hash of a page that was read from the file.
+    pub fn remember(&self, number: PageNumber, hash: u64) -> io::Result<()> {
+        self.set(number, KNOWN, hash)
+    }
+
     fn offset(&self, number: PageNumber) -> u64 {
         u64::from(number - 1) * u64::from(self.page_size)
     }

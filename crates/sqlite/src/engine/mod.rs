@@ -8,6 +8,8 @@ mod attach;
 pub(crate) mod checked;
 mod checkpoint;
 mod commit;
+mod current;
+mod dry_run;
 mod error;
 pub(crate) mod file_locks;
 mod hashes;
@@ -41,6 +43,7 @@ use crate::record::Decoder;
 use crate::shared::{Lock, Shared, Table, Text, Word};
 use checked::{CheckedFile, Geometry};
 use commit::CommitState;
+use current::RecentPages;
 use highwater_base::Millis;
 use highwater_disk::{Disk, File};
 use std::io;
@@ -91,6 +94,8 @@ pub struct Engine {
     partly_verified: Mutex<Option<(LogPosition, Decoder)>>,
     log: Log,
     commit: Mutex<CommitState>,
+    /// Locked under the commit lock.
+    recent: Mutex<RecentPages>,
     meta_file: Arc<dyn File>,
     /// A decoded copy of the shared `meta`, and its version.
     meta: Mutex<Meta>,
@@ -109,6 +114,8 @@ pub struct Engine {
     simulated_time: Mutex<Option<Millis>>,
     /// The host synced the last confirmed commit, as under `synchronous=FULL`.
     commits_synced: AtomicBool,
+    /// An eighth of the backlog limit was used when the last write was admitted.
+    backlogged: AtomicBool,
     this: Weak<Engine>,
 }
 
@@ -167,6 +174,7 @@ impl Engine {
             partly_verified: Mutex::new(None),
             log,
             commit: Mutex::default(),
+            recent: Mutex::new(RecentPages::new(opened.meta.binding.page_size)),
             meta_file: opened.meta_file.into_file(),
             meta: Mutex::new(opened.meta),
             meta_version: AtomicU64::new(0),
@@ -181,6 +189,7 @@ impl Engine {
             scheduled: AtomicBool::new(false),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
+            backlogged: AtomicBool::new(false),
             this: this.clone(),
         })
     }
@@ -413,6 +422,12 @@ impl Engine {
     #[doc(hidden)]
     pub fn set_simulated_time(&self, time: Millis) {
         *lock(&self.simulated_time) = Some(time);
+    }
+
+    /// Writes only what release 0.1.0 can read, as when a process of that release opened the database first.
+    #[doc(hidden)]
+    pub fn use_old_formats(&self) {
+        self.shared.use_old_formats();
     }
 
     /// What the timer does: syncs a log that waits for it and publishes the status page.

@@ -6,11 +6,11 @@
 use crate::engine::apply::Applier;
 use crate::engine::checked::{UNKNOWN, checksum};
 use crate::engine::file_locks::{Locks, lock_database, lock_process};
-use crate::engine::pages::{Change, PageTable};
-use crate::engine::{Layout, LogPosition, OpenError};
-use crate::log::{Damage, Log, Scanned, read_records, scan};
+use crate::engine::pages::PageTable;
+use crate::engine::{Layout, OpenError, dry_run};
+use crate::log::{Damage, Log, Scanned, read_records_onto, scan};
 use crate::meta::{Checkpoint, FINGERPRINT_HEADER_BYTES, Fingerprint, Meta, MetaError, MetaFile};
-use crate::record::{Event, page_hash};
+use crate::record::pages_of;
 use crate::shared::leftover_checksums;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
@@ -168,7 +168,12 @@ impl Recovery<'_> {
         if replay || changed {
             let page_size = meta.binding.page_size;
             let mut applier = Applier::new(database.clone(), page_size, from.pages).map_err(&io_error)?;
-            self.each(&segments, from.position, end, &mut |event| applier.event(&event)).map_err(&io_error)?;
+            let mut previous = pages_of(&**database);
+            let range = (from.position, end);
+            read_records_onto(self.disk, self.layout, &segments, range, &mut previous, &mut |event| {
+                applier.event(&event)
+            })
+            .map_err(&io_error)?;
             applier.finish().map_err(&io_error)?;
             next.checkpoint = target;
         }
@@ -228,23 +233,11 @@ impl Recovery<'_> {
     fn verify(&self, database: &dyn File, meta: &Meta, scanned: &Scanned, lost_power: bool) -> Result<(), OpenError> {
         let io_error = OpenError::io(self.layout);
         let mut table = PageTable::new(meta.binding.page_size, meta.checkpoint.pages, meta.checkpoint.checksum);
-        let mut hashes = Vec::new();
-        let page_bytes = meta.binding.page_size as usize;
-        let mut fold = |event: Event<'_>| {
-            match event {
-                Event::Begin(_) => hashes.clear(),
-                Event::Pages { numbers, images } => {
-                    let pages = numbers.iter().zip(images.chunks_exact(page_bytes));
-                    hashes.extend(pages.map(|(number, page)| (*number, page_hash(*number, page))));
-                }
-                Event::Commit { header, checksum, .. } => {
-                    let hashes = std::mem::take(&mut hashes);
-                    table.apply(Change { pages_after: header.pages_after, checksum, hashes });
-                }
-            }
-            Ok(())
-        };
-        self.each(&scanned.segments, meta.checkpoint.position, scanned.index.end(), &mut fold).map_err(&io_error)?;
+        let range = (meta.checkpoint.position, scanned.index.end());
+        dry_run::advance(&mut table, meta.binding.page_size, database, &|previous, each| {
+            read_records_onto(self.disk, self.layout, &scanned.segments, range, previous, each)
+        })
+        .map_err(&io_error)?;
         // The log would silently overwrite a change to one of its own pages.
         let expected = leftover_checksums(self.disk, &self.layout.shared(), meta.checkpoint.lsn);
         let mut index = 0;
@@ -267,15 +260,5 @@ impl Recovery<'_> {
         };
         let path = self.layout.database.display().to_string();
         Err(OpenError::Foreign { path, what: what.into(), url: meta.binding.url.clone() })
-    }
-
-    fn each(
-        &self,
-        segments: &std::collections::VecDeque<LogPosition>,
-        from: LogPosition,
-        to: LogPosition,
-        each: &mut dyn FnMut(Event<'_>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        read_records(self.disk, self.layout, segments, (from, to), each)
     }
 }

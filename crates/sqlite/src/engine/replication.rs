@@ -3,6 +3,9 @@
 use super::{Acknowledgement, Binding, ClaimWon, Engine, LogPosition, Progress, Seal};
 use std::io;
 
+/// `meta` is synced each time this much of the log has been sent. That limits what must be read back after a power loss.
+const META_SYNC_BYTES: u64 = 1 << 20;
+
 fn invalid(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text)
 }
@@ -63,7 +66,10 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
-    /// Records a batch as in flight before it is sent. Syncs the log up to `seal.to`, then `meta`.
+    /// Records a batch as in flight before it is sent, and syncs the log up to `seal.to`.
+    ///
+    /// A power loss may drop this record and the latest acknowledgements. The check before the next claim then
+    /// recognizes the batches by comparing them with the log.
     /// # Errors
     /// `InvalidInput` if the range is unconfirmed or does not start at the acknowledged position, or an I/O error.
     pub fn save_seal(&self, seal: Seal) -> io::Result<()> {
@@ -78,7 +84,9 @@ impl Engine {
         if self.log.synced() < seal.to {
             self.sync_log()?;
         }
-        self.update_meta(true, |meta| meta.in_flight = Some(seal))
+        let crosses_interval = seal.from.0 / META_SYNC_BYTES != seal.to.0 / META_SYNC_BYTES;
+        // An older release recognizes only the batch that `meta` names.
+        self.update_meta(crosses_interval || self.shared.uses_old_formats(), |meta| meta.in_flight = Some(seal))
     }
 
     /// Advances the acknowledged position and clears the in-flight record. This is not synced: after a power loss, the

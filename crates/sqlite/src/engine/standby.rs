@@ -3,7 +3,7 @@
 //! If SQLite has the database open, each commit also goes into the `-wal` and the wal-index, as if another connection
 //! had made it. Readers then keep their snapshots. The caller holds the write lock.
 
-use super::{AppendFailed, CommitShape, Engine, PageNumber};
+use super::{AppendFailed, CommitShape, Engine, PageNumber, lock};
 use crate::outbox::detect::mentions_outbox;
 use crate::record::Header;
 use crate::shared::wal_index::Index;
@@ -79,6 +79,10 @@ impl Engine {
                 Chain::start(&*wal, header.page_size, salt.to_le_bytes())?
             }
         };
+        if published.is_none() {
+            // A page that is not in memory then costs a checkpoint, so keep a segment's worth.
+            lock(&self.recent).allow_bytes(self.options.segment_bytes, header.page_size);
+        }
         let index = published.map(|_| index);
         Ok(IncomingCommit { header, wal, index, chain, pages: Vec::new(), commit_header: [0; FRAME_HEADER_BYTES] })
     }

@@ -88,7 +88,9 @@ impl Engine {
     fn confirm_from_log(&self) -> io::Result<()> {
         let written = self.log.written();
         let mut hashes = Vec::new();
-        self.log.read_unconfirmed(&mut |event| {
+        // The -wal already has the new images, and applying a page's ranges again changes nothing.
+        let mut published = |number, page: &mut [u8]| self.read_published(number, page);
+        self.log.decode((self.confirmed_end(), written.position), &mut published, &mut |event| {
             if let Event::Pages { numbers, images } = event {
                 let pages = numbers.iter().zip(images.chunks_exact(self.page_size() as usize));
                 hashes.extend(pages.map(|(number, page)| (*number, page_hash(*number, page))));

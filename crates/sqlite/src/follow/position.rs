@@ -30,7 +30,8 @@ pub(super) struct Position {
 impl Position {
     /// Whether the stream has this commit. After a server restore it has only those that the backup held.
     pub fn is_in(&self, head: &Head) -> bool {
-        let needed = self.boundary.offset.0 + u64::from(self.boundary.skip);
+        // A stream ends between batches, so one byte of the batch is enough.
+        let needed = self.boundary.offset.0 + u64::from(self.boundary.skip > 0);
         self.incarnation == head.incarnation.get()
             || head.previous.is_some_and(|(previous, end)| previous.get() == self.incarnation && needed <= end.0)
     }

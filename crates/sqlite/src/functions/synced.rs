@@ -16,21 +16,25 @@ const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
 type Interrupted<'a> = &'a dyn Fn() -> bool;
 
 pub fn synced(path: &Path, timeout: Duration, interrupted: Interrupted<'_>) -> Result<(), Failure> {
-    with(path, |database, replication| match begin(database, replication)? {
-        Some(point) => finish(replication, point, timeout, interrupted)?.map_err(failure),
-        None => Ok(()),
+    with(path, |database, replication| {
+        let started = Instant::now();
+        match begin(database, replication, timeout)? {
+            Some(point) => finish(replication, point, started, timeout, interrupted)?.map_err(failure),
+            None => Ok(()),
+        }
     })
 }
 
 pub fn point(path: &Path) -> Result<String, Failure> {
-    Ok(serde_json::json!(with(path, begin)?).to_string())
+    let point = with(path, |database, replication| begin(database, replication, Duration::ZERO))?;
+    Ok(serde_json::json!(point).to_string())
 }
 
 /// Returns `false` on timeout.
 pub fn wait(path: &Path, point: &str, timeout: Duration, interrupted: Interrupted<'_>) -> Result<bool, Failure> {
     let invalid = |_| Failure::new(code::ERROR, "usage: the sync point must come from highwater_sync_point()");
     let Some(point) = serde_json::from_str(point).map_err(invalid)? else { return Ok(true) };
-    match with(path, |_, replication| finish(replication, point, timeout, interrupted))? {
+    match with(path, |_, replication| finish(replication, point, Instant::now(), timeout, interrupted))? {
         Err(SyncedError::Timeout { .. }) => Ok(false),
         result => result.map(|()| true).map_err(failure),
     }
@@ -48,7 +52,7 @@ fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, 
 }
 
 /// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream.
-fn begin(database: &Database, replication: &Replication) -> Result<Option<SyncPoint>, Failure> {
+fn begin(database: &Database, replication: &Replication, timeout: Duration) -> Result<Option<SyncPoint>, Failure> {
     if database.engine.is_standby() && database.engine.stop_reason().is_none() {
         return Ok(None);
     }
@@ -63,16 +67,16 @@ fn begin(database: &Database, replication: &Replication) -> Result<Option<SyncPo
                     database for writing, or run `highwater db push`";
         return Err(Failure::new(code::ERROR, text));
     }
-    replication.sync_point().map(Some).map_err(failure)
+    replication.begin_synced(timeout).map(Some).map_err(failure)
 }
 
 fn finish(
     replication: &Replication,
     point: SyncPoint,
+    started: Instant,
     timeout: Duration,
     interrupted: Interrupted<'_>,
 ) -> Result<Result<(), SyncedError>, Failure> {
-    let started = Instant::now();
     loop {
         let left = timeout.saturating_sub(started.elapsed());
         let mut result = replication.wait(point, Some(left.min(INTERRUPT_CHECK)));

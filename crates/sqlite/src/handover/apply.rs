@@ -24,6 +24,7 @@ struct Target<'a> {
     decoder: Decoder,
     /// `None` between commits, and during one that the log already has.
     incoming: Option<IncomingCommit>,
+    applied_bytes: u64,
 }
 
 impl<'a> CatchUp<'a> {
@@ -33,7 +34,7 @@ impl<'a> CatchUp<'a> {
     pub fn begin(engine: &'a Engine) -> io::Result<Self> {
         let meta = engine.meta().clone();
         let reader = StreamReader::resume(resume::load(engine.disk(), engine.layout(), &meta), Until::END);
-        Ok(Self { reader, target: Target { engine, decoder: Decoder::new()?, incoming: None } })
+        Ok(Self { reader, target: Target { engine, decoder: Decoder::new()?, incoming: None, applied_bytes: 0 } })
     }
 
     /// The offset of the next byte to push.
@@ -46,6 +47,11 @@ impl<'a> CatchUp<'a> {
     #[must_use]
     pub fn lsn(&self) -> u64 {
         self.reader.lsn()
+    }
+
+    /// Bytes of the pages that were written.
+    pub(super) fn applied_bytes(&self) -> u64 {
+        self.target.applied_bytes
     }
 
     /// Applies the commits that these bytes complete.
@@ -84,7 +90,12 @@ impl<'a> CatchUp<'a> {
 
 impl Sink for Target<'_> {
     fn record_bytes(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        while let Some(event) = self.decoder.next(&mut bytes)? {
+        loop {
+            // The pages of a commit that the log already has are not used.
+            let is_new = self.incoming.is_some();
+            let mut previous =
+                |number, page: &mut [u8]| if is_new { self.engine.read_current_page(number, page) } else { Ok(()) };
+            let Some(event) = self.decoder.next_onto(&mut bytes, &mut previous)? else { return Ok(()) };
             match (event, &mut self.incoming) {
                 (Event::Begin(header), _) if header.lsn > self.engine.progress().last_lsn => {
                     self.incoming = Some(self.engine.begin_incoming(header)?);
@@ -93,6 +104,7 @@ impl Sink for Target<'_> {
                     for (number, page) in numbers.iter().zip(images.chunks_exact(self.engine.page_size() as usize)) {
                         incoming.add_page(*number, page)?;
                     }
+                    self.applied_bytes += images.len() as u64;
                 }
                 (Event::Commit { checksum, .. }, Some(incoming)) => {
                     self.engine.commit_incoming(incoming, checksum)?;
@@ -106,7 +118,6 @@ impl Sink for Target<'_> {
                 (Event::Begin(_) | Event::Pages { .. }, _) => {}
             }
         }
-        Ok(())
     }
 
     fn void(&mut self) {

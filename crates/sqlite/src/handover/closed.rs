@@ -6,7 +6,8 @@ use crate::bind::BindError;
 use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
 use crate::engine::lost::SetAside;
 use crate::engine::open::{Recovery, open_meta, remove_if_there};
-use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason};
+use crate::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, StopCode, StopReason};
+use crate::log::read_blocks;
 use crate::meta::Meta;
 use crate::replicator::connect::Remote;
 use crate::replicator::machine::gap::Gap;
@@ -69,7 +70,7 @@ pub(super) fn catch_up(
             let mut quick = client().or_remembered(&**disk, &layout)?;
             quick.client.patience = CHECK_TIMEOUT;
             let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
-            match has_other_writer(&remote, &meta) {
+            match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
                 Ok(false) => return Ok(Check::Unchanged),
                 Err(StreamError::Replaced { .. }) => return Ok(Check::Replaced),
@@ -100,17 +101,30 @@ pub(super) fn catch_up(
     database.replace(report).map(Check::CaughtUp)
 }
 
-/// Whether anything but this database's own claims and its last batch follows its end in the stream.
-fn has_other_writer(remote: &Remote, meta: &Meta) -> Result<bool, StreamError> {
+/// Whether anything but this database's own claims and batches follows its end in the stream.
+fn has_other_writer(remote: &Remote, meta: &Meta, recovery: &Recovery<'_>) -> Result<bool, StreamError> {
     let head = fetch::head_of(remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end);
     let head = head.ok_or_else(|| StreamError::Replaced { url: remote.url() })?;
     if head.retained > meta.stream_end {
         return Ok(true);
     }
+    if head.next == meta.stream_end {
+        return Ok(false);
+    }
+    let scanned = recovery.scan(meta).map_err(BindError::Open)?;
+    let holds = |position: LogPosition, bytes: &[u8]| {
+        let end = position.plus(bytes.len() as u64).min(scanned.index.end());
+        let mut logged = Vec::new();
+        read_blocks(recovery.disk, recovery.layout, &scanned.segments, (position, end), &mut |block| {
+            logged.extend_from_slice(block);
+            Ok(())
+        })?;
+        Ok(logged == bytes)
+    };
     let mut gap = Gap::after(meta);
     while gap.next() < head.next {
         let chunk = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
-        if gap.push(&chunk.body).is_err() {
+        if gap.push(&chunk.body, &holds).map_err(BindError::Io)?.is_some() {
             return Ok(true);
         }
         if chunk.body.is_empty() {

@@ -7,8 +7,12 @@ use crate::engine::{Binding, Engine};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use crate::restore::source::{READ_BYTES, Report, RestoreProgress};
+use bytes::Bytes;
 use highwater_client::Head;
 use std::io;
+
+/// Stream bytes applied between two checks of a round's size. A few bytes of a record can stand for a page.
+const STEP_BYTES: usize = 16 << 10;
 
 /// How a round of catching up ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,7 +32,7 @@ pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>
     Ok(same.then_some(found.head))
 }
 
-/// Applies commits up to `head`. Stops early once it has read `bytes_max` and applied at least one.
+/// Applies commits up to `head`. Stops early once it has written `bytes_max` of pages and applied at least one.
 pub(super) fn round(
     engine: &Engine,
     remote: &Remote,
@@ -39,6 +43,7 @@ pub(super) fn round(
     let mut catch_up = CatchUp::begin(engine).map_err(BindError::Io)?;
     let start = catch_up.next();
     let first_lsn = catch_up.lsn();
+    let mut unapplied = Bytes::new();
     let result = loop {
         let read = catch_up.next().since(start);
         let left = head.next.since(catch_up.next());
@@ -49,18 +54,21 @@ pub(super) fn round(
         if left == 0 {
             break Ok(Round::Complete);
         }
-        if read >= bytes_max && catch_up.lsn() > first_lsn {
+        if catch_up.applied_bytes() >= bytes_max && catch_up.lsn() > first_lsn {
             break Ok(Round::Partial);
         }
-        let chunk = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
-            Ok(chunk) if chunk.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
-            Ok(chunk) => chunk,
-            Err(StreamError::Retained { .. }) => {
-                return Ok(Round::Diverged("retention has removed commits that the local file lacks".into()));
-            }
-            Err(error) => break Err(error),
-        };
-        match catch_up.push(&chunk.body) {
+        if unapplied.is_empty() {
+            unapplied = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
+                Ok(chunk) if chunk.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
+                Ok(chunk) => chunk.body,
+                Err(StreamError::Retained { .. }) => {
+                    return Ok(Round::Diverged("retention has removed commits that the local file lacks".into()));
+                }
+                Err(error) => break Err(error),
+            };
+        }
+        let step = unapplied.split_to(unapplied.len().min(STEP_BYTES));
+        match catch_up.push(&step) {
             Ok(()) => {}
             // The reader may be in the middle of a batch, so its position is not saved.
             Err(StreamFault::Sink(error)) if error.kind() != io::ErrorKind::InvalidData => {

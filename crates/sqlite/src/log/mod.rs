@@ -10,12 +10,14 @@ mod segment;
 mod view;
 
 pub use index::{Entry, Index};
-pub use scan::{Damage, Scanned, read_records, scan};
+pub(crate) use scan::read_blocks;
+pub use scan::{Damage, Scanned, read_records, read_records_onto, scan};
 pub use segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::engine::{Layout, LogPosition};
 use crate::guard::lock;
 use crate::meta::Checkpoint;
+use crate::record::{Event, PreviousPage};
 use crate::shared::{Lock, Position, Shared, Word};
 use highwater_base::planted::{Bug, active};
 use highwater_disk::{Disk, File, OpenMode};
@@ -364,13 +366,15 @@ impl Log {
         Ok(())
     }
 
-    /// Decodes the unconfirmed record.
-    pub(crate) fn read_unconfirmed(
+    /// Decodes the records between two boundaries. The last one may be unconfirmed.
+    pub(crate) fn decode(
         &self,
-        each: &mut dyn FnMut(crate::record::Event<'_>) -> io::Result<()>,
+        range: (LogPosition, LogPosition),
+        previous: PreviousPage<'_>,
+        each: &mut dyn FnMut(Event<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let segments = [LogPosition(self.shared.get(Word::Segment))].into();
-        read_records(&*self.disk, &self.layout, &segments, (self.confirmed().position, self.written().position), each)
+        let segments = lock(&self.view).segments(&self.shared)?.clone();
+        read_records_onto(&*self.disk, &self.layout, &segments, range, previous, each)
     }
 
     /// Whether a segment ends below `needed`, so that [`Log::release`] would remove it.

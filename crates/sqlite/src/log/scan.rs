@@ -3,7 +3,7 @@
 use super::{Entry, Index, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::engine::{Layout, LogPosition};
 use crate::meta::Checkpoint;
-use crate::record::{Decoder, Event, HEADER_BYTES, Header, RecordError};
+use crate::record::{Decoder, Event, HEADER_BYTES, Header, PreviousPage, RecordError};
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::VecDeque;
 use std::io;
@@ -298,16 +298,49 @@ fn zeros_from(file: &dyn File, mut offset: u64) -> io::Result<bool> {
 
 /// Gives every event of the records in `from..to`, both record boundaries of the scanned log, to `each`.
 /// # Errors
-/// Those of `each`, the system's, and `InvalidData` where bytes changed since the scan.
+/// Those of `each`, the system's, and `InvalidData` where bytes changed since the scan. A record that holds changed
+/// ranges needs [`read_records_onto`].
 pub fn read_records(
     disk: &dyn Disk,
     layout: &Layout,
     segments: &VecDeque<LogPosition>,
-    (from, to): (LogPosition, LogPosition),
+    range: (LogPosition, LogPosition),
+    each: &mut dyn FnMut(Event<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut missing =
+        |number, _: &mut [u8]| Err(io::Error::other(format!("the log holds only ranges of page {number}")));
+    read_records_onto(disk, layout, segments, range, &mut missing, each)
+}
+
+/// Like [`read_records`], applying changed ranges to the pages that `previous` provides.
+/// # Errors
+/// Those of `previous`, and as [`read_records`].
+pub fn read_records_onto(
+    disk: &dyn Disk,
+    layout: &Layout,
+    segments: &VecDeque<LogPosition>,
+    range: (LogPosition, LogPosition),
+    previous: PreviousPage<'_>,
     each: &mut dyn FnMut(Event<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut decoder = Decoder::new()?;
-    let mut block = vec![0; BLOCK_BYTES];
+    read_blocks(disk, layout, segments, range, &mut |mut block| {
+        while let Some(event) = decoder.next_onto(&mut block, previous)? {
+            each(event)?;
+        }
+        Ok(())
+    })
+}
+
+/// Gives the bytes `from..to` of the scanned log to `each`, in order.
+pub(crate) fn read_blocks(
+    disk: &dyn Disk,
+    layout: &Layout,
+    segments: &VecDeque<LogPosition>,
+    (from, to): (LogPosition, LogPosition),
+    each: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut block = vec![0; BLOCK_BYTES.min(to.since(from) as usize)];
     let mut at = from;
     while at < to {
         let after = segments.partition_point(|start| *start <= at);
@@ -317,10 +350,7 @@ pub fn read_records(
         while at < until {
             let length = (until.since(at) as usize).min(BLOCK_BYTES);
             file.read_exact_at(&mut block[..length], SEGMENT_HEADER_BYTES + at.since(start))?;
-            let mut input = &block[..length];
-            while let Some(event) = decoder.next(&mut input)? {
-                each(event)?;
-            }
+            each(&block[..length])?;
             at = at.plus(length as u64);
         }
     }

@@ -1,9 +1,14 @@
 //! A streaming decoder for commit records.
 
-use super::{CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC, lock_page};
+use super::{
+    BODY_PLAIN, BODY_ZSTD, CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC,
+    VERSION_RANGES, lock_page, ranges,
+};
 use crate::engine::types::PageNumber;
 use highwater_base::Millis;
+use highwater_disk::File;
 use std::io;
+use std::ops::Range;
 use thiserror::Error;
 use zstd::bulk::Decompressor;
 use zstd::zstd_safe::compress_bound;
@@ -37,6 +42,20 @@ pub enum RecordError {
 impl From<RecordError> for io::Error {
     fn from(error: RecordError) -> Self {
         Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// Fills in a page as it was before the commit that is being decoded.
+pub type PreviousPage<'a> = &'a mut dyn FnMut(PageNumber, &mut [u8]) -> io::Result<()>;
+
+type FillPage<'a, E> = &'a mut dyn FnMut(PageNumber, &mut [u8]) -> Result<(), E>;
+
+/// A [`PreviousPage`] that reads a database file, which is zero past its end.
+pub fn pages_of(file: &dyn File) -> impl FnMut(PageNumber, &mut [u8]) -> io::Result<()> {
+    |number, page| {
+        let read = file.read_at(page, u64::from(number - 1) * page.len() as u64)?;
+        page[read..].fill(0);
+        Ok(())
     }
 }
 
@@ -78,6 +97,10 @@ pub struct Decoder {
     expect: Expect,
     header: Header,
     time: Option<Millis>,
+    /// The record is of version 3.
+    has_ranges: bool,
+    /// The decompressed body of such a record's chunk.
+    ranges: Vec<u8>,
     buffer: Vec<u8>,
     numbers: Vec<PageNumber>,
     images: Vec<u8>,
@@ -105,6 +128,8 @@ impl Decoder {
             expect: Expect::Header,
             header: Header { lsn: 0, synced: 0, page_size: 512, pages_after: 1, page_count: 0 },
             time: None,
+            has_ranges: false,
+            ranges: Vec::new(),
             buffer: Vec::new(),
             numbers: Vec::new(),
             images: Vec::new(),
@@ -145,8 +170,25 @@ impl Decoder {
 
     /// Consumes `input` up to the next event. Returns `None` once it is exhausted.
     /// # Errors
-    /// See [`RecordError`]. The decoder must then be reset before further use.
+    /// See [`RecordError`]. The decoder must then be reset before further use. Unless it only checks, a page of which
+    /// the record holds only ranges is an error; use [`Decoder::next_onto`].
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Event<'_>>, RecordError> {
+        self.advance(input, &mut |_, _| Err(RecordError::Field("page ranges without the previous page")))
+    }
+
+    /// Like [`Decoder::next`], for records of every version. Changed ranges are applied to the page that `previous`
+    /// provides, so events always hold complete images.
+    /// # Errors
+    /// Those of `previous`, or `InvalidData` with a [`RecordError`].
+    pub fn next_onto(&mut self, input: &mut &[u8], previous: PreviousPage<'_>) -> io::Result<Option<Event<'_>>> {
+        self.advance(input, previous)
+    }
+
+    fn advance<E: From<RecordError>>(
+        &mut self,
+        input: &mut &[u8],
+        previous: FillPage<'_, E>,
+    ) -> Result<Option<Event<'_>>, E> {
         loop {
             if std::mem::take(&mut self.done) {
                 self.buffer.clear();
@@ -160,11 +202,16 @@ impl Decoder {
                 return Ok(None);
             }
             match self.expect {
-                Expect::Header => return self.header().map(|header| Some(Event::Begin(header))),
+                Expect::Header => return Ok(Some(Event::Begin(self.header()?))),
                 // Its bytes stay in the buffer: the chunk's checksum covers them.
                 Expect::ChunkHead => self.chunk_head()?,
                 Expect::Chunk { pages, packed } => {
-                    self.chunk(pages, packed)?;
+                    let body = self.chunk(pages, packed)?;
+                    if self.has_ranges {
+                        self.apply_ranges(body, previous)?;
+                    } else {
+                        self.decompress_images(body)?;
+                    }
                     return Ok(Some(Event::Pages { numbers: &self.numbers, images: &self.images }));
                 }
                 Expect::Trailer => {
@@ -188,6 +235,7 @@ impl Decoder {
         let mut bytes = [0; HEADER_BYTES];
         bytes.copy_from_slice(&self.buffer);
         self.header = Header::decode(&bytes)?;
+        self.has_ranges = bytes[4..6] == VERSION_RANGES.to_le_bytes();
         self.time = Some(Millis(field_u64(&bytes, 36))).filter(|time| time.0 != 0);
         self.checksum = crc32c::crc32c(&bytes[..HEADER_BYTES - CHECKSUM_BYTES]);
         self.length = HEADER_BYTES as u64;
@@ -208,14 +256,21 @@ impl Decoder {
         if pages == 0 || pages > self.header.chunk_pages() || pages > self.pages_left as usize {
             return Err(RecordError::Field("chunk pages"));
         }
-        if packed > compress_bound(pages * self.header.page_size as usize) {
+        if packed > compress_bound(self.raw_bytes_max(pages)) + usize::from(self.has_ranges) {
             return Err(RecordError::Field("chunk bytes"));
         }
         self.expect = Expect::Chunk { pages, packed };
         Ok(())
     }
 
-    fn chunk(&mut self, pages: usize, packed: usize) -> Result<(), RecordError> {
+    /// The size limit of a chunk's pages before compression.
+    fn raw_bytes_max(&self, pages: usize) -> usize {
+        let overhead = if self.has_ranges { ranges::OVERHEAD_BYTES_MAX } else { 0 };
+        pages * (self.header.page_size as usize + overhead)
+    }
+
+    /// Checks the chunk in the buffer, and returns where its body is.
+    fn chunk(&mut self, pages: usize, packed: usize) -> Result<Range<usize>, RecordError> {
         let images = CHUNK_HEAD_BYTES + 4 * pages;
         let end = images + packed;
         if field_u32(&self.buffer, end) != crc32c::crc32c(&self.buffer[..end]) {
@@ -231,19 +286,44 @@ impl Decoder {
             self.numbers.push(number);
             self.page_last = number;
         }
-        if let Some(decompressor) = &mut self.decompressor {
-            let bytes = pages * self.header.page_size as usize;
-            self.images.resize(bytes, 0);
-            match decompressor.decompress_to_buffer(&self.buffer[images..end], self.images.as_mut_slice()) {
-                Ok(length) if length == bytes => {}
-                _ => return Err(RecordError::Compression),
-            }
-        }
         self.checksum = crc32c::crc32c_append(self.checksum, &self.buffer[..end]);
         self.length += self.buffer.len() as u64;
         self.pages_left -= pages as u32;
         self.after_pages();
-        Ok(())
+        Ok(images..end)
+    }
+
+    fn decompress_images(&mut self, body: Range<usize>) -> Result<(), RecordError> {
+        let Some(decompressor) = &mut self.decompressor else { return Ok(()) };
+        let bytes = self.numbers.len() * self.header.page_size as usize;
+        self.images.resize(bytes, 0);
+        match decompressor.decompress_to_buffer(&self.buffer[body], self.images.as_mut_slice()) {
+            Ok(length) if length == bytes => Ok(()),
+            _ => Err(RecordError::Compression),
+        }
+    }
+
+    fn apply_ranges<E: From<RecordError>>(&mut self, body: Range<usize>, previous: FillPage<'_, E>) -> Result<(), E> {
+        let raw_bytes_max = self.raw_bytes_max(self.numbers.len());
+        let Some(decompressor) = &mut self.decompressor else { return Ok(()) };
+        let mut input = match self.buffer[body].split_first() {
+            Some((&BODY_PLAIN, plain)) => plain,
+            Some((&BODY_ZSTD, frame)) => {
+                self.ranges.resize(raw_bytes_max, 0);
+                let decompressed = decompressor.decompress_to_buffer(frame, self.ranges.as_mut_slice());
+                &self.ranges[..decompressed.map_err(|_| RecordError::Compression)?]
+            }
+            _ => return Err(RecordError::Field("chunk encoding").into()),
+        };
+        let page_bytes = self.header.page_size as usize;
+        self.images.resize(self.numbers.len() * page_bytes, 0);
+        for (number, page) in self.numbers.iter().zip(self.images.chunks_exact_mut(page_bytes)) {
+            if ranges::needs_previous(input)? {
+                previous(*number, page)?;
+            }
+            ranges::apply(&mut input, page)?;
+        }
+        if input.is_empty() { Ok(()) } else { Err(RecordError::Field("chunk bytes").into()) }
     }
 
     fn trailer(&mut self) -> Result<(u64, u64), RecordError> {

@@ -1,7 +1,8 @@
 //! A streaming encoder for commit records.
 
 use super::{
-    CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC, lock_page, page_hash,
+    BODY_PLAIN, BODY_ZSTD, CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC,
+    VERSION, VERSION_RANGES, VERSION_TIMED, lock_page, page_hash, ranges,
 };
 use crate::engine::types::PageNumber;
 use highwater_base::Millis;
@@ -26,6 +27,9 @@ static IDLE: Mutex<Vec<Encoder>> = Mutex::new(Vec::new());
 pub struct Encoder {
     compressor: Compressor<'static>,
     header: Header,
+    version: u16,
+    /// In version 3, a smaller chunk is not compressed.
+    compress_bytes_min: usize,
     numbers: Vec<PageNumber>,
     raw: Vec<u8>,
     packed: Vec<u8>,
@@ -58,6 +62,8 @@ impl Encoder {
         Ok(Self {
             compressor: Compressor::new(COMPRESSION_LEVEL)?,
             header: Header { lsn: 0, synced: 0, page_size: 512, pages_after: 1, page_count: 0 },
+            version: VERSION,
+            compress_bytes_min: 0,
             numbers: Vec::new(),
             raw: Vec::new(),
             packed: Vec::new(),
@@ -75,6 +81,17 @@ impl Encoder {
 
     /// Like [`Encoder::begin`], with the commit time.
     pub fn begin_at(&mut self, header: Header, time: Option<Millis>) {
+        self.begin_as(time.map_or(VERSION, |_| VERSION_TIMED), header, time);
+    }
+
+    /// Begins a record that holds only what changed in each page. Chunks below `compress_bytes_min` stay uncompressed.
+    pub fn begin_ranges(&mut self, header: Header, time: Option<Millis>, compress_bytes_min: usize) {
+        self.compress_bytes_min = compress_bytes_min;
+        self.begin_as(VERSION_RANGES, header, time);
+    }
+
+    fn begin_as(&mut self, version: u16, header: Header, time: Option<Millis>) {
+        self.version = version;
         self.header = header;
         self.numbers.clear();
         self.raw.clear();
@@ -82,7 +99,7 @@ impl Encoder {
         self.checksum = 0;
         self.length = 0;
         self.pages = 0;
-        let bytes = header.encode_at(time);
+        let bytes = header.encode_as(version, time);
         let (covered, checksum) = bytes.split_at(super::HEADER_BYTES - super::CHECKSUM_BYTES);
         self.put(covered);
         self.put_uncovered(checksum);
@@ -103,12 +120,37 @@ impl Encoder {
         self.raw.resize(start + self.header.page_size as usize, 0);
         fill(&mut self.raw[start..])?;
         let hash = page_hash(number, &self.raw[start..]);
+        if self.version == VERSION_RANGES {
+            let image = self.raw.split_off(start);
+            ranges::encode(None, &image, &mut self.raw);
+        }
+        self.end_page(number, sink)?;
+        Ok(hash)
+    }
+
+    /// Like [`Encoder::page`], for an image in memory. After [`Encoder::begin_ranges`], only its differences from
+    /// `previous` are stored, which must be the page before this commit. Pass `None` for a page that was zero or absent.
+    /// # Errors
+    /// Those of the sink.
+    pub fn changed_page(
+        &mut self,
+        number: PageNumber,
+        previous: Option<&[u8]>,
+        image: &[u8],
+        sink: Sink<'_>,
+    ) -> io::Result<()> {
+        if self.version == VERSION_RANGES {
+            ranges::encode(previous, image, &mut self.raw);
+        } else {
+            self.raw.extend_from_slice(image);
+        }
+        self.end_page(number, sink)
+    }
+
+    fn end_page(&mut self, number: PageNumber, sink: Sink<'_>) -> io::Result<()> {
         self.numbers.push(number);
         self.pages += 1;
-        if self.numbers.len() == self.header.chunk_pages() {
-            self.end_chunk(sink)?;
-        }
-        Ok(hash)
+        if self.numbers.len() == self.header.chunk_pages() { self.end_chunk(sink) } else { Ok(()) }
     }
 
     /// Ends the record with the database checksum, flushes it to the sink, and returns its length.
@@ -133,15 +175,28 @@ impl Encoder {
         Ok(length)
     }
 
-    fn end_chunk(&mut self, sink: Sink<'_>) -> io::Result<()> {
+    /// Turns `raw` into the chunk's body in `packed`.
+    fn pack(&mut self) -> io::Result<()> {
         self.packed.clear();
+        if self.version == VERSION_RANGES {
+            if self.raw.len() < self.compress_bytes_min {
+                self.packed.push(BODY_PLAIN);
+                self.packed.extend_from_slice(&self.raw);
+                return Ok(());
+            }
+            self.packed.push(BODY_ZSTD);
+        }
+        let level = if self.header.page_count <= FAST_PAGES_MAX { FAST_LEVEL } else { COMPRESSION_LEVEL };
+        self.compressor.set_parameter(CParameter::CompressionLevel(level))?;
         self.packed.reserve(compress_bound(self.raw.len()));
-        self.compressor.set_parameter(CParameter::CompressionLevel(if self.header.page_count <= FAST_PAGES_MAX {
-            FAST_LEVEL
-        } else {
-            COMPRESSION_LEVEL
-        }))?;
-        self.compressor.compress_to_buffer(&self.raw, &mut self.packed)?;
+        let start = self.packed.len() as u64;
+        let mut frame = io::Cursor::new(&mut self.packed);
+        frame.set_position(start);
+        self.compressor.compress_to_buffer(&self.raw, &mut frame).map(drop)
+    }
+
+    fn end_chunk(&mut self, sink: Sink<'_>) -> io::Result<()> {
+        self.pack()?;
         let mut head = Vec::with_capacity(super::CHUNK_HEAD_BYTES + 4 * self.numbers.len());
         head.extend_from_slice(&(self.numbers.len() as u32).to_le_bytes());
         head.extend_from_slice(&(self.packed.len() as u32).to_le_bytes());

@@ -7,11 +7,14 @@
 mod checksum;
 mod decode;
 mod encode;
+mod ranges;
+#[cfg(test)]
+mod ranges_tests;
 #[cfg(test)]
 mod tests;
 
 pub use checksum::{is_zero, lock_page, page_hash};
-pub use decode::{Decoder, Event, RecordError};
+pub use decode::{Decoder, Event, PreviousPage, RecordError, pages_of};
 pub(crate) use decode::{chunk_extent, trailer_checksum};
 pub(crate) use encode::encode_image;
 pub use encode::{Encoder, Sink};
@@ -26,6 +29,12 @@ pub const VERSION: u16 = 1;
 
 /// The version of a record with a commit time.
 pub const VERSION_TIMED: u16 = 2;
+
+/// The version of a record that holds the changed ranges of its pages.
+pub const VERSION_RANGES: u16 = 3;
+/// The first byte of a version 3 chunk's body: how the rest is stored.
+const BODY_PLAIN: u8 = 0;
+const BODY_ZSTD: u8 = 1;
 /// Bytes of a record's header.
 pub const HEADER_BYTES: usize = 48;
 /// Bytes of a record's trailer.
@@ -75,13 +84,13 @@ impl Header {
     /// The header's bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        self.encode_at(None)
+        self.encode_as(VERSION, None)
     }
 
-    fn encode_at(&self, time: Option<Millis>) -> [u8; HEADER_BYTES] {
+    fn encode_as(&self, version: u16, time: Option<Millis>) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
-        bytes[4..6].copy_from_slice(&time.map_or(VERSION, |_| VERSION_TIMED).to_le_bytes());
+        bytes[4..6].copy_from_slice(&version.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.lsn.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.synced.to_le_bytes());
         bytes[24..28].copy_from_slice(&self.page_size.to_le_bytes());
@@ -104,7 +113,7 @@ impl Header {
             return Err(RecordError::HeaderChecksum);
         }
         let version = u16::from_le_bytes([bytes[4], bytes[5]]);
-        if version != VERSION && version != VERSION_TIMED {
+        if !(VERSION..=VERSION_RANGES).contains(&version) {
             return Err(RecordError::Version(version));
         }
         let header = Self {

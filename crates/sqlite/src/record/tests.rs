@@ -187,7 +187,7 @@ fn an_unknown_version_and_unknown_flags_are_refused() {
         bytes[44..].copy_from_slice(&checksum.to_le_bytes());
         Header::decode(&bytes)
     };
-    assert_eq!(reseal(4, 3), Err(RecordError::Version(3)));
+    assert_eq!(reseal(4, 4), Err(RecordError::Version(4)));
     assert_eq!(reseal(6, 1), Err(RecordError::Field("flags")));
     assert_eq!(reseal(40, 1), Err(RecordError::Field("reserved")));
     assert_eq!(reseal(24, 3), Err(RecordError::Field("page size")));

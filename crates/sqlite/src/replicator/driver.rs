@@ -33,12 +33,18 @@ const POLL_MS: u64 = 500;
 const TAKEOVER_MS: u64 = 25;
 /// Delay after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
 const LINGER_MS: u64 = 2;
-/// Time between appends while no caller waits. Each costs three syncs, which compete with commits.
+/// Time between appends while no caller waits. Each costs a sync here and one on the server, which compete with commits.
 const INTERVAL_MS: u64 = 25;
 /// Pending bytes that are sent without waiting.
 const EAGER_BYTES: u64 = 2 << 20;
 /// Pending bytes above which a batch counts as large.
 const BULK_BYTES: u64 = 64 << 10;
+
+/// The longest time for which a caller of `synced()` waits in its own request. The sender threads then repeat it.
+pub(super) const DIRECT: Duration = Duration::from_millis(500);
+/// A caller sends its own request only if the last one took less than this. Beside a slower one, waking a thread costs
+/// nothing.
+const DIRECT_RESPONSE_MS_MAX: u64 = 200;
 
 /// Called about every [`POLL_MS`], with whether this process may write to the stream.
 pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;
@@ -55,6 +61,8 @@ pub(super) struct Driver {
     pub closed: AtomicBool,
     /// A turn is scheduled for pending commits, so further ones need not wake a thread.
     armed: AtomicBool,
+    /// The last request succeeded within [`DIRECT_RESPONSE_MS_MAX`].
+    responsive: AtomicBool,
     /// Whether this process holds the replicator lock. Locked while the database's files are written.
     leading: Mutex<bool>,
     core: Mutex<Core>,
@@ -78,6 +86,8 @@ struct Core {
     successes: (Offset, u64),
     pending_since: Option<u64>,
     sent_at: Option<u64>,
+    /// When a `synced()` call was last resolved.
+    resolved_at: Option<u64>,
     polled_at: u64,
     local_retry_at: u64,
 }
@@ -95,6 +105,10 @@ impl LogView for Limited<'_> {
 
     fn lsn_below(&self, position: LogPosition) -> Option<u64> {
         self.0.lsn_below(position)
+    }
+
+    fn holds(&self, position: LogPosition, bytes: &[u8]) -> io::Result<bool> {
+        self.0.holds(position, bytes)
     }
 }
 
@@ -128,10 +142,11 @@ impl Driver {
             successes: Default::default(),
             pending_since: None,
             sent_at: None,
+            resolved_at: None,
             polled_at: 0,
             local_retry_at: 0,
         };
-        let [active, urgent, has_sent, closed, armed] = Default::default();
+        let [active, urgent, has_sent, closed, armed, responsive] = Default::default();
         Arc::new(Self {
             engine,
             active,
@@ -141,6 +156,7 @@ impl Driver {
             shown,
             closed,
             armed,
+            responsive,
             leading: Mutex::new(false),
             core: Mutex::new(core),
             clock: SystemClock::new(),
@@ -150,6 +166,17 @@ impl Driver {
 
     pub fn wake(self: &Arc<Self>) {
         Pool::shared().wake(&(self.clone() as Arc<dyn Task>));
+    }
+
+    /// Takes the next turn on this thread, for at most [`DIRECT`] of network time, if it is likely to be short. That
+    /// saves waking a sender thread and being woken by it.
+    pub fn run_or_wake(self: &Arc<Self>) {
+        if !self.responsive.load(SeqCst) || self.is_bulk() {
+            return self.wake();
+        }
+        Pool::shared().run_or_wake(&(self.clone() as Arc<dyn Task>), || {
+            highwater_client::with_deadline(Instant::now() + DIRECT, || self.take_turn(false))
+        });
     }
 
     pub fn committed(self: &Arc<Self>) {
@@ -233,7 +260,9 @@ impl Driver {
         if core.successes != self.successes() {
             core.machine.retry_now();
         }
-        self.armed.store(false, SeqCst);
+        // Another call usually follows the next commit. Waking a thread for that commit would only get in its way.
+        let expected_until = core.resolved_at.map(|at| at + INTERVAL_MS - LINGER_MS).filter(|until| *until > now);
+        self.armed.store(expected_until.is_some(), SeqCst);
         let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
         // A standby's log holds another machine's commits, which look pending until a round of catching up ends.
         let may_send = self.active.load(SeqCst) && !self.engine.is_standby();
@@ -242,7 +271,7 @@ impl Driver {
             if core.sent_at.take_if(|at| *at + REST_MS <= now).is_some() {
                 core.performer.stream.client().rest();
             }
-            return u64::MAX;
+            return expected_until.unwrap_or(u64::MAX);
         }
         self.armed.store(true, SeqCst);
         let batched =
@@ -357,19 +386,29 @@ impl Driver {
         if let Some((id, target_lsn)) = self.next_request(core) {
             core.machine.synced_before_send(id, target_lsn);
         }
-        core.sent_at = Some(self.clock.monotonic());
+        let sent_at = self.clock.monotonic();
+        core.sent_at = Some(sent_at);
         let (token, reply) = match prepared {
             Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),
-            Err(error) => (TokenId::default(), Reply::Local(error.to_string())),
+            Err(error) => {
+                if error.kind() == io::ErrorKind::InvalidData {
+                    // A process with another zstd may have built the batch in flight. A new claim settles it.
+                    self.engine.shared.set(Word::Claimed, 0);
+                    self.engine.shared.increment(Word::ReplicationSteps);
+                }
+                (TokenId::default(), Reply::Local(error.to_string()))
+            }
         };
         self.step(core, Event::Answered { token, reply: Box::new(reply) });
+        let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
+        self.responsive.store(was_quick && core.machine.deadline().is_none(), SeqCst);
         // A stop is shown only once it is in force.
         if !core.todo.iter().any(|action| matches!(action, Action::Stop(_))) {
             self.show(core.machine.snapshot());
         }
     }
 
-    fn save(&self, core: &Core, action: &Action) -> io::Result<()> {
+    fn save(&self, core: &mut Core, action: &Action) -> io::Result<()> {
         match action {
             Action::SaveClaim(claim) => {
                 self.engine.save_epoch(*claim)?;
@@ -386,7 +425,10 @@ impl Driver {
                 *lock(&self.shown) = core.machine.snapshot();
             }
             Action::RereadToken => core.performer.stream.client().reread_token(),
-            Action::Resolve { id, result: Ok(()) } => self.engine.shared.raise(Word::SyncResolved, id.0),
+            Action::Resolve { id, result: Ok(()) } => {
+                self.engine.shared.raise(Word::SyncResolved, id.0);
+                core.resolved_at = Some(self.clock.monotonic());
+            }
             Action::Resolve { .. } | Action::Send(_) => {}
         }
         Ok(())
@@ -403,23 +445,22 @@ impl Driver {
         }
         *lock(&self.shown) = snapshot;
     }
-}
 
-impl Task for Driver {
-    fn turn(&self) -> Next {
+    /// Only a sender thread may poll, because the hook can close the database.
+    fn take_turn(&self, may_poll: bool) -> Next {
         if self.closed.load(SeqCst) {
             return Next::Idle;
         }
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let mut core = lock(&self.core);
             let now = self.clock.monotonic();
-            if now >= core.polled_at + POLL_MS {
+            if may_poll && now >= core.polled_at + POLL_MS {
                 core.polled_at = now;
                 if let Some(poll) = self.poll.get() {
                     poll(self.active.load(SeqCst));
                 }
             }
-            self.round(&mut core, now).min(now + POLL_MS)
+            self.round(&mut core, now).min(core.polled_at + POLL_MS)
         }));
         match outcome.map(|at| at.saturating_sub(self.clock.monotonic())) {
             Ok(0) => Next::Again,
@@ -433,6 +474,12 @@ impl Task for Driver {
                 Next::Idle
             }
         }
+    }
+}
+
+impl Task for Driver {
+    fn turn(&self) -> Next {
+        self.take_turn(true)
     }
 
     fn is_bulk(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Performs one request: builds its body from the log and sends it.
 
 use super::machine::{LogView, Reply, Request, Sealed};
-use crate::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_data_header};
+use crate::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_compressed_data, encode_data_header};
 use crate::engine::{Engine, LogPosition, Seal};
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::{Append, From, Key, Read, Stream, TokenId};
@@ -22,9 +22,23 @@ impl LogView for Engine {
     fn lsn_below(&self, position: LogPosition) -> Option<u64> {
         Engine::lsn_below(self, position)
     }
+
+    fn holds(&self, position: LogPosition, bytes: &[u8]) -> io::Result<bool> {
+        if position.plus(bytes.len() as u64) > Engine::confirmed_end(self) {
+            return Ok(false);
+        }
+        let mut logged = Vec::new();
+        self.read_log(position, bytes.len(), &mut logged)?;
+        Ok(logged == bytes)
+    }
+
+    fn allows_compression(&self) -> bool {
+        !self.shared.uses_old_formats()
+    }
 }
 
-/// The bytes of a sealed batch: its header and a slice of the log. The same seal gives the same bytes every time.
+/// The bytes of a sealed batch: its header and a slice of the log, compressed if that pays. The same seal gives the same
+/// bytes every time.
 /// # Errors
 /// Those of `read`; `InvalidData` if the log no longer holds the range, or if its bytes are not those that were sealed.
 pub fn batch_bytes(
@@ -41,8 +55,15 @@ pub fn batch_bytes(
     if payload.len() != length || payload.is_empty() {
         return Err(missing());
     }
-    let header = encode_data_header(sealed.epoch, lsn, sealed.from.since(start), &payload);
-    payload.splice(..0, header);
+    let offset = sealed.from.since(start);
+    if log.allows_compression()
+        && let Some(compressed) = encode_compressed_data(sealed.epoch, lsn, offset, &payload)?
+    {
+        payload = compressed;
+    } else {
+        let header = encode_data_header(sealed.epoch, lsn, offset, &payload);
+        payload.splice(..0, header);
+    }
     let digest = Digest::of(&payload);
     match sealed.digest {
         Some(sealed) if sealed != digest => {
@@ -62,7 +83,7 @@ pub(super) struct Performer {
 }
 
 impl Performer {
-    /// Builds a request's body, and saves what must be durable before it is sent.
+    /// Builds a request's body, and saves what must be saved before it is sent.
     /// # Errors
     /// Any I/O error. The request must then not be sent.
     pub(super) fn prepare(&self, request: &Request, engine: &Engine) -> io::Result<Body> {
@@ -102,7 +123,7 @@ impl Performer {
         }
     }
 
-    /// Makes a new batch's log bytes and in-flight record durable before it is sent.
+    /// Makes a new batch's log bytes durable, and records it as in flight.
     fn write_down(
         &self,
         sealed: &Sealed,

@@ -1,6 +1,6 @@
 //! The replication of one open database, as its callers see it.
 
-use super::driver::{Driver, Poll};
+use super::driver::{DIRECT, Driver, Poll};
 use super::errors::{StreamError, SyncedError};
 use super::machine::Snapshot;
 use super::nodes::ConnectOptions;
@@ -115,20 +115,34 @@ impl Replication {
     /// # Errors
     /// `Timeout`; `Stopped` after a reset; `Forked` in a child process.
     pub fn synced(&self, timeout: Option<Duration>) -> Result<(), SyncedError> {
-        self.wait(self.sync_point()?, timeout)
+        let started = Instant::now();
+        let point = self.begin_synced(timeout.unwrap_or(Duration::MAX))?;
+        self.wait(point, timeout.map(|timeout| timeout.saturating_sub(started.elapsed())))
     }
 
     /// Starts a `synced()` call without waiting.
     /// # Errors
     /// `Stopped` or `Forked`.
     pub fn sync_point(&self) -> Result<SyncPoint, SyncedError> {
+        self.begin_synced(Duration::ZERO)
+    }
+
+    /// Starts a call for a caller that will wait up to `timeout`. If that is long enough, the request may be sent from
+    /// this thread.
+    pub(crate) fn begin_synced(&self, timeout: Duration) -> Result<SyncPoint, SyncedError> {
         self.running()?;
         let shared = &self.driver.engine.shared;
         let lsn = self.driver.engine.visible_lsn();
         shared.raise(Word::SyncTarget, lsn);
         let request = shared.increment(Word::SyncRequested);
         self.driver.active.store(true, SeqCst);
-        self.driver.wake();
+        if timeout >= DIRECT {
+            self.waiting.fetch_add(1, SeqCst);
+            self.driver.run_or_wake();
+            self.waiting.fetch_sub(1, SeqCst);
+        } else {
+            self.driver.wake();
+        }
         Ok(SyncPoint { nonce: self.nonce, request, lsn })
     }
 

@@ -6,6 +6,7 @@ use super::testing::{Fault, TestServer};
 use super::{Replication, StreamError, SyncedError, bind};
 use crate::bind::{BindOptions, Bound};
 use crate::engine::{CommitShape, Engine, OpenOptions, StopCode};
+use crate::handover::{Prepared, prepare};
 use crate::push::push;
 use crate::restore::restore;
 use crate::verify::verify;
@@ -448,4 +449,83 @@ fn another_process_continues_the_epoch_whether_or_not_the_batch_in_flight_applie
         let restored = restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect("restored");
         assert_eq!((restored.lsn, restored.epoch), (3, 1));
     }
+}
+
+/// A database on a disk of its own, after `batches` commits that were each sent alone.
+fn after_batches(server: &TestServer, seed: u64, batches: u64) -> (SimDisk, Open) {
+    let memory = SimDisk::new(seed);
+    let disk: Arc<dyn Disk> = Arc::new(memory.clone());
+    bound(&disk, Path::new("/a.db"), server).expect("an empty stream");
+    let database = open(&disk, Path::new("/a.db"));
+    for value in 0..batches {
+        database.commit(1, 2 * value);
+        database.synced();
+    }
+    (memory, database)
+}
+
+#[test]
+fn synced_syncs_only_the_log() {
+    let server = TestServer::start();
+    let (memory, database) = after_batches(&server, 1, 1);
+    memory.fail_next(Operation::Sync, "meta");
+    database.commit(1, 10);
+    database.synced();
+    assert_eq!(database.engine.stop_reason(), None);
+    memory.clear_faults();
+    memory.fail_next(Operation::Sync, ".log");
+    database.commit(1, 12);
+    let refused = database.replication.synced(Some(Duration::from_secs(30))).expect_err("the log is not durable");
+    assert_eq!(refused.code(), "log_failed");
+}
+
+#[test]
+fn batches_that_a_power_loss_made_meta_forget_are_recognized_in_the_stream() {
+    let mut forgotten_max = 0;
+    for seed in 0..8 {
+        let server = TestServer::start();
+        let (memory, database) = after_batches(&server, seed, 5);
+        database.replication.stop();
+        memory.power_loss();
+        drop(database);
+        let disk: Arc<dyn Disk> = Arc::new(memory);
+        let path = Path::new("/a.db");
+        // The check at start-up must not take them for another machine's.
+        let options = BindOptions::default();
+        let prepared = prepare(&disk, path, &server.url, options, &|| client().into(), Duration::ZERO, &mut |_| {});
+        assert_eq!(prepared.expect("a bound database"), Prepared::Bound(Bound::Already));
+        let database = open(&disk, path);
+        forgotten_max = forgotten_max.max(6 - database.engine.progress().acknowledged_lsn);
+        if seed % 2 == 0 {
+            database.synced();
+            assert_eq!(database.replication.snapshot().epoch, 1, "nothing to send, so nothing is claimed");
+        }
+        database.commit(2, 100);
+        database.synced();
+        database.engine.close();
+        let restored = restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect("a database");
+        assert_eq!(restored.lsn, 7);
+        assert!(image(&disk, Path::new("/b.db")) == image(&disk, path), "seed {seed}");
+    }
+    assert!(forgotten_max >= 5, "{forgotten_max}");
+}
+
+#[test]
+fn a_caller_that_sends_its_own_request_still_times_out_and_the_batch_is_applied_once() {
+    let server = TestServer::start();
+    let disk = disk();
+    bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
+    let database = open_with(&disk, Path::new("/a.db"), Options { patience: Duration::from_secs(60), ..client() });
+    for value in [2, 4, 6] {
+        database.commit(1, value);
+        database.synced();
+    }
+    server.lock().faults = [30, 2].map(|seconds| Fault::Stall(Duration::from_secs(seconds))).into();
+    database.commit(1, 8);
+    let started = Instant::now();
+    let result = database.replication.synced(Some(Duration::from_millis(600)));
+    assert!(matches!(result, Err(SyncedError::Timeout { .. })), "{result:?}");
+    assert!(started.elapsed() < Duration::from_secs(20));
+    database.replication.stop();
+    assert_eq!(server.lock().server.commits().1.len(), 5);
 }

@@ -78,8 +78,16 @@ struct State {
     threads: usize,
     /// Threads that wait.
     waiting: usize,
-    /// Whether a waiting thread is watching the earliest timer.
-    minded: bool,
+    /// The time until which a waiting thread watches the timers.
+    watched_until: Option<Instant>,
+}
+
+impl State {
+    /// The earliest timer, if no waiting thread wakes in time for it.
+    fn unwatched_timer(&self) -> Option<Instant> {
+        let (first, _) = *self.timers.keys().next()?;
+        self.watched_until.is_none_or(|until| first < until).then_some(first)
+    }
 }
 
 impl Pool {
@@ -114,6 +122,28 @@ impl Pool {
         self.enqueue(&mut state, task);
     }
 
+    /// Takes a turn of `task` on this thread by calling `turn`. If a turn is running or due, it only wakes the task.
+    pub(super) fn run_or_wake(&'static self, task: &Arc<dyn Task>, turn: impl FnOnce() -> Next) {
+        let mut state = self.lock();
+        let mut task_state = task.schedule().lock();
+        if task_state.running || task_state.queued {
+            drop(task_state);
+            return self.enqueue(&mut state, task);
+        }
+        task_state.running = true;
+        if let Some(timer) = task_state.timer.take() {
+            state.timers.remove(&timer);
+        }
+        drop(task_state);
+        drop(state);
+        let next = turn();
+        let mut state = self.lock();
+        self.settle(&mut state, task, next);
+        if state.unwatched_timer().is_some() {
+            self.call_thread(&mut state);
+        }
+    }
+
     fn enqueue(&'static self, state: &mut State, task: &Arc<dyn Task>) {
         let mut task_state = task.schedule().lock();
         if task_state.running {
@@ -130,6 +160,11 @@ impl Pool {
         }
         drop(task_state);
         state.ready.push_back(Arc::clone(task));
+        self.call_thread(state);
+    }
+
+    /// Wakes a waiting thread, or starts one.
+    fn call_thread(&'static self, state: &mut State) {
         if state.waiting > 0 {
             self.changed.notify_one();
         } else if state.threads < THREADS_MAX {
@@ -192,27 +227,23 @@ impl Pool {
                 task_state.running = true;
                 drop(task_state);
                 // This thread may have been watching the timers, and its request may block.
-                if !state.minded && !state.timers.is_empty() {
-                    if state.waiting > 0 {
-                        self.changed.notify_one();
-                    } else if state.threads < THREADS_MAX {
-                        self.spawn(&mut state);
-                    }
+                if state.unwatched_timer().is_some() {
+                    self.call_thread(&mut state);
                 }
                 return (state, Some(task));
             }
             // One thread watches the timers. The others exit after being idle for a while.
-            let first = state.timers.keys().next().map(|&(at, _)| at).filter(|_| !state.minded);
+            let first = state.unwatched_timer();
             let wait = first.map_or(THREAD_IDLE, |at| at.saturating_duration_since(Instant::now()));
             state.waiting += 1;
-            state.minded |= first.is_some();
+            state.watched_until = first.or(state.watched_until);
             let (now, result) = self.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner);
             state = now;
             state.waiting -= 1;
-            if first.is_some() {
-                state.minded = false;
+            if first.is_some() && state.watched_until == first {
+                state.watched_until = None;
             }
-            let covered = state.timers.is_empty() || state.minded;
+            let covered = state.unwatched_timer().is_none();
             if result.timed_out() && first.is_none() && state.ready.is_empty() && covered {
                 return (state, None);
             }
@@ -230,6 +261,7 @@ impl Pool {
         }
     }
 
+    /// Schedules what follows a turn. The caller must see to it that a new timer is watched.
     fn settle(&'static self, state: &mut State, task: &Arc<dyn Task>, next: Next) {
         let mut task_state = task.schedule().lock();
         task_state.running = false;
@@ -240,10 +272,6 @@ impl Pool {
                 let timer = (at, state.timers_made);
                 task_state.timer = Some(timer);
                 state.timers.insert(timer, Arc::downgrade(task));
-                // The watching thread may be waiting for a later timer, or there may be none yet.
-                if !state.minded || state.timers.keys().next() == Some(&timer) {
-                    self.changed.notify_all();
-                }
             }
             Next::Idle if !again => {}
             _ => {
@@ -315,6 +343,26 @@ mod tests {
             eventually("a turn after the last wake", || task.turns.load(Ordering::SeqCst) > before);
             assert_eq!(task.overlaps.load(Ordering::SeqCst), 0);
         }
+    }
+
+    #[test]
+    fn a_turn_on_the_callers_thread_overlaps_no_other_and_its_timer_fires() {
+        let counting: Arc<Counting> = Arc::default();
+        let task = Arc::clone(&counting) as Arc<dyn Task>;
+        counting.timed.store(1, Ordering::SeqCst);
+        let caller = thread::current().id();
+        let mut ran_on = None;
+        Pool::shared().run_or_wake(&task, || {
+            ran_on = Some(thread::current().id());
+            Pool::shared().run_or_wake(&task, || unreachable!("a turn is running"));
+            task.turn()
+        });
+        assert_eq!(ran_on, Some(caller));
+        eventually("the turn of the second call", || counting.turns.load(Ordering::SeqCst) == 2);
+        let timed: Arc<Counting> = Arc::default();
+        Pool::shared().run_or_wake(&(Arc::clone(&timed) as Arc<dyn Task>), || Next::At(Instant::now()));
+        eventually("the timer", || timed.turns.load(Ordering::SeqCst) == 1);
+        assert_eq!(counting.overlaps.load(Ordering::SeqCst), 0);
     }
 
     #[test]

@@ -12,7 +12,13 @@ use std::sync::{Arc, OnceLock, Weak};
 pub(crate) const PROCESSES_MAX: usize = 510;
 
 /// Builds with another value refuse to attach. It follows the number of fields; change the digit with their order or meaning.
-const MAGIC: u64 = u64::from_le_bytes([b'H', b'W', b'S', b'H', b'M', b'1', Word::Progress as u8, TABLES as u8]);
+const MAGIC: u64 = magic(b'2');
+/// The same layout, created by a release that knows neither version 3 records nor version 2 batches.
+const MAGIC_OLD_FORMATS: u64 = magic(b'1');
+
+const fn magic(digit: u8) -> u64 {
+    u64::from_le_bytes([b'H', b'W', b'S', b'H', b'M', digit, Word::Progress as u8, TABLES as u8])
+}
 
 /// Words in the header and in a table's first chunk. Each further chunk is twice as large.
 const CHUNK_WORDS: usize = 8 << 10;
@@ -129,7 +135,7 @@ impl Shared {
     /// Maps `file`, which is empty for the first process.
     pub fn map(file: Arc<dyn File>, lock: &Arc<dyn File>, slot: usize) -> io::Result<Arc<Self>> {
         let header = file.map(0, CHUNK_WORDS * 8)?;
-        if ![0, MAGIC].contains(&header.words()[Word::Magic as usize].load(SeqCst)) {
+        if ![0, MAGIC, MAGIC_OLD_FORMATS].contains(&header.words()[Word::Magic as usize].load(SeqCst)) {
             return Err(io::Error::other(
                 "another release of Highwater has it open; use one release for the command and all processes",
             ));
@@ -139,11 +145,22 @@ impl Shared {
 
     fn enter(files: Option<(Arc<dyn File>, Weak<dyn File>)>, header: Arc<dyn Memory>, slot: usize) -> Arc<Self> {
         let mut shared = Self { id: 0, slot, files, header, chunks: Default::default() };
-        shared.set(Word::Magic, MAGIC);
+        if shared.get(Word::Magic) == 0 {
+            shared.set(Word::Magic, MAGIC);
+        }
         shared.id = shared.increment(Word::LastMember);
         shared.raise(Word::Slots, slot as u64 + 1);
         shared.members()[slot].store(shared.id << 32, SeqCst);
         Arc::new(shared)
+    }
+
+    /// Whether processes of an older release may be attached, so that only what they can read may be written.
+    pub fn uses_old_formats(&self) -> bool {
+        self.get(Word::Magic) == MAGIC_OLD_FORMATS
+    }
+
+    pub fn use_old_formats(&self) {
+        self.set(Word::Magic, MAGIC_OLD_FORMATS);
     }
 
     pub fn is_private(&self) -> bool {
@@ -274,11 +291,12 @@ pub(crate) fn leftover_checksums(
     checkpoint_lsn: u64,
 ) -> Option<impl Fn(usize) -> u32 + use<>> {
     let file = disk.open(path, OpenMode::Read).ok()?;
-    let expected = [(Word::Magic, MAGIC), (Word::Origin, origin(disk, &*file)?), (Word::Checkpoint, checkpoint_lsn)];
+    let expected = [(Word::Origin, origin(disk, &*file)?), (Word::Checkpoint, checkpoint_lsn)];
     let read = move |offset| {
         let mut bytes = [0; 8];
         file.read_exact_at(&mut bytes, offset).map_or(0, |()| u64::from_ne_bytes(bytes))
     };
-    let exact = expected.into_iter().all(|(word, value)| read(word as u64 * 8) == value);
+    let known_layout = [MAGIC, MAGIC_OLD_FORMATS].contains(&read(Word::Magic as u64 * 8));
+    let exact = known_layout && expected.into_iter().all(|(word, value)| read(word as u64 * 8) == value);
     exact.then_some(move |index| read(offset_of(Table::DatabaseChecksums, index)) as u32)
 }

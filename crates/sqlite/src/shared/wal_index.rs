@@ -129,17 +129,46 @@ impl Index {
         Ok(())
     }
 
+    /// Whether the database file holds every published frame, given that a checkpoint copied up to `frame`.
+    ///
+    /// Any other checkpoint skips the pages that have a later frame, so the file is then at no commit at all.
+    pub(crate) fn is_complete_checkpoint(&self, frame: u32) -> bool {
+        self.frame_max() == Some(frame)
+    }
+
+    /// The last published frame that holds `page`.
+    pub(crate) fn find_frame(&self, page: u32) -> Option<u32> {
+        let frame_max = self.frame_max()? as usize;
+        let last_region = (frame_max.checked_sub(1)? + HEADER_WORDS) / REGION_FRAMES;
+        for number in (0..=last_region).rev() {
+            let (pages, slots) = self.region(number, false)?;
+            let frames_before = (number * REGION_FRAMES).saturating_sub(HEADER_WORDS);
+            let chain = probes(slots, page).map(|slot| usize::from(slot.load(Ordering::SeqCst)));
+            let holds_page = |entry: &usize| pages.get(entry - 1).is_some_and(|at| at.load(Ordering::SeqCst) == page);
+            let frames = chain.take_while(|entry| *entry != 0).filter(holds_page).map(|entry| frames_before + entry);
+            if let Some(frame) = frames.filter(|frame| *frame <= frame_max).max() {
+                return Some(frame as u32);
+            }
+        }
+        None
+    }
+
+    /// A region's page numbers and its hash table.
+    fn region(&self, number: usize, extend: bool) -> Option<(&[AtomicU32], &[AtomicU16])> {
+        let reserved = if number == 0 { HEADER_WORDS } else { 0 };
+        let region = self.map(number, REGION_BYTES, extend).ok().filter(|region| !region.is_null())?;
+        // SAFETY: a region holds these two arrays and lives as long as `self`.
+        unsafe {
+            let pages = std::slice::from_raw_parts(region.add(reserved), REGION_FRAMES - reserved);
+            Some((pages, std::slice::from_raw_parts(region.add(REGION_FRAMES).cast::<AtomicU16>(), HASH_SLOTS)))
+        }
+    }
+
     fn insert(&self, frame: u32, page: u32) -> io::Result<()> {
         let position = frame as usize - 1 + HEADER_WORDS;
-        let number = position / REGION_FRAMES;
         let reserved = if position < REGION_FRAMES { HEADER_WORDS } else { 0 };
-        let region =
-            self.map(number, REGION_BYTES, true).map_err(|_| io::Error::other("cannot extend the wal-index"))?;
-        // SAFETY: a region holds these two arrays and lives as long as `self`.
-        let (pages, slots) = unsafe {
-            let pages = std::slice::from_raw_parts(region.add(reserved), REGION_FRAMES - reserved);
-            (pages, std::slice::from_raw_parts(region.add(REGION_FRAMES).cast::<AtomicU16>(), HASH_SLOTS))
-        };
+        let region = self.region(position / REGION_FRAMES, true);
+        let (pages, slots) = region.ok_or_else(|| io::Error::other("cannot extend the wal-index"))?;
         // A slot holds the frame's position in its region, counted from 1.
         let earlier = position % REGION_FRAMES - reserved;
         if earlier == 0 || pages[earlier].load(Ordering::SeqCst) != 0 {
@@ -151,8 +180,7 @@ impl Index {
                 page.store(0, Ordering::SeqCst);
             }
         }
-        let mut probes = (0..HASH_SLOTS).map(|step| &slots[(page.wrapping_mul(383) as usize + step) % HASH_SLOTS]);
-        let free = probes.find(|slot| slot.load(Ordering::SeqCst) == 0);
+        let free = probes(slots, page).find(|slot| slot.load(Ordering::SeqCst) == 0);
         pages[earlier].store(page, Ordering::SeqCst);
         free.ok_or_else(|| io::Error::other("the wal-index is corrupt"))?.store(earlier as u16 + 1, Ordering::SeqCst);
         Ok(())
@@ -167,6 +195,11 @@ impl Index {
         // SAFETY: a region has this many words and lives as long as `self`.
         region.map_or(&[], |region| unsafe { std::slice::from_raw_parts(region, REGION_WORDS) })
     }
+}
+
+/// The slots of a hash table, in the order in which they are tried for `page`.
+fn probes(slots: &[AtomicU16], page: u32) -> impl Iterator<Item = &AtomicU16> {
+    (0..HASH_SLOTS).map(move |step| &slots[(page.wrapping_mul(383) as usize + step) % HASH_SLOTS])
 }
 
 #[cfg(test)]

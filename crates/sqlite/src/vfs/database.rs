@@ -252,16 +252,18 @@ impl Database {
     /// Any I/O error. The log is kept.
     pub fn sync_checkpoint(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error);
-        let end = self.engine.frame_end(self.index.backfill_attempted()).map_err(failed)?;
+        let frame = self.index.backfill_attempted();
+        let is_complete = self.index.is_complete_checkpoint(frame);
+        let end = self.engine.frame_end(frame).map_err(failed)?;
         if let Err(error) = self.file.sync_data() {
             // A second sync would not report the lost writes. Recovery repeats them.
             self.stop(format!("the database file cannot be synced: {error}; close the database and open it again"));
             return Err(failed(error));
         }
-        self.engine.checkpointed(end).map_err(failed)
+        if is_complete { self.engine.checkpointed(end).map_err(failed) } else { Ok(()) }
     }
 
-    /// Syncs the backfilled pages and releases the log up to there, even after a partial checkpoint.
+    /// Syncs the database file and releases the log up to the last complete checkpoint.
     /// # Errors
     /// Any I/O error. The log is kept.
     pub fn sync_backfilled(&self) -> Result<(), Failure> {
@@ -411,6 +413,7 @@ impl Database {
         // While the slot is held the -wal cannot restart, so the frame number is valid.
         if slots.has(SLOT_CHECKPOINT)
             && self.holds(connection, SLOT_CHECKPOINT)
+            && self.index.is_complete_checkpoint(self.index.backfilled())
             && let Ok(end) = self.engine.frame_end(self.index.backfilled())
         {
             self.engine.shared.raise(Word::Backfilled, end.0);

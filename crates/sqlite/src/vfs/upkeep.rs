@@ -67,7 +67,9 @@ fn queue() -> MutexGuard<'static, Queue> {
 /// Whether the thread has something to do for this database.
 #[must_use]
 pub fn lags(database: &Database) -> bool {
-    database.undurable_bytes() > LAG_BYTES || database.unbackfilled_bytes() > LAG_BYTES
+    // Busy writers keep every checkpoint partial. The -wal then grows much faster than the log.
+    let log_bytes_max = if database.wal_bytes() > WAL_BYTES { 0 } else { LAG_BYTES };
+    database.undurable_bytes() > log_bytes_max || database.unbackfilled_bytes() > LAG_BYTES
 }
 
 /// Queues a database for the thread. `vfs` is the name under which connections of `api` open it.
@@ -139,7 +141,7 @@ fn maintain(work: &Work) -> bool {
     if result == code::OK && database.wal_bytes() > WAL_BYTES {
         database.without_writers(|| result = connection.checkpoint(code::CHECKPOINT_PASSIVE, 0));
     }
-    // A reader may have held it back, or writers kept adding: what was copied counts all the same.
+    // An earlier checkpoint may have been complete, even if this one was not.
     let synced = database.sync_backfilled();
     drop(connection);
     match (result, synced) {

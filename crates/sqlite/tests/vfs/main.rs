@@ -10,6 +10,7 @@ mod hosts;
 mod mirror;
 mod model;
 mod processes;
+mod ranges;
 mod rejections;
 mod reports;
 mod script;

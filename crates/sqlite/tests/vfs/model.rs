@@ -141,6 +141,10 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
     }
     pair.open(connections - 1);
     for round in 0..3 {
+        // Each stream mixes record and batch versions. The crash after round 1 returns to the current ones.
+        if round == 1 + seed % 2 {
+            pair.replicate(|_, engine| engine.use_old_formats());
+        }
         for at in 0..steps {
             let connection = random.below(connections as u64) as usize;
             let step = Step::draw(&mut random, u64::from(page_size));

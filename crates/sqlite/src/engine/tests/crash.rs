@@ -30,6 +30,7 @@ fn lose(disk: &SimDisk, loss: Loss) {
 /// One step of the workload. An error ends it.
 fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
     let text = |error: io::Error| error.to_string();
+    host.edits = true;
     let pages = host.promise.latest().len() as u32;
     let kind = host.random.below(20);
     let pages_after = match host.random.below(6) {
@@ -63,6 +64,10 @@ fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
             }
             host.promise.durable = host.promise.states.len();
             let engine = open(disk).map_err(|error| error.to_string())?;
+            // The log then mixes record versions, as after an upgrade or a rollback.
+            if host.random.below(3) == 0 {
+                engine.use_old_formats();
+            }
             let promise = host.promise.clone();
             *host = Host::new(engine, promise, seed ^ host.random.next_u64());
             Ok(())
@@ -100,7 +105,9 @@ fn check(disk: &SimDisk, promise: &Promise, loss: Loss, context: &str) {
     let checkpoint = engine.meta_for_test().checkpoint;
     assert_eq!((checkpoint.lsn, checkpoint.position), (progress.last_lsn, progress.confirmed_end), "{context}");
     assert_eq!(checkpoint.checksum, checksum(disk, checkpoint.pages), "{context}");
-    if let Some(seal) = promise.seal {
+    // A power loss may take the record of a batch, but never its bytes in the log.
+    assert!(promise.seal.is_none_or(|seal| seal.to <= progress.confirmed_end), "{context}: sent bytes are gone");
+    if let Some(seal) = promise.seal.filter(|_| loss == Loss::Process) {
         let kept = progress.in_flight == Some(seal) || progress.in_flight == promise.seal_attempted;
         assert!(kept || progress.acknowledged >= seal.to, "{context}: the seal is gone");
     }

@@ -93,13 +93,15 @@ pub struct Host {
     pub engine: Arc<Engine>,
     pub promise: Promise,
     pub random: SplitMix,
+    /// Whether most writes change only a few bytes of a page.
+    pub edits: bool,
     /// Pages written since the last checkpoint.
     dirty: BTreeMap<u32, Arc<Vec<u8>>>,
 }
 
 impl Host {
     pub fn new(engine: Arc<Engine>, promise: Promise, seed: u64) -> Self {
-        Self { engine, promise, random: SplitMix::new(seed), dirty: BTreeMap::new() }
+        Self { engine, promise, random: SplitMix::new(seed), edits: false, dirty: BTreeMap::new() }
     }
 
     /// Opens a freshly bound database.
@@ -120,13 +122,27 @@ impl Host {
         Arc::new(page)
     }
 
+    /// The page with a few bytes changed, past the part that says WAL in page 1.
+    fn edited(&mut self, page: &[u8]) -> Arc<Vec<u8>> {
+        let mut page = page.to_vec();
+        for _ in 0..self.random.below(4) {
+            let start = 20 + self.random.below(PAGE as u64 - 20) as usize;
+            let end = PAGE.min(start + 1 + self.random.below(60) as usize);
+            page[start..end].fill(self.random.next_u64() as u8);
+        }
+        Arc::new(page)
+    }
+
     /// Writes some pages, grows or shrinks; the unconfirmed record is logged.
     pub fn append(&mut self, pages_after: u32, changed: &[u32]) -> Result<(), AppendFailed> {
         let mut image = self.promise.latest().clone();
         image.resize(pages_after as usize, None);
         let mut written = Vec::new();
         for number in changed.iter().copied().filter(|number| *number <= pages_after) {
-            let page = self.page(number);
+            let page = match &image[number as usize - 1] {
+                Some(previous) if self.edits && self.random.below(3) > 0 => self.edited(previous),
+                _ => self.page(number),
+            };
             image[number as usize - 1] = Some(page.clone());
             written.push((number, page));
         }

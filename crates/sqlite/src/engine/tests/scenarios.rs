@@ -103,7 +103,7 @@ fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
     let mut host = Host::fresh(&disk, 3);
     let mut starts = vec![host.engine.confirmed_end()];
     for _ in 0..6 {
-        host.commit(4, &[1, 2, 3, 4], true).expect("commit");
+        host.commit(1, &[1], true).expect("commit");
         starts.push(host.engine.confirmed_end());
     }
     drop(host);

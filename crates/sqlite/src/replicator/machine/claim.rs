@@ -61,7 +61,7 @@ impl Prepare {
 impl Machine {
     /// A reader for the bytes after our acknowledged end.
     pub(super) fn gap(&self) -> Gap {
-        Gap::new(self.stream_end, self.lineage, self.in_flight.as_ref().map(|in_flight| in_flight.sealed))
+        Gap::new(self.stream_end, self.acknowledged, self.lineage, self.epoch)
     }
 
     pub(super) fn next_of_claim(&mut self, environment: &mut Environment<'_>) -> Option<Request> {
@@ -120,7 +120,7 @@ impl Machine {
         let State::Claiming(prepare) = &mut self.state else { return };
         prepare.tail = head.next;
         prepare.step = Step::Opening;
-        // The bound is generous: the one batch in flight, and claims of earlier processes that died right after them.
+        // The bound is generous: our batches since `meta` was synced, and claims of processes that died right after them.
         if head.next.since(self.stream_end) > 2 * limits::READ_BYTES_MAX {
             let text = format!(
                 "the stream ends at {}, far past this database's last commit at {}",
@@ -173,8 +173,14 @@ impl Machine {
         };
         let end = won.and_then(|receipt| receipt.range).map_or(prepare.tail, |(start, _)| start);
         let wanted = usize::try_from(end.since(prepare.gap.next())).unwrap_or(usize::MAX);
-        if let Err(foreign) = prepare.gap.push(&chunk.body[..chunk.body.len().min(wanted)]) {
-            return self.foreign(&foreign, out);
+        let log = environment.log;
+        match prepare.gap.push(&chunk.body[..chunk.body.len().min(wanted)], &|at, bytes| log.holds(at, bytes)) {
+            Ok(None) => {}
+            Ok(Some(foreign)) => return self.foreign(&foreign, out),
+            Err(error) => {
+                self.reread_head();
+                return self.retry(format!("local: {error}"), None, environment);
+            }
         }
         if prepare.gap.next() == end && !prepare.gap.complete(end) {
             let what = "a fragment that is not a valid batch".to_owned();
@@ -188,20 +194,22 @@ impl Machine {
         }
     }
 
-    /// If the stream ends with the batch in flight and nothing follows it in the log, there is nothing to send.
+    /// If the stream ends with our own batches and nothing follows them in the log, there is nothing to send.
     /// These files may be a copy of a running owner's, which a claim would fence.
     fn skip_needless_claim(&mut self, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
-        let (State::Claiming(prepare), Some(in_flight)) = (&self.state, &self.in_flight) else { return };
-        let sealed = in_flight.sealed;
-        let ends_the_stream = prepare.gap.applied() && prepare.gap.epoch() == 0 && prepare.claim.is_none();
-        if self.claims_when_idle || !ends_the_stream || sealed.to != environment.log.confirmed_end() {
+        let State::Claiming(prepare) = &self.state else { return };
+        let sent = prepare.gap.sent();
+        let batches = prepare.gap.batches();
+        let ends_the_stream = batches > 0 && prepare.gap.epoch() == 0 && prepare.claim.is_none();
+        if self.claims_when_idle || !ends_the_stream || sent != environment.log.confirmed_end() {
             return;
         }
         let stream_end = prepare.tail;
         self.state = State::Unclaimed;
         self.wanted = false;
-        self.next_seq = sealed.seq;
-        self.acknowledge(sealed.to, stream_end, environment.log, out);
+        let first_seq = self.in_flight.as_ref().map_or(self.next_seq, |in_flight| in_flight.sealed.seq);
+        self.next_seq = first_seq + batches - 1;
+        self.acknowledge(sent, stream_end, environment.log, out);
         self.succeeded();
     }
 
@@ -288,17 +296,15 @@ impl Machine {
                 .closed
                 .filter(|closed| closed.epoch == in_flight.sealed.epoch)
                 .map(|closed| closed.seq >= in_flight.sealed.seq);
-            if by_pair.is_some_and(|applied| applied != prepare.gap.applied()) {
+            if by_pair.is_some_and(|applied| applied != (prepare.gap.batches() > 0)) {
                 self.in_flight = Some(in_flight);
                 let text = "server_lost_data: the server's record of our last batch and the stream's bytes disagree; the \
                             local files are kept";
                 self.reread_head();
                 return self.block(Condition::Rejected, text.to_owned(), None, environment);
             }
-            if prepare.gap.applied() {
-                self.acknowledged = in_flight.sealed.to;
-            }
         }
+        self.acknowledged = prepare.gap.sent();
         // The claim voids a partly sent record, so send it again from its first byte.
         let resume = environment.log.record_start(self.acknowledged).unwrap_or(self.acknowledged);
         self.acknowledged = resume;

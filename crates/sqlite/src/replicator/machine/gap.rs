@@ -1,21 +1,28 @@
 //! Checks whether the bytes after our acknowledged end are our own or another writer's.
 
-use super::types::Sealed;
-use crate::batch::{Batch, Body, Splitter, encode_data_header};
-use crate::engine::StopCode;
+use crate::batch::{Batch, Body, Splitter};
+use crate::engine::{LogPosition, StopCode};
 use crate::meta::Meta;
-use highwater_base::{Digest, Offset};
+use highwater_base::Offset;
+use std::io;
 
-/// Reads the stream from our acknowledged end on, and accepts only what we wrote: the batch in flight, if it was
-/// applied, and claims of our lineage.
+/// Whether the local log has these bytes at this position.
+pub(crate) type Holds<'a> = &'a dyn Fn(LogPosition, &[u8]) -> io::Result<bool>;
+
+/// Reads the stream from our acknowledged end on, and accepts only what we wrote: batches of our epoch that continue
+/// our log, and then claims of our lineage.
+///
+/// After a crash there is at most one such batch. A power loss can also take the record of earlier acknowledgements.
 #[derive(Debug)]
 pub(crate) struct Gap {
     splitter: Splitter,
-    start: Offset,
     lineage: [u8; 16],
-    in_flight: Option<Sealed>,
-    /// Whether the batch in flight was found.
-    applied: bool,
+    /// The epoch that we last owned.
+    owned_epoch: u64,
+    /// The stream holds our log up to here.
+    sent: LogPosition,
+    /// The number of our batches that were found.
+    batches: u64,
     /// The highest epoch claimed there.
     epoch: u64,
 }
@@ -29,13 +36,13 @@ pub(crate) struct Foreign {
 }
 
 impl Gap {
-    pub(super) fn new(start: Offset, lineage: [u8; 16], in_flight: Option<Sealed>) -> Self {
-        Self { splitter: Splitter::at(start.0), start, lineage, in_flight, applied: false, epoch: 0 }
+    pub(super) fn new(start: Offset, acknowledged: LogPosition, lineage: [u8; 16], owned_epoch: u64) -> Self {
+        Self { splitter: Splitter::at(start.0), lineage, owned_epoch, sent: acknowledged, batches: 0, epoch: 0 }
     }
 
     /// The gap after what `meta` records.
     pub(crate) fn after(meta: &Meta) -> Self {
-        Self::new(meta.stream_end, meta.binding.lineage, meta.in_flight.map(Sealed::of))
+        Self::new(meta.stream_end, meta.acknowledged, meta.binding.lineage, meta.epoch)
     }
 
     /// The offset of the next byte to read.
@@ -43,9 +50,14 @@ impl Gap {
         Offset(self.splitter.offset() + self.splitter.held_bytes() as u64)
     }
 
-    /// Whether the batch in flight was found.
-    pub(super) fn applied(&self) -> bool {
-        self.applied
+    /// The number of our batches that were found.
+    pub(super) fn batches(&self) -> u64 {
+        self.batches
+    }
+
+    /// How much of our log the stream was seen to hold.
+    pub(super) fn sent(&self) -> LogPosition {
+        self.sent
     }
 
     /// The highest epoch of a claim that was found; 0 for none.
@@ -53,17 +65,21 @@ impl Gap {
         self.epoch
     }
 
-    /// Takes the bytes from [`Gap::next`] on.
-    pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), Foreign> {
+    /// Takes the bytes from [`Gap::next`] on, and returns the first that are not ours. After that, or an error, the gap
+    /// must be read again from its start.
+    pub(crate) fn push(&mut self, mut bytes: &[u8], holds: Holds<'_>) -> io::Result<Option<Foreign>> {
         loop {
             let offset = self.splitter.offset();
-            match self.splitter.next(&mut bytes) {
-                Ok(None) => return Ok(()),
-                Ok(Some(batch)) => self.accept(offset, &batch)?,
+            let foreign = match self.splitter.next(&mut bytes) {
+                Ok(None) => return Ok(None),
+                Ok(Some(batch)) => self.accept(offset, &batch, holds)?,
                 Err(fault) => {
                     let what = format!("data that this database did not write ({fault})");
-                    return Err(Foreign { code: StopCode::ForeignWrite, offset, what });
+                    Some(Foreign { code: StopCode::ForeignWrite, offset, what })
                 }
+            };
+            if foreign.is_some() {
+                return Ok(foreign);
             }
         }
     }
@@ -73,32 +89,23 @@ impl Gap {
         self.splitter.offset() == end.0
     }
 
-    fn accept(&mut self, offset: u64, batch: &Batch) -> Result<(), Foreign> {
-        match &batch.body {
+    fn accept(&mut self, offset: u64, batch: &Batch, holds: Holds<'_>) -> io::Result<Option<Foreign>> {
+        let what = match &batch.body {
             Body::Claim(claim) if claim.lineage == self.lineage => {
                 self.epoch = self.epoch.max(claim.epoch);
-                Ok(())
+                return Ok(None);
             }
-            Body::Claim(claim) => Err(Foreign {
-                code: StopCode::Fenced,
-                offset,
-                what: format!("the claim of another owner, under epoch {}", claim.epoch),
-            }),
-            Body::Data(payload) => {
-                // The batch in flight can only come first: anything else before it would have closed its epoch.
-                let ours = offset == self.start.0
-                    && self.in_flight.is_some_and(|sealed| {
-                        let header = &batch.header;
-                        let head = encode_data_header(header.epoch, header.lsn, header.offset, payload);
-                        sealed.digest == Some(Digest::of(&[&head, payload.as_ref()].concat()))
-                    });
-                if !ours {
-                    let what = format!("commits of another owner, under epoch {}", batch.header.epoch);
-                    return Err(Foreign { code: StopCode::Fenced, offset, what });
-                }
-                self.applied = true;
-                Ok(())
+            Body::Claim(claim) => format!("the claim of another owner, under epoch {}", claim.epoch),
+            // A claim is saved durably before any data follows it, so data after a claim comes from a copy of our files.
+            Body::Data(payload)
+                if self.epoch == 0 && batch.header.epoch == self.owned_epoch && holds(self.sent, payload)? =>
+            {
+                self.sent = self.sent.plus(payload.len() as u64);
+                self.batches += 1;
+                return Ok(None);
             }
-        }
+            Body::Data(_) => format!("commits of another owner, under epoch {}", batch.header.epoch),
+        };
+        Ok(Some(Foreign { code: StopCode::Fenced, offset, what }))
     }
 }

@@ -98,7 +98,7 @@ impl Machine {
             }
             Outcome::Redirected => self.redirected(&answer, environment),
             Outcome::Refused(rejection) => match rejection.producer {
-                Some(producer) => self.append_refused(sealed, producer, &answer, environment, out),
+                Some(producer) => self.append_refused(sealed, body_bytes, producer, &answer, environment, out),
                 None if rejection.status == 413 => self.too_large(rejection, &answer, body_bytes, environment),
                 None => self.refused(rejection, token, &answer, environment, out),
             },
@@ -133,7 +133,8 @@ impl Machine {
             return self.block(Condition::Rejected, text, answer.retry_after_ms, environment);
         }
         self.acknowledge(sealed.to, end, environment.log, out);
-        self.sizing.took(body_bytes, took_ms);
+        // Batches are sized before compression.
+        self.sizing.took(HEADER_BYTES as u64 + sealed.to.since(sealed.from), took_ms);
         self.succeeded();
         if !receipt.repeat {
             // A duplicate's receipt proves ownership, but not that nothing was written after the original.
@@ -166,6 +167,7 @@ impl Machine {
     fn append_refused(
         &mut self,
         sealed: Sealed,
+        body_bytes: u64,
         producer: ProducerRefusal,
         answer: &Answer<Written>,
         environment: &mut Environment<'_>,
@@ -174,7 +176,7 @@ impl Machine {
         match producer {
             ProducerRefusal::EpochClosed { by: ClosedBy::Claim, epoch, closed } => {
                 if closed.epoch == sealed.epoch && closed.seq >= sealed.seq {
-                    let end = sealed.stream_offset.0 + HEADER_BYTES as u64 + sealed.to.since(sealed.from);
+                    let end = sealed.stream_offset.0 + body_bytes;
                     self.acknowledge(sealed.to, highwater_base::Offset(end), environment.log, out);
                 }
                 let text = format!("another process claimed the database's stream under epoch {epoch}");

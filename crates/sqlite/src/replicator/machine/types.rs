@@ -4,6 +4,7 @@ use crate::batch::Claim;
 use crate::engine::{Acknowledgement, ClaimWon, LogPosition, Seal, StopReason};
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::{Answer, HeadAnswer, Piece, TokenId, Written};
+use std::io;
 
 /// Names one caller of `synced()`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +31,7 @@ pub struct Start {
     pub in_flight: Option<Seal>,
 }
 
-/// The machine's view of the local log. Queries do no I/O.
+/// The machine's view of the local log. Only [`LogView::holds`] does I/O.
 pub trait LogView {
     /// The end of the last confirmed record.
     fn confirmed_end(&self) -> LogPosition;
@@ -38,6 +39,18 @@ pub trait LogView {
     fn record_start(&self, position: LogPosition) -> Option<LogPosition>;
     /// The last commit whose record ends at or below `position`; `None` below what is kept.
     fn lsn_below(&self, position: LogPosition) -> Option<u64>;
+
+    /// Whether the confirmed log has exactly these bytes at `position`.
+    /// # Errors
+    /// The log cannot be read.
+    fn holds(&self, _position: LogPosition, _bytes: &[u8]) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Whether batches of this log may be compressed. It must not change while a batch is in flight.
+    fn allows_compression(&self) -> bool {
+        false
+    }
 }
 
 /// An input to the machine.

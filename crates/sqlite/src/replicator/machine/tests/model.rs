@@ -93,6 +93,10 @@ impl LogView for ModelLog {
     fn lsn_below(&self, position: LogPosition) -> Option<u64> {
         Some(self.base_lsn + self.ends.iter().filter(|&&end| end <= position.0).count() as u64)
     }
+
+    fn holds(&self, position: LogPosition, bytes: &[u8]) -> io::Result<bool> {
+        Ok(self.bytes[position.0 as usize..].starts_with(bytes))
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -227,11 +227,11 @@ impl World {
     /// The process dies, and another one opens the files.
     fn restart(&mut self, owner: usize) {
         let this = &mut self.owners[owner];
+        this.waiters.clear();
         if this.stopped.is_some() {
             return;
         }
         this.process += 1;
-        this.waiters.clear();
         this.machine = machine(&this.files, this.lineage, &this.log);
     }
 
@@ -387,7 +387,11 @@ impl World {
             let Sealed { epoch, seq, from, to, stream_offset, .. } = *sealed;
             this.files.in_flight =
                 Some(Seal { incarnation: incarnation(), epoch, seq, from, to, digest, stream_offset });
-            this.synced = (this.files.clone(), this.log.records());
+            // Only the log is synced. The system writes the other files back when it likes.
+            this.synced.1 = this.log.records();
+            if self.random.below(4) == 0 {
+                this.synced.0 = this.files.clone();
+            }
         }
         body
     }

@@ -1,0 +1,126 @@
+//! Finds a page as of the last confirmed commit, so that the next commit can log only what it changes.
+//!
+//! An image counts only if it has the page's current hash. A stale or misplaced one can cost log space, but it can never
+//! make a record wrong.
+
+use super::{Engine, PageNumber, lock};
+use crate::record::page_hash;
+use crate::shared::Lock;
+use crate::shared::wal_index::Index;
+use crate::wal_format::{FRAME_HEADER_BYTES, frame_offset};
+use highwater_disk::File;
+use std::collections::BTreeMap;
+use std::io;
+
+/// Memory for the pages that this process wrote last. Most commits rewrite the same few, and finding one on disk costs
+/// a read and a hash.
+const RECENT_BYTES: u64 = 64 << 10;
+/// An insert writes a page of the table and one of each index, whatever the page size.
+const RECENT_PAGES_MIN: usize = 4;
+
+/// Recently written page images with their hashes. It is emptied when it is full.
+pub(super) struct RecentPages {
+    pages: BTreeMap<PageNumber, (u64, Box<[u8]>)>,
+    pages_max: usize,
+}
+
+impl RecentPages {
+    pub fn new(page_size: u32) -> Self {
+        let mut recent = Self { pages: BTreeMap::new(), pages_max: RECENT_PAGES_MIN };
+        recent.allow_bytes(RECENT_BYTES, page_size);
+        recent
+    }
+
+    pub fn allow_bytes(&mut self, bytes: u64, page_size: u32) {
+        self.pages_max = RECENT_PAGES_MIN.max((bytes / u64::from(page_size)) as usize);
+    }
+
+    /// Whether all pages of a commit of this size fit.
+    pub fn fits(&self, page_count: u32) -> bool {
+        page_count as usize <= self.pages_max
+    }
+
+    pub fn insert(&mut self, number: PageNumber, hash: u64, image: &[u8]) {
+        if let Some((kept_hash, kept_image)) = self.pages.get_mut(&number) {
+            *kept_hash = hash;
+            kept_image.copy_from_slice(image);
+            return;
+        }
+        if self.pages.len() >= self.pages_max {
+            self.pages.clear();
+        }
+        self.pages.insert(number, (hash, image.into()));
+    }
+
+    fn get(&self, number: PageNumber, hash: u64) -> Option<&[u8]> {
+        let (kept_hash, image) = self.pages.get(&number)?;
+        (*kept_hash == hash).then_some(image)
+    }
+}
+
+/// The result of looking for a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The buffer holds it.
+    Image,
+    /// It is zero or does not exist. The database file may hold anything in its place.
+    Zeros,
+    /// Only the log has it.
+    Nowhere,
+}
+
+impl Engine {
+    /// Looks in memory, the `-wal` and the database file. The caller holds the commit lock.
+    pub(super) fn find_page(&self, recent: &RecentPages, number: PageNumber, page: &mut [u8]) -> io::Result<Found> {
+        let hashes = self.hashes();
+        let Some(hash) = hashes.known(number)? else {
+            // The page has not changed since recovery, and reads of the file are verified.
+            self.read_from_file(number, page)?;
+            let hash = page_hash(number, page);
+            hashes.remember(number, hash)?;
+            return Ok(if hash == 0 { Found::Zeros } else { Found::Image });
+        };
+        if hash == 0 {
+            return Ok(Found::Zeros);
+        }
+        if let Some(image) = recent.get(number, hash) {
+            page.copy_from_slice(image);
+            return Ok(Found::Image);
+        }
+        self.read_published(number, page)?;
+        Ok(if page_hash(number, page) == hash { Found::Image } else { Found::Nowhere })
+    }
+
+    /// Reads a page as a new SQLite reader would.
+    pub(super) fn read_published(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+        let Some(frame) = Index(self.shared.clone()).find_frame(number) else {
+            return self.read_from_file(number, page);
+        };
+        let offset = frame_offset(frame, self.page_size()) + FRAME_HEADER_BYTES as u64;
+        self.wal()?.read_at(page, offset).map(drop)
+    }
+
+    fn read_from_file(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+        self.database.read_at(page, u64::from(number - 1) * u64::from(self.page_size())).map(drop)
+    }
+
+    /// Reads a page as of the last confirmed commit. The caller keeps other writers out.
+    pub(crate) fn read_current_page(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+        let find = |page: &mut [u8]| {
+            let _committing = self.shared.lock(Lock::Commit);
+            self.find_page(&lock(&self.recent), number, page)
+        };
+        let mut found = find(page)?;
+        // Without a wal-index no connection reads the file, and commits are only in the log.
+        if found == Found::Nowhere && Index(self.shared.clone()).frame_max().is_none() {
+            self.replay_log()?;
+            found = find(page)?;
+        }
+        match found {
+            Found::Image => {}
+            Found::Zeros => page.fill(0),
+            Found::Nowhere => return Err(io::Error::other(format!("page {number} does not match its hash"))),
+        }
+        Ok(())
+    }
+}

@@ -2,9 +2,10 @@
 
 Usage: databases.py DIRECTORY [WORKLOAD...], where DIRECTORY holds release builds of highwater and the extension.
 Sides alternate, and each figure is the median of three runs. The server shares the machine and syncs every append.
-Litestream runs at its defaults with a file replica.
+Litestream runs at its defaults with a file replica. BASELINE may name the directory of another build to compare with.
 """
 
+import json
 import os
 import shutil
 import socket
@@ -15,15 +16,19 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
+from http.client import HTTPConnection
 from itertools import count
 from multiprocessing import get_context
 from pathlib import Path
+from threading import Barrier
 
 BUILT = Path(sys.argv[1]).resolve()
 SECONDS = float(os.environ.get("SECONDS_PER_RUN", 1.5))
 SIDES = ["stock", "highwater"] + (["litestream"] if shutil.which("litestream") else [])
+SIDES += ["baseline"] if os.environ.get("BASELINE") else []
 INSERT = "INSERT INTO t (n, text) VALUES (?, 'order ' || hex(randomblob(16)) || ' was shipped to the customer')"
 NUMBERS = count()
 Work = Callable[[str], float]
@@ -111,13 +116,137 @@ def in_four_processes(work: Work, path: str) -> float:
         return sum(pool.map(work, [path] * 4))
 
 
+def run_side(run: Callable[[str], float], side: str) -> float:
+    global BUILT
+    if side == "baseline":
+        BUILT, side = Path(os.environ["BASELINE"]).resolve(), "highwater"
+    return run(side)
+
+
+def alternate(run: Callable[[str], float], sides: list[str], times: int = 3) -> dict[str, float]:
+    """Each run has a process of its own, because a process can load only one build of the extension."""
+    runs: dict[str, list[float]] = {side: [] for side in sides}
+    for side in sides * times:
+        with ProcessPoolExecutor(1, get_context("fork")) as process:
+            runs[side].append(process.submit(run_side, run, side).result())
+    return {side: statistics.median(values) for side, values in runs.items()}
+
+
+def on_database(work: Work, server_up: bool, side: str) -> float:
+    with database(side, server_up) as (path, _):
+        return work(path)
+
+
 def compare(work: Work, server_up: bool = True) -> str:
-    runs: dict[str, list[float]] = {side: [] for side in (SIDES if server_up else SIDES[:2])}
-    for side in list(runs) * 3:
-        with database(side, server_up) as (path, _):
-            runs[side].append(work(path))
-    medians = {side: statistics.median(rates) for side, rates in runs.items()}
+    medians = alternate(partial(on_database, work, server_up), SIDES if server_up else SIDES[:2])
     return ", ".join(f"{side} {value:,.0f}/s ({value / medians['stock']:.2f})" for side, value in medians.items())
+
+
+@contextmanager
+def replicated_databases(side: str, number: int) -> Iterator[list[str]]:
+    """Yields empty databases that share one server, or one Litestream with its control socket."""
+    with database("highwater" if side == "highwater" else "stock") as (first, url), ExitStack() as processes:
+        paths = [f"{first}{n}" for n in range(number)]
+        for n, path in enumerate(paths):
+            if side == "highwater":
+                call("bind", path, f"{url}{n}")
+                processes.callback(call, "detach", path)
+            with connect(path) as db:
+                db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, n, text)")
+                db.executescript("CREATE INDEX by_n ON t (n)")
+        if side == "litestream":
+            config = Path(first).with_name("litestream.yml")
+            control = {"enabled": True, "path": str(config.with_name("control"))}
+            replicas = [{"path": path, "replica": {"path": f"{path}.replica"}} for path in paths]
+            config.write_text(json.dumps({"socket": control, "dbs": replicas}))
+            processes.enter_context(running("litestream", "replicate", "-config", config))
+            time.sleep(1.2)
+        yield paths
+
+
+@contextmanager
+def writer(side: str, path: str) -> Iterator[tuple[Callable[[], object], Callable[[], object]]]:
+    """Yields a function that commits a row, and one that waits for its replication.
+
+    Stock SQLite replicates nothing, so it commits with FULL. The others use NORMAL.
+    """
+    control = HTTPConnection("litestream")
+
+    def sync_litestream() -> None:
+        control.request("POST", "/sync", json.dumps({"path": path, "wait": True, "timeout": 60}))
+        response = control.getresponse()
+        body = response.read()
+        if response.status != 200:
+            raise RuntimeError(f"Litestream did not sync: {body!r}")
+
+    with connect(path, "FULL" if side == "stock" else "NORMAL") as db, closing(control):
+        if side == "litestream":
+            control.sock = socket.socket(socket.AF_UNIX)
+            control.sock.connect(str(Path(path).with_name("control")))
+        waits: dict[str, Callable[[], object]] = {
+            "stock": lambda: None,
+            "highwater": lambda: db.execute("SELECT highwater_synced(?)", [path]).fetchall(),
+            "litestream": sync_litestream,
+        }
+        waits[side]()
+        yield lambda: db.execute(INSERT, [next(NUMBERS)]), waits[side]
+
+
+def synced_latency_us(side: str) -> float:
+    with replicated_databases(side, 1) as (path,), writer(side, path) as (commit, wait):
+        seconds, end = [], time.monotonic() + SECONDS
+        while (started := time.monotonic()) < end:
+            commit()
+            wait()
+            seconds.append(time.monotonic() - started)
+    return statistics.median(seconds) * 1e6
+
+
+def synced_rate(side: str) -> float:
+    ready = Barrier(128, timeout=60)
+
+    def write(path: str) -> float:
+        with writer(side, path) as (commit, wait):
+            ready.wait()
+            started, done = time.monotonic(), 0
+            while time.monotonic() < started + SECONDS:
+                commit()
+                wait()
+                done += 1
+            # Closing checkpoints the database, which must not slow the others.
+            ready.wait()
+            return done / (time.monotonic() - started)
+
+    with replicated_databases(side, ready.parties) as paths, ThreadPoolExecutor(ready.parties) as threads:
+        return sum(threads.map(write, paths))
+
+
+def bytes_per_row(side: str) -> float:
+    """Waits after each commit, so that no two rows share a batch or its compression."""
+    rows = 400
+
+    def stored(path: str) -> int:
+        if side == "highwater":
+            with connect(path) as db:
+                return int(json.loads(db.execute("PRAGMA highwater_status").fetchone()[0])["stream"]["offset"])
+        if side == "litestream":
+            return sum(file.stat().st_size for file in Path(f"{path}.replica/ltx/0").iterdir())
+        return os.path.getsize(f"{path}-wal")
+
+    with replicated_databases(side, 1) as (path,), writer(side, path) as (commit, wait):
+        before = stored(path)
+        for _ in range(rows):
+            commit()
+            wait()
+        return (stored(path) - before) / rows
+
+
+def each_side(run: Callable[[str], float], unit: str, times: int = 3) -> str:
+    medians = alternate(run, SIDES, times)
+    text = ", ".join(f"{side} {value:,.0f}{unit}" for side, value in medians.items())
+    if "baseline" in medians:
+        text += f"; {medians['highwater'] / medians['baseline']:.2f} of the baseline"
+    return f"{text} (stock: FULL and not replicated; the others: NORMAL, waiting after each commit)"
 
 
 def restore(side: str, path: str, url: str) -> tuple[float, int]:
@@ -172,6 +301,9 @@ WORKLOADS: dict[str, Callable[[], str]] = {
     "commits-normal": partial(compare, commits),
     "commits-full": partial(compare, partial(commits, synchronous="FULL")),
     "four-writers": partial(compare, partial(in_four_processes, commits)),
+    "stream-bytes": partial(each_side, bytes_per_row, " B", times=1),
+    "commit-synced-p50": partial(each_side, synced_latency_us, " µs"),
+    "128-databases-synced": partial(each_side, synced_rate, "/s"),
     "four-readers": partial(compare, partial(in_four_processes, reads)),
     "open-insert-close": partial(compare, requests),
     "restore-after-updates": restore_after_updates,

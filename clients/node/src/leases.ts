@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { BATCH_MAX, decodeMessage, encodeSettlement, type Encoded, type LeasedMessage, type Settlement } from "./messages.js";
-import type { Transport } from "./transport.js";
+import type { Retries, Transport } from "./transport.js";
 
 export interface ReceiveOptions {
   /** Defaults to 1. */
@@ -14,18 +14,18 @@ export interface ReceiveOptions {
   groups?: string[];
 }
 
-export async function receive(transport: Transport, options: ReceiveOptions, signal?: AbortSignal): Promise<LeasedMessage[]> {
+export async function receive(transport: Transport, options: ReceiveOptions, retries?: Retries): Promise<LeasedMessage[]> {
   // The ID lets a retry recover the leases of a lost response.
   const body = { ...options, receiveId: randomUUID() };
-  const { messages } = await transport.request<{ messages: Encoded<LeasedMessage>[] }>("POST", "/receive", body, { signal });
+  const { messages } = await transport.request<{ messages: Encoded<LeasedMessage>[] }>("POST", "/receive", body, retries);
   return messages.map((message) => decodeMessage<LeasedMessage>(message));
 }
 
-export async function settle(transport: Transport, settlements: Settlement[], signal?: AbortSignal): Promise<boolean[]> {
+export async function settle(transport: Transport, settlements: Settlement[], retries?: Retries): Promise<boolean[]> {
   const settled: boolean[] = [];
   for (let start = 0; start < settlements.length; start += BATCH_MAX) {
     const operations = settlements.slice(start, start + BATCH_MAX).map(encodeSettlement);
-    const { results } = await transport.request<{ results: { status: number }[] }>("POST", "/settle", { operations }, { signal });
+    const { results } = await transport.request<{ results: { status: number }[] }>("POST", "/settle", { operations }, retries);
     settled.push(...results.map(({ status }) => status === 204));
   }
   return settled;

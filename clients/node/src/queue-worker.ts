@@ -1,6 +1,7 @@
 // Receives messages for free handlers, keeps their leases, and settles them in batches.
 
 import { randomInt } from "node:crypto";
+import { once, setMaxListeners } from "node:events";
 import { receive, settle } from "./leases.js";
 import { BATCH_MAX, PermanentFailure, RetryAfter, type LeasedMessage, type Settlement } from "./messages.js";
 import { onSigterm } from "./sigterm.js";
@@ -10,6 +11,8 @@ import { pause, QueueError, type Transport } from "./transport.js";
 const POLL_SECONDS = 2;
 /** How long a handler has to end after its timeout before its message is settled without it. */
 const GRACE_MS = 2000;
+/** How long a stopping worker waits for the server after its last handler has ended. */
+const STOP_MS = 5000;
 const TICK_MS = 100;
 /** After the event loop has stalled this long, an extension gets as long before its lease counts as lost. */
 const STALL_MS = 500;
@@ -72,6 +75,8 @@ function describe(error: unknown): string {
 
 export class QueueWorker {
   readonly #stop = new AbortController();
+  /** Ends every request when `run` returns. */
+  readonly #ended = new AbortController();
   readonly #running = new Set<Running>();
   readonly #concurrency: number;
   #unsettled: Settlement[] = [];
@@ -81,6 +86,7 @@ export class QueueWorker {
   #settings?: Settings;
   #settingsReadAt = 0;
   #tickedAt = performance.now();
+  #giveUpAt = performance.now() + STOP_MS;
   #fatal?: { error: unknown };
 
   constructor(private readonly transport: Transport, private readonly handler: Handler, private readonly options: WorkOptions) {
@@ -89,6 +95,7 @@ export class QueueWorker {
       throw new RangeError("concurrency must be a whole number of at least 1");
     }
     if (!((options.timeoutSeconds ?? 1) > 0)) throw new RangeError("timeoutSeconds must be above 0; omit it for no timeout");
+    setMaxListeners(0, this.#ended.signal);
   }
 
   async run(): Promise<void> {
@@ -98,12 +105,17 @@ export class QueueWorker {
     signal?.addEventListener("abort", stop);
     const forgetSigterm = handleSigterm ? onSigterm(stop) : undefined;
     const timer = setInterval(() => this.tick(), TICK_MS);
-    await this.receiveLoop().catch((error) => this.fail(error));
-    while (this.#slotsUsed > 0) await this.slotFreed();
+    await Promise.race([this.drain(), once(this.#ended.signal, "abort")]);
+    this.#ended.abort();
     clearInterval(timer);
     forgetSigterm?.();
     signal?.removeEventListener("abort", stop);
     if (this.#fatal) throw this.#fatal.error;
+  }
+
+  private async drain(): Promise<void> {
+    await this.receiveLoop().catch((error) => this.fail(error));
+    while (this.#slotsUsed > 0) await this.slotFreed();
   }
 
   /** Runs the handler, and settles its message. */
@@ -143,7 +155,7 @@ export class QueueWorker {
     const batch = this.#unsettled;
     this.#unsettled = [];
     try {
-      const results = await settle(this.transport, batch);
+      const results = await settle(this.transport, batch, { cancel: this.#ended.signal });
       for (const { message, op } of batch.filter((_, index) => !results[index])) {
         const detail = `cannot ${op} message ${(message as LeasedMessage).id}: its lease has ended`;
         this.report(new QueueError("stale_token", detail, 410, false));
@@ -183,14 +195,15 @@ export class QueueWorker {
 
   private async receive(max: number): Promise<number> {
     const { signal } = this.#stop;
+    const retries = { signal, cancel: this.#ended.signal };
     if (!this.#settings || performance.now() - this.#settingsReadAt > SETTINGS_AGE_MS_MAX) {
-      this.#settings = await this.transport.request<Settings>("GET", "", undefined, { signal });
+      this.#settings = await this.transport.request<Settings>("GET", "", undefined, retries);
       this.#settingsReadAt = performance.now();
     }
     const { groups, untilEmpty, timeoutSeconds } = this.options;
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
-    const messages = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, signal);
+    const messages = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, retries);
     const now = performance.now();
     for (const message of messages) {
       const job: Running = {
@@ -225,6 +238,13 @@ export class QueueWorker {
     }
     const due = [...this.#running].filter((job) => job.extendAt <= now);
     if (due.length > 0) void this.extend(due);
+    if (stalled || !this.#stop.signal.aborted || this.#running.size > 0) this.#giveUpAt = now + STOP_MS;
+    else if (now >= this.#giveUpAt) this.giveUp();
+  }
+
+  private giveUp(): void {
+    if (this.#slotsUsed > 0) this.report(new Error(`stopping without the server: ${this.#slotsUsed} messages may be delivered again`));
+    this.#ended.abort();
   }
 
   private async extend(jobs: Running[]): Promise<void> {
@@ -233,7 +253,7 @@ export class QueueWorker {
     const extensions = jobs.map(({ message, leaseSeconds }): Settlement => ({ message, op: "extend", leaseSeconds }));
     try {
       // One attempt, so that no retry outlives the jobs. A later tick repeats it.
-      const results = await settle(this.transport, extensions, AbortSignal.abort());
+      const results = await settle(this.transport, extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal });
       for (const [index, job] of jobs.entries()) {
         if (results[index]) {
           job.leasedUntil = requestedAt + job.leaseSeconds * 1000;
@@ -255,6 +275,7 @@ export class QueueWorker {
   }
 
   private report(error: unknown): void {
+    if (this.#ended.signal.aborted) return;
     try {
       (this.options.onError ?? console.error)(error);
     } catch (thrown) {

@@ -39,6 +39,8 @@ export function pause(ms: number, signal?: AbortSignal): Promise<boolean> {
 export interface Retries {
   /** Ends the retries, but not an attempt. */
   signal?: AbortSignal;
+  /** Ends the attempt in flight too. */
+  cancel?: AbortSignal;
   /** Asked after an unknown outcome. */
   mayRepeat?: () => Promise<boolean>;
 }
@@ -64,19 +66,19 @@ export class Transport {
     this.#options = options;
   }
 
-  async request<T>(method: string, path: string, body?: object, { signal, mayRepeat }: Retries = {}): Promise<T> {
+  async request<T>(method: string, path: string, body?: object, { signal, cancel, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
     const text = JSON.stringify(body, rejectNonFinite);
     let unconfirmed: QueueError | undefined;
     for (;;) {
       const current = this.#current;
       try {
-        return (await this.attempt(this.#servers[current], method, this.root + path, text)) as T;
+        return (await this.attempt(this.#servers[current], method, this.root + path, text, cancel)) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
         if (error.transient) this.#current = (current + 1) % this.#servers.length;
-        const retry = error.transient && performance.now() + error.retryAfterMs <= deadline;
+        const retry = error.transient && !cancel?.aborted && performance.now() + error.retryAfterMs <= deadline;
         if (!retry || !(await pause(error.retryAfterMs, signal)) || (unconfirmed && mayRepeat && !(await mayRepeat()))) {
           // A later rejection says nothing about an earlier attempt.
           throw unconfirmed ?? error;
@@ -92,7 +94,7 @@ export class Transport {
     await (await agent)?.close();
   }
 
-  private async attempt(server: string, method: string, path: string, body?: string): Promise<unknown> {
+  private async attempt(server: string, method: string, path: string, body?: string, signal?: AbortSignal): Promise<unknown> {
     const token = this.#options.token || read("HIGHWATER_TOKEN_FILE") || process.env.HIGHWATER_TOKEN;
     const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
     if (token) headers.authorization = `Bearer ${token.trim()}`;
@@ -102,7 +104,7 @@ export class Transport {
     let response: Dispatcher.ResponseData;
     let data: string;
     try {
-      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + path, method, headers, body });
+      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + path, method, headers, body, signal });
       data = await response.body.text();
     } catch (error) {
       const { message, code } = error as NodeJS.ErrnoException;

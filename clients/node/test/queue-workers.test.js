@@ -145,6 +145,20 @@ test("SIGTERM lets the running handler finish", async () => {
   await assertStats(queue, { acked: 1, ready: 1 });
 });
 
+test("a stopping worker does not wait out an outage", async () => {
+  const responses = [{ leaseSeconds: 30 }, { messages: [{ id: "1", lease: "1", body: "", attempts: 1 }] }];
+  const server = createServer((request, response) => {
+    if (responses.length > 0) response.end(JSON.stringify(responses.shift()));
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  const queue = new Queue("q", { url: `:${server.address().port}` });
+  const stop = new AbortController();
+  const errors = [];
+  await queue.work(() => stop.abort(), { signal: stop.signal, onError: ({ message }) => errors.push(message) });
+  await queue.close();
+  assert.deepEqual(errors, ["stopping without the server: 1 messages may be delivered again"]);
+});
+
 test("a delay that is not a number is rejected", async () => {
   const queue = await create([]);
   await assert.rejects(queue.send("later", { delaySeconds: NaN }), /delaySeconds must be a finite number/);

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest import mock
@@ -217,6 +217,18 @@ class Workers(QueueCase):
                 process.communicate("finish\n", PATIENCE)
                 self.assertEqual(process.returncode, 0)
             self.assert_stats(queue, acked=acked, ready=3 - acked)
+
+    def test_stop_does_not_wait_out_an_outage(self) -> None:
+        queue, stop = self.create("unsettled"), threading.Event()
+        with ExitStack() as until_stopped, mock.patch.object(worker, "_STOP_SECONDS", 0.2):
+
+            def handle(_: Message) -> None:
+                until_stopped.enter_context(outage())
+                stop.set()
+
+            with self.assertLogs("highwater_db") as logs:
+                queue.work(handle, stop=stop)
+        self.assertIn("stopping without the server: 1 messages", logs.output[0])
 
     def test_async_handlers_are_cancelled_by_a_timeout_and_with_their_worker(self) -> None:
         queue = self.create("times out", max_attempts=1)

@@ -25,6 +25,8 @@ _log = logging.getLogger("highwater_db")
 _POLL_SECONDS = 2
 # How long a cancelled handler has to end before its message is settled without it.
 _GRACE_SECONDS = 2
+# How long a stopping worker waits for the server after its last handler has ended.
+_STOP_SECONDS = 5
 _TICK_SECONDS = 0.1
 # After the process has stalled this long, an extension gets as long before its lease counts as lost.
 _STALL_SECONDS = 0.5
@@ -154,7 +156,7 @@ class Worker:
         job.message.cancelled.set()
         self._runner.cancel(job)
 
-    def _stopping(self) -> bool:
+    def stopping(self) -> bool:
         return self._stopped or (self.options.stop is not None and self.options.stop.is_set())
 
     def _run(self) -> None:
@@ -166,14 +168,15 @@ class Worker:
             self._slot_freed.wait_for(lambda: self._slots_used == 0)
             self._closed.set()
             self._job_finished.notify()
-        self.done.set_result(self._error)
+            if not self.done.done():
+                self.done.set_result(self._error)
 
     def _receive_loop(self) -> None:
         while True:
             with self._lock:
                 self._slot_freed.wait_for(lambda: self._slots_used < self.options.concurrency)
                 used = self._slots_used
-            if self._stopping():
+            if self.stopping():
                 return
             try:
                 received = self._receive(min(self.options.concurrency - used, BATCH_MAX))
@@ -193,11 +196,11 @@ class Worker:
 
     def _receive(self, count: int) -> int:
         if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:
-            self._settings = complete(self._transport.request("GET", "", give_up=self._stopping))
+            self._settings = complete(self._transport.request("GET", "", give_up=self.stopping))
             self._settings_read_at = time.monotonic()
         lease = self.options.lease_seconds or self._settings["leaseSeconds"]
         body = receive_request(count, 0 if self.options.until_empty else _POLL_SECONDS, lease, self.options.groups)
-        received = complete(self._transport.request("POST", "/receive", body, give_up=self._stopping))["messages"]
+        received = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))["messages"]
         now = time.monotonic()
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
@@ -208,7 +211,7 @@ class Worker:
                 job = Job(message, lease, now + lease, now + lease / 3, timeout_at, timeout_at + _GRACE_SECONDS)
                 self._slots_used += 1
                 self._running.add(job)
-                if self._stopping():
+                if self.stopping():
                     job.cancellation = Settlement(message, "release")
                     self.finish(job, None)
                 else:
@@ -266,14 +269,26 @@ class Worker:
     def _deadline_loop(self) -> None:
         """Makes no request, so that it notices a lease's end while the server does not respond."""
         now = time.monotonic()
+        give_up_at = now + _STOP_SECONDS
         while not self._closed.wait(_TICK_SECONDS):
             previous, now = now, time.monotonic()
             with self._lock:
+                if not self.stopping() or self._running:
+                    give_up_at = now + _STOP_SECONDS
+                elif now >= give_up_at and not self.done.done():
+                    self._give_up()
                 for job in list(self._running):
                     if now - previous > _STALL_SECONDS and job.extend_at != math.inf:
                         # The server extends an expired lease unless the message was delivered again.
                         job.leased_until = max(job.leased_until, now + _STALL_SECONDS)
                     self._check_deadlines(job, now)
+
+    def _give_up(self) -> None:
+        """Lets `work` return. The worker's threads end with their current requests."""
+        self._aborted = True
+        if self._slots_used:
+            _log.warning("stopping without the server: %s messages may be delivered again", self._slots_used)
+        self.done.set_result(self._error)
 
     def _check_deadlines(self, job: Job, now: float) -> None:
         if now >= job.timeout_at:

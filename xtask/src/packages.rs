@@ -21,7 +21,7 @@ pub fn test() -> Result<()> {
         let oldest = scope.spawn(|| {
             site.test_oldest_django()?;
             // better-sqlite3 13 needs Node-API 10, and crashes on this version by itself.
-            let options = ["--test", "--test-skip-pattern=better-sqlite3", "database.test.js"];
+            let options = ["--test", "--test-skip-pattern=better-sqlite3|worker", "database.test.js", "jobs.test.js"];
             site.with_server(&mut site.node("oldest")?, |node, _| node.args(options))
         });
         site.test_python(None)?;

@@ -1,8 +1,11 @@
 // Opens replicated databases.
 
 import { basename, resolve } from "node:path";
+import { checkAccess } from "./access.js";
 import { coded, HighwaterError, loadDriver, type Connection, type DriverName } from "./driver.js";
+import type { SendOptions } from "./messages.js";
 import { watch } from "./notices.js";
+import { Outbox } from "./outbox.js";
 import { waitFor } from "./waiter.js";
 
 const BUSY_TIMEOUT_MS = 5000;
@@ -34,10 +37,26 @@ export interface Status {
   commits: { logged: number; acknowledged: number; pending: number; pending_bytes: number; max_pending_bytes: number };
   replication: { condition: string | null; attempts: number; retry_in_ms: number | null; last_error: string | null };
   ownership: { state: string; reason: string | null; text: string | null };
+  outbox: OutboxStatus | null;
   [field: string]: unknown;
 }
 
+export interface OutboxStatus {
+  enabled: boolean;
+  pending: number;
+  oldest_age_ms: number | null;
+  last_error: string | null;
+  queues: { queue: string; pending: number; oldest_age_ms: number; condition: string | null; last_error: string | null }[];
+}
+
 export interface Replicated {
+  /**
+   * Inserts a message into the outbox. It is sent exactly once, when its commit is on the server.
+   * A bad message throws, and the transaction stays open.
+   */
+  enqueue(queue: string, body: string | Uint8Array, options?: SendOptions): void;
+  /** Lets a branch send its messages, including those that wait in it. */
+  enableOutbox(): void;
   /** The replication status, without a request to the server. */
   status(): Status;
   /**
@@ -76,7 +95,7 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
   // node:sqlite ignores the option `timeout` before Node.js 22.16.
   const { timeout = BUSY_TIMEOUT_MS } = (driverOptions ?? {}) as { timeout?: number };
   db.exec(`PRAGMA busy_timeout = ${Math.trunc(timeout)}`);
-  explainErrors(db);
+  wrapMethods(db);
   watch(driver);
 
   const close = db.close.bind(db);
@@ -84,7 +103,12 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
   let closed = false;
   // Keeps replication running for the waits that outlive `close`.
   let holder: Connection | undefined;
+  const outbox = new Outbox(db);
   const added: Replicated & Pick<Connection, "close"> = {
+    enqueue: (queue, body, sendOptions) => outbox.enqueue(queue, body, sendOptions),
+    enableOutbox() {
+      db.exec("SELECT highwater_enable_outbox()");
+    },
     status: () => JSON.parse(driver.call("highwater_status(?)", path) as string),
     async synced({ signal } = {}) {
       signal?.throwIfAborted();
@@ -109,8 +133,11 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
 
 type Method = (...parameters: unknown[]) => unknown;
 
-/** SQLite reports a VFS failure in generic words. This makes a connection and its statements fetch the cause. */
-function explainErrors(db: Connection): void {
+/**
+ * SQLite reports a VFS failure in generic words. This makes a connection and its statements fetch the cause,
+ * and stay out of an inbox's transaction.
+ */
+function wrapMethods(db: Connection): void {
   const prepare = db.prepare.bind(db);
   const explain = (error: unknown): unknown => {
     const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
@@ -122,6 +149,7 @@ function explainErrors(db: Connection): void {
   };
   const wrap = (method: Method, after?: (result: never) => unknown): Method =>
     function (this: unknown, ...parameters) {
+      checkAccess(db);
       try {
         const result = method.apply(this, parameters);
         return after ? after(result as never) : result;

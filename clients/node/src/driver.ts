@@ -32,6 +32,11 @@ export function coded(cause: unknown, text: string = (cause as Error).message): 
   return found ? new HighwaterError(found[1], { cause }) : cause;
 }
 
+/** For SQLite errors that have no code of their own. */
+export function says(error: unknown, text: string): boolean {
+  return String(Object(error).message).includes(text);
+}
+
 /** The path of the SQLite extension. */
 export function loadablePath(): string {
   return fileURLToPath(new URL("../libhighwater_sqlite.so", import.meta.url));

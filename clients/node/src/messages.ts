@@ -29,6 +29,10 @@ export interface Message {
   reason?: string | null;
   /** The queue in which a dead letter failed. */
   sourceQueue?: string | null;
+  /** An RFC 3339 time. */
+  sentAt?: string;
+  /** Identifies a message from an outbox. */
+  origin?: { source: string; sequence: [commit: number, row: number] };
 }
 
 export interface LeasedMessage extends Message {

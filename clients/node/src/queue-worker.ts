@@ -2,6 +2,9 @@
 
 import { randomInt } from "node:crypto";
 import { once, setMaxListeners } from "node:events";
+import type { Replicated } from "./database.js";
+import type { Connection } from "./driver.js";
+import { Inbox, type Progress } from "./inbox.js";
 import { receive, settle } from "./leases.js";
 import { BATCH_MAX, PermanentFailure, RetryAfter, type LeasedMessage, type Settlement } from "./messages.js";
 import { onSigterm } from "./sigterm.js";
@@ -40,6 +43,8 @@ export interface WorkOptions {
   untilEmpty?: boolean;
   /** Whether SIGTERM stops the worker like `signal`. Defaults to true. */
   handleSigterm?: boolean;
+  /** A replicated database. The handler's writes on this connection take effect exactly once. */
+  inbox?: Connection & Replicated;
   /** Gets the errors that the loop survives. Defaults to `console.error`. */
   onError?: (error: unknown) => void;
 }
@@ -54,6 +59,8 @@ interface Running {
   timeoutAt: number;
   /** Once a job is cancelled, this is its outcome: the handler may return without having done the work. */
   cancellation?: Settlement;
+  /** It waits for its inbox's write lock or for replication, not for its handler. */
+  waiting?: boolean;
 }
 
 type Settings = { leaseSeconds: number; retryDelay?: object | null };
@@ -79,6 +86,7 @@ export class QueueWorker {
   readonly #ended = new AbortController();
   readonly #running = new Set<Running>();
   readonly #concurrency: number;
+  readonly #inbox?: Inbox;
   #unsettled: Settlement[] = [];
   /** A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it. */
   #slotsUsed = 0;
@@ -89,7 +97,13 @@ export class QueueWorker {
   #giveUpAt = performance.now() + STOP_MS;
   #fatal?: { error: unknown };
 
-  constructor(private readonly transport: Transport, private readonly handler: Handler, private readonly options: WorkOptions) {
+  constructor(
+    queue: string,
+    private readonly transport: Transport,
+    private readonly handler: Handler,
+    private readonly options: WorkOptions,
+  ) {
+    if (options.inbox !== undefined) this.#inbox = new Inbox(queue, options.inbox);
     this.#concurrency = options.concurrency ?? 1;
     if (!Number.isInteger(this.#concurrency) || this.#concurrency < 1) {
       throw new RangeError("concurrency must be a whole number of at least 1");
@@ -124,12 +138,38 @@ export class QueueWorker {
     // Not enumerable, so that the message can still be cloned and serialized.
     const argument = Object.defineProperty({ ...message }, "signal", { get: () => controller.signal }) as Job;
     let outcome: Settlement = { message, op: "ack" };
+    const call = (): unknown => this.handler.call(undefined, argument);
     try {
-      await this.handler.call(undefined, argument);
+      if (!this.#inbox) await call();
+      else if (!(await this.#inbox.apply(message, call, this.progressOf(job)))) outcome = { message, op: "release" };
     } catch (error) {
+      // A fenced database would fail every message until it is dead.
+      const stopped = this.#inbox?.stopped();
+      if (stopped) {
+        this.fail(stopped);
+        this.releaseAll(stopped);
+      }
       if (!job.cancellation) outcome = this.outcomeOf(message, error);
     }
     this.finish(job, job.cancellation ?? outcome);
+  }
+
+  private progressOf(job: Running): Progress {
+    return {
+      cancelled: job.controller.signal,
+      stopping: this.#stop.signal,
+      setWaiting: (waiting) => {
+        job.waiting = waiting;
+        job.timeoutAt = waiting ? Infinity : performance.now() + (this.options.timeoutSeconds ?? Infinity) * 1000;
+      },
+    };
+  }
+
+  private releaseAll(reason: Error): void {
+    for (const job of this.#running) {
+      job.cancellation ??= { message: job.message, op: "release" };
+      job.controller.abort(reason);
+    }
   }
 
   private outcomeOf(message: LeasedMessage, error: unknown): Settlement {
@@ -238,13 +278,15 @@ export class QueueWorker {
     }
     const due = [...this.#running].filter((job) => job.extendAt <= now);
     if (due.length > 0) void this.extend(due);
-    if (stalled || !this.#stop.signal.aborted || this.#running.size > 0) this.#giveUpAt = now + STOP_MS;
+    const handling = [...this.#running].some((job) => !job.waiting);
+    if (stalled || handling || !this.#stop.signal.aborted) this.#giveUpAt = now + STOP_MS;
     else if (now >= this.#giveUpAt) this.giveUp();
   }
 
   private giveUp(): void {
     if (this.#slotsUsed > 0) this.report(new Error(`stopping without the server: ${this.#slotsUsed} messages may be delivered again`));
     this.#ended.abort();
+    this.releaseAll(new DOMException("the worker has stopped", "AbortError"));
   }
 
   private async extend(jobs: Running[]): Promise<void> {

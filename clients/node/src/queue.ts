@@ -85,9 +85,11 @@ export interface Schedule {
 const ONCE: Retries = { mayRepeat: async () => false };
 
 export class Queue {
+  readonly #name: string;
   readonly #transport: Transport;
 
   constructor(name: string, options: QueueOptions = {}) {
+    this.#name = name;
     this.#transport = new Transport(`/v1/queues/${encodeURIComponent(name)}`, options);
   }
 
@@ -235,7 +237,7 @@ export class Queue {
 
   /** Awaits `handler` for each message and extends the lease meanwhile. Success acks the message; an error nacks it. */
   async work(handler: Handler, options: WorkOptions = {}): Promise<void> {
-    await new QueueWorker(this.#transport, handler, options).run();
+    await new QueueWorker(this.#name, this.#transport, handler, options).run();
   }
 
   /** Closes the connections. Idle ones never keep a process alive, so this is optional. */

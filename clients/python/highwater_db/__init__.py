@@ -2,7 +2,17 @@
 
 from ._connection import Connection, Cursor, agate, gate, open
 from ._extension import Error, SyncedTimeout, load, loadable_path
-from ._queue import AsyncQueue, Message, NewMessage, PermanentFailure, Queue, QueueError, RetryAfter, Settlement
+from ._queue import (
+    AsyncQueue,
+    Message,
+    NewMessage,
+    Origin,
+    PermanentFailure,
+    Queue,
+    QueueError,
+    RetryAfter,
+    Settlement,
+)
 
 __all__ = [
     "AsyncQueue",
@@ -11,6 +21,7 @@ __all__ = [
     "Error",
     "Message",
     "NewMessage",
+    "Origin",
     "PermanentFailure",
     "Queue",
     "QueueError",

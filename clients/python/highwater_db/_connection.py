@@ -8,13 +8,14 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
+from . import _outbox
 from ._extension import SyncedTimeout, call, raise_coded
 from ._notices import watch
 
@@ -54,10 +55,11 @@ class Cursor(sqlite3.Cursor):
 
 
 class Connection(sqlite3.Connection):
-    """What `open` returns. The methods it adds work from any thread."""
+    """What `open` returns. `status`, `synced` and `asynced` work from any thread."""
 
     def __init__(self, database: StrPath, **options: Any) -> None:
         self.path = os.path.realpath(database)
+        self.detect_types: int = options.get("detect_types", 0)
         try:
             super().__init__(uri(self.path), **{**options, "uri": True})
         except sqlite3.Error as error:
@@ -76,6 +78,38 @@ class Connection(sqlite3.Connection):
         def cursor(self, factory: type[sqlite3.Cursor] = Cursor) -> sqlite3.Cursor:
             return super().cursor(factory)
 
+    def enqueue(
+        self,
+        queue: str,
+        body: str | bytes,
+        *,
+        key: str | None = None,
+        group: str | None = None,
+        priority: int | None = None,
+        delay_seconds: float | None = None,
+        ttl_seconds: int | None = None,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
+        """Inserts a message into the outbox. It is sent exactly once, when its commit is on the server.
+
+        The options are those of `Queue.send`. A bad message raises `Error`, and the transaction stays open.
+        """
+        values = _outbox.row(
+            queue,
+            body,
+            key=key,
+            group=group,
+            priority=priority,
+            delay_seconds=delay_seconds,
+            ttl_seconds=ttl_seconds,
+            attributes=attributes,
+        )
+        _outbox.insert(self, values)
+
+    def enable_outbox(self) -> None:
+        """Lets a branch send its messages, including those that wait in it."""
+        self.execute("SELECT highwater_enable_outbox()").fetchall()
+
     def status(self) -> dict[str, Any]:
         """The replication status, without a request to the server."""
         return dict(json.loads(call("SELECT highwater_status(?)", self.path)))
@@ -85,13 +119,13 @@ class Connection(sqlite3.Connection):
 
         Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped.
         """
-        wait = _Wait(self, timeout)
+        wait = SyncWait(self, timeout)
         while not wait.until(time.monotonic() + _SLICE_SECONDS):
             pass
 
     async def asynced(self, timeout: float | None = None) -> None:
         """Like `synced`, without blocking the event loop. It can be cancelled."""
-        wait = _Wait(self, timeout)
+        wait = SyncWait(self, timeout)
         if await asyncio.get_running_loop().run_in_executor(None, wait.until, time.monotonic() + _SLICE_SECONDS):
             return
         # Polling keeps an outage from occupying the executor's threads.
@@ -99,7 +133,7 @@ class Connection(sqlite3.Connection):
             await asyncio.sleep(0.02)
 
 
-class _Wait:
+class SyncWait:
     def __init__(self, db: Connection, timeout: float | None) -> None:
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"the timeout must be None or at least 0 seconds, not {timeout}")

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import highwater_db
+from highwater_db._extension import call
 
 PID = int(os.environ["TEST_SERVER_PID"])
 SERVER, TOKEN = os.environ["HIGHWATER_URL"], os.environ["TEST_TOKEN"]
@@ -24,6 +25,13 @@ def stopped():
     """Threads keep running for a moment after SIGSTOP was sent."""
     with suppress(FileNotFoundError, ProcessLookupError):
         return all(") T " in stat.read_text() for stat in Path(f"/proc/{PID}/task").glob("*/stat"))
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never became true"
+        time.sleep(0.01)
 
 
 @contextmanager
@@ -45,6 +53,8 @@ class Case(unittest.TestCase):
 
     def open(self, name="app.db", **options):
         db = highwater_db.open(self.url, path=self.folder / name, **{"token": TOKEN, **options})
+        # Otherwise the process stays attached, and logs about the database during later tests.
+        self.addCleanup(call, "SELECT highwater_detach(?)", db.path)
         self.addCleanup(db.close)
         return db
 

@@ -30,6 +30,14 @@ class PermanentFailure(Exception):
 
 
 @dataclass(frozen=True)
+class Origin:
+    """Identifies a message from an outbox. `sequence` is its commit and row."""
+
+    source: str
+    sequence: tuple[int, int]
+
+
+@dataclass(frozen=True)
 class Message:
     id: str
     body: str | bytes
@@ -40,6 +48,8 @@ class Message:
     lease: str | None = None
     reason: str | None = None
     source_queue: str | None = None
+    sent_at: str | None = None
+    origin: Origin | None = None
 
     @functools.cached_property
     def cancelled(self) -> threading.Event:
@@ -134,6 +144,7 @@ def encode_message(message: NewMessage) -> Json:
 
 
 def decode_message(got: Json) -> Message:
+    origin = got.get("origin")
     return Message(
         id=got["id"],
         body=base64.b64decode(got["body"]) if got["encoding"] == "base64" else got["body"],
@@ -144,6 +155,8 @@ def decode_message(got: Json) -> Message:
         lease=got.get("lease"),
         reason=got.get("reason"),
         source_queue=got.get("sourceQueue"),
+        sent_at=got.get("sentAt"),
+        origin=Origin(origin["source"], tuple(origin["sequence"])) if origin else None,
     )
 
 

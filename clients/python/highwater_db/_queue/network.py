@@ -74,10 +74,12 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
 class _Connections:
     """Each request borrows a transport of its own: HTTPX's shared pool slows down with every connection."""
 
+    _ca_file: str | None = None
+
     @functools.cached_property
     def _tls(self) -> ssl.SSLContext:
         context = ssl.create_default_context()
-        if pem := read_file_variable("HIGHWATER_CA_FILE"):
+        if pem := read_text(self._ca_file or os.environ.get("HIGHWATER_CA_FILE")):
             context.load_verify_locations(cadata=pem.encode("ascii", "ignore").decode())
         return context
 
@@ -90,7 +92,8 @@ class _Connections:
 
 
 class BlockingNetwork(_Connections):
-    def __init__(self) -> None:
+    def __init__(self, ca_file: str | None = None) -> None:
+        self._ca_file = ca_file
         # By process, because a forked child must not use its parent's sockets, and by scheme.
         self._idle: dict[tuple[int, str], list[httpx.HTTPTransport]] = {}
         weakref.finalize(self, _close_all, self._idle)
@@ -223,7 +226,7 @@ def _is_tls_failure(error: BaseException | None) -> bool:
     return isinstance(error, ssl.SSLError) and error.errno == ssl.SSL_ERROR_SSL
 
 
-def read_file_variable(variable: str) -> str:
-    """The text of the file that an environment variable names, if it is set."""
-    data = Path(path).read_bytes() if (path := os.environ.get(variable)) else b""
+def read_text(path: str | None) -> str:
+    """The text of a file, or nothing without a path."""
+    data = Path(path).read_bytes() if path else b""
     return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")

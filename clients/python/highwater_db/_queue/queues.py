@@ -5,15 +5,19 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from .._connection import Connection
 from . import sigterm
 from .client import Client
+from .inbox import Inbox, OwnConnections
+from .messages import Message
 from .network import AsyncNetwork, BlockingNetwork, complete
-from .runners import Handler, TaskRunner, ThreadRunner
+from .runners import Process, TaskRunner, ThreadRunner
 from .transport import Transport
 from .worker import Flag, Options, Worker
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Handler = Callable[[Message], object] | Callable[[Message, Connection], object]
 
 
 def _blocking(method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate["Queue", P], T]:
@@ -22,6 +26,15 @@ def _blocking(method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]) 
         return complete(method(queue._client, *arguments, **options))
 
     return call
+
+
+def _process(worker: Worker, handler: Callable[..., object], db: Connection | None, blocking: bool) -> Process:
+    if db is None:
+        return lambda job: handler(job.message)
+    inbox = Inbox(worker, OwnConnections(db, handler), blocking)
+    if blocking:
+        return lambda job: complete(inbox.apply(job, handler))
+    return lambda job: inbox.apply(job, handler)
 
 
 class Queue:
@@ -75,16 +88,19 @@ class Queue:
         until_empty: bool = False,
         stop: Flag | None = None,
         handle_sigterm: bool = True,
+        inbox: Connection | None = None,
     ) -> None:
         """Calls `handler` for each message until `stop` is set or SIGTERM arrives, and extends the lease meanwhile.
 
         A return acks the message, an exception or exit nacks it, and Ctrl-C releases it. Handlers run on other
         threads if `concurrency` is above 1 or there is a timeout.
+
+        With a database as `inbox`, the handler also gets a connection to it, whose writes take effect exactly once.
         """
         options = Options(concurrency, timeout_seconds, lease_seconds, groups, until_empty, stop)
         worker = Worker(self._transport, options)
         with sigterm.calling(worker.stop) if handle_sigterm else nullcontext():
-            ThreadRunner(worker, handler).run()
+            ThreadRunner(worker, _process(worker, handler, inbox, blocking=True)).run()
 
     def close(self) -> None:
         """Closes the idle connections."""
@@ -124,12 +140,13 @@ class AsyncQueue(Client):
         until_empty: bool = False,
         stop: Flag | None = None,
         handle_sigterm: bool = True,
+        inbox: Connection | None = None,
     ) -> None:
         """Like `Queue.work`, with a task for each message. Cancelling it cancels them and releases their messages."""
         options = Options(concurrency, timeout_seconds, lease_seconds, groups, until_empty, stop)
         worker = Worker(self._worker_transport, options)
         with sigterm.calling(worker.stop) if handle_sigterm else nullcontext():
-            await TaskRunner(worker, handler).run()
+            await TaskRunner(worker, _process(worker, handler, inbox, blocking=False)).run()
 
     async def aclose(self) -> None:
         """Closes the idle connections."""

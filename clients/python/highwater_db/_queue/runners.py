@@ -7,10 +7,16 @@ import queue
 import threading
 from collections.abc import Callable
 
-from .messages import Message
 from .worker import Job, Worker
 
-Handler = Callable[[Message], object]
+# Calls the application's handler, directly or through an inbox.
+Process = Callable[[Job], object]
+
+
+def reject_awaitable(worker: Worker, result: object) -> None:
+    """On a thread, the body of an async handler has not run, so an ack would lose the message."""
+    if inspect.isawaitable(result):
+        worker.abort(TypeError("the handler must not be async; use AsyncQueue"))
 
 
 def _report(worker: Worker, job: Job, error: BaseException | None) -> None:
@@ -23,9 +29,9 @@ def _report(worker: Worker, job: Job, error: BaseException | None) -> None:
 
 
 class ThreadRunner:
-    def __init__(self, worker: Worker, handler: Handler) -> None:
+    def __init__(self, worker: Worker, process: Process) -> None:
         self._worker = worker
-        self._handler = handler
+        self._process = process
         self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
         self._abandoned: set[Job] = set()
         self._context = contextvars.copy_context()
@@ -54,21 +60,19 @@ class ThreadRunner:
 
     def _serve(self) -> None:
         while job := self._jobs.get():
-            _report(self._worker, job, None if job.cancellation else self._call(job.message))
+            _report(self._worker, job, None if job.cancellation else self._call(job))
             if job in self._abandoned:
                 self._abandoned.remove(job)
                 return
         # Ends the next thread too.
         self._jobs.put(None)
 
-    def _call(self, message: Message) -> BaseException | None:
+    def _call(self, job: Job) -> BaseException | None:
         try:
-            result = self._handler(message)
+            result = self._process(job)
         except BaseException as error:
             return error
-        if inspect.isawaitable(result):
-            # Its body has not run, so an ack would lose the message.
-            self._worker.abort(TypeError("the handler must not be async; use AsyncQueue"))
+        reject_awaitable(self._worker, result)
         return None
 
     def start(self, job: Job) -> None:
@@ -84,11 +88,11 @@ class ThreadRunner:
 
 
 class TaskRunner:
-    def __init__(self, worker: Worker, handler: Handler) -> None:
+    def __init__(self, worker: Worker, process: Process) -> None:
         import asyncio
 
         self._worker = worker
-        self._handler = handler
+        self._process = process
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
         self._tasks: dict[Job, asyncio.Task[BaseException | None]] = {}
@@ -115,12 +119,12 @@ class TaskRunner:
             del self._tasks[job]
             _report(self._worker, job, asyncio.CancelledError() if task.cancelled() else task.result())
 
-        self._tasks[job] = self._loop.create_task(self._call(job.message), context=self._context.copy())
+        self._tasks[job] = self._loop.create_task(self._call(job), context=self._context.copy())
         self._tasks[job].add_done_callback(report)
 
-    async def _call(self, message: Message) -> BaseException | None:
+    async def _call(self, job: Job) -> BaseException | None:
         try:
-            result = self._handler(message)
+            result = self._process(job)
             if inspect.isawaitable(result):
                 await result
         except BaseException as error:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
 
-from .network import Network, NoResponse, Request, read_file_variable
+from .network import Network, NoResponse, Request, read_text
 
 # How long the server may hold a write. A socket times out after twice that.
 WAIT_SECONDS = 5
@@ -36,7 +36,10 @@ class Transport:
         token: str | None,
         nodes: Sequence[str] | None,
         retry_for: float,
+        token_file: str | None = None,
     ) -> None:
+        self.name = name
+        self._token_file = token_file
         if nodes is None:
             nodes = os.environ.get("HIGHWATER_NODES", "")
         others = nodes.replace(",", " ").split() if isinstance(nodes, str) else nodes
@@ -78,7 +81,8 @@ class Transport:
 
     async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
-        if token := self._token or read_file_variable("HIGHWATER_TOKEN_FILE") or os.environ.get("HIGHWATER_TOKEN"):
+        token_file = self._token_file or os.environ.get("HIGHWATER_TOKEN_FILE")
+        if token := self._token or read_text(token_file) or os.environ.get("HIGHWATER_TOKEN"):
             headers["Authorization"] = f"Bearer {token.strip()}"
         data = None if body is None else json.dumps(body).encode()
         request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)

@@ -66,6 +66,13 @@ class Job:
     abandon_at: float
     # Once a job is cancelled, this is its outcome: the handler may return without having done the work.
     cancellation: Settlement | None = None
+    # It waits for its inbox's write lock or for replication, not for its handler.
+    waiting: bool = False
+    on_abandon: Callable[[], None] | None = None
+
+
+class Released(Exception):
+    """Returns a job's message without counting an attempt."""
 
 
 class Runner(Protocol):
@@ -87,6 +94,7 @@ def backoff_seconds(attempts: int) -> int:
 class Worker:
     def __init__(self, transport: Transport, options: Options) -> None:
         self.options = options
+        self.queue = transport.name
         # Resolves when every job is settled, with the error that `work` must raise, if any.
         self.done: Future[BaseException | None] = Future()
         self.done.set_running_or_notify_cancel()
@@ -124,6 +132,21 @@ class Worker:
                 job.abandon_at = min(job.abandon_at, time.monotonic() + _GRACE_SECONDS)
                 self._cancel(job, Settlement(job.message, "release"))
 
+    def mark_waiting(self, job: Job) -> None:
+        """Suspends the job's timeout."""
+        with self._lock:
+            job.waiting = True
+            if job.cancellation is None:
+                job.timeout_at = job.abandon_at = math.inf
+
+    def mark_running(self, job: Job) -> None:
+        """Starts the job's timeout again."""
+        with self._lock:
+            job.waiting = False
+            if job.cancellation is None:
+                job.timeout_at = time.monotonic() + (self.options.timeout_seconds or math.inf)
+                job.abandon_at = job.timeout_at + _GRACE_SECONDS
+
     def finish(self, job: Job, error: BaseException | None) -> None:
         """Settles a job whose handler returned, or raised `error`. Only the first call counts."""
         with self._lock:
@@ -136,6 +159,8 @@ class Worker:
     def _outcome(self, message: Message, error: BaseException | None) -> Settlement:
         if error is None:
             return Settlement(message)
+        if isinstance(error, Released):
+            return Settlement(message, "release")
         if isinstance(error, RetryAfter):
             return Settlement(message, "nack", delay_seconds=error.seconds, reason=error.reason)
         _log.error("message %s failed on attempt %s", message.id, message.attempts, exc_info=error)
@@ -155,6 +180,9 @@ class Worker:
         job.cancellation = outcome
         job.message.cancelled.set()
         self._runner.cancel(job)
+
+    def found_queue(self) -> bool:
+        return bool(self._settings)
 
     def stopping(self) -> bool:
         return self._stopped or (self.options.stop is not None and self.options.stop.is_set())
@@ -273,7 +301,7 @@ class Worker:
         while not self._closed.wait(_TICK_SECONDS):
             previous, now = now, time.monotonic()
             with self._lock:
-                if not self.stopping() or self._running:
+                if not self.stopping() or not all(job.waiting for job in self._running):
                     give_up_at = now + _STOP_SECONDS
                 elif now >= give_up_at and not self.done.done():
                     self._give_up()
@@ -286,6 +314,8 @@ class Worker:
     def _give_up(self) -> None:
         """Lets `work` return. The worker's threads end with their current requests."""
         self._aborted = True
+        for job in self._running:
+            self._cancel(job, Settlement(job.message, "release"))
         if self._slots_used:
             _log.warning("stopping without the server: %s messages may be delivered again", self._slots_used)
         self.done.set_result(self._error)
@@ -297,6 +327,8 @@ class Worker:
             self._cancel(job, self._failure(job.message, "the lease was lost"))
         if now >= job.abandon_at:
             _log.warning("the handler of message %s ignores its cancellation and is left running", job.message.id)
+            if job.on_abandon is not None:
+                job.on_abandon()
             self._runner.abandon(job)
             self.finish(job, None)
 

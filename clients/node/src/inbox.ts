@@ -1,0 +1,163 @@
+// Applies each message's writes to a replicated database exactly once.
+//
+// The handler runs in one transaction with a marker of its message. The message is acked only after that transaction
+// is on the server. SQLite's write lock orders the handlers of all processes.
+
+import { inTransaction, isReserved, Reservation } from "./access.js";
+import type { Replicated } from "./database.js";
+import { HighwaterError, says, type Connection } from "./driver.js";
+import { PermanentFailure, type Message } from "./messages.js";
+import { pause } from "./transport.js";
+
+/** Longer than the longest delay plus the longest retention of a queue, 14 days each. */
+const MARKER_SECONDS = 30 * 24 * 3600;
+const LOCK_POLL_MS_MAX = 25;
+const SQLITE_BUSY = 5;
+
+// The Python package uses the same table.
+const SCHEMA = `
+  CREATE TABLE IF NOT EXISTS main.highwater_inbox (queue TEXT NOT NULL, message TEXT NOT NULL,
+    processed_at INTEGER NOT NULL, PRIMARY KEY (queue, message)) WITHOUT ROWID;
+  CREATE INDEX IF NOT EXISTS main.highwater_inbox_age ON highwater_inbox (processed_at)`;
+// Both statements also consult the server's time of the send, so that one wrong clock cannot expire a marker.
+const MARK = "INSERT OR IGNORE INTO main.highwater_inbox VALUES (?, ?, max(unixepoch(), unixepoch(?)))";
+const PRUNE = `DELETE FROM main.highwater_inbox WHERE (queue, message) IN (SELECT queue, message FROM main.highwater_inbox
+  WHERE processed_at < min(unixepoch(), unixepoch(?)) - ${MARKER_SECONDS} LIMIT 16)`;
+const HAS_TABLE = "SELECT 1 FROM main.sqlite_schema WHERE name = 'highwater_inbox'";
+const IS_MARKED = "SELECT 1 FROM main.highwater_inbox WHERE queue = ? AND message = ?";
+
+/** The worker's side of one message. */
+export interface Progress {
+  cancelled: AbortSignal;
+  stopping: AbortSignal;
+  /** Suspends the timeout, or starts it again. */
+  setWaiting(waiting: boolean): void;
+}
+
+export class Inbox {
+  constructor(private readonly queue: string, private readonly db: Connection & Replicated) {
+    if (typeof db?.synced !== "function") throw new TypeError("inbox must be a connection from open()");
+  }
+
+  /** Calls `handler` unless the message has a marker, commits, and waits for the server. False if it was not begun. */
+  async apply(message: Message, handler: () => unknown, progress: Progress): Promise<boolean> {
+    progress.setWaiting(true);
+    for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, LOCK_POLL_MS_MAX)) {
+      if (progress.cancelled.aborted || progress.stopping.aborted) return false;
+      if (await this.commit(message, handler, progress)) break;
+      await pause(pauseMs);
+    }
+    // A duplicate waits too, because its marker may be only local.
+    await this.db.synced({ signal: progress.cancelled });
+    return true;
+  }
+
+  /** The reason, if the database accepts no more writes. */
+  stopped(): HighwaterError | undefined {
+    const { state, reason, text } = this.db.status().ownership;
+    return state === "stopped" ? new HighwaterError(`${reason}: ${text}`) : undefined;
+  }
+
+  /** False if other code has the write lock, or a standby missed a commit of the previous owner. */
+  private async commit(message: Message, handler: () => unknown, progress: Progress): Promise<boolean> {
+    if (!this.begin()) return false;
+    let inHandler = false;
+    try {
+      if (this.mark(message)) {
+        inHandler = true;
+        this.db.exec("SAVEPOINT highwater_inbox");
+        progress.setWaiting(false);
+        const reservation = new Reservation(this.db);
+        try {
+          const result = reservation.run(handler);
+          // A synchronous handler commits before any other code can run.
+          if (isThenable(result)) await untilAborted(result, progress.cancelled);
+          progress.cancelled.throwIfAborted();
+        } catch (error) {
+          reservation.end(true);
+          this.releaseSavepoint(message);
+          throw error;
+        }
+        reservation.end(false);
+        if (!this.releaseSavepoint(message)) throw new HighwaterError("rolled_back: the inbox's transaction ended while the handler ran");
+        progress.setWaiting(true);
+        inHandler = false;
+      }
+      this.db.exec("COMMIT");
+      return true;
+    } catch (error) {
+      this.rollBack();
+      if (inHandler || !isBusy(error)) throw error;
+      return false;
+    }
+  }
+
+  /** Does not wait for the lock, because that would block the event loop. */
+  private begin(): boolean {
+    if (isReserved(this.db) || inTransaction(this.db)) return false;
+    const [timeout] = Object.values(this.db.prepare("PRAGMA busy_timeout").get() as object);
+    this.db.exec("PRAGMA busy_timeout = 0");
+    try {
+      this.db.exec("BEGIN IMMEDIATE");
+      return true;
+    } catch (error) {
+      if (isBusy(error) || says(error, "within a transaction")) return false;
+      throw error;
+    } finally {
+      this.db.exec(`PRAGMA busy_timeout = ${timeout}`);
+    }
+  }
+
+  /** False for a duplicate. */
+  private mark(message: Message): boolean {
+    this.db.exec(SCHEMA);
+    const { changes } = this.db.prepare(MARK).run(this.queue, identity(message), message.sentAt);
+    if (Number(changes) === 0) return false;
+    this.db.prepare(PRUNE).run(message.sentAt);
+    return true;
+  }
+
+  /** False if the transaction was rolled back. */
+  private releaseSavepoint(message: Message): boolean {
+    try {
+      this.db.exec("RELEASE highwater_inbox");
+      return true;
+    } catch (error) {
+      if (!says(error, "no such savepoint")) throw error;
+    }
+    // The rollback may have taken the table with it.
+    if (!this.db.prepare(HAS_TABLE).get() || !this.db.prepare(IS_MARKED).get(this.queue, identity(message))) return false;
+    // A retry would be acked as a duplicate, and hide that writes are missing.
+    throw new PermanentFailure("the handler committed the inbox's transaction itself");
+  }
+
+  private rollBack(): void {
+    try {
+      this.db.exec("ROLLBACK");
+    } catch (error) {
+      if (!says(error, "no transaction is active")) throw error;
+    }
+  }
+}
+
+function identity({ id, sentAt, origin }: Message): string {
+  // IDs are reused after the server is restored from a backup.
+  return origin ? [origin.source, ...origin.sequence].join("/") : `${id}@${sentAt}`;
+}
+
+function isBusy(error: unknown): boolean {
+  const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
+  return String(code).startsWith("SQLITE_BUSY") || (errcode & 0xff) === SQLITE_BUSY;
+}
+
+function isThenable(value: unknown): value is PromiseLike<unknown> {
+  return typeof (value as PromiseLike<unknown> | undefined)?.then === "function";
+}
+
+/** A cancelled handler must not keep the write lock, even if it never ends. */
+function untilAborted(result: PromiseLike<unknown>, signal: AbortSignal): Promise<unknown> {
+  return new Promise((resolve, reject) => {
+    signal.addEventListener("abort", () => reject(signal.reason), { once: true });
+    result.then(resolve, reject);
+  });
+}

@@ -1,0 +1,49 @@
+"""Rows of `highwater_outbox`. The extension supplies the table, checks each row and sends it."""
+
+import json
+import math
+import sqlite3
+from collections.abc import Mapping
+
+from ._extension import raise_coded
+
+COLUMNS = 'queue, body, "key", "group", priority, attributes, delay_seconds, not_before, ttl_seconds'
+INSERT = f"INSERT INTO main.highwater_outbox ({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+
+Row = tuple[object, ...]
+
+
+def row(
+    queue: str,
+    body: str | bytes,
+    *,
+    key: str | None = None,
+    group: str | None = None,
+    priority: int | None = None,
+    attributes: Mapping[str, str] | None = None,
+    delay_seconds: float | None = None,
+    not_before: float | None = None,
+    ttl_seconds: int | None = None,
+) -> Row:
+    if not isinstance(body, (str, bytes, bytearray, memoryview)):
+        raise TypeError("the body must be a string or bytes; use json.dumps for other values")
+    # SQLite would store it as NULL, and the message would not wait.
+    if isinstance(delay_seconds, float) and math.isnan(delay_seconds):
+        raise ValueError("delay_seconds must be a number")
+    encoded = json.dumps(dict(attributes), ensure_ascii=False) if attributes else None
+    return (queue, body, key, group, priority, encoded, delay_seconds, not_before, ttl_seconds)
+
+
+def insert(db: sqlite3.Connection, values: Row) -> None:
+    """It does not remember that the table exists, because a rollback can remove it again."""
+    try:
+        try:
+            db.execute(INSERT, values)
+        except sqlite3.OperationalError as error:
+            if "no such table" not in str(error):
+                raise
+            db.execute("SELECT highwater_create_outbox()").fetchall()
+            db.execute(INSERT, values)
+    except sqlite3.IntegrityError as error:
+        raise_coded(error, str(error))
+        raise

@@ -2,16 +2,17 @@ import os
 import subprocess
 import sys
 
-from fixture import TOKEN, Case
+from fixture import TOKEN, Case, eventually
+from highwater_db import Queue
 
 
 class Django(Case):
-    def manage(self, *arguments):
+    def manage(self, *arguments, status=0):
         command = [sys.executable, "-m", "django", *arguments[:1], "--settings=settings", *arguments[1:]]
         paths = os.pathsep.join([os.path.dirname(__file__), os.environ["PYTHONPATH"]])
         environment = {**os.environ, "PYTHONPATH": paths}
         ran = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, timeout=120)
-        self.assertEqual(ran.returncode, 0, ran.stderr)
+        self.assertEqual(ran.returncode, status, ran.stderr)
 
     def test_commands_and_views_replicate_and_test_databases_do_not(self):
         options = {"url": self.url, "token": TOKEN, "transaction_mode": "IMMEDIATE", "max_pending_bytes": 200_000}
@@ -32,3 +33,38 @@ class Django(Case):
         self.manage("test", "site_under_test")
         self.manage("shell", "-c", "import site_under_test; site_under_test.check_middleware()")
         self.assertEqual(self.open().execute("SELECT x FROM t").fetchall(), [("shell",)] + [("view",)] * 5)
+
+    def test_tasks_follow_their_transaction_and_run_once(self) -> None:
+        (self.folder / "key").write_text(TOKEN)
+        database = {"ENGINE": "highwater_db.django", "NAME": "site.db"}
+        database["OPTIONS"] = {"url": self.url, "token_file": "key"}
+        backend = {"BACKEND": "highwater_db.django.tasks.OutboxBackend", "QUEUES": [self.name, f"{self.name}-new"]}
+        settings = {
+            "DATABASES": {"default": database},
+            "TASKS": {"default": backend},
+            "INSTALLED_APPS": ["django.contrib.sessions", "highwater_db.django"],
+            "USE_TZ": True,
+        }
+        (self.folder / "settings.py").write_text(f"globals().update({settings})")
+        queue = self.enterContext(Queue(self.name, token=TOKEN))
+        queue.create(retry_delay=(0, 0))
+
+        def done(copy: str) -> list[str]:
+            return [text for (text,) in self.open(copy).execute("SELECT text FROM done")]
+
+        self.manage("test", "tasks_under_test")
+        migrate = "from django.core.management import call_command; call_command('migrate')"
+        self.manage("shell", "-c", f"{migrate}; import tasks_under_test; tasks_under_test.enqueue_all()")
+        self.assertEqual((queue.stats()["sent"], queue.stats()["delayed"]), (6, 1))
+        self.manage("highwater_worker", "--until-empty")
+        self.assertEqual(Queue(f"{self.name}-new", token=TOKEN).stats()["sent"], 0)
+        self.manage("shell", "-c", "import tasks_under_test; tasks_under_test.crash_after_commit.enqueue()")
+        queue.update(lease_seconds=1)
+        self.manage("highwater_worker", "--until-empty", self.name, status=3)
+        queue.update(lease_seconds=30)
+        eventually(lambda: queue.stats()["leased"] == 0)
+        self.manage("highwater_worker", "--until-empty", "--concurrency=2", "--timeout-seconds=60")
+        ordered = ["urgent", "normal", "async atomic=True", "outside atomic=False", "attempt 3"]
+        self.assertEqual(done("1.db")[:5], ordered)
+        self.assertCountEqual(done("1.db")[5:], ["after attempt 3", "crash"])
+        self.assertEqual((queue.stats()["sent"], queue.stats()["acked"]), (8, 7))

@@ -5,14 +5,17 @@ from typing import Any
 
 import django
 from django.core.exceptions import ImproperlyConfigured
-from django.db.backends.sqlite3 import base, client, creation
+from django.db.backends.sqlite3 import base, client, creation, operations
 
+from .. import _outbox
 from .._connection import Connection, Cursor, uri
 from .._extension import loadable_path
 from ._databases import OPTIONS, connect, hold
 
 # Marks the settings of a test database, which must never reach the real stream.
 _UNDER_TEST = "HIGHWATER_UNDER_TEST"
+# A test database has no extension, and so no relay.
+_TEST_OUTBOX = f"CREATE TABLE IF NOT EXISTS main.highwater_outbox (id INTEGER PRIMARY KEY, {_outbox.COLUMNS})"
 
 # Older versions pass the option to `sqlite3.connect`, which rejects it, so this backend implements it there.
 _HAS_TRANSACTION_MODE = django.VERSION >= (5, 1)
@@ -53,6 +56,14 @@ class DatabaseClient(client.DatabaseClient):
         return [cls.executable_name, *commands, ":memory:", *parameters], environment
 
 
+class DatabaseOperations(operations.DatabaseOperations):
+    def execute_sql_flush(self, sql_list: list[str]) -> None:
+        """`TransactionTestCase` flushes only the tables of models."""
+        if self.connection.is_test_database():
+            sql_list = [*sql_list, "DROP TABLE IF EXISTS main.highwater_outbox"]
+        super().execute_sql_flush(sql_list)
+
+
 class _Cursor(base.SQLiteCursorWrapper, Cursor):
     pass
 
@@ -60,12 +71,16 @@ class _Cursor(base.SQLiteCursorWrapper, Cursor):
 class DatabaseWrapper(base.DatabaseWrapper):
     client_class = DatabaseClient
     creation_class = DatabaseCreation
+    ops_class = DatabaseOperations
+
+    def is_test_database(self) -> bool:
+        return bool(self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db())
 
     def get_connection_params(self) -> dict[str, Any]:
         params = {name: value for name, value in super().get_connection_params().items() if name not in OPTIONS}
         if not _HAS_TRANSACTION_MODE:
             params.pop("transaction_mode", None)
-        if self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db():
+        if self.is_test_database():
             return params
         return {**params, "database": hold(self.settings_dict).path, "factory": Connection}
 
@@ -86,3 +101,20 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.ensure_connection()
         if isinstance(self.connection, Connection):
             self.connection.synced(timeout)
+
+    def enqueue(self, queue: str, body: str | bytes, **options: Any) -> None:
+        """`Connection.enqueue`, in Django's transaction. A test database keeps the row and never sends it."""
+        values = _outbox.row(queue, body, **options)
+        with self.cursor() as cursor, self.wrap_database_errors:
+            self.validate_no_broken_transaction()
+            if self.is_test_database():
+                cursor.execute(_TEST_OUTBOX)
+            _outbox.insert(self.connection, values)
+
+    def test_messages(self) -> list[tuple[str, str | bytes]]:
+        """The queue and body of each message that was enqueued on a test database."""
+        if not self.is_test_database():
+            raise RuntimeError("only a test database keeps its messages")
+        with self.cursor() as cursor:
+            cursor.execute(_TEST_OUTBOX)
+            return list(cursor.execute("SELECT queue, body FROM main.highwater_outbox ORDER BY id").fetchall())

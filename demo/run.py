@@ -4,6 +4,8 @@
 A stock Django project writes through the Highwater extension to a cluster of three nodes. Halfway, the leader of its
 stream is killed and its data deleted. Then the writer is killed, its files are deleted, and the database is restored
 from the two remaining nodes. A rolling deploy follows. Ends with 1 if anything acknowledged is missing.
+
+Some commits place an order with a job. The worker dies with the writer, and each restored order must get one receipt.
 """
 
 import argparse
@@ -22,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from deploy import RollingDeploy
+from receipts import JOB_SETTINGS, Jobs, order_numbers
 
 ROOT = Path(__file__).resolve().parent.parent
 DATA = ROOT / "demo-data"
@@ -29,6 +32,7 @@ BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
 BINARY = BUILT / "highwater"
 EXTENSION = BUILT / f"libhighwater_sqlite.{'dylib' if sys.platform == 'darwin' else 'so'}"
 DJANGO = "Django>=5.2,<5.3"
+DJANGO_TASKS = "django-tasks>=0.12,<0.13"
 
 # Seconds without a word from the writer after which it counts as stuck.
 PATIENCE = 120
@@ -133,14 +137,14 @@ def environment() -> Path:
         say(f"making an environment with {DJANGO}")
         run(sys.executable, "-m", "venv", "--clear", venv)
     hint = "demo: Django comes from PyPI, which must be reachable for the first run"
-    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", DJANGO, hint=hint)
+    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", DJANGO, DJANGO_TASKS, hint=hint)
     site = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip())
-    (site / "highwater.pth").write_text(f"{ROOT / 'clients/python'}\n")
+    (site / "highwater.pth").write_text(f"{ROOT / 'clients/python'}\n{ROOT / 'demo'}\n")
     return python
 
 
 def project(python: Path, database: Path) -> tuple[Path, dict[str, str]]:
-    """A project as `startproject` makes it, with nothing set but DATABASES."""
+    """A project as `startproject` makes it, with nothing set but DATABASES and the settings of its jobs."""
     folder = DATA / "project"
     folder.mkdir()
     run(python, "-m", "django", "startproject", "shop", folder)
@@ -149,6 +153,7 @@ def project(python: Path, database: Path) -> tuple[Path, dict[str, str]]:
             "\nimport os\n\nDATABASES = {'default': {'ENGINE': 'highwater_db.django', "
             "'NAME': os.environ['SHOP_DATABASE'], 'OPTIONS': {'url': os.environ['SHOP_URL']}}}\n"
         )
+        settings.write(JOB_SETTINGS)
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("HIGHWATER_", "PYTHON"))}
     variables = dict(
         inherited,
@@ -247,25 +252,28 @@ def main() -> int:
     (DATA / "restored").mkdir()
     database, restored = DATA / "app/shop.db", DATA / "restored/shop.db"
 
-    python = environment()
-    with Cluster() as cluster:
-        return demonstrate(python, cluster, database, restored, writes)
+    with ThreadPoolExecutor(1) as pool:
+        python = pool.submit(environment)
+        with Cluster() as cluster:
+            return demonstrate(python.result(), cluster, database, restored, writes)
 
 
 def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, writes: int) -> int:
     url, nodes = f"{cluster.urls[0]}/v1/stream/demo/shop", ",".join(cluster.urls)
     folder, variables = project(python, database)
-    variables.update(SHOP_URL=url, HIGHWATER_NODES=nodes)
+    variables.update(SHOP_URL=url, HIGHWATER_URL=cluster.urls[0], HIGHWATER_NODES=nodes)
+    receipts = Jobs(BINARY, python, folder, variables, run, say)
+    receipts.create_queue()
     say(f"binding {database.relative_to(ROOT)} to {url}")
 
     begun = time.monotonic()
-    run(python, "manage.py", "migrate", cwd=folder, env=variables)
+    run(python, "manage.py", "migrate", "--run-syncdb", cwd=folder, env=variables)
     say(f"Django's migrations ran in {time.monotonic() - begun:.1f} s")
 
-    say(f"writing {writes} commits through the ORM, then SIGKILL")
-    with Writer(python, folder, variables, writes) as writer:
+    say(f"writing {writes} commits through the ORM, every tenth with an order and its job, then SIGKILL")
+    with receipts.worker(DATA / "worker.log"), Writer(python, folder, variables, writes) as writer:
         seconds = writer.run_until(writes, cluster.wipe_leader)
-    say("the writer is dead; deleting the database, its log and everything else it left")
+    say("the writer and the worker are dead; deleting the database, its log and everything else they left")
     delete(database)
 
     say(f"restoring it to {restored.relative_to(ROOT)} from the two remaining nodes")
@@ -277,8 +285,14 @@ def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, 
     if not passed:
         say("FAILED: an acknowledged commit is missing, or the restored commits have a gap")
         return 1
+    orders, processed = order_numbers(restored)
     continue_from(python, folder, variables, restored, url, len(present))
-    cluster.replace_wiped()
+    with ThreadPoolExecutor(1) as pool:
+        drained = pool.submit(receipts.drain, restored, len(orders))
+        cluster.replace_wiped()
+        drained.result()
+    run(BINARY, "db", "restore", "--detached", url, DATA / "restored/check.db", env=variables)
+    receipts.check(DATA / "restored/check.db", len(processed))
     deploy(python, dict(variables, PYTHONPATH=str(folder)), restored, url)
     cluster.fail_over_queue()
     say("passed: nothing that was acknowledged was lost")

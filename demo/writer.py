@@ -15,6 +15,7 @@ django.setup()
 
 from django.contrib.auth.models import Group, User  # noqa: E402  (models exist only after setup)
 from django.db import connection, transaction  # noqa: E402
+from orders.tasks import place_order  # noqa: E402
 
 SYNCED_EVERY = 50
 
@@ -24,6 +25,7 @@ def write_one(number: int) -> None:
     with transaction.atomic():
         user = User.objects.create(username=f"user{number}", email=f"user{number}@shop.invalid", password="!")
         if number % 10 == 0:
+            place_order(number)
             group = Group.objects.create(name=f"group{number}")
             user.groups.add(group)
             Group.objects.filter(name=f"group{number - 100}").delete()

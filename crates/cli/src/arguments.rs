@@ -1,16 +1,23 @@
 //! The command line.
 
 use crate::cluster::arguments::ClusterCommand;
-use crate::config;
 use crate::db::arguments::DbCommand;
 use crate::lab::arguments::LabArguments;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand, Target};
 use crate::nodes::WithNodes;
 use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
+use crate::{addresses, config, confirm, help, values};
+use clap::{Arg, ArgMatches, Args, Command, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+/// The whole command line, with what all commands share.
+pub fn command() -> Command {
+    [values::apply, addresses::add_flag, confirm::add_flag, help::extend]
+        .into_iter()
+        .fold(Arguments::command(), |command, extend| extend(command))
+}
 
 /// Durable streams, queues, replicated SQLite and an AT Protocol PDS
 #[derive(Debug, Parser)]
@@ -40,9 +47,12 @@ pub enum Tool {
     },
     /// Check whether a server is ready
     Health {
-        /// Server URL
+        /// Server URL, in place of --url
         #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
         url: String,
+        /// Wait this long for a server that is starting
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+        wait: u64,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
@@ -130,7 +140,7 @@ pub struct BackupArguments {
     /// Something else than taking one.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// Server URL (omit with --data), then the directory to write the backup to
+    /// Optionally the server's URL, then the directory to write the backup to
     #[arg(value_names = ["URL", "TO"], num_args = 1..=2, required = true)]
     pub places: Vec<String>,
     /// Data directory of a stopped server
@@ -246,7 +256,7 @@ pub enum StreamCommand {
     },
     /// Create a stream
     Create {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Content type; cannot be changed later
         #[arg(long, default_value = "application/octet-stream")]
@@ -266,7 +276,7 @@ pub enum StreamCommand {
     },
     /// Create a stream that begins with the data of another, without copying it
     Fork {
-        /// URL of the stream to fork
+        /// URL or path of the stream to fork
         source: String,
         /// URL of the new stream, or its path on the same server
         fork: String,
@@ -286,11 +296,22 @@ pub enum StreamCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Copy a stream's data unchanged, also to another server; run it again to continue or update the copy
+    Copy {
+        /// URL or path of the stream to copy
+        source: String,
+        /// URL or path of the copy; created if missing. The same API key is used for both
+        destination: String,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Append standard input or a file to a stream; for a JSON stream, a sequence of JSON values
     ///
-    /// Piped input is appended as it arrives. A file of up to 4 MiB is appended atomically.
+    /// Piped input is appended as it arrives. A file of up to 4 MiB is appended atomically. A JSON array stands for
+    /// its elements.
     Append {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// File to append; defaults to standard input
         file: Option<PathBuf>,
@@ -306,7 +327,7 @@ pub enum StreamCommand {
     },
     /// Print a stream's contents; for a JSON stream, one message per line
     Read {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Start offset, -1 or now; defaults to the first retained byte
         #[arg(long, allow_negative_numbers = true, value_parser = offset)]
@@ -320,18 +341,21 @@ pub enum StreamCommand {
     },
     /// Follow a stream until it is closed; for a JSON stream, one message per line
     Tail {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Start offset, or -1 for the first retained byte; defaults to now
         #[arg(long, allow_negative_numbers = true, value_parser = offset)]
         offset: Option<highwater_client::From>,
+        /// Start with the last COUNT messages, or lines of a stream that is not JSON
+        #[arg(short = 'n', long, value_name = "COUNT", conflicts_with = "offset")]
+        last: Option<usize>,
         /// Print one JSON object per chunk, with offsets and either hex data or messages
         #[arg(long)]
         json: bool,
     },
     /// Show a stream's incarnation ID, end offset and settings
     Head {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Print the result as JSON
         #[arg(long)]
@@ -339,7 +363,7 @@ pub enum StreamCommand {
     },
     /// Close a stream to further appends
     Close {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Print the result as JSON
         #[arg(long)]
@@ -347,7 +371,7 @@ pub enum StreamCommand {
     },
     /// Delete a stream and its data
     Delete {
-        /// Stream URL
+        /// Stream URL or path
         url: String,
         /// Skip the confirmation prompt
         #[arg(long)]

@@ -23,11 +23,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Takes a backup, or checks one.
-pub fn run(arguments: BackupArguments) -> Result<()> {
+pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if let Some(BackupCommand::Verify { backup, json }) = arguments.command {
         return verify(&backup, json);
     }
-    let BackupArguments { places, data, object_store, since, except_damaged, json, .. } = arguments;
+    let BackupArguments { mut places, data, object_store, since, except_damaged, json, .. } = arguments;
+    if places.last().is_some_and(|to| crate::values::url(to).contains("://")) {
+        return Err(wrong(
+            "the last argument is a URL, but the backup directory belongs there: highwater backup URL TO",
+        ));
+    }
+    if data.is_none() && places.len() == 1 {
+        places.insert(0, server.to_owned());
+    }
     let (mut taken, to) = match (data, &places[..]) {
         (Some(data), [to]) => {
             let cold =
@@ -35,13 +43,8 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
             (of_directory(&data, cold, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to))
         }
         (None, [url, to]) => (of_server(url, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to)),
-        (Some(_), _) => {
+        _ => {
             return Err(wrong("--data takes exactly one destination: highwater backup --data DIR BACKUP_DIR"));
-        }
-        (None, _) => {
-            return Err(wrong(
-                "give the URL of a running server, or --data DIR for a stopped one, followed by the backup directory",
-            ));
         }
     };
     // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.

@@ -7,7 +7,7 @@ use highwater_client::{Client, Options, TokenSource, Verb};
 use serde::Serialize;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long the server may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -21,8 +21,11 @@ struct Health {
     reason: Option<String>,
 }
 
-/// Asks `/readyz` below `url`.
-pub fn run(url: &str, json: bool) -> Result<()> {
+/// The pause between attempts while waiting.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Asks `/readyz` below `url`, for up to `wait_seconds` until the server is ready.
+pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     let (secure, host) = match url.strip_prefix("https://") {
         Some(host) => (true, Some(host)),
         None => (false, url.strip_prefix("http://")),
@@ -32,7 +35,15 @@ pub fn run(url: &str, json: bool) -> Result<()> {
         let words = format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437");
         return Err(exit::with(Status::Wrong, words));
     };
-    let health = match if secure { get_over_tls(host) } else { ask(host) } {
+    let started = Instant::now();
+    let response = loop {
+        let response = if secure { get_over_tls(host) } else { ask(host) };
+        if matches!(response, Ok((200, _))) || started.elapsed().as_secs() >= wait_seconds {
+            break response;
+        }
+        std::thread::sleep(PAUSE);
+    };
+    let health = match response {
         // Any further text describes a service that is unavailable.
         Ok((200, body)) => {
             let rest = body.trim().strip_prefix("ready").map(|rest| rest.trim_start_matches(';').trim().to_owned());

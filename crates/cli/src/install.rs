@@ -1,10 +1,9 @@
 //! Provides the parts of an installation besides the executable: the SQLite extension, completions and man pages.
 
-use crate::arguments::{Arguments, ExtensionCommand};
+use crate::arguments::{self, ExtensionCommand};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
-use clap::CommandFactory as _;
 use highwater_base::Digest;
 use std::fs;
 use std::io::Write as _;
@@ -67,13 +66,13 @@ fn unpack(library: &[u8], data: &Path, name: &str) -> Result<PathBuf> {
 pub fn completions(shell: clap_complete::Shell) -> Result<()> {
     // The generator panics if a write fails.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Arguments::command(), "highwater", &mut script);
+    clap_complete::generate(shell, &mut arguments::command(), "highwater", &mut script);
     Ok(std::io::stdout().write_all(&script)?)
 }
 
 pub fn man(directory: &Path) -> Result<()> {
     let written =
-        fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+        fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(arguments::command(), directory));
     written.with_context(|| format!("cannot write to {}", directory.display()))
 }
 

@@ -4,6 +4,7 @@
 #[macro_use]
 mod output;
 
+mod addresses;
 mod allocator;
 mod arguments;
 mod backup;
@@ -11,10 +12,12 @@ mod check_config;
 mod clock;
 mod cluster;
 mod config;
+mod confirm;
 mod db;
 mod exit;
 mod guard;
 mod health;
+mod help;
 mod input;
 mod install;
 mod lab;
@@ -31,7 +34,7 @@ mod subscription;
 mod values;
 
 use arguments::{Arguments, Tool};
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -39,14 +42,21 @@ fn main() -> ExitCode {
         return guard::run().map_or_else(|error| exit::report(&error), |()| ExitCode::SUCCESS);
     }
     exit::quiet_on_closed_output();
-    let matches = values::apply(Arguments::command()).get_matches();
+    let mut matches = arguments::command().get_matches();
+    let server = addresses::server(&matches);
+    if let Some(server) = server.clone() {
+        matches = addresses::resolve(arguments::command(), server.leak()).get_matches();
+    }
+    if let Err(error) = confirm::at_terminal(&matches) {
+        return exit::report(&error);
+    }
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
         Tool::Serve(settings) => {
             allocator::disable_huge_pages();
             serve::run(&settings)
         }
-        Tool::Health { url, json } => health::run(&url, json),
+        Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
         Tool::Extension(command) => install::extension(&command),
         Tool::Completions { shell } => install::completions(shell),
@@ -60,7 +70,7 @@ fn main() -> ExitCode {
         Tool::Cluster(command) => command.run(cluster::run),
         Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),
-        Tool::Backup(arguments) => backup::run(arguments),
+        Tool::Backup(arguments) => backup::run(arguments, &server.unwrap_or_default()),
         Tool::Restore { backup, data, except_damaged, json } => backup::restore(&backup, &data, except_damaged, json),
         Tool::Key(command) => command.run(manage::key),
         Tool::Account(command) => command.run(manage::account),

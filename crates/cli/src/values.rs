@@ -10,6 +10,15 @@ pub fn apply(command: Command) -> Command {
     command.mut_args(parser).mut_subcommands(apply)
 }
 
+/// Changes every command. `change` gets its name, such as `queue create`.
+pub fn map_commands(command: Command, change: &dyn Fn(&str, Command) -> Command) -> Command {
+    fn visit(parent: &str, command: Command, change: &dyn Fn(&str, Command) -> Command) -> Command {
+        let name = format!("{parent}{}", command.get_name());
+        change(&name, command).mut_subcommands(|child| visit(&format!("{name} "), child, change))
+    }
+    command.mut_subcommands(|child| visit("", child, change))
+}
+
 fn parser(arg: Arg) -> Arg {
     let (name, kind) = (arg.get_id().to_string(), arg.get_value_parser().type_id());
     match name.as_str() {

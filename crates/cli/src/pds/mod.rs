@@ -51,9 +51,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
 /// Waits for `word` on standard input.
 fn confirm(word: &str, nothing: &str) -> Result<()> {
     eprintln!("Type {word} to continue:");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    if line.trim() == word { Ok(()) } else { Err(exit::with(Status::Failed, nothing)) }
+    crate::confirm::by_typing(word, nothing)
 }
 
 fn new_key(file: &Path, json: bool) -> Result<()> {

@@ -115,8 +115,6 @@ pub enum QueueCommand {
     /// Deliver messages again
     Resume { name: String },
     /// Send a message at each tick of a cron expression
-    ///
-    /// Example: highwater queue schedule jobs nightly-report '30 2 * * *' 'build the report' --time-zone Europe/Berlin
     Schedule(Schedule),
     /// List a queue's schedules
     Schedules { name: String },

@@ -1,6 +1,7 @@
 //! `highwater queue` and `highwater spool`.
 
 pub mod arguments;
+mod mistakes;
 mod print;
 mod send;
 pub mod spool;
@@ -47,6 +48,7 @@ fn with_status(error: anyhow::Error) -> anyhow::Error {
 pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     let request = |method, name: &str, rest: &str, body| queues.request(method, &path(name, rest), &body);
     let settle = |name: &str, lease: String, how| {
+        mistakes::check_lease(name, &lease)?;
         ensure!(queues.settle(name, &[lease], &how)? == [true], "stale_token: the lease has ended");
         Ok(Value::Null)
     };
@@ -133,7 +135,9 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         }
         Command::Move { name, spool, linked } => {
             let body = if linked { json!({"spool": spool, "linked": true}) } else { json!({"spool": spool}) };
-            return task::follow(queues, request(Method::POST, &name, "/move", body)?, json);
+            let task = request(Method::POST, &name, "/move", body);
+            let task = task.map_err(|error| mistakes::explain_swap(error, queues, Some(spool.as_ref())))?;
+            return task::follow(queues, task, json);
         }
         Command::Tasks { name } => {
             let listed = queues.get(&path(&name, "/tasks"))?;

@@ -6,7 +6,7 @@ use crate::output;
 use anyhow::{Result, anyhow};
 use highwater_client::queue::{Body, NewMessage, Queues};
 use highwater_queue::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
-use std::io::{BufRead as _, BufReader, Read as _, Write as _, stdin, stdout};
+use std::io::{BufRead as _, BufReader, Read, Write as _, stdin, stdout};
 
 /// Enough to tell that a message is too large, even after a byte order mark and a line ending are removed.
 const READ_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + 8;
@@ -26,7 +26,8 @@ pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
         if bodies.iter().any(|body| body.len() > MESSAGE_BYTES_MAX) {
             return Err(exit::with(Status::Wrong, format!("a message holds at most {MESSAGE_BYTES_MAX} bytes")));
         }
-        let sent = queues.send(&send.name, &Vec::from_iter(bodies.into_iter().map(message)))?;
+        let sent = queues.send(&send.name, &Vec::from_iter(bodies.into_iter().map(message)));
+        let sent = sent.map_err(|error| super::mistakes::explain_swap(error, queues, send.body.as_deref()))?;
         count += sent.len();
         sent.iter().try_for_each(|sent| if json { output::json(sent) } else { Ok(writeln!(stdout(), "{}", sent.id)?) })
     };
@@ -43,16 +44,29 @@ pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
     flush(vec![body])
 }
 
+/// Turns each carriage return into a line feed. CRLF then leaves an empty line, which is skipped like any other.
+struct LineFeeds<R>(R);
+
+impl<R: Read> Read for LineFeeds<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        for byte in buffer[..count].iter_mut().filter(|byte| **byte == b'\r') {
+            *byte = b'\n';
+        }
+        Ok(count)
+    }
+}
+
 /// Batches the lines that have arrived, so that a slow pipe delays none.
 fn lines(attribute_bytes: usize, mut flush: impl FnMut(Vec<Vec<u8>>) -> Result<()>) -> Result<()> {
     let (mut input, mut batch) =
-        (BufReader::with_capacity(256 << 10, crate::input::text(stdin())?), Vec::<Vec<u8>>::new());
+        (BufReader::with_capacity(256 << 10, LineFeeds(crate::input::text(stdin())?)), Vec::<Vec<u8>>::new());
     loop {
         let mut line = Vec::new();
         if input.by_ref().take(READ_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
             return Ok(());
         }
-        line.pop_if(|byte| *byte == b'\n').and_then(|_| line.pop_if(|byte| *byte == b'\r'));
+        line.pop_if(|byte| *byte == b'\n');
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
         batch.extend((!line.is_empty()).then(|| line.to_vec()));
         let bytes: usize = batch.iter().map(|body| body.len() + attribute_bytes).sum();

@@ -5,12 +5,14 @@ use super::producer::{self, PROBE};
 use super::{done, fetch_head, is_json, is_transient};
 use crate::{exit, output};
 use anyhow::{Context as _, Result};
-use highwater_client::{Append, Key, Outcome, Stream, Written};
+use highwater_base::Incarnation;
+use highwater_client::{Append, Head, Key, Offset, Outcome, Stream, Written};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an append with an unknown outcome is retried. Its producer key makes retries idempotent.
@@ -25,34 +27,63 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
         }
         None => std::io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
-    let content_type = content_type.unwrap_or(head.content_type);
+    let content_type = content_type.unwrap_or_else(|| head.content_type.clone());
     let linger = if input.metadata()?.is_file() { Duration::MAX } else { PIPE_LINGER };
     let mut batches = Batches::new(input, is_json(&content_type), linger);
-    let (mut key, _lock) = producer::acquire();
-    let (mut next, mut appended) = (head.next, 0);
-    let mut sent = Sent { json: is_json(&content_type), acknowledged: 0, unknown: 0 };
+    let mut appender = Appender::new(stream, &head, content_type);
     while !batches.ended {
-        let body = batches.next().with_context(|| sent.report())?;
+        let body = batches.next().with_context(|| appender.sent.report())?;
         if body.is_empty() && !close {
             break;
         }
-        let (incarnation, close) = (Some(head.incarnation), batches.ended && close);
-        let append = Append { body: &body, content_type: &content_type, incarnation, key: None, close };
-        if let Written::Receipt(receipt) =
-            repeat(stream, &append, &mut key, &mut sent).with_context(|| sent.report())?
+        appender.append(&body, batches.ended && close)?;
+    }
+    let (appended, next) = (appender.appended_bytes, appender.next.0);
+    if json {
+        return output::json(&json!({ "appended_bytes": appended, "next_offset": next, "closed": close }));
+    }
+    println!("{appended} bytes appended; the stream ends at {next}");
+    Ok(())
+}
+
+/// Appends bodies in order, each exactly once.
+pub struct Appender<'a> {
+    stream: &'a Stream,
+    incarnation: Incarnation,
+    content_type: String,
+    key: Key,
+    _key_lock: Option<Arc<dyn highwater_disk::File>>,
+    sent: Sent,
+    pub appended_bytes: u64,
+    /// The stream's end after the last append.
+    pub next: Offset,
+}
+
+impl<'a> Appender<'a> {
+    pub fn new(stream: &'a Stream, head: &Head, content_type: String) -> Self {
+        let (key, _key_lock) = producer::acquire();
+        let sent = Sent { json: is_json(&content_type), acknowledged: 0, unknown: 0 };
+        let Head { incarnation, next, .. } = *head;
+        Self { stream, incarnation, content_type, key, _key_lock, sent, appended_bytes: 0, next }
+    }
+
+    /// An error says how much was appended.
+    pub fn append(&mut self, body: &[u8], close: bool) -> Result<()> {
+        let incarnation = Some(self.incarnation);
+        let append = Append { body, content_type: &self.content_type, incarnation, key: None, close };
+        let written =
+            repeat(self.stream, &append, &mut self.key, &mut self.sent).with_context(|| self.sent.report())?;
+        if let Written::Receipt(receipt) = written
             && let Some((start, end)) = receipt.range
         {
-            next = end;
-            appended += end.since(start);
+            self.next = end;
+            self.appended_bytes += end.since(start);
         }
-        (sent.acknowledged, sent.unknown) = (sent.acknowledged + sent.size(&body), 0);
-        key.seq += 1;
+        self.sent.acknowledged += self.sent.size(body);
+        self.sent.unknown = 0;
+        self.key.seq += 1;
+        Ok(())
     }
-    if json {
-        return output::json(&json!({ "appended_bytes": appended, "next_offset": next.0, "closed": close }));
-    }
-    println!("{appended} bytes appended; the stream ends at {}", next.0);
-    Ok(())
 }
 
 /// How much of the input took effect: in messages for a JSON stream, otherwise in bytes.

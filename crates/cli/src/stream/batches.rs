@@ -62,9 +62,20 @@ fn read_bytes(mut input: impl Read, chunks: &SyncSender<Result<Vec<u8>>>) -> Res
 
 /// An array stands for its elements, as it does in the body of an append.
 fn read_messages(input: impl Read + 'static, chunks: &SyncSender<Result<Vec<u8>>>) -> Result<()> {
-    for text in Deserializer::from_reader(BufReader::new(crate::input::text(input)?)).into_iter::<Box<RawValue>>() {
+    let texts = Deserializer::from_reader(BufReader::new(crate::input::text(input)?)).into_iter::<Box<RawValue>>();
+    let mut has_array = false;
+    let mut warned = false;
+    for (index, text) in texts.enumerate() {
         let text = text.context("this is a JSON stream, but the input is not valid JSON")?;
         let text = text.get().trim();
+        has_array |= text.starts_with('[');
+        // One array is a batch. Among other values it may be a message, as in the output of `stream read`.
+        if has_array && index > 0 && !warned {
+            warned = true;
+            eprintln!(
+                "highwater: each array's elements become separate messages; `highwater stream copy` keeps arrays whole"
+            );
+        }
         let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text).trim();
         if !inner.is_empty() {
             chunks.send(Ok(inner.into()))?;

@@ -2,14 +2,16 @@
 
 mod append;
 mod batches;
+mod copy;
 mod fork;
+mod last;
 mod list;
 mod producer;
 mod read;
 
 use crate::arguments::StreamCommand;
 use crate::exit::{self, Status};
-use crate::output;
+use crate::{confirm, output};
 use anyhow::{Context as _, Result};
 use highwater_client::{
     Answer, Append, Client, Create, Expiry, Head, Nodes, Options, Outcome, Refusal, Stream, StreamUrl,
@@ -36,7 +38,12 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
             append::run(&open(&url)?, file.as_deref(), content_type, close, json)
         }
         StreamCommand::Read { url, offset, leader, json } => read::all(&open(&url)?, offset, leader, json),
-        StreamCommand::Tail { url, offset, json } => read::tail(&open(&url)?, offset, json),
+        StreamCommand::Copy { source, destination, json } => copy::run(&open(&source)?, &open(&destination)?, json),
+        StreamCommand::Tail { url, offset, last, json } => {
+            let stream = open(&url)?;
+            let start = last.map(|count| last::offset(&stream, count)).transpose()?;
+            read::tail(&stream, start.map(highwater_client::From::At).or(offset), json)
+        }
         StreamCommand::Head { url, json } => head(&open(&url)?, json),
         StreamCommand::Close { url, json } => close(&open(&url)?, json),
         StreamCommand::Delete { url, yes } => delete(&open(&url)?, yes),
@@ -107,7 +114,40 @@ fn advice(url: &str, rejection: &Refusal) -> String {
 }
 
 fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
-    report_created(stream, stream.create_with(create).1, json)
+    let (_, answer) = stream.create_with(create);
+    if answer.status == 409
+        && let Ok(head) = fetch_head(stream)
+    {
+        let differences = differences(&head, create).join("; ");
+        return done(stream, answer).map(drop).with_context(|| format!("the existing stream {differences}"));
+    }
+    report_created(stream, answer, json)
+}
+
+/// How an existing stream differs from the one asked for.
+fn differences(head: &Head, create: &Create<'_>) -> Vec<String> {
+    let mut differences = Vec::new();
+    if !head.content_type.eq_ignore_ascii_case(create.content_type) {
+        differences.push(format!("has the content type {}, not {}", head.content_type, create.content_type));
+    }
+    if head.expiry != create.expiry {
+        differences.push(format!("expires {}", describe_expiry(head.expiry.as_ref())));
+    }
+    if head.closed != create.close {
+        differences.push(if head.closed { "is closed" } else { "is open" }.to_owned());
+    }
+    if differences.is_empty() {
+        differences.push("is a fork".to_owned());
+    }
+    differences
+}
+
+fn describe_expiry(expiry: Option<&Expiry>) -> String {
+    match expiry {
+        None => "never".to_owned(),
+        Some(Expiry::Ttl(ttl_s)) => format!("{ttl_s} s after it was last read or written"),
+        Some(Expiry::At(at)) => at.clone(),
+    }
 }
 
 fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<()> {
@@ -156,11 +196,7 @@ fn head(stream: &Stream, json: bool) -> Result<()> {
     if json {
         return output::json(&describe(&head));
     }
-    let expires = match head.expiry {
-        None => "never".to_owned(),
-        Some(Expiry::Ttl(ttl_s)) => format!("{ttl_s} s after it was last read or written"),
-        Some(Expiry::At(at)) => at,
-    };
+    let expires = describe_expiry(head.expiry.as_ref());
     output::table(&[
         ("incarnation", head.incarnation.to_string()),
         ("next offset", head.next.0.to_string()),
@@ -185,8 +221,8 @@ fn close(stream: &Stream, json: bool) -> Result<()> {
 
 fn delete(stream: &Stream, yes: bool) -> Result<()> {
     let head = fetch_head(stream)?;
-    if !yes && !confirmed(stream, &head)? {
-        return Err(exit::with(Status::Failed, "nothing was deleted"));
+    if !yes {
+        confirm_deletion(stream, &head)?;
     }
     let (_, answer) = stream.delete(Some(head.incarnation));
     done(stream, answer)?;
@@ -195,11 +231,9 @@ fn delete(stream: &Stream, yes: bool) -> Result<()> {
 }
 
 /// Asks for the stream's name, because its bytes cannot be brought back.
-fn confirmed(stream: &Stream, head: &Head) -> Result<bool> {
+fn confirm_deletion(stream: &Stream, head: &Head) -> Result<()> {
     let url = stream.url().as_str();
     let name = url.rsplit('/').next().unwrap_or(url);
     eprintln!("{url} holds {}. Type {name} to delete it:", output::bytes(head.next.0));
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    Ok(line.trim() == name)
+    confirm::by_typing(name, "nothing was deleted")
 }

@@ -6,6 +6,7 @@ mod bed;
 mod chaos;
 mod cluster;
 mod cold;
+mod command_line;
 mod commands;
 mod content;
 mod crash;

@@ -11,7 +11,7 @@ use crate::core::headers;
 use crate::core::options::HttpOptions;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Version, header};
+use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -49,9 +49,10 @@ impl Leftover {
     pub(crate) fn follow(self, response: Response, options: &HttpOptions) -> Response {
         let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(left) = left.filter(|body| !body.is_end_stream()) else { return response };
+        // A client must learn that its body is too large, however large that is. The time limits still apply.
+        let is_too_large = response.status() == StatusCode::PAYLOAD_TOO_LARGE;
         let drain = Drain {
-            // A 413 is usually for a body slightly over the limit, and must not end in a reset either.
-            bytes_max: options.request_bytes_max.saturating_mul(2),
+            bytes_max: if is_too_large { u64::MAX } else { options.request_bytes_max.saturating_mul(2) },
             total: Duration::from_millis(options.drain_ms_max),
             idle: Duration::from_millis(options.drain_idle_ms_max),
         };

@@ -7,6 +7,7 @@ use highwater_node::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
 use highwater_queue::{Request, Response, Setting, Settings};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use utoipa::ToSchema;
 
 const PAGE_DEFAULT: usize = 100;
@@ -217,9 +218,26 @@ pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) 
     for change in given.changes(call)? {
         settings.set(change);
     }
-    let served = call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await?;
+    let served = call.node.put_queue(call.account, call.name, &spool, settings.clone(), call.wait()).await;
+    let served = match served.map_err(Problem::from) {
+        Err(problem) if problem.kind == Kind::QueueExists => {
+            return Err(name_conflicts(call, problem, spool, settings).await);
+        }
+        served => served?,
+    };
     let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
     reply(if created { 201 } else { 200 }, Queue::new(spool, *queue))
+}
+
+/// Adds the settings in which the existing queue differs from the requested one.
+async fn name_conflicts(call: &mut Call<'_>, mut problem: Problem, spool: String, settings: Settings) -> Problem {
+    let Ok((number, Response::Queue(found, _))) = call.run_in_spool(Request::Describe).await else { return problem };
+    let requested = json!(Queue::new(spool, Description { settings, ..(*found).clone() }));
+    let existing = json!(Queue::new(call.spool_name(number), *found));
+    for (name, value) in existing.as_object().into_iter().flatten().filter(|(name, value)| requested[name] != **value) {
+        problem.detail += &format!("; its {name} is {value}, not {}", requested[name]);
+    }
+    problem
 }
 
 pub(super) async fn get_queue(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {

@@ -38,12 +38,26 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
         return sse::read(app, request, &query, auth::client_id(head)).await;
     }
     let client = auth::client_id(head);
-    let answer = begin(app, request.clone(), client).await??;
+    let answer = match begin(app, request.clone(), client).await? {
+        Err(Refusal::NotJsonBoundary) => return Err(Box::pin(inside_message(app, request, client)).await),
+        answer => answer?,
+    };
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
     let room = app.answers.wait(bytes, client).await;
     let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let rest = ChunkedBody::behind(app, request, client, &answer);
     Ok(render(answer, room, rest, &query, head))
+}
+
+/// The error for an offset inside a JSON message. It names the next message, so that a client can start near any offset.
+async fn inside_message<S: Service>(app: &Streams<S>, request: ReadRequest, client: ClientId) -> Error {
+    let error = Error::from(Refusal::NotJsonBoundary);
+    let Some(node) = app.of_node() else { return error };
+    let request = ReadRequest { length_max: CHUNK_BYTES, wait_ms: None, ..request };
+    match node.service.next_json_boundary(request, client).await {
+        Some(next) => error.with(names::STREAM_NEXT_OFFSET, next),
+        None => error,
+    }
 }
 
 /// Renders a read response. `rest` streams whatever its body does not hold.

@@ -47,8 +47,8 @@ fn oversized_body_is_rejected_early_and_drained() {
     let server = Server::with(Fake::new(), options);
     server.ask("PUT", PATH, &[TEXT], b"");
     let mut stream = server.connect();
-    for _ in 0..2 {
-        let answer = push(&mut stream, &[TEXT], &vec![0; (1 << 20) + 1]).expect("a refusal, not a reset");
+    for bytes in [(1 << 20) + 1, 40 << 20] {
+        let answer = push(&mut stream, &[TEXT], &vec![0; bytes]).expect("a refusal, not a reset");
         assert_eq!(answer.told(), (413, "REQUEST_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-request-bytes"), Some("1048576"));
     }

@@ -56,6 +56,12 @@ impl Handle {
         }
     }
 
+    /// The end of the JSON message that a read would start in, if it is within the read's length.
+    pub async fn next_json_boundary(&self, request: ReadRequest, client: ClientId) -> Option<Offset> {
+        let chunk = self.read_chunk(request, u64::MAX, client).await.ok()?.ok()?;
+        Some(Offset(chunk.start.0 + json::first_bytes(&chunk.body)? as u64))
+    }
+
     /// Truncates a response after its last complete message, or reads the rest of its only message.
     async fn complete_messages(
         &self,

@@ -1,0 +1,127 @@
+//! One way to name a server for every client command: `--url` or `HIGHWATER_URL`, with short paths for streams.
+//!
+//! A positional argument's parser cannot see `--url`, so the command line is parsed twice. The first pass finds the server.
+
+use crate::values;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::{Arg, ArgMatches, Command};
+use highwater_client::queue::segment;
+use std::path::{Path, PathBuf};
+
+const STREAM_ROOT: &str = "/v1/stream/";
+const DEFAULT_SERVER: &str = "http://127.0.0.1:4437";
+const SERVER: &str = "server_url";
+
+/// The groups whose commands take stream URLs.
+const STREAM_GROUPS: [&str; 2] = ["stream", "db"];
+/// The commands whose positional argument is the server.
+const SERVER_COMMANDS: [&str; 3] = ["health", "db list", "pds follow"];
+
+/// Adds `--url` to the commands that name their server in a positional argument.
+pub fn add_flag(command: Command) -> Command {
+    values::map_commands(command, &|name, command| {
+        let has_flag = command.get_arguments().any(|arg| arg.get_long() == Some("url"));
+        let takes_streams = command.get_positionals().any(|arg| is_stream(name, arg));
+        if has_flag || !(takes_streams || name == "backup" || SERVER_COMMANDS.contains(&name)) {
+            return command;
+        }
+        let help = if takes_streams { "Server URL, for streams that are given as paths" } else { "Server URL" };
+        let flag = Arg::new(SERVER).long("url").value_name("URL").env("HIGHWATER_URL").default_value(DEFAULT_SERVER);
+        command.arg(flag.help(help))
+    })
+}
+
+/// The server that the flag of [`add_flag`] names, if the command has that flag.
+pub fn server(matches: &ArgMatches) -> Option<String> {
+    match matches.subcommand() {
+        Some((_, matches)) => server(matches),
+        None => {
+            let url = matches.try_get_one::<String>(SERVER).ok()??;
+            Some(values::url(url).trim_end_matches('/').to_owned())
+        }
+    }
+}
+
+/// Makes the positional arguments of every command refer to `server`.
+pub fn resolve(command: Command, server: &'static str) -> Command {
+    values::map_commands(command, &|name, command| {
+        let has_file = command.get_positionals().any(|arg| arg.get_id() == "file");
+        command.mut_args(|arg| match arg.get_id().as_str() {
+            "url" if SERVER_COMMANDS.contains(&name) => arg.env(None).default_value(server),
+            "file" if arg.is_positional() && is_stream_group(name) => {
+                arg.value_parser(PathBufValueParser::new().try_map(file))
+            }
+            _ if is_stream(name, &arg) => arg.value_parser(move |text: &str| stream(text, server, has_file)),
+            _ => arg,
+        })
+    })
+}
+
+fn is_stream_group(command: &str) -> bool {
+    command.split_once(' ').is_some_and(|(group, _)| STREAM_GROUPS.contains(&group))
+}
+
+fn is_stream(command: &str, arg: &Arg) -> bool {
+    // A branch's own path, like a fork's, is on its source's server.
+    let is_branch = command == "db branch" && arg.get_id() == "url";
+    let names_stream = ["url", "source", "destination"].contains(&arg.get_id().as_str());
+    arg.is_positional() && names_stream && is_stream_group(command) && !SERVER_COMMANDS.contains(&command) && !is_branch
+}
+
+/// A stream's URL, from a URL or from a path as `stream list` prints it.
+fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, String> {
+    let text = values::url(text);
+    if text.starts_with(STREAM_ROOT) {
+        return Ok(format!("{server}{text}"));
+    }
+    let first = text.split('/').next().unwrap_or_default();
+    let has_port = first.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if text.is_empty() || has_port || text.contains("://") || text.contains(STREAM_ROOT) {
+        // The command checks it, and says what is wrong.
+        return Ok(text);
+    }
+    if beside_file && is_file_name(&text) {
+        return Err(
+            "this looks like a file. Check the order of the arguments, or give the stream's whole URL".to_owned()
+        );
+    }
+    let segments = Vec::from_iter(text.trim_matches('/').split('/').map(segment));
+    Ok(format!("{server}{STREAM_ROOT}{}", segments.join("/")))
+}
+
+fn is_file_name(text: &str) -> bool {
+    let has_extension = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| text.ends_with(extension));
+    let is_local = text.starts_with("./") || text.starts_with("../");
+    is_local || Path::new(text).is_file() || (has_extension && (text.starts_with('/') || !text.contains('/')))
+}
+
+fn file(path: PathBuf) -> Result<PathBuf, &'static str> {
+    if path.starts_with("http:") || path.starts_with("https:") {
+        return Err("this is a URL, but a file belongs here. Check the order of the arguments");
+    }
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_completed_and_a_host_is_never_taken_for_one() {
+        let resolve = |text| stream(text, "http://server", true);
+        for (text, url) in [
+            ("shop/orders", "http://server/v1/stream/shop/orders"),
+            ("/shop/a b?%/", "http://server/v1/stream/shop/a%20b%3F%25"),
+            ("/v1/stream/shop/a%20b", "http://server/v1/stream/shop/a%20b"),
+            ("apps/main.db", "http://server/v1/stream/apps/main.db"),
+            (":1/v1/stream/a", "http://127.0.0.1:1/v1/stream/a"),
+            ("example.com/v1/stream/a", "example.com/v1/stream/a"),
+            ("example.com:1/a", "example.com:1/a"),
+        ] {
+            assert_eq!(resolve(text).as_deref(), Ok(url));
+        }
+        for text in ["app.db", "./app", "/data/app.sqlite3"] {
+            assert!(resolve(text).is_err(), "{text}");
+        }
+    }
+}

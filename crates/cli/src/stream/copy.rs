@@ -1,0 +1,104 @@
+//! `highwater stream copy`: copies a stream's bytes or messages unchanged, also between servers.
+
+use super::append::Appender;
+use super::{done, fetch_head, is_json, is_transient};
+use crate::exit::{self, Status};
+use crate::output::{self, Progress};
+use anyhow::{Context as _, Result, ensure};
+use highwater_client::{Create, From, Head, Offset, Piece, Read, Stream};
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+/// How long a read is retried, as during a failover.
+const RETRY_FOR: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Copies what the source holds now. A destination that holds the start of it is continued.
+pub fn run(source: &Stream, destination: &Stream, json: bool) -> Result<()> {
+    let from = fetch_head(source)?;
+    if from.retained > Offset(0) && from.content_type == highwater_sqlite::batch::CONTENT_TYPE {
+        let text = "this database cannot be restored without its snapshot; use `highwater db restore` and `db bind`";
+        return Err(exit::with(Status::Wrong, text));
+    }
+    let to = match fetch_head(destination) {
+        Err(error) if exit::is(&error, Status::NotFound) => create(destination, &from)?,
+        found => found?,
+    };
+    let start = Offset(from.retained.0 + to.next.0);
+    let is_prefix = to.content_type == from.content_type
+        && to.retained == Offset(0)
+        && start <= from.next
+        && digest(destination, &to, to.next)? == digest(source, &from, start)?;
+    if !is_prefix {
+        let text = format!("{} holds other data than the start of the source; nothing was copied", destination.url());
+        return Err(exit::with(Status::Differs, text));
+    }
+    if from.retained > Offset(0) {
+        eprintln!("highwater: the source retains data from offset {}, which is offset 0 of the copy", from.retained.0);
+    }
+    let mut appender = Appender::new(destination, &to, from.content_type.clone());
+    let mut progress = Progress::new("copying");
+    let mut at = start;
+    while at < from.next {
+        let chunk = read(source, &from, at)?;
+        appender.append(&chunk.body, false).context("the copy is incomplete; run the command again to continue")?;
+        at = chunk.next;
+        progress.set(at.since(from.retained), from.next.since(from.retained));
+    }
+    if from.closed && !to.closed {
+        appender.append(&[], true)?;
+    }
+    drop(progress);
+    let (copied, next) = (appender.appended_bytes, appender.next.0);
+    if json {
+        return output::json(
+            &json!({ "copied_bytes": copied, "next_offset": next, "closed": from.closed || to.closed }),
+        );
+    }
+    println!("{copied} bytes copied; {} ends at {next}", destination.url());
+    Ok(())
+}
+
+fn create(stream: &Stream, like: &Head) -> Result<Head> {
+    let create = Create { content_type: &like.content_type, expiry: like.expiry.clone(), close: false, body: None };
+    done(stream, stream.create_with(&create).1)?;
+    fetch_head(stream)
+}
+
+/// A chunk with data. It may reach past `head`'s end if the stream has grown.
+fn read(stream: &Stream, head: &Head, at: Offset) -> Result<Piece> {
+    let request =
+        Read { from: From::At(at), bytes_max: None, leader: true, incarnation: Some(head.incarnation), wait_ms: None };
+    let started = Instant::now();
+    loop {
+        let (_, answer) = stream.read(&request);
+        if !is_transient(&answer) || started.elapsed() > RETRY_FOR {
+            let chunk = done(stream, answer)?;
+            ensure!(chunk.next > at, "{}: no data at offset {}", stream.url(), at.0);
+            return Ok(chunk);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+/// A hash of the retained data before `end`, which does not depend on where responses are cut.
+fn digest(stream: &Stream, head: &Head, end: Offset) -> Result<blake3::Hash> {
+    let mut hasher = blake3::Hasher::new();
+    let mut progress = Progress::new("comparing");
+    let mut at = head.retained;
+    while at < end {
+        let chunk = read(stream, head, at)?;
+        let mut stored = chunk.body.to_vec();
+        if is_json(&head.content_type) {
+            // `[a,b]` becomes `a,b,`, which has the length of the stored messages.
+            stored.remove(0);
+            stored.pop();
+            stored.push(b',');
+        }
+        stored.truncate(usize::try_from(end.since(at)).unwrap_or(usize::MAX));
+        hasher.update(&stored);
+        at = chunk.next;
+        progress.set(at.since(head.retained), end.since(head.retained));
+    }
+    Ok(hasher.finalize())
+}

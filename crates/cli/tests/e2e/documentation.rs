@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,42 +11,14 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root").to_owned()
 }
 
-/// The page's `sh` blocks as one script: the server on a port of its own, built programs instead of a build.
-fn script(page: &str, port: u16) -> String {
+/// Ends a line that shows a rejection. Every other line must succeed.
+const FAILS: &str = "# fails";
+
+/// The page's `sh` blocks, in order. Blocks that run cargo are left out, since they build and test the work tree.
+fn script(page: &str) -> String {
     let text = fs::read_to_string(root().join(page)).expect("the page is there");
-    let mut script = String::from("set -eu\n");
-    let mut inside = false;
-    for line in text.lines() {
-        match line {
-            "```sh" => inside = true,
-            "```" => inside = false,
-            _ if !inside || calls_cargo(line) || line.starts_with("export PATH=") => {}
-            _ => script.push_str(&translate(line, port)),
-        }
-    }
-    script
-}
-
-/// Builds and tests are for the work tree; a page's folder has none. Variables may stand before the command.
-fn calls_cargo(line: &str) -> bool {
-    line.split_whitespace().find(|word| !word.contains('=')) == Some("cargo")
-}
-
-fn translate(line: &str, port: u16) -> String {
-    let line = line.replace("127.0.0.1:4437", &format!("127.0.0.1:{port}"));
-    let line = line.replace("target/release/highwater", "highwater");
-    let line = if line.starts_with("python3 ") { format!("/usr/bin/{line}") } else { line };
-    let line = line.replace("<<'SQL'", "<<SQL");
-    match line.strip_suffix(" &") {
-        Some(server) => {
-            format!("{server} --listen 127.0.0.1:{port} 2>server.log &\n{}\n", wait_until_ready(port))
-        }
-        None => line + "\n",
-    }
-}
-
-fn wait_until_ready(port: u16) -> String {
-    format!("for i in $(seq 300); do (exec 3<>/dev/tcp/127.0.0.1/{port}) 2>/dev/null && break; sleep 0.05; done")
+    let blocks = text.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0));
+    blocks.filter(|block| !block.starts_with("cargo ")).collect()
 }
 
 fn free_port() -> u16 {
@@ -53,16 +26,34 @@ fn free_port() -> u16 {
     listener.local_addr().expect("it is bound").port()
 }
 
+/// Nothing but the port is changed, and the server starts late, as it does on a slow machine.
 fn run_page(page: &str) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let binary = Path::new(env!("CARGO_BIN_EXE_highwater"));
     let built = binary.parent().expect("the binary has a parent directory");
-    let path = format!("{}:{}", built.display(), std::env::var("PATH").unwrap_or_default());
-    let script = script(page, free_port());
+    let programs = tempfile::tempdir().expect("a temporary folder");
+    let slow = format!("#!/bin/sh\n[ \"$1\" = serve ] && sleep 0.3\nexec '{}' \"$@\"\n", binary.display());
+    fs::write(programs.path().join("highwater"), slow).expect("written");
+    fs::set_permissions(programs.path().join("highwater"), fs::Permissions::from_mode(0o755)).expect("permitted");
+    std::os::unix::fs::symlink(crate::session::PYTHON, programs.path().join("python3")).expect("linked");
+    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap_or_default());
+    let address = format!("127.0.0.1:{}", free_port());
+    let script = script(page).replace("127.0.0.1:4437", &address);
+    // The last command keeps the shell from reporting the page itself as a failure.
+    fs::write(programs.path().join("page.sh"), format!("{script}true\n")).expect("written");
+    // Like a terminal, the shell goes on after a failure. It notes the line.
+    let failures = programs.path().join("failures");
+    let shell = format!(
+        "trap 'echo $LINENO >> {}' ERR; set -u; . {}/page.sh; true",
+        failures.display(),
+        programs.path().display()
+    );
     let log = folder.path().join("page.log");
     let file = fs::File::create(&log).expect("the log can be written");
-    let mut child = Command::new("bash")
-        .args(["-c", &format!("{script}\ntrap - EXIT\n")])
+    let mut child = crate::bed::program("bash")
+        .args(["-c", &shell])
+        .env("HIGHWATER_LISTEN", &address)
+        .env("HIGHWATER_URL", format!("http://{address}"))
         .current_dir(folder.path())
         .env("PATH", path)
         .env("PYTHONPATH", root().join("clients/python"))
@@ -76,7 +67,14 @@ fn run_page(page: &str) {
     let status = child.wait().expect("bash ends");
     end_group(child.id());
     let output_text = fs::read_to_string(log).unwrap_or_default();
-    assert!(status.success(), "{page} fails:\n{script}\n-- it said:\n{output_text}");
+    let lines = Vec::from_iter(script.lines());
+    let failures = fs::read_to_string(failures).unwrap_or_default();
+    let failed = Vec::from_iter(failures.lines().map(|number| lines[number.parse::<usize>().expect("a line") - 1]));
+    let expected = Vec::from_iter(lines.iter().copied().filter(|line| line.contains(FAILS)));
+    assert!(
+        status.success() && failed == expected,
+        "{page}: these lines failed: {failed:#?}\n-- it said:\n{output_text}"
+    );
 }
 
 /// Ends the server that the page started.

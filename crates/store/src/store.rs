@@ -2,7 +2,7 @@
 
 use crate::checkpoint::sweep::Sweep;
 use crate::checkpoint::{Checkpoint, CheckpointDone, CheckpointError, FileState, LogExtents, Work};
-use crate::compaction::Plan;
+use crate::compaction::{Plan, Relocation};
 use crate::extent::{self, FileExtent, LogExtent};
 use crate::files::Files;
 use crate::index::{self, Position};
@@ -36,6 +36,8 @@ pub struct Store {
     removed: BTreeSet<u64>,
     /// Start offsets that were raised since then, and are not durable yet.
     fronts: BTreeMap<u64, u64>,
+    /// The ranges in which objects have lost extents since then.
+    holed: BTreeMap<u64, Vec<Range<u64>>>,
     /// States that a failed checkpoint did not store.
     carried: BTreeMap<u64, Option<Bytes>>,
     /// New objects that have no record in the index yet.
@@ -67,6 +69,7 @@ struct InFlight {
     changed: BTreeMap<u64, Option<Bytes>>,
     removed: BTreeSet<u64>,
     fronts: BTreeMap<u64, u64>,
+    holed: BTreeSet<u64>,
     /// Objects removed since it began. Its work on them is discarded.
     removed_since: BTreeSet<u64>,
     /// The objects that it writes records for, in order, and whether each exists afterwards.
@@ -79,6 +82,7 @@ struct Changes<'a> {
     states: &'a BTreeMap<u64, Option<Bytes>>,
     removed: &'a BTreeSet<u64>,
     fronts: &'a BTreeMap<u64, u64>,
+    holed: &'a BTreeSet<u64>,
     moving: &'a LogExtents,
 }
 
@@ -164,6 +168,7 @@ impl Store {
             fresh_bytes: 0,
             removed: BTreeSet::new(),
             fronts: BTreeMap::new(),
+            holed: BTreeMap::new(),
             carried: BTreeMap::new(),
             created: BTreeSet::new(),
             known_absent: KnownAbsent::default(),
@@ -221,6 +226,7 @@ impl Store {
         }
         self.carried.remove(&object);
         self.fronts.remove(&object);
+        self.holed.remove(&object);
         self.removed.insert(object);
     }
 
@@ -242,6 +248,29 @@ impl Store {
         }
         let known = self.fronts.entry(object).or_default();
         *known = front.max(*known);
+    }
+
+    /// Releases bytes in the middle of an object, as far as that is cheap: the extents in data files that are wholly inside
+    /// `range`, except the object's first and last. Repeat it as the range grows.
+    ///
+    /// # Panics
+    /// As [`Self::remove`].
+    pub fn release_range(&mut self, object: u64, range: Range<u64>) {
+        self.assert_in_memory(object);
+        if self.drop_extents(object, &range) {
+            self.holed.entry(object).or_default().push(range);
+        }
+    }
+
+    /// Returns whether it found any.
+    fn drop_extents(&mut self, object: u64, range: &Range<u64>) -> bool {
+        let stored = self.residents.extents(object);
+        let first = stored.partition_point(|extent| extent.start < range.start).max(1);
+        let end = extent::find(stored, range.end, FileExtent::end).min(stored.len().saturating_sub(1));
+        if first < end {
+            self.residents.change(object, |extents| self.dying.extend(extents.drain(first..end)));
+        }
+        first < end
     }
 
     /// The part of an object that the running checkpoint is moving.
@@ -306,7 +335,8 @@ impl Store {
 
     /// Whether an object has changed since the last checkpoint, so that its index entry is outdated.
     pub(crate) fn is_changed(&self, object: u64) -> bool {
-        let since = self.fresh.contains_key(&object) || self.fronts.contains_key(&object);
+        let since =
+            self.fresh.contains_key(&object) || self.fronts.contains_key(&object) || self.holed.contains_key(&object);
         let whole =
             self.created.contains(&object) || self.removed.contains(&object) || self.carried.contains_key(&object);
         let recorded = |flight: &InFlight| flight.recorded.binary_search_by_key(&object, |(key, _)| *key).is_ok();
@@ -367,14 +397,17 @@ impl Store {
         }
         let removed = std::mem::take(&mut self.removed);
         let fronts = std::mem::take(&mut self.fronts);
+        let holed = std::mem::take(&mut self.holed).into_keys().collect();
         for key in &removed {
             all.entry(*key).or_insert(None);
         }
         debug_assert_eq!(self.fresh_bytes, self.fresh.values().flatten().map(LogExtent::length).sum::<u64>());
         let moving = Arc::new(std::mem::take(&mut self.fresh));
         let (compaction, more) = self.plan_compaction(bytes_max);
-        let work =
-            self.work(Changes { states: &all, removed: &removed, fronts: &fronts, moving: &moving }, &compaction);
+        let work = self.work(
+            Changes { states: &all, removed: &removed, fronts: &fronts, holed: &holed, moving: &moving },
+            &compaction,
+        );
         let recorded = recorded(&work);
         assert!(recorded.is_sorted_by(|(a, _), (b, _)| a < b), "index records must be written in key order");
         let sweep =
@@ -385,6 +418,7 @@ impl Store {
             changed: all,
             removed,
             fronts,
+            holed,
             removed_since: BTreeSet::new(),
             recorded,
             dying: std::mem::take(&mut self.dying),
@@ -405,8 +439,8 @@ impl Store {
 
     /// A checkpoint's work, in key order.
     fn work(&self, changes: Changes<'_>, compaction: &Plan) -> Vec<Work> {
-        let Changes { states, removed, fronts, moving } = changes;
-        let changed = states.keys().chain(moving.keys()).chain(fronts.keys()).copied();
+        let Changes { states, removed, fronts, holed, moving } = changes;
+        let changed = states.keys().chain(moving.keys()).chain(fronts.keys()).chain(holed).copied();
         let keys: BTreeSet<u64> = changed.chain(compaction.objects()).collect();
         let away = self.files.offloaded();
         let mut work = Vec::with_capacity(keys.len());
@@ -424,9 +458,19 @@ impl Store {
                 let kept = if added > 0 { extent::kept(stored, added) } else { stored.len() };
                 // Offloaded extents are never fetched for a merge.
                 let kept = stored.iter().rposition(|e| away.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
+                // A run is contiguous, so no merge crosses a hole.
+                let after_hole =
+                    stored.windows(2).rposition(|pair| pair[0].end() < pair[1].start).map_or(0, |at| at + 1);
+                let kept = kept.max(after_hole);
                 let state = state.cloned().flatten();
-                let front = fronts.get(&key).copied().unwrap_or_default();
-                let relocations = compaction.relocations(key, &stored[..kept]);
+                let mut front = fronts.get(&key).copied().unwrap_or_default();
+                let mut relocations = compaction.relocations(key, &stored[..kept]);
+                if holed.contains(&key) {
+                    // The record lists every extent again, and so replaces those in the hole.
+                    let unlisted = &stored[..kept - relocations.len()];
+                    relocations.splice(..0, unlisted.iter().copied().map(Relocation::Stay));
+                    front = front.max(stored.first().map_or(0, |first| first.start));
+                }
                 let absorbed = stored[kept..].to_vec();
                 work.push(Work::Store { key, state, front, relocations, absorbed });
             }
@@ -487,6 +531,10 @@ impl Store {
                     extents.extend(added);
                 }
             });
+            // The checkpoint listed extents again that were released since it began.
+            for range in self.holed.get(&placed.key).cloned().unwrap_or_default() {
+                self.drop_extents(placed.key, &range);
+            }
         }
         self.applied = done.applied;
         self.apply_file_state(done.after);
@@ -545,6 +593,9 @@ impl Store {
                 let known = self.fronts.entry(key).or_default();
                 *known = front.max(*known);
             }
+        }
+        for key in flight.holed.difference(&flight.removed_since) {
+            self.holed.entry(*key).or_default();
         }
         self.dying.extend(flight.dying);
         self.removed.extend(flight.removed);

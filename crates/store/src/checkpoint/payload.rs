@@ -83,6 +83,9 @@ impl Checkpoint {
             let extent = match relocation {
                 Relocation::Copy(extent) => match self.condition(key, extent)? {
                     Condition::Sound => {
+                        if run.last().is_some_and(|last| last.end() < extent.start) {
+                            self.copy_run(key, &mut run, writer, moved, &mut extents)?;
+                        }
                         run.push(*extent);
                         continue;
                     }

@@ -174,14 +174,14 @@ fn decode_extent(reader: &mut Reader) -> Result<FileExtent, DecodeError> {
 pub(crate) struct ObjectEntry {
     /// Opaque state of the caller; empty if none was stored.
     pub state: Bytes,
-    /// In order, without gaps.
+    /// In order. There are gaps only where a range was released.
     pub extents: Vec<FileExtent>,
 }
 
-/// Appends extents, which must continue the existing ones without a gap.
+/// Appends extents, which must follow the existing ones.
 fn extend(extents: &mut Vec<FileExtent>, added: &[FileExtent]) -> Result<(), DecodeError> {
     for extent in added {
-        if extents.last().is_some_and(|last| last.end() != extent.start) {
+        if extents.last().is_some_and(|last| last.end() > extent.start) {
             return Err(DecodeError::Invalid("extents in order"));
         }
         extents.push(*extent);

@@ -21,6 +21,10 @@ enum Step {
         /// In thousandths of the remaining bytes.
         part: u64,
     },
+    ReleaseRange {
+        object: u64,
+        parts: std::ops::Range<u64>,
+    },
     Checkpoint,
     /// A checkpoint that compacts.
     Compact {
@@ -49,6 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => (0u64..6, length).prop_map(|(object, length)| Step::Append { object, length }),
         1 => (0u64..6).prop_map(|object| Step::Remove { object }),
         2 => (0u64..6, prop_oneof![0u64..=1000, Just(1000)]).prop_map(|(object, part)| Step::Release { object, part }),
+        2 => (0u64..6, 0u64..300, 700u64..=1000).prop_map(|(object, from, to)| Step::ReleaseRange { object, parts: from..to }),
         3 => Just(Step::Checkpoint),
         2 => (1u64..600_000).prop_map(|bytes_max| Step::Compact { bytes_max }),
         2 => Just(Step::Begin),
@@ -73,7 +78,7 @@ fn read(world: &mut World, object: u64, from: u64, length: u64) {
     let bytes = world.read(object, from, length).expect("readable");
     let expected = world.model.objects.get(&object).filter(|modelled| (modelled.start..modelled.end).contains(&from));
     let Some(modelled) = expected else { return assert!(bytes.is_empty(), "{object} has nothing at {from}") };
-    if from < modelled.front {
+    if from < modelled.front || !modelled.holes.is_empty() {
         // Released bytes may be partly gone. Those that remain must be unchanged.
         let found = from..from + bytes.len() as u64;
         return assert!(bytes == payload(object ^ modelled.salt << 8, found), "{object} from {from}");
@@ -88,6 +93,7 @@ fn take(disk: &SimDisk, world: World, running: &mut Running, step: Step) -> Worl
         Step::Append { object, length } => world.append(object, length),
         Step::Remove { object } => world.remove(object),
         Step::Release { object, part } => world.release(object, part),
+        Step::ReleaseRange { object, parts } => world.release_range(object, parts),
         Step::Read { object, from, length } => read(&mut world, object, from, length),
         Step::End => end(&mut world, running),
         Step::Begin | Step::Checkpoint => {
@@ -130,6 +136,11 @@ proptest! {
     fn store_matches_the_model(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
         let disk = new_disk(seed);
         let (mut world, mut running) = (World::new(&disk, small()), None);
+        // Objects of several extents, so that a released range finds some.
+        for object in (0..seed % 3).cycle().take(8) {
+            world.append(object, 270_000);
+            world.checkpoint().expect("a sound disk");
+        }
         for step in steps {
             world = take(&disk, world, &mut running, step);
         }

@@ -1,4 +1,4 @@
-//! Releasing the first bytes of an object.
+//! Releasing the first bytes of an object, or some in its middle.
 
 use crate::world::{DIRECTORY, FakeLog, World, disk as new_disk, owner, small};
 use highwater_disk::Disk;
@@ -30,6 +30,32 @@ fn trimmed_object_keeps_few_files() {
     let mut world = world.reopen().expect("sound");
     assert_eq!(world.store.status().files, status.files);
     world.check_payload();
+}
+
+/// A stream that keeps its start for a branch must not keep everything after it.
+#[test]
+fn object_with_a_growing_hole_keeps_few_files() {
+    let disk = new_disk(1);
+    let mut world = World::new(&disk, small());
+    world.append(1, 50_000);
+    for round in 1..=40 {
+        world.append(1, 300_000);
+        let checkpoint = world.begin();
+        world.release_range(1, 50_000 * 1000 / (300_000 * round) + 1..990);
+        let result = checkpoint.run(&*world.log);
+        world.end(result).expect("sound");
+    }
+    world.compact(u64::MAX).expect("sound");
+    world.check_payload();
+    let status = world.store.status();
+    assert!(status.stored_bytes < 3_000_000, "{status:?}");
+    world.log.free_all();
+    disk.power_loss();
+    let mut world = world.reopen().expect("sound");
+    assert_eq!((world.store.status().files, world.store.status().stored_bytes), (status.files, status.stored_bytes));
+    world.release(1, 500);
+    world.checkpoint().expect("sound");
+    world.reopen().expect("sound").check_payload();
 }
 
 #[test]

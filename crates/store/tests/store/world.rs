@@ -85,6 +85,7 @@ pub enum Command {
     Append { object: u64, start: u64, source: Location, within: Range<u32> },
     Remove { object: u64 },
     Release { object: u64, front: u64 },
+    ReleaseRange { object: u64, range: Range<u64> },
 }
 
 /// An object as the model sees it.
@@ -95,6 +96,8 @@ pub struct Modelled {
     pub end: u64,
     /// The object offset below which bytes were released.
     pub front: u64,
+    /// Later ranges that were released.
+    pub holes: Vec<Range<u64>>,
     /// Position of the last command on it.
     pub touched: u64,
     /// Distinguishes the bytes of objects that reuse a key.
@@ -102,6 +105,22 @@ pub struct Modelled {
 }
 
 impl Modelled {
+    /// The ranges that must be readable.
+    pub fn kept(&self) -> Vec<Range<u64>> {
+        let mut holes = self.holes.clone();
+        holes.sort_by_key(|hole| hole.start);
+        holes.push(self.end..self.end);
+        let mut kept = Vec::new();
+        let mut from = self.front;
+        for hole in holes {
+            if from < hole.start {
+                kept.push(from..hole.start);
+            }
+            from = from.max(hole.end);
+        }
+        kept
+    }
+
     pub fn state(&self) -> Bytes {
         format!("{}..{} from {} touched by {} {}", self.start, self.end, self.front, self.touched, "x".repeat(200))
             .into()
@@ -118,7 +137,14 @@ impl Model {
     fn apply(&mut self, position: u64, command: &Command) {
         match command {
             Command::Append { object, start, within, .. } => {
-                let fresh = || Modelled { start: *start, end: *start, front: *start, touched: 0, salt: position };
+                let fresh = || Modelled {
+                    start: *start,
+                    end: *start,
+                    front: *start,
+                    holes: Vec::new(),
+                    touched: 0,
+                    salt: position,
+                };
                 let modelled = self.objects.entry(*object).or_insert_with(fresh);
                 modelled.end += u64::from(within.end - within.start);
                 modelled.touched = position;
@@ -127,6 +153,11 @@ impl Model {
             Command::Release { object, front } => {
                 let modelled = self.objects.get_mut(object).expect("only of objects that are there");
                 (modelled.front, modelled.touched) = (modelled.front.max(*front), position);
+            }
+            Command::ReleaseRange { object, range } => {
+                let modelled = self.objects.get_mut(object).expect("only of objects that are there");
+                modelled.holes.push(range.clone());
+                modelled.touched = position;
             }
         }
     }
@@ -286,7 +317,10 @@ impl World {
 
     fn apply(&mut self, command: Command) {
         self.evict_some();
-        let (Command::Append { object, .. } | Command::Remove { object } | Command::Release { object, .. }) = &command;
+        let (Command::Append { object, .. }
+        | Command::Remove { object }
+        | Command::Release { object, .. }
+        | Command::ReleaseRange { object, .. }) = &command;
         self.dead |= self.warm(*object).is_err();
         if self.dead {
             return;
@@ -302,6 +336,10 @@ impl World {
             }
             Command::Release { object, front } => {
                 self.store.release_front(*object, *front);
+                self.changed.insert(*object);
+            }
+            Command::ReleaseRange { object, range } => {
+                self.store.release_range(*object, range.clone());
                 self.changed.insert(*object);
             }
         }
@@ -323,6 +361,14 @@ impl World {
 
     pub fn remove(&mut self, object: u64) {
         self.apply(Command::Remove { object });
+    }
+
+    /// Releases the bytes between two thousandths of an object, if it exists.
+    pub fn release_range(&mut self, object: u64, parts: Range<u64>) {
+        if let Some(modelled) = self.model.objects.get(&object) {
+            let at = |part| modelled.front + (modelled.end - modelled.front) * part / 1000;
+            self.apply(Command::ReleaseRange { object, range: at(parts.start)..at(parts.end) });
+        }
     }
 
     /// Releases `part` thousandths of an object's remaining bytes, if it exists.
@@ -412,12 +458,13 @@ impl World {
         self.evict_some();
         for (object, modelled) in &self.model.objects.clone() {
             self.warm(*object).expect("readable");
-            let mut at = modelled.front;
-            while at < modelled.end {
-                let bytes = match self.read(*object, at, 100_000) {
+            let mut unread = modelled.kept();
+            while let Some(Range { start: at, end }) = unread.pop() {
+                let bytes = match self.read(*object, at, (end - at).min(100_000)) {
                     // The error is transient, so retry.
                     Err(ReadError::Io { .. }) if retries > 0 => {
                         retries -= 1;
+                        unread.push(at..end);
                         continue;
                     }
                     answer => answer.expect("readable"),
@@ -425,10 +472,9 @@ impl World {
                 assert!(!bytes.is_empty(), "object {object} has bytes at {at}");
                 let expected = payload(object ^ modelled.salt << 8, at..at + bytes.len() as u64);
                 assert!(bytes == expected, "object {object} at {at}");
-                at += bytes.len() as u64;
+                unread.extend(Some(at + bytes.len() as u64..end).filter(|rest| !rest.is_empty()));
             }
-            assert_eq!(at, modelled.end, "object {object}");
-            assert!(self.store.plan_read(*object, at, 1).is_empty(), "nothing behind the end of {object}");
+            assert!(self.store.plan_read(*object, modelled.end, 1).is_empty(), "nothing behind the end of {object}");
         }
     }
 }

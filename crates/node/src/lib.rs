@@ -63,6 +63,7 @@ pub use api::{
 #[doc(hidden)]
 pub use compat::*;
 pub use data_dir::OpenError;
+pub use handle::fork::InheritedSnapshot;
 pub use handle::snapshots::{PartsCommit, SnapshotHasher};
 pub use handle::{Admission, Handle};
 pub use node::Node;

@@ -134,6 +134,7 @@ impl ClientRequest {
                     | Operation::Retain { .. }
                     | Operation::History { .. }
                     | Operation::Fork { .. }
+                    | Operation::Chunks { .. }
                     | Operation::Lead => format!("{operation:?}"),
                     Operation::Append(append) => match &append.producer {
                         Some(key) => format!("append {}/{}/{}", key.id, key.epoch, key.seq),

@@ -1,5 +1,6 @@
 //! The commands of the stream state machine.
 
+use crate::chunk::Change;
 use crate::fork::Step;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -54,7 +55,7 @@ pub enum Operation {
         /// The part's bytes.
         body: Bytes,
     },
-    /// Removes all staged parts that are not in a snapshot.
+    /// Removes all staged parts and chunks that no snapshot has used.
     DiscardParts {
         /// The expected incarnation.
         incarnation: Option<Incarnation>,
@@ -81,7 +82,16 @@ pub enum Operation {
     Fork {
         /// The step.
         step: Box<Step>,
-        /// The fork's first own bytes; empty except in a commit.
+        /// In a commit, the fork's first own bytes. In a staging step, its manifest. Otherwise empty.
+        body: Bytes,
+    },
+    /// Stores a chunk or publishes a manifest. Since peer protocol 5.
+    Chunks {
+        /// The expected incarnation.
+        incarnation: Option<Incarnation>,
+        /// The change.
+        change: Box<Change>,
+        /// The chunk or the manifest.
         body: Bytes,
     },
 }
@@ -218,6 +228,7 @@ impl Operation {
             | Self::Append(Append { body, .. })
             | Self::StagePart { body, .. }
             | Self::Fork { body, .. }
+            | Self::Chunks { body, .. }
             | Self::PublishSnapshot(PublishSnapshot { source: SnapshotSource::Body { body, .. }, .. }) => body,
             _ => &NONE,
         }
@@ -233,6 +244,7 @@ impl Operation {
             | Self::Delete { incarnation }
             | Self::StagePart { incarnation, .. }
             | Self::DiscardParts { incarnation }
+            | Self::Chunks { incarnation, .. }
             | Self::Retain { incarnation, .. } => *incarnation,
             Self::Touch { incarnation } | Self::Expire { incarnation } => Some(*incarnation),
             Self::History { .. } | Self::Lead | Self::Fork { .. } => None,

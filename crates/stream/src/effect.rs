@@ -54,6 +54,15 @@ pub enum Effect {
         /// The first offset that stays.
         offset: Offset,
     },
+    /// Neither the stream's readers nor its forks need these bytes, although a fork needs earlier ones.
+    Unneeded {
+        /// The stream's object.
+        object: u64,
+        /// The first of them.
+        start: Offset,
+        /// The offset after the last.
+        end: Offset,
+    },
     /// The stream's sliding expiry restarted.
     Touched {
         /// The stream's object.

@@ -3,7 +3,7 @@
 //! These types are stored in postcard form: add variants at the end, and reorder nothing.
 
 use crate::expiry::Expiry;
-use highwater_base::{Incarnation, Millis, Offset};
+use highwater_base::{Digest, Incarnation, Millis, Offset};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -77,6 +77,21 @@ pub enum Step {
     Release(ForkId),
     /// At the fork: removes the record of a fork whose hold was released.
     Forget(u64),
+    /// At the source: like `Hold`, and also keeps the chunks of its snapshot. Since peer protocol 5, as are the next two.
+    HoldChunks {
+        /// The pending fork.
+        fork: ForkId,
+        /// The fork offset.
+        offset: Offset,
+        /// The incarnation of the source in which that offset was computed.
+        incarnation: Incarnation,
+        /// The digest of the snapshot that the fork's manifest was derived from.
+        snapshot: Option<Digest>,
+    },
+    /// At the pending fork: stores the command's body as its manifest, under this random object key.
+    Stage(u64, Incarnation),
+    /// At the fork: like `Commit`, and the staged manifest becomes its snapshot, with this offset and digest.
+    CommitStaged(u64, Request, Grant, (Offset, Digest)),
 }
 
 /// A step and the path to send it to. It may be lost, delayed or repeated.

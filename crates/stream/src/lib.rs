@@ -8,6 +8,7 @@
 //! - [`command`]: commands and their encoding; [`outcome`], [`effect`]: results, rejections and effects on the store
 //! - [`machine`]: the streams of one group; `options`: its limits
 //! - `append`, `producer`: validation of appends, and producer deduplication and fencing
+//! - [`chunk`]: the parts that successive snapshots and forks share
 //! - [`fork`]: the steps that create and remove a fork
 //! - [`subscription`], [`tail`]: the state machine of all subscriptions, and what it observes of streams
 //! - [`usage`]: storage use per bucket
@@ -24,6 +25,7 @@
 //! Clocks, entropy or I/O. Commands carry the time and all random values.
 
 mod append;
+pub mod chunk;
 pub mod command;
 pub mod effect;
 mod expiry;

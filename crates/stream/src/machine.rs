@@ -16,6 +16,7 @@ use highwater_base::{Digest, Incarnation, Millis, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+mod chunk;
 mod eviction;
 mod expiry;
 mod fork;
@@ -28,7 +29,7 @@ mod snapshot;
 pub use eviction::Swept;
 pub use expiry::Due;
 pub use load::Loading;
-pub use lookup::{Holder, Listed, Summary};
+pub use lookup::{Family, Holder, Listed, Summary};
 pub use residence::Resident;
 
 use residence::Residence;
@@ -133,6 +134,9 @@ impl Machine {
             Operation::History { nonce } => Ok(self.begin_history(*nonce)),
             Operation::Lead => Ok(self.lead(at)),
             Operation::Fork { step, body } => self.fork(path, at, step, body.len() as u64),
+            Operation::Chunks { incarnation, change, body } => {
+                self.change_chunks((path, *incarnation), at, change, body.len() as u64)
+            }
         };
         match done {
             Ok((outcome, effects)) => Applied { result: Ok(outcome), effects },

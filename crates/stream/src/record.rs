@@ -17,6 +17,8 @@ const KIND_PART: u8 = 2;
 const KIND_NAME: u8 = 3;
 /// A stream that is a fork or has forks.
 const KIND_LINKED: u8 = 4;
+/// A stream that has chunks, or holds them for forks.
+const KIND_CHUNKED: u8 = 5;
 
 /// The bit that distinguishes name keys from object keys.
 const NAME: u64 = 1 << 63;
@@ -59,9 +61,14 @@ fn begun(kind: u8) -> Writer {
 }
 
 pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
-    let mut w = begun(if stream.lineage().is_some() { KIND_LINKED } else { KIND_STREAM });
-    if let Some(lineage) = stream.lineage() {
-        w.bytes(&wire::encode(&[], lineage));
+    let (kind, prefix) = match (stream.lineage(), stream.chunks()) {
+        (lineage, Some(chunks)) => (KIND_CHUNKED, Some(wire::encode(&[], &(lineage, chunks)))),
+        (Some(lineage), None) => (KIND_LINKED, Some(wire::encode(&[], lineage))),
+        (None, None) => (KIND_STREAM, None),
+    };
+    let mut w = begun(kind);
+    if let Some(prefix) = prefix {
+        w.bytes(&prefix);
     }
     state::encode(&mut w, stream);
     w.into_vec().into()
@@ -92,10 +99,14 @@ impl Record {
         }
         let kind = r.u8()?;
         let decoded = match kind {
-            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r, None)?)),
+            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r, None, None)?)),
             KIND_LINKED => {
                 let lineage = take_postcard(&mut r)?;
-                Self::Stream(Box::new(state::decode(&mut r, Some(lineage))?))
+                Self::Stream(Box::new(state::decode(&mut r, Some(lineage), None)?))
+            }
+            KIND_CHUNKED => {
+                let (lineage, chunks) = take_postcard(&mut r)?;
+                Self::Stream(Box::new(state::decode(&mut r, lineage, Some(chunks))?))
             }
             KIND_PART => Self::Part(r.u64()?),
             KIND_NAME => Self::Name(take_objects(&mut r)?),

@@ -1,5 +1,6 @@
 //! The in-memory state of one stream.
 
+use crate::chunk::Chunks;
 use crate::command::Expiry;
 use crate::fork::{Lineage, Origin, Phase};
 use crate::history::Group;
@@ -9,6 +10,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Millis, Offset};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 mod codec;
@@ -87,6 +89,7 @@ pub(crate) struct Extras {
     /// The highest epoch among the producers that were forgotten.
     pub floor: Option<u64>,
     pub lineage: Option<Box<Lineage>>,
+    pub chunks: Option<Box<Chunks>>,
 }
 
 /// When a stream expires.
@@ -126,6 +129,7 @@ const STREAM_BYTES: usize = size_of::<Stream>() + 64;
 const PRODUCER_BYTES: usize = size_of::<crate::producer::Producer>() + 48;
 const PART_BYTES: usize = size_of::<SnapshotPart>();
 const STAGED_BYTES: usize = 40;
+const CHUNK_BYTES: usize = 96;
 /// A hold with a typical path.
 const HOLD_BYTES: usize = 128;
 
@@ -210,6 +214,27 @@ impl Stream {
             .max(own)
     }
 
+    /// The ranges between [`Self::stored_from`] and the retained offset that no fork holds.
+    ///
+    /// Only a stream with a branch gives them up, because every node then supports holes in an object.
+    pub fn holes(&self) -> Vec<Range<Offset>> {
+        if self.chunks().is_none_or(|chunks| chunks.holds() == 0) {
+            return Vec::new();
+        }
+        let holds = self.lineage().into_iter().flat_map(|lineage| lineage.holds.values());
+        let mut needed = Vec::from_iter(holds.map(|held| (held.start, held.end)).chain([(self.retained, self.next)]));
+        needed.sort_unstable();
+        let mut holes = Vec::new();
+        let mut covered = self.stored_from();
+        for (start, end) in needed {
+            if covered < start {
+                holes.push(covered..start);
+            }
+            covered = covered.max(end);
+        }
+        holes
+    }
+
     /// Whether `asked` matches the content type, either exactly or by type and subtype.
     ///
     /// Browsers add a charset to text, so plain requests match by type and subtype. Both values are normalised.
@@ -275,15 +300,32 @@ impl Stream {
         self.extras.iter().flat_map(|extras| &extras.staged).map(|(object, staged)| (*object, *staged))
     }
 
-    /// Its staged and snapshot parts.
+    pub fn chunks(&self) -> Option<&Chunks> {
+        self.extras.as_deref()?.chunks.as_deref()
+    }
+
+    pub fn chunks_mut(&mut self) -> &mut Chunks {
+        self.extras_mut().chunks.get_or_insert_default()
+    }
+
+    /// All objects that it owns besides itself.
     pub fn parts(&self) -> impl Iterator<Item = SnapshotPart> {
+        let chunks = self.chunks().into_iter().flat_map(|chunks| chunks.stored.values());
+        let chunks = chunks.map(|chunk| SnapshotPart { object: chunk.object, length: chunk.length.into() });
+        self.unshared_parts().chain(chunks)
+    }
+
+    /// Its staged and snapshot parts, which no fork reads.
+    pub fn unshared_parts(&self) -> impl Iterator<Item = SnapshotPart> {
         let staged = self.staged().map(|(object, staged)| SnapshotPart { object, length: staged.length });
         self.snapshot().into_iter().flat_map(|snapshot| snapshot.parts.iter().copied()).chain(staged)
     }
 
-    /// Its total size: retained bytes, snapshot and staged parts.
+    /// Its total size: retained bytes, snapshot, staged parts and chunks.
     pub fn held_bytes(&self) -> u64 {
-        self.next.since(self.stored_from()) + self.parts().map(|part| part.length).sum::<u64>()
+        let hole_bytes: u64 = self.holes().iter().map(|hole| hole.end.since(hole.start)).sum();
+        self.next.since(self.stored_from()).saturating_sub(hole_bytes)
+            + self.parts().map(|part| part.length).sum::<u64>()
     }
 
     pub fn stream_seq(&self) -> Option<&str> {
@@ -307,7 +349,9 @@ impl Stream {
             let parts = extras.snapshot.as_ref().map_or(0, |snapshot| 64 + PART_BYTES * snapshot.parts.len());
             let seq = extras.stream_seq.as_deref().map_or(0, str::len);
             let lineage = extras.lineage.as_ref().map_or(0, |lineage| HOLD_BYTES * (1 + lineage.holds.len()));
-            size_of::<Extras>() + parts + lineage + STAGED_BYTES * extras.staged.len() + seq
+            let chunks =
+                self.chunks().map_or(0, |chunks| CHUNK_BYTES * chunks.stored.len() + HOLD_BYTES * chunks.holds());
+            size_of::<Extras>() + parts + chunks + lineage + STAGED_BYTES * extras.staged.len() + seq
         });
         let bytes = STREAM_BYTES + self.path.len() + extras + PRODUCER_BYTES * self.producers.len();
         u32::try_from(bytes).unwrap_or(u32::MAX)
@@ -321,6 +365,7 @@ impl Stream {
     pub fn tidy(&mut self) {
         if let Some(extras) = &mut self.extras {
             extras.lineage.take_if(|lineage| **lineage == Lineage::default());
+            extras.chunks.take_if(|chunks| chunks.is_empty());
         }
         if self.extras.as_deref().is_some_and(|extras| *extras == Extras::default()) {
             self.extras = None;

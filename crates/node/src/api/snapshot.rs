@@ -2,7 +2,9 @@
 
 use highwater_base::{GroupId, Incarnation, Offset};
 use highwater_store::ReadPlan;
+use highwater_stream::chunk::ChunkId;
 use highwater_stream::fork::{ForkId, Layer};
+use highwater_stream::machine::Family;
 use highwater_stream::tail::{Position, Tail};
 use highwater_stream::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope};
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,12 @@ pub enum SnapshotAbout {
     SourceOf(ForkId),
     /// The stream's extent. The group records its changes from then on.
     Tail,
+    /// The stream's own chunks. Since version 5, as are the next two.
+    Chunks,
+    /// One chunk, for the stream itself or for a fork of it.
+    Chunk(ChunkId, Option<ForkId>),
+    /// The stream's source and forks.
+    Family,
 }
 
 /// The reply to each kind of snapshot query.
@@ -46,6 +54,12 @@ pub enum SnapshotAnswer {
     SourceOf(Layer),
     /// The extent at this position, if there is a stream.
     Tail(Position, Option<Tail>),
+    /// Their IDs, in order.
+    Chunks(Vec<ChunkId>),
+    /// The chunk if the stream stores it, and the stream.
+    Chunk(Option<SnapshotPart>, Layer),
+    /// The relatives.
+    Family(Family),
 }
 
 /// The location of an object's bytes.

@@ -1,10 +1,12 @@
 //! Carries the steps of [`highwater_stream::fork`] between the groups of a fork and its source.
 
+use super::snapshots::SnapshotHasher;
 use super::{Admission, Handle};
 use crate::api::json;
 use crate::api::{ReadRequest, Unavailable, WriteAnswer};
 use bytes::Bytes;
-use highwater_base::{Incarnation, Offset};
+use highwater_base::{Digest, Incarnation, Offset};
+use highwater_stream::chunk::MANIFEST_CONTENT_TYPE;
 use highwater_stream::fork::{Cleanup, ForkId, Grant, Progress, Request, Step};
 use highwater_stream::{ForkError, Operation, Outcome, ReadFrom, Refusal};
 use std::time::Duration;
@@ -19,6 +21,19 @@ const CLEANUPS_MAX: usize = 256;
 /// Bytes read at a time while JSON messages are counted.
 const SCAN_BYTES: u64 = 256 << 10;
 
+/// The snapshot of a new fork, which refers to chunks of its source.
+#[derive(Debug, Clone)]
+pub struct InheritedSnapshot {
+    /// The incarnation of the source in which the fork offset was computed.
+    pub incarnation: Incarnation,
+    /// The digest of the source's snapshot whose chunks it needs.
+    pub derived_from: Option<Digest>,
+    /// Its offset.
+    pub offset: Offset,
+    /// Its bytes.
+    pub manifest: Bytes,
+}
+
 impl Handle {
     /// Creates a fork at `path`, or finds one with the same settings. `body` follows the inherited bytes.
     /// # Errors
@@ -30,14 +45,31 @@ impl Handle {
         body: Bytes,
         admission: Admission,
     ) -> Result<WriteAnswer, Unavailable> {
+        self.fork_with(path, request, None, body, admission).await
+    }
+
+    /// Like [`Self::fork`]. With a snapshot, the request must have an anchor, and [`Self::supports_chunks`] must hold.
+    /// The result is `SnapshotConflict` if the source's snapshot has been replaced.
+    /// # Errors
+    /// As [`Self::fork`].
+    pub async fn fork_with(
+        &self,
+        path: String,
+        request: Request,
+        snapshot: Option<InheritedSnapshot>,
+        body: Bytes,
+        admission: Admission,
+    ) -> Result<WriteAnswer, Unavailable> {
         let begun = self.write(path.clone(), Step::Begin(self.issue_incarnation(), request.clone()).into()).await?;
         let Ok(Outcome::Fork(Progress::Pending(object))) = begun.result else { return Ok(begun) };
         let rollback = (path.clone(), Step::Resolve(object, request.source.clone()));
-        let answer = match self.hold(ForkId { path: path.clone(), object }, &request).await {
-            Ok(Ok(grant)) => {
-                let step = Box::new(Step::Commit(object, request, grant));
-                self.write_admitted(path, Operation::Fork { step, body }, admission).await
-            }
+        let fork = ForkId { path: path.clone(), object };
+        let commit = match snapshot {
+            Some(snapshot) => self.prepare_with_snapshot(fork, request, snapshot).await,
+            None => self.prepare(fork, request).await,
+        };
+        let answer = match commit {
+            Ok(Ok(step)) => self.write_admitted(path, Operation::Fork { step: Box::new(step), body }, admission).await,
             Ok(Err(rejection)) => Ok(WriteAnswer { result: Err(about_source(rejection)), ..begun }),
             Err(why) => Err(why),
         };
@@ -47,7 +79,8 @@ impl Handle {
         answer
     }
 
-    async fn hold(&self, fork: ForkId, request: &Request) -> Result<Result<Grant, Refusal>, Unavailable> {
+    /// Takes the hold, and returns the step that commits the fork.
+    async fn prepare(&self, fork: ForkId, request: Request) -> Result<Result<Step, Refusal>, Unavailable> {
         let resolved = match request.anchor {
             Some(anchor) => self.fork_offset(&request.source, anchor).await?.map(Some),
             None => Ok(None),
@@ -56,8 +89,32 @@ impl Handle {
             Ok(resolved) => resolved.unzip(),
             Err(rejection) => return Ok(Err(rejection)),
         };
+        let object = fork.object;
         let step = Step::Hold { fork, offset, incarnation, content_type: request.content_type.clone() };
-        match self.write(request.source.clone(), step.into()).await?.result {
+        Ok(self.hold(&request.source, step).await?.map(|grant| Step::Commit(object, request, grant)))
+    }
+
+    async fn prepare_with_snapshot(
+        &self,
+        fork: ForkId,
+        request: Request,
+        InheritedSnapshot { incarnation, derived_from, offset, manifest }: InheritedSnapshot,
+    ) -> Result<Result<Step, Refusal>, Unavailable> {
+        let fork_offset = request.anchor.unwrap_or_default().0;
+        let hold = Step::HoldChunks { fork: fork.clone(), offset: fork_offset, incarnation, snapshot: derived_from };
+        let grant = match self.hold(&request.source, hold).await? {
+            Ok(grant) => grant,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        let mut hasher = SnapshotHasher::new(MANIFEST_CONTENT_TYPE);
+        hasher.update(&manifest);
+        let step = Box::new(Step::Stage(fork.object, self.issue_incarnation()));
+        let staged = self.write(fork.path, Operation::Fork { step, body: manifest }).await?;
+        Ok(staged.result.map(|_| Step::CommitStaged(fork.object, request, grant, (offset, hasher.finish()))))
+    }
+
+    async fn hold(&self, source: &str, step: Step) -> Result<Result<Grant, Refusal>, Unavailable> {
+        match self.write(source.to_owned(), step.into()).await?.result {
             Ok(Outcome::Fork(Progress::Held(grant))) => Ok(Ok(grant)),
             Ok(other) => Err(Unavailable::Internal(format!("unexpected result of a hold: {other:?}"))),
             Err(rejection) => Ok(Err(rejection)),

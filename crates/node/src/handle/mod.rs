@@ -1,7 +1,8 @@
 //! The front ends' interface to a node.
 
+mod chunks;
 pub mod cluster;
-mod fork;
+pub(crate) mod fork;
 pub(crate) mod forward;
 mod inherited;
 mod limits;

@@ -256,6 +256,6 @@ async fn hashed(mut hasher: SnapshotHasher, bytes: Bytes) -> Result<SnapshotHash
 }
 
 /// The error for a reply of the wrong kind, which the core never sends.
-fn other_kind() -> Unavailable {
+pub(super) fn other_kind() -> Unavailable {
     Unavailable::Internal("internal error: unexpected reply type".to_owned())
 }

@@ -1,17 +1,21 @@
 //! Forks are created and deleted by drivers that stall, die and repeat themselves, on top of the cluster's faults.
 //!
-//! At the end every surviving fork must read back whole, and deleting all streams must leave no record.
+//! At the end every surviving fork must read back whole, with every chunk of its snapshot, and deleting all streams
+//! must leave no record.
 
+use super::manifests::Manifests;
 use super::streams::read;
 use super::world::{Cluster, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
-use highwater_base::{Incarnation, Millis, Offset, Random as _};
+use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
 use highwater_node::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
-use highwater_stream::fork::{ForkId, Layer, Progress, Request, Step};
+use highwater_stream::chunk::chunk_id;
+use highwater_stream::fork::{ForkId, Grant, Layer, Progress, Request, Step};
 use highwater_stream::{Create, ForkError, Operation, Outcome, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// Few enough that paths are reused while their cleanup is in flight.
 const PATHS: u64 = 64;
@@ -34,6 +38,20 @@ pub struct Forks {
     outbox: Vec<(u64, Option<u64>, String, Operation)>,
     in_flight: BTreeMap<u64, u64>,
     stopped: bool,
+    /// If set, streams take snapshots, and forks inherit them.
+    manifests: Option<Manifests>,
+    /// Forks that will inherit a snapshot: those that are pending, and the grants of those that have a hold.
+    begun: BTreeSet<u64>,
+    grants: BTreeMap<u64, Grant>,
+}
+
+/// The fork workload with snapshots.
+pub struct Branches(Forks);
+
+impl Default for Branches {
+    fn default() -> Self {
+        Self(Forks { manifests: Some(Manifests::default()), ..Forks::default() })
+    }
 }
 
 fn write(token: u64, path: &str, operation: Operation) -> Input<u64> {
@@ -84,6 +102,119 @@ impl Forks {
         self.planned.insert(object, Planned { path, source: chosen, bytes });
     }
 
+    fn start_snapshot(&mut self, cluster: &mut Cluster) {
+        let Some(manifests) = &mut self.manifests else { return };
+        let Some(stream) = cluster.pick(Vec::from_iter(self.alive.iter().copied())) else { return };
+        let operation = manifests.begin(stream, &mut cluster.random);
+        self.post(cluster, Some(stream), &self.planned[&stream].path.clone(), operation);
+    }
+
+    /// Takes the next step of a snapshot, or of a fork that inherits one. Returns whether the result was of such a step.
+    fn continue_snapshot(&mut self, cluster: &mut Cluster, object: u64, result: &Result<Outcome, Refusal>) -> bool {
+        let Some(manifests) = &mut self.manifests else { return false };
+        let Planned { path, source, bytes } = self.planned[&object].clone();
+        match (result, source) {
+            (Ok(Outcome::PartStaged { .. }), _) => {
+                let publish = manifests.publish(object, &mut cluster.random);
+                self.post(cluster, Some(object), &path, publish);
+            }
+            (Ok(Outcome::Published { snapshot, .. }), _) => {
+                cluster.trace.count(if snapshot.offset == Offset(0) { "manifest published" } else { "whole snapshot" });
+                manifests.latest.insert(object, snapshot.digest);
+            }
+            (Err(Refusal::SnapshotConflict { latest, incarnation }), _) => {
+                cluster.trace.count("stale snapshot rejected");
+                manifests.latest.extend(latest.map(|latest| (incarnation.get(), latest.digest)));
+            }
+            // The first such result is that of Begin, and the second that of Stage.
+            (Ok(Outcome::Fork(Progress::Pending(_))), Some(source)) if self.begun.insert(object) => {
+                let snapshot = manifests.latest.get(&source).copied();
+                manifests.latest.insert(object, snapshot.unwrap_or(Digest::of(b"none")));
+                let offset = Offset(bytes.len() as u64 - 8);
+                let incarnation = Incarnation::new(source).expect("it was issued");
+                let step = Step::HoldChunks { fork: ForkId { path, object }, offset, incarnation, snapshot };
+                self.post(cluster, Some(object), &self.request(source).source, step.into());
+            }
+            (Ok(Outcome::Fork(Progress::Held(grant))), _) => {
+                self.grants.insert(object, grant.clone());
+                let step = Box::new(Step::Stage(object, Incarnation::issue(&mut cluster.random)));
+                self.post(cluster, Some(object), &path, Operation::Fork { step, body: own_bytes(object) });
+            }
+            (Ok(Outcome::Fork(Progress::Pending(_))), Some(source)) => {
+                let head = (Offset(0), manifests.latest[&object]);
+                let step =
+                    Box::new(Step::CommitStaged(object, self.request(source), self.grants[&object].clone(), head));
+                self.post(cluster, Some(object), &path, Operation::Fork { step, body: own_bytes(object) });
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn query(
+        &mut self,
+        cluster: &mut Cluster,
+        path: &str,
+        about: SnapshotAbout,
+    ) -> Result<Option<SnapshotAnswer>, Violation> {
+        let question = SnapshotQuestion { path: path.to_owned(), incarnation: None, about };
+        cluster.call(
+            self,
+            group_of(path, GROUPS).0,
+            |token| Input::Snapshot { token, question: question.clone() },
+            |_, answer| match answer {
+                Answer::Snapshot(found) => found.ok().map(Result::ok),
+                _ => None,
+            },
+        )
+    }
+
+    fn read_object(
+        &mut self,
+        cluster: &mut Cluster,
+        path: &str,
+        object: u64,
+        range: Range<u64>,
+    ) -> Result<Vec<u8>, Violation> {
+        cluster.call(
+            self,
+            group_of(path, GROUPS).0,
+            |token| Input::Locate { token, path: path.to_owned(), object, range: range.clone() },
+            |solo, answer| match answer {
+                Answer::Located(Ok(located)) => solo.fetch_object(&located).ok().map(Vec::from),
+                _ => None,
+            },
+        )
+    }
+
+    /// Reads each chunk of a stream's manifest, from the stream or through the holds of its ancestors.
+    fn verify_chunks(&mut self, cluster: &mut Cluster, path: &str) -> Checked {
+        let Some(SnapshotAnswer::Latest(scope)) = self.query(cluster, path, SnapshotAbout::Latest(Offset(0)))? else {
+            return Ok(());
+        };
+        let chunks = self.manifests.as_ref().map(|manifests| manifests.chunks(Some(scope.head.digest)));
+        for chunk in chunks.unwrap_or_default() {
+            let lost = || Invariant::AcknowledgedIsThere.broken(format!("{path} lost the chunk {chunk:?}"));
+            let mut holder = path.to_owned();
+            let mut fork = None;
+            let part = loop {
+                match self.query(cluster, &holder, SnapshotAbout::Chunk(chunk_id(&chunk), fork))? {
+                    Some(SnapshotAnswer::Chunk(Some(part), _)) => break part,
+                    Some(SnapshotAnswer::Chunk(None, Layer { object, origin: Some(origin) })) => {
+                        cluster.trace.count("inherited chunk read");
+                        fork = Some(ForkId { path: holder, object });
+                        holder = origin.source;
+                    }
+                    _ => return Err(lost()),
+                }
+            };
+            if self.read_object(cluster, &holder, part.object, 0..part.length)? != chunk {
+                return Err(lost());
+            }
+        }
+        Ok(())
+    }
+
     /// The first `end` bytes of a stream, through the holds of its ancestors.
     fn fetch(
         &mut self,
@@ -95,32 +226,14 @@ impl Forks {
         let mut bytes = Vec::new();
         if let Some(origin) = origin {
             let about = SnapshotAbout::SourceOf(ForkId { path: path.to_owned(), object });
-            let question = SnapshotQuestion { path: origin.source.clone(), incarnation: None, about };
-            let source = cluster.call(
-                self,
-                group_of(&origin.source, GROUPS).0,
-                |token| Input::Snapshot { token, question: question.clone() },
-                |_, answer| match answer {
-                    Answer::Snapshot(found) => found.ok(),
-                    _ => None,
-                },
-            )?;
-            let Ok(SnapshotAnswer::SourceOf(layer)) = source else {
+            let Some(SnapshotAnswer::SourceOf(layer)) = self.query(cluster, &origin.source, about)? else {
                 return Err(Invariant::AcknowledgedIsThere.broken(format!("{path} lost its source")));
             };
             bytes = self.fetch(cluster, &origin.source, layer, end.min(origin.offset.0))?;
             cluster.trace.count("inherited bytes read");
         }
         let from = bytes.len() as u64;
-        bytes.extend(cluster.call(
-            self,
-            group_of(path, GROUPS).0,
-            |token| Input::Locate { token, path: path.to_owned(), object, range: from..end },
-            |solo, answer| match answer {
-                Answer::Located(Ok(located)) => solo.fetch_object(&located).ok(),
-                _ => None,
-            },
-        )?);
+        bytes.extend(self.read_object(cluster, path, object, from..end)?);
         Ok(bytes)
     }
 
@@ -144,6 +257,9 @@ impl Forks {
         hold(Invariant::AcknowledgedIsThere, bytes == self.planned[&object].bytes, || {
             format!("{path} reads {bytes:?}")
         })?;
+        if self.manifests.is_some() {
+            self.verify_chunks(cluster, path)?;
+        }
         self.alive.remove(&object);
         let delete = |token| write(token, path, Operation::Delete { incarnation: None });
         cluster.call(self, group, delete, |_, answer| matches!(answer, Answer::Write(Ok(_))).then_some(()))
@@ -159,6 +275,9 @@ impl Workload for Forks {
         if !self.stopped && cluster.chance(25) {
             self.start(cluster);
         }
+        if !self.stopped && self.manifests.is_some() && cluster.chance(50) {
+            self.start_snapshot(cluster);
+        }
         let now = cluster.now();
         for (_, stream, path, operation) in self.outbox.extract_if(.., |(at, ..)| *at <= now || self.stopped) {
             if let Some(node) = cluster.leader(group_of(&path, GROUPS).0) {
@@ -172,6 +291,9 @@ impl Workload for Forks {
     fn response(&mut self, cluster: &mut Cluster, _: u64, token: u64, answer: Answer) -> Checked {
         let stream = self.in_flight.remove(&token).map(|object| (object, self.planned[&object].clone()));
         let Answer::Write(Ok(written)) = answer else { return Ok(()) };
+        if stream.as_ref().is_some_and(|(object, _)| self.continue_snapshot(cluster, *object, &written.result)) {
+            return Ok(());
+        }
         match (written.result, stream) {
             (Ok(Outcome::Fork(Progress::Cleanup(steps))), _) => {
                 steps.into_iter().for_each(|(path, step)| self.post(cluster, None, &path, step.into()))
@@ -211,5 +333,19 @@ impl Workload for Forks {
             cluster.run_for(1_000, self)?;
         }
         Err(Invariant::Heals.broken("records of deleted forks or sources remain".to_owned()))
+    }
+}
+
+impl Workload for Branches {
+    fn act(&mut self, cluster: &mut Cluster) -> Checked {
+        self.0.act(cluster)
+    }
+
+    fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
+        self.0.response(cluster, node, token, answer)
+    }
+
+    fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        self.0.finish(cluster)
     }
 }

@@ -8,6 +8,7 @@ mod faults;
 mod forks;
 mod growth;
 mod impairments;
+mod manifests;
 mod operations;
 mod queues;
 mod recovery;
@@ -16,7 +17,7 @@ mod snapshot;
 mod streams;
 mod world;
 
-pub use forks::Forks;
+pub use forks::{Branches, Forks};
 pub use queues::Queues;
 pub use streams::Streams;
 pub use world::{Cluster, Workload};

@@ -5,8 +5,8 @@ use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
-    Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations, run_recovery,
-    run_rollback, run_rotation,
+    Branches, Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations,
+    run_recovery, run_rollback, run_rotation,
 };
 use std::collections::BTreeMap;
 
@@ -82,6 +82,12 @@ fn random_faults_neither_break_nor_leak_a_fork() {
         24,
         &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
     );
+}
+
+#[test]
+fn random_faults_neither_lose_nor_leak_a_chunk() {
+    let expected = ["manifest published", "whole snapshot", "stale snapshot rejected", "inherited chunk read"];
+    explore(run::<Branches>, 8, &[&expected[..], &["power cut", "process killed", "deleted source kept"]].concat());
 }
 
 #[test]

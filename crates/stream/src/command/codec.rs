@@ -23,6 +23,7 @@ const KIND_RETAIN: u8 = 9;
 const KIND_HISTORY: u8 = 10;
 const KIND_LEAD: u8 = 11;
 const KIND_FORK: u8 = 12;
+const KIND_CHUNKS: u8 = 13;
 
 const SOURCE_BODY: u8 = 1;
 const SOURCE_PARTS: u8 = 2;
@@ -123,6 +124,9 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
         Operation::Fork { step, body } => {
             w.u8(KIND_FORK).bytes(&wire::encode(&[], step)).bytes(body);
         }
+        Operation::Chunks { incarnation, change, body } => {
+            w.u8(KIND_CHUNKS).option(*incarnation, put_incarnation).bytes(&wire::encode(&[], change)).bytes(body);
+        }
         Operation::Lead => {
             w.u8(KIND_LEAD);
         }
@@ -161,6 +165,9 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
         KIND_RETAIN => Operation::Retain { incarnation: r.option(take_incarnation)?, offset: Offset(r.u64()?) },
         KIND_HISTORY => Operation::History { nonce: r.u64()? },
         KIND_LEAD => Operation::Lead,
+        KIND_CHUNKS => {
+            Operation::Chunks { incarnation: r.option(take_incarnation)?, change: take_postcard(r)?, body: r.bytes()? }
+        }
         KIND_FORK => Operation::Fork { step: take_postcard(r)?, body: r.bytes()? },
         _ => return Err(DecodeError::Invalid("operation")),
     })

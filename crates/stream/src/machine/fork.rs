@@ -1,12 +1,14 @@
 //! Forks: each group's side of the protocol in [`crate::fork`].
 
+use super::chunk::set_manifest;
 use super::{Done, Machine};
 use crate::append::check_incarnation;
+use crate::chunk::Chunks;
 use crate::effect::Effect;
 use crate::fork::{Cleanup, DEPTH_MAX, FORKS_MAX, ForkId, Grant, Layer, Origin, Phase, Progress, Request, Step};
-use crate::outcome::{ForkError, Outcome, Refusal};
+use crate::outcome::{ForkError, Outcome, Refusal, SnapshotHead, SnapshotPart};
 use crate::record::name_key;
-use crate::state::{Extras, Lifetime, Stream};
+use crate::state::{Extras, Lifetime, Staged, Stream};
 use highwater_base::{Incarnation, Millis, Offset};
 
 /// How long a fork may stay pending, and the first delay before a source audits its holds. Several elections fit in it.
@@ -44,7 +46,7 @@ impl Machine {
     }
 
     pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Done, Refusal> {
-        if let Step::Begin(_, request) | Step::Commit(_, request, _) = step
+        if let Step::Begin(_, request) | Step::Commit(_, request, _) | Step::CommitStaged(_, request, ..) = step
             && let Some(matched) = self.existing_fork(path, at, request)?
         {
             return Ok((matched, Vec::new()));
@@ -53,16 +55,24 @@ impl Machine {
             Step::Begin(drawn, request) => Ok(self.begin_fork(path, at, *drawn, request)),
             Step::Hold { fork, offset, incarnation, content_type } => {
                 let (object, grant) = self.grant(path, at, *offset, *incarnation, content_type.as_deref())?;
-                let hold =
-                    |stream: &mut Stream| _ = stream.lineage_mut().holds.insert(fork.clone(), grant.range.clone());
-                if self.source_of(path, fork).is_ok() {
-                    // A repeat must not narrow the range that was promised.
-                    return Err(ForkError::Aborted.into());
-                }
-                let effects = self.update(object, at, hold);
-                Ok((Outcome::Fork(Progress::Held(grant)), effects))
+                self.hold(path, at, object, (fork, grant))
             }
-            Step::Commit(object, request, grant) => self.commit_fork(path, at, *object, (request, grant), length),
+            Step::HoldChunks { fork, offset, incarnation, snapshot } => {
+                let (object, grant) = self.grant(path, at, Some(*offset), Some(*incarnation), None)?;
+                let latest = self.streams[&object].snapshot().map(|snapshot| snapshot.head);
+                if latest.map(|latest| latest.digest) != *snapshot {
+                    return Err(Refusal::SnapshotConflict { latest, incarnation: *incarnation });
+                }
+                let (held, mut effects) = self.hold(path, at, object, (fork, grant))?;
+                effects.extend(self.update(object, at, |stream| stream.chunks_mut().hold(fork.clone())));
+                Ok((held, effects))
+            }
+            Step::Stage(object, drawn) => self.stage_manifest(path, at, (*object, *drawn), length),
+            Step::Commit(object, request, grant) => self.commit_fork(path, at, *object, (request, grant, None), length),
+            Step::CommitStaged(object, request, grant, (offset, digest)) => {
+                let head = SnapshotHead { offset: *offset, digest: *digest };
+                self.commit_fork(path, at, *object, (request, grant, Some(head)), length)
+            }
             Step::Resolve(object, source) => {
                 let effects = match self.phase_of(path, *object) {
                     Some(Phase::Live | Phase::Deleted) => return Ok((then([]), Vec::new())),
@@ -149,17 +159,55 @@ impl Machine {
         }
     }
 
+    fn hold(&mut self, path: &str, at: Millis, object: u64, (fork, grant): (&ForkId, Grant)) -> Result<Done, Refusal> {
+        if self.source_of(path, fork).is_ok() {
+            // A repeat must not narrow the range that was promised.
+            return Err(ForkError::Aborted.into());
+        }
+        let effects = self.update(object, at, |stream| {
+            stream.lineage_mut().holds.insert(fork.clone(), grant.range.clone());
+        });
+        Ok((Outcome::Fork(Progress::Held(grant)), effects))
+    }
+
+    fn stage_manifest(
+        &mut self,
+        path: &str,
+        at: Millis,
+        (object, drawn): (u64, Incarnation),
+        length: u64,
+    ) -> Result<Done, Refusal> {
+        if self.phase_of(path, object) != Some(Phase::Pending) || self.streams[&object].staged().next().is_some() {
+            return Err(ForkError::Aborted.into());
+        }
+        let part = self.unused(drawn).get();
+        self.keep_part(part, object);
+        let mut effects = self.update(object, at, |stream| {
+            stream.extras_mut().staged.insert(part, Staged { length, at });
+        });
+        effects.push(Effect::Part { object: part, length });
+        Ok((Outcome::Fork(Progress::Pending(object)), effects))
+    }
+
     fn commit_fork(
         &mut self,
         path: &str,
         at: Millis,
         object: u64,
-        (request, grant): (&Request, &Grant),
+        (request, grant, snapshot): (&Request, &Grant, Option<SnapshotHead>),
         length: u64,
     ) -> Result<Done, Refusal> {
         if self.phase_of(path, object) != Some(Phase::Pending) {
             return Err(ForkError::Aborted.into());
         }
+        let manifest = match (snapshot, self.streams[&object].staged().next()) {
+            (None, None) => None,
+            // The source's retention may have passed the manifest before the hold arrived.
+            (Some(head), Some((part, staged))) if (grant.range.start..=grant.range.end).contains(&head.offset) => {
+                Some((head, SnapshotPart { object: part, length: staged.length }))
+            }
+            _ => return Err(ForkError::Aborted.into()),
+        };
         let (mut effects, offset) = (self.free_path(path, at)?, grant.range.end);
         let mut fork = Stream::new(path, self.streams[&object].incarnation, &grant.content_type, self.group.events);
         (fork.retained, fork.next, fork.closed) =
@@ -167,6 +215,9 @@ impl Machine {
         fork.extras_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::begun(expiry, at));
         let anchor = request.anchor.unwrap_or((offset, 0));
         fork.lineage_mut().origin = Some(Origin { source: request.source.clone(), offset, anchor, depth: grant.depth });
+        if let Some((head, part)) = manifest {
+            set_manifest(&mut fork, head, part);
+        }
         let outcome = Outcome::Created(self.created(&fork));
         // The object has no bytes yet, so there are none to release.
         self.update(object, at, |pending| *pending = fork);
@@ -178,6 +229,7 @@ impl Machine {
         let (mut steps, mut effects) = (vec![(fork.path.clone(), Step::Forget(fork.object))], Vec::new());
         if let Ok(Layer { object, .. }) = self.source_of(path, fork) {
             effects = self.update(object, at, |stream| _ = stream.lineage_mut().holds.remove(fork));
+            effects.extend(self.collect_chunks(object, at, |chunks| chunks.release(fork)));
             if self.streams[&object].phase() == Phase::Deleted {
                 effects.extend(self.retire(object, at));
                 steps.extend(self.release_step(object));
@@ -194,13 +246,15 @@ impl Machine {
             (0, Some(_)) => Phase::Dropped,
             _ => Phase::Deleted,
         };
-        let parts = Vec::from_iter(stream.parts().map(|part| part.object));
+        let parts = Vec::from_iter(stream.unshared_parts().map(|part| part.object));
         parts.iter().for_each(|part| self.drop_part(*part));
         let mut effects = self.update(object, at, |stream| {
             (stream.retained, stream.producers) = (stream.next, Default::default());
-            *stream.extras_mut() = Extras { lineage: stream.extras_mut().lineage.take(), ..Extras::default() };
+            let Extras { lineage, chunks, .. } = std::mem::take(stream.extras_mut());
+            *stream.extras_mut() = Extras { lineage, chunks, ..Extras::default() };
             stream.lineage_mut().phase = phase;
         });
+        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&[])));
         effects.extend(parts.into_iter().map(|object| Effect::PartRemoved { object }).chain([Effect::Hidden]));
         effects
     }
@@ -212,19 +266,26 @@ impl Machine {
         let before = stream.stored_from();
         change(&mut stream);
         let (offset, retained) = (stream.stored_from(), stream.retained);
+        let keeps_chunks = stream.chunks().is_some_and(Chunks::has_old_hold);
         if let Some(lineage) = stream.extras.as_mut().and_then(|extras| extras.lineage.as_mut()) {
             lineage.waiting = match lineage.phase {
-                Phase::Live if offset >= retained => None,
+                Phase::Live if offset >= retained && !keeps_chunks => None,
                 // The deleting request normally finishes the cleanup before this.
                 Phase::Dropped => Some((at, at.plus(500))),
                 _ => lineage.waiting.or(Some((at, at.plus(WAIT_MS)))),
             };
         }
+        let mut effects = Vec::from_iter((offset > before).then_some(Effect::Retained { object, offset }));
+        effects.extend(stream.holes().into_iter().map(|hole| Effect::Unneeded {
+            object,
+            start: hole.start,
+            end: hole.end,
+        }));
         stream.tidy();
         self.count(object, &stream);
         self.put(object, stream);
         self.changed.insert(object);
-        Vec::from_iter((offset > before).then_some(Effect::Retained { object, offset }))
+        effects
     }
 
     /// The step that ends the hold of a dropped fork.

@@ -2,9 +2,11 @@
 
 use super::Machine;
 use crate::fork::Phase;
+use crate::outcome::Refusal;
 use crate::record::{Record, is_name};
 use crate::state::Stream;
 use crate::tail::{INTERNAL, Tail};
+use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 
 /// A stream in a listing.
@@ -55,6 +57,17 @@ impl Summary {
     }
 }
 
+/// A stream's relatives, and what it stores for itself and for them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Family {
+    /// The path of the stream that it is a fork of.
+    pub source: Option<String>,
+    /// The paths of its direct forks, including any that are being created or deleted.
+    pub forks: Vec<String>,
+    /// The bytes that count toward its bucket's quota.
+    pub stored_bytes: u64,
+}
+
 /// The owner of an object's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder<'a> {
@@ -65,6 +78,19 @@ pub struct Holder<'a> {
 }
 
 impl Machine {
+    /// The relatives of the stream at `path`.
+    /// # Errors
+    /// `StreamNotFound`.
+    pub fn family(&self, path: &str, at: Millis) -> Result<Family, Refusal> {
+        let (_, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let forks = stream.lineage().into_iter().flat_map(|lineage| lineage.holds.keys());
+        Ok(Family {
+            source: stream.origin().map(|origin| origin.source.clone()),
+            forks: forks.map(|fork| fork.path.clone()).collect(),
+            stored_bytes: stream.held_bytes(),
+        })
+    }
+
     /// The stream at a path, until it is deleted or the expiry sweep removes it.
     #[must_use]
     pub fn tail(&self, path: &str) -> Option<Tail> {

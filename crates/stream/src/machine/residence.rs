@@ -4,9 +4,9 @@
 //! when its records are loaded, and only checkpointed records are evicted.
 
 use super::{Machine, following};
+use crate::chunk::Change;
 use crate::command::{Command, Create, Operation, PublishSnapshot, SnapshotSource};
-use crate::fork::Step;
-use crate::outcome::SnapshotPart;
+use crate::fork::{Phase, Step};
 use crate::record::{self, Record};
 use crate::state::Stream;
 use bytes::Bytes;
@@ -73,6 +73,7 @@ impl Machine {
             Operation::Create(_)
             | Operation::StagePart { .. }
             | Operation::PublishSnapshot(_)
+            | Operation::Chunks { .. }
             | Operation::Fork { .. } => {}
             _ if self.is_whole() => return Vec::new(),
             _ => {}
@@ -116,31 +117,18 @@ impl Machine {
     /// Adds what a command needs besides its stream: parts it may free, and any record at its random object key.
     fn missing_beside(&self, command: &Command, stored: &dyn Fn(u64) -> bool, missing: &mut Vec<u64>) {
         let object = self.object_at(&command.path);
-        let stream = object.and_then(|object| self.streams.get(&object));
+        let stream = object.and_then(|object| self.streams.get(&object)).map(Box::as_ref);
         let over = stream.is_some_and(|stream| stream.ended(command.at, self.group.lead));
-        let mut lacks = |part: SnapshotPart| {
-            if self.lacks(part.object, stored) {
-                missing.push(part.object);
-            }
-        };
-        match &command.operation {
-            Operation::Delete { .. } | Operation::Expire { .. } | Operation::DiscardParts { .. } => {
-                stream.into_iter().flat_map(|stream| stream.parts()).for_each(&mut lacks);
-            }
-            Operation::Create(_) | Operation::Fork { .. } if over => {
-                stream.into_iter().flat_map(|stream| stream.parts()).for_each(&mut lacks);
-            }
-            Operation::PublishSnapshot(_) => {
-                let former = stream.and_then(|stream| stream.snapshot());
-                former.into_iter().flat_map(|former| former.parts.iter().copied()).for_each(&mut lacks);
-            }
-            _ => {}
-        }
+        missing.extend(self.parts_at_risk(command, stream, over).into_iter().filter(|part| self.lacks(*part, stored)));
         let drawn = match &command.operation {
             Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || over => Some(*new_incarnation),
             Operation::Fork { step, .. } => match **step {
-                Step::Begin(drawn, _) => Some(drawn),
+                Step::Begin(drawn, _) | Step::Stage(_, drawn) => Some(drawn),
                 _ => None,
+            },
+            Operation::Chunks { change, .. } => match &**change {
+                Change::Put { object, .. } => Some(*object),
+                Change::Publish(publish) => Some(publish.object),
             },
             Operation::StagePart { part, .. }
             | Operation::PublishSnapshot(PublishSnapshot { source: SnapshotSource::Body { part, .. }, .. }) => {
@@ -149,6 +137,34 @@ impl Machine {
             _ => None,
         };
         missing.extend(drawn.and_then(|drawn| self.missing_drawn(drawn, stored)));
+    }
+
+    /// The parts that a command may free. `stream` has the command's path, and `over` says that it has expired.
+    fn parts_at_risk(&self, command: &Command, stream: Option<&Stream>, over: bool) -> Vec<u64> {
+        let all =
+            |stream: Option<&Stream>| stream.into_iter().flat_map(Stream::parts).map(|part| part.object).collect();
+        match &command.operation {
+            Operation::Delete { .. }
+            | Operation::Expire { .. }
+            | Operation::DiscardParts { .. }
+            | Operation::PublishSnapshot(_) => all(stream),
+            Operation::Create(_) if over => all(stream),
+            Operation::Fork { step, .. } => match **step {
+                Step::Release(_) => all(stream),
+                Step::Resolve(object, _) => {
+                    all(self.streams.get(&object).map(Box::as_ref).filter(|fork| fork.phase() == Phase::Pending))
+                }
+                _ => all(stream.filter(|_| over)),
+            },
+            Operation::Chunks { change, .. } => match &**change {
+                Change::Put { id, .. } => {
+                    let former = stream.and_then(|stream| stream.chunks()?.stored.get(id));
+                    Vec::from_iter(former.map(|chunk| chunk.object))
+                }
+                Change::Publish(_) => all(stream),
+            },
+            _ => Vec::new(),
+        }
     }
 
     /// The first key from `drawn` on that may be in use according to the store alone.

@@ -1,6 +1,7 @@
 //! Snapshots, staged parts and retention.
 
 use super::{Done, Machine};
+use crate::chunk::Chunks;
 use crate::command::{PublishSnapshot, SnapshotSource};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal, SnapshotHead, SnapshotPart, SnapshotScope, StagedLimit};
@@ -49,7 +50,9 @@ impl Machine {
     ) -> Result<Done, Refusal> {
         let (object, incarnation) = self.checked(path, at, asked)?;
         let parts = self.streams.get(&object).map(|stream| stream.staged().map(|(part, _)| part).collect());
-        Ok((Outcome::PartsDiscarded { incarnation }, self.unstage(object, parts.unwrap_or_default())))
+        let mut effects = self.unstage(object, parts.unwrap_or_default());
+        effects.extend(self.collect_chunks(object, at, Chunks::discard_unlisted));
+        Ok((Outcome::PartsDiscarded { incarnation }, effects))
     }
 
     /// Forgets staged parts of a stream.
@@ -178,6 +181,7 @@ impl Machine {
             self.drop_part(*object);
             effects.push(Effect::PartRemoved { object: *object });
         }
+        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&[])));
         effects.push(Effect::Published { object, offset: head.offset });
         Ok((Outcome::Published { snapshot: head, incarnation }, effects))
     }

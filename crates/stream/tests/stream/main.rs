@@ -1,5 +1,6 @@
 //! Tests of the stream state machine: transcripts, models and exhaustive search.
 
+mod chunks;
 mod decoding;
 mod exhaustive;
 mod forks;

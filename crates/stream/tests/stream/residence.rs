@@ -144,9 +144,22 @@ fn operation() -> impl Strategy<Value = Operation> {
         })
     });
     let retain = (0..12u64).prop_map(|offset| Operation::Retain { incarnation: None, offset: Offset(offset) });
+    let chunk = || (0..3u8).prop_map(|number| [number; 16]);
+    let put = (chunk(), number()).prop_map(|(id, object)| chunk::Change::Put { id, object });
+    let manifest =
+        (prop::collection::vec(chunk(), 0..2), number(), any::<bool>()).prop_map(|(chunks, object, first)| {
+            let replaces = (!first).then_some(MANIFEST);
+            chunk::Change::Publish(chunk::Publish { offset: Offset(3), digest: MANIFEST, replaces, object, chunks })
+        });
+    let chunks = prop_oneof![put, manifest].prop_map(|change| Operation::Chunks {
+        incarnation: None,
+        change: change.into(),
+        body: Bytes::from_static(b"chunk"),
+    });
     prop_oneof![
         4 => create,
-        10 => fork_step().prop_map(Operation::from),
+        6 => chunks,
+        12 => fork_step().prop_map(Operation::from),
         8 => append,
         3 => stage,
         3 => publish,
@@ -160,9 +173,11 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
+const MANIFEST: Digest = Digest([7; 32]);
+
 /// Steps in any order, which a correct driver would not send.
 fn fork_step() -> impl Strategy<Value = fork::Step> {
-    (0..8, (0..3u64).prop_map(token), 0..PATHS.len()).prop_map(|(kind, drawn, other)| {
+    (0..11, (0..3u64).prop_map(token), 0..PATHS.len()).prop_map(|(kind, drawn, other)| {
         let (object, path) = (drawn.get(), PATHS[other].to_owned());
         let request = fork::Request { source: path.clone(), ..Default::default() };
         let grant =
@@ -178,6 +193,14 @@ fn fork_step() -> impl Strategy<Value = fork::Step> {
             2 | 3 => fork::Step::Commit(object, request, grant),
             4 => fork::Step::Resolve(object, path),
             5 => fork::Step::Forget(object),
+            6 => fork::Step::Stage(object, token(4)),
+            7 => fork::Step::CommitStaged(object, request, grant, (Offset(3), MANIFEST)),
+            8 => fork::Step::HoldChunks {
+                fork: fork::ForkId { path, object },
+                offset: Offset(3),
+                incarnation: drawn,
+                snapshot: Some(MANIFEST),
+            },
             _ => fork::Step::Release(fork::ForkId { path, object }),
         }
     })

@@ -136,6 +136,7 @@ pub(super) fn keep(
             Effect::Created { object, .. } | Effect::Part { object, .. } => store.create(object),
             Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
             Effect::Retained { object, offset } => store.release_front(object, offset.0),
+            Effect::Unneeded { object, start, end } => store.release_range(object, start.0..end.0),
             Effect::Append { .. }
             | Effect::Published { .. }
             | Effect::Touched { .. }

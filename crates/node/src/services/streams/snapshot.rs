@@ -16,6 +16,12 @@ impl<T> Streams<T> {
         let requested = question.incarnation;
         match &question.about {
             SnapshotAbout::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
+            SnapshotAbout::Chunks => streams.chunk_ids(path, at, requested).map(SnapshotAnswer::Chunks),
+            SnapshotAbout::Chunk(id, fork) => {
+                let (part, layer) = streams.find_chunk((path, requested), at, id, fork.as_ref())?;
+                Ok(SnapshotAnswer::Chunk(part, layer))
+            }
+            SnapshotAbout::Family => streams.family(path, at).map(SnapshotAnswer::Family),
             SnapshotAbout::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
             SnapshotAbout::Publish(named) => {
                 streams.check_publish(path, at, requested, *named).map(SnapshotAnswer::Publish)

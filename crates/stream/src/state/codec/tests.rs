@@ -49,6 +49,7 @@ fn full() -> Stream {
         closed: true,
         history: 2,
         extras: Some(Box::new(Extras {
+            chunks: None,
             previous: Some((token(1), Offset(800))),
             lifetime: Some(Lifetime::Sliding { ttl_s: 60, deadline: Millis(1_700_000_067_500) }),
             snapshot: Some(Snapshot {

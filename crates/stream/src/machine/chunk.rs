@@ -1,0 +1,145 @@
+//! Stores, finds and collects the chunks of [`crate::chunk`].
+
+use super::{Done, Machine};
+use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};
+use crate::effect::Effect;
+use crate::fork::{ForkId, Layer};
+use crate::outcome::{Outcome, Refusal, SnapshotHead, SnapshotPart, StagedLimit};
+use crate::state::{Snapshot, Stream};
+use highwater_base::{Incarnation, Millis};
+
+impl Machine {
+    /// The stream's own chunks, in order.
+    /// # Errors
+    /// `StreamNotFound`, `IncarnationMismatch`.
+    pub fn chunk_ids(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<Vec<ChunkId>, Refusal> {
+        let (object, _) = self.checked(path, at, asked)?;
+        Ok(self.streams[&object].chunks().map(|chunks| chunks.stored.keys().copied().collect()).unwrap_or_default())
+    }
+
+    /// A chunk of the stream at `path`, and the stream's place in its chain of forks, where the search continues.
+    /// With `fork`, the stream may be deleted but must have a hold for that fork.
+    /// # Errors
+    /// `StreamNotFound`, `IncarnationMismatch`.
+    pub fn find_chunk(
+        &self,
+        (path, asked): (&str, Option<Incarnation>),
+        at: Millis,
+        id: &ChunkId,
+        fork: Option<&ForkId>,
+    ) -> Result<(Option<SnapshotPart>, Layer), Refusal> {
+        let object = match fork {
+            Some(fork) => self.source_of(path, fork)?.object,
+            None => self.checked(path, at, asked)?.0,
+        };
+        let stream = &self.streams[&object];
+        let chunk = stream.chunks().and_then(|chunks| chunks.stored.get(id));
+        let part = chunk.map(|chunk| SnapshotPart { object: chunk.object, length: chunk.length.into() });
+        Ok((part, Layer { object, origin: stream.origin().cloned() }))
+    }
+
+    pub(super) fn change_chunks(
+        &mut self,
+        (path, asked): (&str, Option<Incarnation>),
+        at: Millis,
+        change: &Change,
+        length: u64,
+    ) -> Result<Done, Refusal> {
+        let stream = self.checked(path, at, asked)?;
+        match change {
+            Change::Put { id, object } => self.put_chunk(path, stream, (*id, *object), length),
+            Change::Publish(publish) => self.publish_manifest(stream, at, publish, length),
+        }
+    }
+
+    fn put_chunk(
+        &mut self,
+        path: &str,
+        (object, incarnation): (u64, Incarnation),
+        (id, drawn): (ChunkId, Incarnation),
+        length: u64,
+    ) -> Result<Done, Refusal> {
+        let part = self.unused(drawn);
+        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+        let former = stream.chunks().and_then(|chunks| chunks.stored.get(&id)).copied();
+        if former.is_none() && stream.chunks().is_some_and(|chunks| chunks.stored.len() >= CHUNKS_MAX) {
+            return Err(Refusal::StagedPartsLimit { limit: StagedLimit::Parts(CHUNKS_MAX as u64), incarnation });
+        }
+        // A command's body has a 32-bit length.
+        let chunk = Chunk { object: part.get(), length: length as u32, needed: former.and_then(|chunk| chunk.needed) };
+        stream.chunks_mut().stored.insert(id, chunk);
+        self.keep_part(part.get(), object);
+        self.usages.change(path, Some(former.map_or(0, |chunk| chunk.length.into())), Some(length));
+        self.note_change(object);
+        let mut effects = vec![Effect::Part { object: part.get(), length }];
+        effects.extend(self.remove_parts(former.map(|chunk| chunk.object)));
+        Ok((Outcome::PartStaged { part, incarnation }, effects))
+    }
+
+    fn publish_manifest(
+        &mut self,
+        (object, incarnation): (u64, Incarnation),
+        at: Millis,
+        publish: &Publish,
+        length: u64,
+    ) -> Result<Done, Refusal> {
+        let head = SnapshotHead { offset: publish.offset, digest: publish.digest };
+        let published = Outcome::Published { snapshot: head, incarnation };
+        let stream = &self.streams[&object];
+        let latest = stream.snapshot().map(|snapshot| snapshot.head);
+        if latest.map(|latest| latest.digest) != publish.replaces {
+            let conflict = Refusal::SnapshotConflict { latest, incarnation };
+            return if latest == Some(head) { Ok((published, Vec::new())) } else { Err(conflict) };
+        }
+        if head.offset < stream.retained {
+            return Err(Refusal::Gone { retained: stream.retained, incarnation });
+        }
+        if head.offset > stream.next {
+            return Err(Refusal::SnapshotBeyondEnd { next: stream.next, incarnation });
+        }
+        let is_stored = |id| stream.chunks().is_some_and(|chunks| chunks.stored.contains_key(id));
+        if !publish.chunks.iter().all(is_stored) {
+            return Err(Refusal::UnknownPart { incarnation });
+        }
+        let former = stream.snapshot().into_iter().flat_map(|former| former.parts.iter());
+        let former = Vec::from_iter(former.map(|part| part.object));
+        let part = SnapshotPart { object: self.unused(publish.object).get(), length };
+        self.keep_part(part.object, object);
+        let mut effects = vec![Effect::Part { object: part.object, length }];
+        effects.extend(self.update(object, at, |stream| set_manifest(stream, head, part)));
+        effects.extend(self.remove_parts(former));
+        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&publish.chunks)));
+        effects.push(Effect::Published { object, offset: head.offset });
+        Ok((published, effects))
+    }
+
+    /// Changes the chunks of a stream that has any, and removes the objects that `change` frees.
+    pub(super) fn collect_chunks(
+        &mut self,
+        object: u64,
+        at: Millis,
+        change: impl FnOnce(&mut Chunks) -> Vec<u64>,
+    ) -> Vec<Effect> {
+        if self.streams.get(&object).is_none_or(|stream| stream.chunks().is_none()) {
+            return Vec::new();
+        }
+        let mut freed = Vec::new();
+        let mut effects = self.update(object, at, |stream| freed = change(stream.chunks_mut()));
+        effects.extend(self.remove_parts(freed));
+        effects
+    }
+
+    fn remove_parts(&mut self, parts: impl IntoIterator<Item = u64>) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for object in parts {
+            self.drop_part(object);
+            effects.push(Effect::PartRemoved { object });
+        }
+        effects
+    }
+}
+
+pub(super) fn set_manifest(stream: &mut Stream, head: SnapshotHead, part: SnapshotPart) {
+    let content_type = MANIFEST_CONTENT_TYPE.into();
+    stream.extras_mut().snapshot = Some(Snapshot { head, content_type, parts: [part].into() });
+}

@@ -58,6 +58,7 @@ pub use router::router;
 pub use server::{Listener, ServeError, Server, serve};
 pub use service::Service;
 pub use sqs::parse_sqs_request;
+pub use streams::databases::format as database_format;
 pub use streams::{json_anything, parse_anything};
 pub use threads::ConnectionThreads;
 pub use tls::{Reloaded, Standing, Tls, TlsError, Validity};

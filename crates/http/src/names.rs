@@ -67,7 +67,7 @@ names! {
     STREAM_TTL = "stream-ttl";
     /// When the stream expires.
     STREAM_EXPIRES_AT = "stream-expires-at";
-    /// The URL path of the stream to fork; request.
+    /// The URL path of the stream to fork, or of a database's source.
     STREAM_FORKED_FROM = "stream-forked-from";
     /// Where a fork leaves its source; request.
     STREAM_FORK_OFFSET = "stream-fork-offset";
@@ -79,6 +79,8 @@ names! {
     URSULA_CLUSTER_ID = "ursula-cluster-id";
     /// The largest request body.
     URSULA_MAX_REQUEST_BYTES = "ursula-max-request-bytes";
+    /// The limit on a stream's chunks. Absent while the server takes none.
+    HIGHWATER_MAX_CHUNKS = "highwater-max-chunks";
     /// The largest snapshot.
     URSULA_MAX_SNAPSHOT_BYTES = "ursula-max-snapshot-bytes";
     /// Parts that may be staged for one stream and not used.

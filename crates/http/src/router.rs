@@ -18,6 +18,7 @@ use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
 use crate::service::Service;
 use crate::sqs::{self, Sqs};
+use crate::streams::databases::{self, Databases};
 use crate::streams::{self, Streams, identify};
 use axum::Router;
 use axum::body::Body;
@@ -44,6 +45,7 @@ const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes, admin::streams::r
 pub(crate) struct App<S> {
     context: Context<S>,
     pub(crate) streams: Streams<S>,
+    pub(crate) databases: Option<Databases>,
     /// Needs a real node.
     queues: Option<Queues>,
     sqs: Option<Sqs>,
@@ -67,7 +69,7 @@ impl<S: Service> App<S> {
         };
         let queues = context.of_node().map(Queues::new);
         let sqs = context.of_node().zip(queues.as_ref()).map(|(node, queues)| Sqs::new(node, queues));
-        Self { queues, sqs, context, streams, admin, mounted }
+        Self { databases: None, queues, sqs, context, streams, admin, mounted }
     }
 
     /// All routes. Each listener's policy restricts which of them it serves.
@@ -312,7 +314,7 @@ fn is_delivery(head: &Parts) -> bool {
 fn scope(path: &str) -> Option<Scope> {
     match path {
         "/metrics" | "/v1/admin/status" => Some(Scope::Metrics),
-        path if below_streams(path).is_some() || is_queues(path) => None,
+        path if below_streams(path).is_some() || is_queues(path) || paths::is_databases(path) => None,
         _ => Some(Scope::Admin),
     }
 }
@@ -340,6 +342,10 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
         let arrival = Arrival::of(&head.extensions);
         return Box::pin(mount::answer(app.mounted.as_deref(), &arrival, Request::from_parts(head.clone(), body)))
             .await;
+    }
+    if paths::is_databases(path) {
+        let served = databases::serve(app.context.of_node(), app.databases.as_ref(), head, body);
+        return Box::pin(served).await.unwrap_or_else(|error| error.towards(&head.uri).into_response());
     }
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {

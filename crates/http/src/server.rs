@@ -12,6 +12,8 @@ use crate::core::outbound::Outbound;
 use crate::core::threads::ConnectionThreads;
 use crate::router::App;
 use crate::service::Service;
+use crate::streams::databases::Databases;
+use crate::streams::databases::format::DatabaseFormat;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -23,6 +25,7 @@ pub struct Server<S> {
     mounted: Option<Arc<Mounted>>,
     lanes: ConnectionThreads,
     webhooks: Outbound,
+    databases: Option<Databases>,
 }
 
 impl<S: Service> Server<S> {
@@ -33,7 +36,14 @@ impl<S: Service> Server<S> {
             mounted: None,
             lanes: ConnectionThreads::default(),
             webhooks: Outbound::new(Vec::new()),
+            databases: None,
         }
+    }
+
+    /// Serves `/v1/databases`, reading databases with `format`.
+    #[must_use]
+    pub fn with_databases(self, format: Arc<dyn DatabaseFormat>) -> Self {
+        Self { databases: Some(Databases::new(format)), ..self }
     }
 
     /// Sends webhooks through this client. The default reaches only public addresses, and loopback in open mode.
@@ -67,7 +77,7 @@ impl<S: Service> Server<S> {
     /// # Errors
     /// `NotLoopback` or `Unprotected` before anything is accepted; `Listener` if a socket's address is unavailable.
     pub async fn serve(self, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
-        let Self { context, mounted, lanes, webhooks } = self;
+        let Self { context, mounted, lanes, webhooks, databases } = self;
         let acceptor =
             Arc::new(Acceptor::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));
         let certificates: Vec<_> = listeners.iter().filter_map(|listener| listener.tls.clone()).collect();
@@ -76,7 +86,8 @@ impl<S: Service> Server<S> {
             let service = context.service.clone();
             watching.spawn(watch(tls.clone(), move || service.wall(), acceptor.clone()));
         }
-        let app = App::new(context, certificates, mounted, webhooks);
+        let mut app = App::new(context, certificates, mounted, webhooks);
+        app.databases = databases;
         app.streams.spawn(&mut watching);
         let routes = app.routes();
         let served = listen(acceptor, Arc::new(lanes), listeners, routes, shutdown).await;

@@ -11,6 +11,11 @@ pub(crate) fn below_streams(path: &str) -> Option<&str> {
     if below.is_empty() { Some("") } else { below.strip_prefix('/') }
 }
 
+/// Whether a path lists or branches databases.
+pub(crate) fn is_databases(path: &str) -> bool {
+    path == "/v1/databases"
+}
+
 /// Whether a path is the AT Protocol's.
 pub(crate) fn is_xrpc(path: &str) -> bool {
     below(path, "/xrpc") || below(path, "/.well-known") || path == "/robots.txt"

@@ -305,6 +305,12 @@ codes! {
     ForkConflict "FORK_CONFLICT" 409 None, "",
         "The stream to fork was deleted, or the request was interrupted and rolled back.",
         "Retry if the source exists.";
+    CommitNotFound "COMMIT_NOT_FOUND" 404 None, "",
+        "The database has no such commit, or retention has removed it.",
+        "Choose a commit from `highwater db history`.";
+    DatabaseUnreadable "DATABASE_UNREADABLE" 409 None, "",
+        "The database's stream or snapshot is malformed, or its snapshot cannot be shared with a branch.",
+        "Run `highwater db snapshot` on the database, and retry.";
     WebhookUrlRejected "WEBHOOK_URL_REJECTED" 400 None, "",
         "The webhook URL is malformed, does not resolve, is not HTTPS, or has a private address.",
         "Use a public HTTPS URL, or list the network in `webhook_allow`.";

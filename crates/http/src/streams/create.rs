@@ -66,7 +66,7 @@ pub(crate) async fn create<S: Service>(
 }
 
 /// Counts a new stream against the account that owns its bucket, whichever key creates it.
-async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<LimitReservation, Error> {
+pub(super) async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<LimitReservation, Error> {
     let Some(account) = Authority::of(head)?.view.owner_of(path) else { return Ok(LimitReservation::default()) };
     match node.reserve(&account.name, Resource::Streams, 1).await {
         Ok(reservation) => Ok(reservation),

@@ -6,6 +6,7 @@ use crate::core::{body, cors};
 use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::path::{self, Part, Target};
+use crate::streams::snapshot::chunks;
 use crate::streams::state::Streams;
 use crate::streams::{append, create, delete, head, immutable, read, retention, snapshot, subscriptions};
 use axum::body::Body;
@@ -80,6 +81,12 @@ async fn part<S: Service>(
 ) -> Result<Response, Error> {
     let method = &head.method;
     match part {
+        Part::Snapshot(name) if name == "chunks" => {
+            chunks::chunks(chunks::require_support(app.of_node())?, path, head, body).await
+        }
+        Part::Snapshot(name) if name == "manifest" => {
+            chunks::manifest(chunks::require_support(app.of_node())?, path, head, body).await
+        }
         Part::Snapshot(offset) if *method == Method::PUT => snapshot::publish(app, path, &offset, head, body).await,
         Part::Snapshot(offset) if reads(method) => snapshot::read(app, path, &offset, head).await,
         Part::StageParts(offset) if *method == Method::POST => snapshot::stage(app, path, &offset, head, body).await,

@@ -4,15 +4,18 @@ use crate::core::headers::set;
 use crate::error::Error;
 use crate::names;
 use crate::service::Service;
-use crate::streams::expiry;
-use crate::streams::fields;
 use crate::streams::state::Streams;
+use crate::streams::{expiry, fields, path};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::limits;
 use highwater_node::Identity;
 use highwater_stream::Refusal;
+use highwater_stream::chunk::CHUNKS_MAX;
+
+/// The content type of a database's stream.
+pub(super) const DATABASE_CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vfs.v2";
 
 /// Handles HEAD on a stream.
 pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts) -> Result<Response, Error> {
@@ -42,6 +45,16 @@ pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts)
     }
     set(headers, names::URSULA_MAX_REQUEST_BYTES, app.options.request_bytes_max);
     set(headers, names::URSULA_MAX_SNAPSHOT_BYTES, limits::SNAPSHOT_BYTES_MAX);
+    if let Some(node) = app.of_node()
+        && stream.content_type == DATABASE_CONTENT_TYPE
+        && node.service.supports_chunks()
+    {
+        set(headers, names::HIGHWATER_MAX_CHUNKS, CHUNKS_MAX);
+        // A second query, so only for databases: a restored one must know that it is a branch.
+        if let Some(source) = node.service.family(path).await??.source {
+            set(headers, names::STREAM_FORKED_FROM, format_args!("/v1/stream/{}", path::encode(&source)));
+        }
+    }
     Ok(response)
 }
 

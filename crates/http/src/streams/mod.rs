@@ -8,6 +8,7 @@ mod append;
 mod chunked;
 mod create;
 mod cursor;
+pub(crate) mod databases;
 mod delete;
 mod dispatch;
 mod expiry;

@@ -5,6 +5,7 @@
 
 use crate::error::{Code, Error};
 use highwater_base::limits::PATH_BYTES_MAX;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// What a path names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +30,7 @@ impl Target {
 pub(crate) enum Part {
     /// `…/snapshot`, which no method serves.
     BareSnapshot,
-    /// `…/snapshot/<offset>`.
+    /// `…/snapshot/<offset>`, `…/snapshot/chunks` or `…/snapshot/manifest`.
     Snapshot(String),
     /// `…/snapshot/<offset>/parts`.
     StageParts(String),
@@ -120,6 +121,12 @@ fn immutable(segments: &[String]) -> Option<(usize, Part)> {
     let at = segments.iter().skip(1).position(|segment| segment == "incarnation")? + 1;
     let (token, rest) = segments.get(at + 1..)?.split_first()?;
     Some((at, Part::Immutable(token.clone(), rest.to_vec())))
+}
+
+/// Percent-encodes a stream's path for a URL.
+pub(crate) fn encode(path: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(path, ESCAPED).to_string()
 }
 
 /// Percent-decodes; `None` for a broken escape or bytes that are not UTF-8.

@@ -1,5 +1,6 @@
 //! Stream snapshots, which are published in one request or in parts, and read by range.
 
+pub(crate) mod chunks;
 mod manifest;
 mod publish;
 mod range;

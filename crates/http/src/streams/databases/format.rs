@@ -1,0 +1,60 @@
+//! What the database routes need to know about the contents of a database's stream.
+//!
+//! The format belongs to the SQLite extension, which the server's crates do not depend on. The program supplies it.
+
+use bytes::Bytes;
+use highwater_base::{Millis, Offset};
+use std::fmt::Debug;
+use std::io;
+
+/// A database's stream at one moment.
+pub struct StoredDatabase<'a> {
+    /// Its first readable offset.
+    pub retained: Offset,
+    /// Its end.
+    pub next: Offset,
+    /// The start of its snapshot.
+    pub manifest: Option<&'a [u8]>,
+    /// Reads up to this many bytes from an offset on. It blocks.
+    pub read: &'a dyn Fn(Offset, u64) -> io::Result<Bytes>,
+}
+
+/// The last commit of a branch. With neither field, it is the source's last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BranchPoint {
+    /// This commit.
+    pub commit: Option<u64>,
+    /// The last commit made by this time.
+    pub time: Option<Millis>,
+}
+
+/// Where a branch leaves its source.
+#[derive(Debug, Clone)]
+pub struct BranchStart {
+    /// Its last commit.
+    pub commit: u64,
+    /// The time of that commit, if known.
+    pub time: Option<Millis>,
+    /// The fork offset.
+    pub offset: Offset,
+    /// The branch's first own bytes.
+    pub body: Bytes,
+}
+
+/// Reads databases. An error of the kind `NotFound` means that the stream has no such commit.
+pub trait DatabaseFormat: Debug + Send + Sync {
+    /// The fields of a listing that come from the stream's contents.
+    /// # Errors
+    /// The stream is unreadable or malformed.
+    fn describe(&self, database: &StoredDatabase<'_>) -> io::Result<serde_json::Value>;
+
+    /// Finds the end of a commit.
+    /// # Errors
+    /// As [`Self::describe`], or `NotFound`.
+    fn branch_start(&self, database: &StoredDatabase<'_>, point: BranchPoint) -> io::Result<BranchStart>;
+
+    /// The offset and the manifest of the snapshot of a branch that ends with `commit`.
+    /// # Errors
+    /// As [`Self::branch_start`].
+    fn branch_manifest(&self, database: &StoredDatabase<'_>, commit: u64) -> io::Result<(Offset, Bytes)>;
+}

@@ -1,0 +1,36 @@
+//! `/v1/databases`: lists the streams that hold databases, and branches them.
+
+mod branch;
+pub mod format;
+mod list;
+mod reader;
+
+pub(crate) use reader::Databases;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::names;
+use crate::streams::snapshot::chunks::require_support;
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use highwater_node::Handle;
+
+/// Serves an authenticated request.
+pub(crate) async fn serve(
+    node: Option<&Context<Handle>>,
+    databases: Option<&Databases>,
+    head: &Parts,
+    body: Body,
+) -> Result<Response, Error> {
+    let databases = databases.ok_or_else(|| Error::unsupported("database routes"))?;
+    let app = require_support(node)?;
+    let (status, value) = match head.method {
+        Method::GET | Method::HEAD => (StatusCode::OK, list::list(app, databases, head).await?),
+        Method::POST => (StatusCode::CREATED, branch::branch(app, databases, head, body).await?),
+        _ => return Err(Error::method_not_allowed("GET, HEAD, POST")),
+    };
+    let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok((status, [content_type, (header::CACHE_CONTROL, names::NO_STORE)], format!("{value}\n")).into_response())
+}

@@ -219,9 +219,33 @@ pub fn sqlite_meta(data: &[u8]) {
 pub fn sqlite_snapshot(data: &[u8]) {
     use highwater_sqlite::batch::manifest::{MANIFEST_BYTES, Manifest};
     drop(Manifest::decode(data));
-    let body = &data[..data.len().min(MANIFEST_BYTES - 4)];
-    if let Ok(manifest) = Manifest::decode(&[body, &crc32c::crc32c(body).to_le_bytes()].concat()) {
-        assert_eq!(Manifest::decode(&manifest.encode()).ok(), Some(manifest));
+    for length in [MANIFEST_BYTES, data.len()] {
+        let body = &data[..data.len().min(length.saturating_sub(4))];
+        if let Ok(manifest) = Manifest::decode(&[body, &crc32c::crc32c(body).to_le_bytes()].concat()) {
+            assert_eq!(Manifest::decode(&manifest.encode()).ok(), Some(manifest));
+        }
+    }
+}
+
+/// An index, a chunk of pages, and a database's stream or manifest as the server reads it to list or branch it.
+pub fn sqlite_chunks(data: &[u8]) {
+    use highwater_base::{Digest, Offset};
+    use highwater_sqlite::batch::{Until, chunks};
+    if let Ok(entries) = chunks::decode_index(Bytes::copy_from_slice(data)) {
+        assert_eq!(chunks::encode_index(&entries), data, "an index has one encoding");
+    }
+    let chunk = chunks::Chunk { content: Digest([0; 32]), id: chunks::chunk_id(data), stored_bytes: 0 };
+    assert_eq!(chunk.unpack(data, 1_024), None, "no pages have that hash");
+
+    let read = |at: Offset, length: u64| {
+        let rest = data.get(at.0 as usize..).unwrap_or_default();
+        Ok(Bytes::copy_from_slice(&rest[..rest.len().min(length as usize)]))
+    };
+    let next = Offset(data.len() as u64);
+    let stored = highwater_sqlite::catalog::Stored { retained: Offset(0), next, manifest: Some(data), read: &read };
+    for until in [Until::END, Until::commit(1), Until::commit(7)] {
+        drop(stored.branch_start(until));
+        drop(stored.branch_manifest(until.lsn));
     }
 }
 

@@ -44,6 +44,7 @@ const TARGETS: &[Target] = &[
     ("host_secret", crate::host_secret, &[]),
     ("xrpc_token", crate::xrpc_token, &[]),
     ("xrpc_request", crate::xrpc_request, &[]),
+    ("sqlite_chunks", crate::sqlite_chunks, &["crates/sqlite/golden"]),
     ("sqlite_snapshot", crate::sqlite_snapshot, &["crates/sqlite/golden"]),
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
     ("sqlite_outbox", crate::sqlite_outbox, &["crates/sqlite/golden/outbox-1"]),

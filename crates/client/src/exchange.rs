@@ -235,8 +235,9 @@ impl Connect {
             .max_redirects_will_error(false)
             // Ignore proxy variables, which belong to the embedding program and are wrong for loopback.
             .proxy(None)
-            .max_idle_connections(1)
-            .max_idle_connections_per_host(1)
+            // Snapshots and restores transfer up to four chunks at once.
+            .max_idle_connections(4)
+            .max_idle_connections_per_host(4)
             .max_idle_age(Duration::from_secs(60))
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
             .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())

@@ -7,12 +7,15 @@ use crate::headers::canonical_decimal;
 use crate::message::{Reply, Request};
 use crate::stream::Stream;
 use bytes::Bytes;
-use highwater_base::{Digest, Incarnation, Offset};
+use highwater_base::{Digest, Incarnation, Offset, limits};
 use std::ops::Range;
 use ureq::http::Method;
 
 /// The content type of snapshots published here. It is part of their digest.
 pub const CONTENT_TYPE: &str = "application/octet-stream";
+
+/// The first 16 bytes of the BLAKE3 hash of a chunk.
+pub type ChunkId = [u8; 16];
 
 /// A stream's head with its snapshot fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +27,12 @@ pub struct SnapshotHead {
     pub offset: Option<Offset>,
     /// The size limit of a snapshot sent in parts. `None` if the server takes no parts.
     pub bytes_max: Option<u64>,
+    /// The digest of the latest snapshot.
+    pub digest: Option<Digest>,
+    /// Whether the server stores chunks and manifests. It says so only for a database's stream.
+    pub takes_chunks: bool,
+    /// The URL path of the stream that a database's stream is a fork of.
+    pub forked_from: Option<String>,
 }
 
 /// What a snapshot is published from.
@@ -57,6 +66,9 @@ impl<'a> Snapshots<'a> {
                 head: head(headers)?,
                 offset: headers.offset("stream-snapshot-offset").ok()?,
                 bytes_max: headers.parsed("ursula-max-snapshot-bytes", canonical_decimal).ok()?,
+                digest: headers.parsed("stream-snapshot-digest", Digest::parse).ok().flatten(),
+                takes_chunks: headers.has("highwater-max-chunks"),
+                forked_from: headers.text("stream-forked-from").ok()?.map(str::to_owned),
             })
         })
     }
@@ -77,7 +89,7 @@ impl<'a> Snapshots<'a> {
         self.parsed(&request, |reply| Some(reply.headers.text("stream-snapshot-part").ok()??.to_owned()))
     }
 
-    /// Deletes parts that no snapshot uses.
+    /// Deletes parts and chunks that no snapshot has used.
     #[must_use]
     pub fn discard_parts(self) -> Answer<Written> {
         self.write(WriteKind::PartsDiscard, &self.request(Method::DELETE, "/snapshot/parts", None))
@@ -100,10 +112,66 @@ impl<'a> Snapshots<'a> {
         self.write(WriteKind::SnapshotPublish, &request)
     }
 
+    /// Lists the chunks that the stream stores itself.
+    #[must_use]
+    pub fn chunk_ids(self) -> Answer<Vec<ChunkId>> {
+        self.download(Method::GET, "/snapshot/chunks").map(|body| body.as_chunks().0.to_vec())
+    }
+
+    /// Reads a chunk of the stream, or one that it inherited as a fork.
+    #[must_use]
+    pub fn chunk(self, id: ChunkId) -> Answer<Bytes> {
+        self.download(Method::GET, &chunk_path(id))
+    }
+
+    /// Has the server read a chunk and compare it with its ID.
+    #[must_use]
+    pub fn check_chunk(self, id: ChunkId) -> Answer<()> {
+        self.download(Method::HEAD, &chunk_path(id)).map(drop)
+    }
+
+    /// Stores a chunk. Unless the next manifest lists it, it is deleted then.
+    #[must_use]
+    pub fn put_chunk(self, id: ChunkId, bytes: &[u8]) -> Answer<()> {
+        let request = self.request(Method::PUT, &chunk_path(id), Some(bytes));
+        self.parsed(&request, |reply| reply.headers.has("stream-snapshot-part").then_some(()))
+    }
+
+    /// Reads the latest manifest, or the start of any other snapshot, with its digest.
+    #[must_use]
+    pub fn manifest(self) -> Answer<(Digest, Bytes)> {
+        let mut request = self.request(Method::GET, "/snapshot/manifest", None);
+        request.answer_bytes_max = limits::REQUEST_BYTES_MAX;
+        self.parsed(&request, |reply| {
+            Some((reply.headers.parsed("stream-snapshot-digest", Digest::parse).ok()??, reply.body.clone()))
+        })
+    }
+
+    /// Replaces the snapshot that has the digest `replaces` with a manifest, which needs these of the stream's chunks.
+    #[must_use]
+    pub fn publish_manifest(
+        self,
+        offset: Offset,
+        replaces: Option<Digest>,
+        chunks: &[ChunkId],
+        manifest: &[u8],
+    ) -> Answer<Written> {
+        let replaces = replaces.map(|digest| format!("&replaces={digest}")).unwrap_or_default();
+        let path = format!("/snapshot/manifest?offset={}&chunks={}{replaces}", offset.0, chunks.len());
+        let body = [chunks.as_flattened(), manifest].concat();
+        self.write(WriteKind::SnapshotPublish, &self.request(Method::PUT, &path, Some(&body)))
+    }
+
     /// Deletes the stream's bytes below `offset`, which must not be past the snapshot.
     #[must_use]
     pub fn retain(self, offset: Offset) -> Answer<Written> {
         self.write(WriteKind::Retention, &self.request(Method::PUT, &format!("/retention/{offset}"), Some(&[])))
+    }
+
+    fn download(self, method: Method, path: &str) -> Answer<Bytes> {
+        let mut request = self.request(method, path, None);
+        request.answer_bytes_max = limits::REQUEST_BYTES_MAX;
+        self.parsed(&request, |reply| (reply.status == 200).then(|| reply.body.clone()))
     }
 
     fn request<'b>(self, method: Method, path: &str, body: Option<&'b [u8]>) -> Request<'b> {
@@ -124,4 +192,8 @@ impl<'a> Snapshots<'a> {
     fn send<T>(self, request: &Request<'_>, parse: impl FnOnce(Reply) -> Answer<T>) -> Answer<T> {
         self.stream.client().attempt(request).1.map_or_else(|failure| Answer::none(failure.said), parse)
     }
+}
+
+fn chunk_path(id: ChunkId) -> String {
+    format!("/snapshot/chunks?id={:032x}", u128::from_be_bytes(id))
 }

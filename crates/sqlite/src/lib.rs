@@ -17,6 +17,7 @@
 //! - [`handover`]: catching up with another machine, and taking over from it
 //! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
 //! - `outbox`, `relay`: rows that become queue messages, and the thread that sends them
+//! - [`catalog`], [`branch`]: what a server reads to list or branch a database, and the client's side of a branch
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
@@ -39,6 +40,8 @@
 
 pub mod batch;
 pub mod bind;
+pub mod branch;
+pub mod catalog;
 pub mod engine;
 pub mod ffi;
 pub mod follow;

@@ -1,5 +1,6 @@
 //! Batches: what one append to a database's stream carries (`docs/formats/batch.md`).
 
+pub mod chunks;
 mod codec;
 pub mod manifest;
 mod note;

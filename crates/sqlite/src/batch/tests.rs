@@ -287,8 +287,32 @@ fn the_golden_snapshot_restores_both_images_and_another_version_is_refused() {
         restoring.push(record).expect("an intact image");
         assert_eq!((restoring.lsn(), restoring.pages()), (image.boundary.lsn, 2));
     }
-    bytes[8] = 2;
+    bytes[8] = 3;
     let checksum = crc32c::crc32c(&bytes[..252]);
     bytes[252..256].copy_from_slice(&checksum.to_le_bytes());
     assert!(Manifest::decode(&bytes).is_err_and(|error| error.to_string().contains("version")));
+}
+
+#[test]
+fn golden_chunked_snapshot_decodes_and_encodes_identically() {
+    use super::chunks::{chunk_id, decode_index, encode_index};
+    use super::manifest::Manifest;
+    let golden =
+        |name: &str| std::fs::read(format!("{}/golden/{name}.bin", env!("CARGO_MANIFEST_DIR"))).expect("a file");
+    let pages = [[1; 512], [2; 512]].concat();
+    let bytes = golden("snapshot-2");
+    let manifest = Manifest::decode(&bytes).expect("version 2");
+    assert_eq!((manifest.encode(), manifest.retention_ms), (bytes.clone(), Some(86_400_000)));
+    let commits = manifest.images.iter().map(|image| (image.boundary.lsn, image.restorable().lsn));
+    assert_eq!(Vec::from_iter(commits), [(7, 9), (3, 3)]);
+    assert!((0..bytes.len()).all(|length| Manifest::decode(&bytes[..length]).is_err()));
+
+    let index = golden("snapshot-index-1");
+    assert_eq!(manifest.images[0].chunked.as_ref().expect("chunks").indexes, [chunk_id(&index)]);
+    let chunks = decode_index(index.clone().into()).expect("version 1");
+    assert_eq!(encode_index(&chunks), index);
+    let stored = golden("snapshot-chunk-1");
+    assert_eq!((chunks[0].id, chunks[0].unpack(&stored, pages.len())), (chunk_id(&stored), Some(pages)));
+    let later = [&index[..8], &[2], &index[9..]].concat();
+    assert!(decode_index(later.into()).is_err_and(|error| error.to_string().contains("version")));
 }

@@ -11,7 +11,13 @@ use std::sync::Arc;
 
 /// Removes the leftovers of an interrupted attempt. The folder must be locked.
 pub(super) fn clear(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
-    for path in [&layout.meta_new, &layout.database_new, &layout.record_new, &layout.wal] {
+    clear_log(disk, layout)?;
+    remove_if_there(disk, &layout.database_new)
+}
+
+/// Like [`clear`], but keeps the database file of an interrupted restore.
+pub(super) fn clear_log(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
+    for path in [&layout.meta_new, &layout.record_new, &layout.wal] {
         remove_if_there(disk, path)?;
     }
     for name in disk.list(&layout.log)? {

@@ -1,6 +1,7 @@
 //! Builds a bound database from commit records.
 
 use super::{BindError, BoundStream, Lineage, install};
+use crate::batch::chunks::Chunked;
 use crate::engine::Layout;
 use crate::engine::PageNumber;
 use crate::engine::apply::Applier;
@@ -53,6 +54,8 @@ struct State {
     last_image_page: PageNumber,
     /// The file mixes pages of several commits until this one is applied.
     mixed_until: Option<u64>,
+    /// The checksum of the pages that were left out of the file.
+    omitted: u64,
 }
 
 impl Restoring {
@@ -60,14 +63,26 @@ impl Restoring {
     /// # Errors
     /// See [`BindError`].
     pub fn begin(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
+        let restoring = Self::resume(disk, path)?;
+        if restoring.file.length().map_err(BindError::io(&restoring.layout))? > 0 {
+            restoring.file.set_length(0).map_err(BindError::io(&restoring.layout))?;
+        }
+        Ok(restoring)
+    }
+
+    /// Like [`Restoring::begin`], but keeps the file of an earlier attempt, whatever it holds. The caller makes it an
+    /// image through [`Restoring::file`], and then calls [`Restoring::adopt_image`].
+    /// # Errors
+    /// See [`BindError`].
+    pub fn resume(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
         let layout = Layout::of(path);
         let io_error = BindError::io(&layout);
         install::require_vacant(&**disk, &layout)?;
         disk.create_directory(&layout.log).map_err(&io_error)?;
         let process = lock_process(&**disk, &layout)?;
         install::require_vacant(&**disk, &layout)?;
-        install::clear(&**disk, &layout).map_err(&io_error)?;
-        let file = disk.open(&layout.database_new, OpenMode::CreateNew).map_err(&io_error)?;
+        install::clear_log(&**disk, &layout).map_err(&io_error)?;
+        let file = disk.open(&layout.database_new, OpenMode::Create).map_err(&io_error)?;
         let arriving = Decoder::new().map_err(&io_error)?;
         let state = State {
             lsn: 0,
@@ -80,6 +95,7 @@ impl Restoring {
             image_pages: 0,
             last_image_page: 0,
             mixed_until: None,
+            omitted: 0,
         };
         let record = Spool::new(disk.clone(), &layout);
         Ok(Self { disk: disk.clone(), layout, _process: process, file, arriving, record, state, emptied: true })
@@ -88,6 +104,34 @@ impl Restoring {
     /// Makes the first record an image of the database after commit `lsn`.
     pub fn start_at(&mut self, lsn: u64) {
         self.state.lsn = lsn.saturating_sub(1);
+    }
+
+    /// The database file.
+    #[must_use]
+    pub fn file(&self) -> Arc<dyn File> {
+        self.file.clone()
+    }
+
+    /// Continues after commit `lsn`, once the file holds the verified chunks of its image. If some pages are of later
+    /// commits, the whole file is verified when it reaches the last of them.
+    /// # Errors
+    /// Any I/O error.
+    pub fn adopt_image(&mut self, lsn: u64, image: &Chunked) -> io::Result<()> {
+        self.file.set_length(image.database_bytes())?;
+        self.arriving = Decoder::checking();
+        let state = &mut self.state;
+        state.lsn = lsn;
+        state.first = false;
+        state.page_size = image.page_size;
+        state.table = PageTable::new(image.page_size, image.pages, image.checksum);
+        state.applier = Some(Applier::new(self.file.clone(), image.page_size, image.pages)?);
+        state.mixed_until = Some(image.consistent_lsn).filter(|consistent| *consistent > lsn);
+        Ok(())
+    }
+
+    /// For a trial restore whose file lacks the pages that no commit will change. `checksum` is theirs.
+    pub(crate) fn omit_pages(&mut self, checksum: u64) {
+        self.state.omitted = checksum;
     }
 
     pub(crate) fn last_image_page(&self) -> PageNumber {
@@ -123,7 +167,8 @@ impl Restoring {
     }
 
     /// Whether the file holds the pages of one commit.
-    pub(crate) fn is_consistent(&self) -> bool {
+    #[must_use]
+    pub fn is_consistent(&self) -> bool {
         self.state.mixed_until.is_none()
     }
 
@@ -295,7 +340,7 @@ impl State {
         if self.mixed_until != Some(self.lsn) {
             return Ok(());
         }
-        if self.table.scan(file, &mut |_| ())? != self.table.checksum() {
+        if self.table.scan(file, &mut |_| ())? ^ self.omitted != self.table.checksum() {
             return Err(self.invalid("the database that precedes it fails its checksum"));
         }
         self.mixed_until = None;
@@ -329,6 +374,8 @@ impl State {
                 self.hashes.extend(pages.map(|(number, page)| (*number, page_hash(*number, page))));
                 if self.first {
                     self.last_image_page = numbers.last().copied().unwrap_or_default();
+                } else if self.mixed_until.is_none() {
+                    self.table.remember(numbers, &**file)?;
                 }
             }
             Event::Commit { header, checksum, .. } => {

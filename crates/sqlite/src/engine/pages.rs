@@ -86,6 +86,17 @@ impl PageTable {
         Ok(page_hash(number, &page))
     }
 
+    /// Keeps the hashes of pages that are about to be overwritten in `file`, which [`Self::change`] will need.
+    pub(crate) fn remember(&mut self, numbers: &[PageNumber], file: &dyn File) -> io::Result<()> {
+        for number in numbers {
+            if *number <= self.base_pages && !self.hashes.contains_key(number) {
+                let hash = self.hash_of(*number, file)?;
+                self.hashes.insert(*number, hash);
+            }
+        }
+        Ok(())
+    }
+
     /// Applies a change.
     pub fn apply(&mut self, change: Change) {
         if change.pages_after < self.pages {

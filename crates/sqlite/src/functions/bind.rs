@@ -70,7 +70,7 @@ impl Options {
         }
     }
 
-    fn client(self) -> ConnectOptions {
+    pub(super) fn client(self) -> ConnectOptions {
         let mut options = ClientOptions::from_environment();
         if let Some(token) = self.token {
             options.token = TokenSource::fixed(token);

@@ -4,6 +4,7 @@
 //! by being read.
 
 mod bind;
+mod branch;
 mod outbox;
 mod synced;
 
@@ -77,6 +78,8 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
     vec![
         (c"highwater_bind", 2, code::UTF8_DIRECTONLY, x_bind::<HOST>),
         (c"highwater_bind", 3, code::UTF8_DIRECTONLY, x_bind::<HOST>),
+        (c"highwater_branch", 2, code::UTF8_DIRECTONLY, x_branch::<HOST>),
+        (c"highwater_branch", 3, code::UTF8_DIRECTONLY, x_branch::<HOST>),
         (c"highwater_status", 1, code::UTF8_DIRECTONLY, x_status::<HOST>),
         (c"highwater_synced", 1, code::UTF8_DIRECTONLY, x_synced::<HOST>),
         (c"highwater_synced", 2, code::UTF8_DIRECTONLY, x_synced::<HOST>),
@@ -190,6 +193,16 @@ unsafe extern "C" fn x_bind<const HOST: usize>(context: *mut Context, count: c_i
             let url = arguments.required(1, "the URL")?;
             let options = bind::Options::parse(&arguments.text(2).unwrap_or_default())?;
             bind::bind(Path::new(&path), &url, options).map(Answer::Text)
+        });
+    }
+}
+
+unsafe extern "C" fn x_branch<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        answer::<HOST>(context, count, values, |_, arguments| {
+            let source = arguments.required(0, "the source URL")?;
+            let new = arguments.required(1, "the new URL")?;
+            branch::branch(&source, &new, &arguments.text(2).unwrap_or_default()).map(Answer::Text)
         });
     }
 }

@@ -236,7 +236,9 @@ impl Relay {
         let mut reader = lock(&self.reader);
         let (Some(reader), Some(sqlite)) = (reader.as_mut(), self.sqlite.get()) else { return Ok(None) };
         let engine = &self.outbox.engine;
-        let branch = false.then(|| self.outbox.stream_path());
+        // An unreadable marker may be a branch's.
+        let is_branch = !matches!(crate::branch::source(engine.disk(), &engine.layout().database), Ok(None));
+        let branch = is_branch.then(|| self.outbox.stream_path());
         reader.snapshot(*sqlite, engine, branch.as_deref(), read).map(Some)
     }
 

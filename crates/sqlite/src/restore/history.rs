@@ -37,8 +37,13 @@ pub fn history(
     let source = Source::open(&remote)?;
     let start = source.oldest();
     let snapshot = source.manifest.images.first().map(|image| image.boundary);
-    let mut history =
-        History { oldest: (start.lsn > 0).then_some((start.lsn, start.time)), snapshot, limit, ..History::default() };
+    let oldest = source.oldest_restorable();
+    let mut history = History {
+        oldest: (oldest.lsn > 0).then_some((oldest.lsn, oldest.time)),
+        snapshot,
+        limit,
+        ..History::default()
+    };
     let mut reader = StreamReader::resume(start, until);
     let mut bytes = 0;
     source.replay(&mut reader, &mut history, &mut |more, lsn| {
@@ -60,7 +65,11 @@ impl Sink for History {
     }
 
     fn describe(&mut self, commit: Commit) {
-        self.oldest.get_or_insert((commit.lsn, commit.time));
+        let (oldest, _) = self.oldest.get_or_insert((commit.lsn, commit.time));
+        if commit.lsn < *oldest {
+            // It only makes the oldest image consistent.
+            return;
+        }
         self.commits.push_back(commit);
         if self.commits.len() > self.limit {
             self.commits.pop_front();

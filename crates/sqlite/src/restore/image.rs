@@ -1,9 +1,10 @@
-//! Downloads a snapshot image, and finishes it from later snapshots if the server replaces it meanwhile.
+//! Downloads an image that is one record, and finishes it from later snapshots if the server replaces it meanwhile.
 //!
 //! The pages then come from different commits. Each commit holds whole pages, so replaying the stream from the first
 //! image's commit to the last one's makes the file consistent. It is verified there against the last image's checksum.
 
-use super::source::{Count, RESTARTS_MAX, Source, corrupt_snapshot};
+use super::source::{Count, RESTARTS_MAX, Source};
+use super::store::corrupt_snapshot;
 use crate::batch::Until;
 use crate::batch::manifest::Image;
 use crate::bind::Restoring;
@@ -51,7 +52,9 @@ impl<'a> Source<'a> {
             let later = Source::open(self.remote)?;
             let continues = later.found.head.incarnation == self.found.head.incarnation
                 && later.snapshot.head.retained <= first.boundary.offset;
-            let usable = |image: &&Image| continues && image.fits(until) && image.boundary.lsn >= newest_lsn;
+            let usable = |image: &&Image| {
+                continues && image.chunked.is_none() && image.fits(until) && image.boundary.lsn >= newest_lsn
+            };
             // The oldest image needs the shortest replay.
             let image = later.manifest.images.iter().rfind(usable).ok_or_else(gone)?;
             newest_lsn = image.boundary.lsn;

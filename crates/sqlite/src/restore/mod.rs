@@ -1,10 +1,13 @@
 //! Restoring a database from its stream.
 
+mod chunks;
 mod history;
 mod image;
 #[doc(hidden)]
 pub mod resume;
 pub(crate) mod source;
+pub(crate) mod store;
+pub(crate) mod workers;
 
 pub use history::{History, history};
 pub use source::RestoreProgress;
@@ -22,9 +25,6 @@ use source::{Rebuilt, Source};
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
-
-/// A commit dated further ahead hides the times of those after it.
-const CLOCK_SKEW_MS_MAX: u64 = 600_000;
 
 /// What a restore brought back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,8 @@ pub struct Restored {
 /// Restores the database in the stream at `url` to the unused `path`, and binds it to that stream.
 ///
 /// Starts from the snapshot, if there is one, then verifies and applies every complete commit in order. Nothing appears
-/// at `path` until the restore is complete. The database claims the stream at its first write, and only then fences a
+/// at `path` until the restore is complete. After an interruption, it keeps the chunks that it had downloaded.
+/// The database claims the stream at its first write, and only then fences a
 /// running owner.
 /// # Errors
 /// See [`StreamError`]. Nothing is left at `path`.
@@ -99,16 +100,9 @@ pub fn restore_as(
     let lsn = reader.lsn();
     let epoch = reader.epoch();
     let url = url.to_owned();
+    let time_fault = crate::catalog::time_fault(&reader);
     let missing = match mode {
-        RestoreMode::At(_) if reader.boundary().time.is_none() => Some(StreamError::Files(BindError::Option(
-            "no commit is known to be that old. `highwater db history` lists commit times; restore a commit without \
-             one with --commit",
-        ))),
-        RestoreMode::At(_) if reader.stopped_at() > Some(Millis(crate::engine::wall().0 + CLOCK_SKEW_MS_MAX)) => {
-            Some(StreamError::Files(BindError::Option(
-                "a commit is dated in the future, so a clock is or was wrong; choose from `highwater db history` and use --commit",
-            )))
-        }
+        RestoreMode::At(_) if time_fault.is_some() => time_fault.map(|fault| BindError::Option(fault).into()),
         _ if lsn == 0 => Some(StreamError::Empty { url }),
         RestoreMode::Commit(_) if lsn < until.lsn => Some(StreamError::NoCommit { url, commit: until.lsn, last: lsn }),
         _ => None,
@@ -139,6 +133,7 @@ pub(crate) fn finish_bound(
     // Before the binding exists, because another worker's first claim records the window in the stream.
     let window = reader.retention_ms().unwrap_or(source.manifest.retention_ms);
     set_retention_ms(disk, &layout.database, window)?;
+    crate::branch::record(disk, layout, source.snapshot.forked_from.as_deref())?;
     resume::save(disk, layout, reader)?;
     restoring.finish(&source.remote.bound(&source.found, reader.offset()))
 }

@@ -1,5 +1,6 @@
 //! Rebuilding a database from a snapshot image and the commits after it.
 
+use super::store::{ChunkStore, corrupt_snapshot};
 use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
 use crate::bind::{BindError, Restoring};
@@ -40,6 +41,30 @@ pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
 /// Takes the bytes that were read, and the last commit.
 pub(super) type Count<'a> = &'a mut dyn FnMut(usize, u64);
 
+/// Adds up the progress of one attempt.
+pub(crate) struct Meter<'a> {
+    bytes: u64,
+    total: u64,
+    report: Report<'a>,
+}
+
+impl<'a> Meter<'a> {
+    pub fn new(total: u64, report: Report<'a>) -> Self {
+        Self { bytes: 0, total, report }
+    }
+
+    pub fn add(&mut self, bytes: usize, lsn: u64) {
+        self.bytes += bytes as u64;
+        (self.report)(RestoreProgress { bytes: self.bytes, bytes_total: self.total.max(self.bytes), lsn });
+    }
+
+    /// Counts bytes that need not be read after all.
+    pub fn skip(&mut self, bytes: usize) {
+        self.total = self.total.saturating_sub(bytes as u64);
+        self.add(0, 0);
+    }
+}
+
 /// A database's stream and its snapshot.
 pub(crate) struct Source<'a> {
     pub remote: &'a Remote,
@@ -58,31 +83,44 @@ pub(crate) struct Rebuilt {
 
 impl<'a> Source<'a> {
     pub fn open(remote: &'a Remote) -> Result<Self, StreamError> {
-        match Self::find(remote) {
+        Self::open_with(remote, false)
+    }
+
+    /// With `replacing`, a corrupt manifest counts as one without images, if the server can replace it.
+    pub fn open_with(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
+        match Self::find(remote, replacing) {
             // The snapshot may have been replaced between two requests.
-            Err(StreamError::NotFound { .. }) => Self::find(remote),
+            Err(StreamError::NotFound { .. }) => Self::find(remote, replacing),
             source => source,
         }
     }
 
-    fn find(remote: &'a Remote) -> Result<Self, StreamError> {
+    fn find(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
         let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
         if !remote.holds_database(&found.head)? {
             return Err(StreamError::Empty { url: remote.url() });
         }
         let snapshots = Snapshots::new(&remote.stream, found.head.incarnation);
         let snapshot = remote.request(|| snapshots.head())?;
-        let read = |offset| {
-            let bytes = remote.request(|| snapshots.read(offset, 0..MANIFEST_BYTES as u64))?;
-            Manifest::decode(&bytes).map_err(|error| corrupt_snapshot(remote, offset, error))
-        };
-        let mut manifest = match snapshot.offset.map(read) {
-            Some(Err(error)) if snapshot.head.retained > Offset(0) => return Err(error),
+        let stored = snapshot.offset.map(|offset| {
+            if snapshot.takes_chunks {
+                ChunkStore { remote, snapshots, offset }.manifest(snapshot.digest)
+            } else {
+                remote.request(|| snapshots.read(offset, 0..MANIFEST_BYTES as u64))
+            }
+        });
+        let is_later_version = matches!(&stored, Some(Ok(bytes)) if Manifest::is_later_version(bytes));
+        let corrupt = |error| corrupt_snapshot(remote, snapshot.offset.unwrap_or_default(), error);
+        let mut manifest = match stored.map(|bytes| Manifest::decode(&bytes?).map_err(corrupt)) {
             Some(Ok(manifest)) => manifest,
+            Some(Err(StreamError::Damaged { .. })) if replacing && snapshot.takes_chunks && !is_later_version => {
+                Manifest::default()
+            }
+            Some(Err(error)) if snapshot.head.retained > Offset(0) => return Err(error),
             _ => Manifest::default(),
         };
         if snapshot.offset.is_none() && snapshot.head.retained > Offset(0) {
-            let found = "a fork of a database whose early history was deleted. A fork has no snapshot, so it cannot be restored";
+            let found = "a fork of a database whose early history was deleted. A fork has no snapshot, so it cannot be restored; `highwater db branch` creates one that can";
             return Err(StreamError::Foreign { url: remote.url(), found: found.to_owned() });
         }
         manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
@@ -93,14 +131,26 @@ impl<'a> Source<'a> {
         Snapshots::new(&self.remote.stream, self.found.head.incarnation)
     }
 
-    /// The oldest state that can be rebuilt.
+    pub fn chunks(&self) -> ChunkStore<'a> {
+        ChunkStore {
+            remote: self.remote,
+            snapshots: self.snapshots(),
+            offset: self.snapshot.offset.unwrap_or_default(),
+        }
+    }
+
+    /// Where the longest replay starts.
     pub fn oldest(&self) -> Boundary {
-        self.manifest
-            .images
-            .last()
-            .filter(|_| self.snapshot.head.retained > Offset(0))
-            .map(|image| image.boundary)
-            .unwrap_or_default()
+        self.oldest_image().map(|image| image.boundary).unwrap_or_default()
+    }
+
+    /// The oldest state that can be rebuilt.
+    pub fn oldest_restorable(&self) -> Boundary {
+        self.oldest_image().map(Image::restorable).unwrap_or_default()
+    }
+
+    fn oldest_image(&self) -> Option<&Image> {
+        self.manifest.images.last().filter(|_| self.snapshot.head.retained > Offset(0))
     }
 
     /// Rebuilds the database for `path`, starting over if a new snapshot gets in the way.
@@ -132,27 +182,33 @@ impl<'a> Source<'a> {
         let fits = |image: &&Image| image.fits(until);
         let mut failure = StreamError::Retained { url: self.remote.url(), retained };
         for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
-            let mut restoring = Restoring::begin(disk, path)?;
+            let chunked = image.and_then(|image| Some((image, image.chunked.as_ref()?)));
+            let mut restoring =
+                if chunked.is_some() { Restoring::resume(disk, path)? } else { Restoring::begin(disk, path)? };
             let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
-            let total = range.end - range.start + self.snapshot.head.next.since(start.offset);
-            let mut bytes = 0;
-            let mut count = |more: usize, lsn| {
-                bytes += more as u64;
-                report(RestoreProgress { bytes, bytes_total: total.max(bytes), lsn });
+            let mut meter = Meter::new(range.end - range.start + self.snapshot.head.next.since(start.offset), report);
+            let loaded = match (chunked, image) {
+                (Some(chunked), _) => self.load_chunks(chunked, until, &mut restoring, &mut meter),
+                (None, Some(image)) => self.load(image, until, &mut restoring, &mut |bytes, lsn| meter.add(bytes, lsn)),
+                (None, None) => Ok(None),
             };
-            let loaded = image.map_or(Ok(None), |image| self.load(image, until, &mut restoring, &mut count));
-            let try_older = matches!(
+            let mut try_older = matches!(
                 loaded,
                 Err(StreamError::Damaged { .. } | StreamError::Refused { .. } | StreamError::Unreachable { .. })
             );
             let mut reader = self.reader(start, until);
+            let mut count = |bytes, lsn| meter.add(bytes, lsn);
             match loaded
                 .and_then(|later| later.as_ref().unwrap_or(self).replay(&mut reader, &mut restoring, &mut count))
             {
                 Ok(()) if restoring.is_consistent() => return Ok(Rebuilt { restoring, reader }),
                 Ok(()) => failure = corrupt(&self.remote.url(), &reader, "it ends before its snapshot"),
+                // The next attempt keeps the chunks that have arrived.
+                Err(error) if chunked.is_some() && is_interruption(&error) => return Err(error),
                 Err(error) => failure = error,
             }
+            // An image is verified only once it is consistent.
+            try_older |= !restoring.is_consistent() && matches!(failure, StreamError::Damaged { .. });
             // The next attempt clears whatever this leaves.
             drop(restoring.abandon());
             if !try_older {
@@ -258,8 +314,14 @@ fn prefetched(
     })
 }
 
-pub(super) fn corrupt_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
-    StreamError::Damaged { url: remote.url(), offset: offset.0, found: format!("its snapshot is unreadable: {fault}") }
+fn is_interruption(error: &StreamError) -> bool {
+    matches!(
+        error,
+        StreamError::Unreachable { .. }
+            | StreamError::Refused { .. }
+            | StreamError::NotFound { .. }
+            | StreamError::Retained { .. }
+    )
 }
 
 /// The error for a stream that cannot be applied any further, with the way to recover what precedes the fault.

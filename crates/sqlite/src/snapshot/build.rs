@@ -1,11 +1,12 @@
-//! One attempt: build and publish a snapshot, read it back, then move retention.
+//! The start of an attempt. On a server without chunks also its rest: build and publish a snapshot, read it back, then
+//! move retention.
 
 use super::policy::{Facts, State};
 use super::upload::{Verifier, bytes_max, upload};
 use crate::batch::Until;
 use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::bind::BindError;
-use crate::engine::Layout;
+use crate::engine::{Engine, Layout};
 use crate::meta::Meta;
 use crate::record::encode_image;
 use crate::replicator::StreamError;
@@ -17,7 +18,15 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::sync::Arc;
 
+/// A server with a lower request limit gets whole images, in parts of any size.
+const CHUNK_REQUEST_BYTES_MIN: u64 = 256 << 10;
+
+/// After this many attempts in a row found corruption, a corrupt manifest is replaced, which gives up its older images.
+/// A cluster repairs it from another replica before that.
+const CORRUPT_ATTEMPTS_MAX: u32 = 5;
+
 pub(super) struct Attempt<'a> {
+    pub engine: &'a Engine,
     pub disk: &'a Arc<dyn Disk>,
     pub layout: &'a Layout,
     pub remote: &'a Remote,
@@ -36,9 +45,17 @@ pub(super) enum Trigger {
     Busy,
 }
 
+impl Trigger {
+    /// Whether the attempt checks every chunk that it uses, and replaces what is corrupt.
+    pub fn repairs(self, state: &State) -> bool {
+        self == Self::Command || state.corrupt_attempts > 0
+    }
+}
+
 impl<'a> Attempt<'a> {
     pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
-        let mut source = self.find(state)?;
+        let replacing = trigger == Trigger::Command || state.corrupt_attempts >= CORRUPT_ATTEMPTS_MAX;
+        let mut source = self.find(state, replacing)?;
         // A later owner may have chosen another window.
         if !(self.is_last_writer)(source.snapshot.head.next) {
             if trigger != Trigger::Command {
@@ -48,13 +65,22 @@ impl<'a> Attempt<'a> {
             return Err(StreamError::Refused { code: "fenced", url: self.remote.url(), found });
         }
         self.facts = self.facts.agreed_with(self.remote.server_time());
-        self.examine(&source, state)?;
+        // A process of an older release that shares the database must be able to continue from the snapshot.
+        let takes_chunks = source.snapshot.takes_chunks
+            && (state.incremental || !self.engine.shared.uses_old_formats())
+            && source.snapshot.head.request_bytes_max.is_none_or(|max| max >= CHUNK_REQUEST_BYTES_MIN);
+        let repairs = takes_chunks && trigger.repairs(state);
+        tolerate(repairs, self.examine(&source, state))?;
         let wanted =
             trigger == Trigger::Command || state.is_outdated(self.facts) || state.has_overdue_history(self.facts);
         let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
+        let takes_image = publishes || (repairs && self.meta.acknowledged_lsn > 0);
+        if takes_chunks && (takes_image || source.manifest.is_chunked()) {
+            return self.run_incremental(source, state, (trigger, takes_image), report);
+        }
         if publishes {
             self.publish(&source, report)?;
-            source = self.find(state)?;
+            source = self.find(state, false)?;
         }
         let images = &source.manifest.images;
         let expired = images.iter().map(|image| image.boundary).find(|at| self.facts.has_expired(*at));
@@ -67,18 +93,19 @@ impl<'a> Attempt<'a> {
         if let Some(offset) = retained {
             self.check_window()?;
             self.remote.request(|| source.snapshots().retain(Offset(offset)))?;
-            source = self.find(state)?;
+            source = self.find(state, false)?;
             self.examine(&source, state)?;
         }
         Ok(())
     }
 
     /// Finds the time of the oldest commit that retention can remove, unless it is known.
-    fn examine(&self, source: &Source<'_>, state: &mut State) -> Result<(), StreamError> {
+    pub fn examine(&self, source: &Source<'_>, state: &mut State) -> Result<(), StreamError> {
         let oldest = source.oldest();
         if state.oldest_commit_ms.is_none()
             && self.facts.retention_ms.is_some()
             && self.meta.acknowledged_lsn > oldest.lsn
+            && oldest.offset >= source.snapshot.head.retained
         {
             let mut reader = source.reader(oldest, Until { lsn: oldest.lsn + 1, time: Millis(0) });
             source.replay(&mut reader, &mut History::default(), &mut |_, _| ())?;
@@ -90,7 +117,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// The owner may have extended the window during the attempt.
-    fn check_window(&self) -> Result<(), StreamError> {
+    pub fn check_window(&self) -> Result<(), StreamError> {
         if crate::settings::retention_ms(&**self.disk, &self.layout.database) == self.facts.retention_ms {
             return Ok(());
         }
@@ -98,25 +125,39 @@ impl<'a> Attempt<'a> {
             .into())
     }
 
-    fn find(&self, state: &mut State) -> Result<Source<'a>, StreamError> {
-        let source = Source { by_arrival: true, ..Source::open(self.remote)? };
+    /// See [`Source::open_with`] for `replacing`.
+    pub fn find(&self, state: &mut State, replacing: bool) -> Result<Source<'a>, StreamError> {
+        let source = Source { by_arrival: true, ..Source::open_with(self.remote, replacing)? };
         let binding = &self.meta.binding;
         if source.found.head.incarnation != binding.incarnation
             || source.found.identity.cluster_id != binding.cluster_id
         {
             return Err(StreamError::Replaced { url: self.remote.url() });
         }
-        let latest = source.manifest.images.first().map(|image| image.boundary).unwrap_or_default();
+        let images = &source.manifest.images;
+        let latest = images.first().map(|image| image.boundary).unwrap_or_default();
         state.offset = latest.offset.0;
         state.commit = latest.lsn;
-        state.commit_ms = latest.time.map(|time| time.0);
-        state.bytes = source.manifest.images.last().map_or(0, |image| image.bytes.end);
+        state.commit_ms = images.first().and_then(|image| image.restorable().time).map(|time| time.0);
+        state.incremental = !images.is_empty() && source.manifest.is_chunked();
+        state.bytes = if state.incremental { images.first() } else { images.last() }.map_or(0, |image| image.bytes.end);
         if state.retained_offset != source.snapshot.head.retained.0 {
             state.oldest_commit_ms = None;
         }
         state.retained_offset = source.snapshot.head.retained.0;
         state.retention_ms = source.manifest.retention_ms;
         Ok(source)
+    }
+
+    /// Working copies must not take the space that commits need.
+    pub fn require_space(&self, databases: u64) -> Result<(), BindError> {
+        let io_error = BindError::io(self.layout);
+        let needed = databases * self.facts.database_bytes;
+        if self.disk.free_bytes(&self.layout.folder).map_err(&io_error)? < needed {
+            let text = format!("a snapshot needs {needed} bytes of free space");
+            return Err(io_error(io::Error::new(io::ErrorKind::StorageFull, text)));
+        }
+        Ok(())
     }
 
     fn publish(&self, source: &Source<'_>, report: Report<'_>) -> Result<(), StreamError> {
@@ -126,15 +167,7 @@ impl<'a> Attempt<'a> {
         }
         let io_error = BindError::io(self.layout);
         let path = self.layout.folder.join("snapshot.new");
-        // The copies must not take the space that commits need.
-        let needed = 3 * self.facts.database_bytes;
-        if self.disk.free_bytes(&self.layout.folder).map_err(&io_error)? < needed {
-            return Err(io_error(io::Error::new(
-                io::ErrorKind::StorageFull,
-                format!("a snapshot needs {needed} bytes of free space"),
-            ))
-            .into());
-        }
+        self.require_space(3)?;
         let file = self.disk.open(&path, OpenMode::Create).map_err(&io_error)?;
         self.disk.remove(&path).map_err(&io_error)?;
 
@@ -199,6 +232,14 @@ fn append_image(
     {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's working copy is corrupt"));
     }
-    manifest.images.push(Image { boundary, bytes: start..end });
+    manifest.images.push(Image { boundary, bytes: start..end, chunked: None });
     Ok(())
+}
+
+/// With `repairs`, turns corruption on the server into `None`.
+pub(super) fn tolerate<T>(repairs: bool, result: Result<T, StreamError>) -> Result<Option<T>, StreamError> {
+    match result {
+        Err(StreamError::Damaged { .. }) if repairs => Ok(None),
+        result => result.map(Some),
+    }
 }

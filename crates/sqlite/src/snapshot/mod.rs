@@ -1,14 +1,20 @@
 //! Snapshots and retention.
 //!
-//! A snapshot is built from the stream, not from the live file, so writers never wait for it and local corruption
-//! cannot enter it. The server keeps one snapshot per stream, so ours holds up to two images: the latest for a fast
-//! restore, and one at the start of the point-in-time window.
+//! A snapshot holds images of the database: the latest for a fast restore, and older ones for the point-in-time window.
+//! Where the server stores chunks, the latest is copied from the local file and only its new chunks are uploaded.
+//! Elsewhere the images are rebuilt from the stream and uploaded whole. Writers never wait for either.
 
 mod build;
+mod incremental;
+mod live;
 mod policy;
 mod scheduler;
+mod trial;
 mod upload;
+mod uploader;
 
+#[doc(hidden)]
+pub use live::LiveImage;
 #[doc(hidden)]
 pub use policy::Facts;
 pub use policy::State;

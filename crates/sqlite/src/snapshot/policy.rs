@@ -1,12 +1,18 @@
 //! When a snapshot is due and what has expired. No I/O and no clock.
 
 use crate::batch::Boundary;
+use crate::batch::manifest::{CHUNKED_IMAGES_MAX, Image};
 use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
 use serde::{Deserialize, Serialize};
 
 /// Less than this replays in a few milliseconds.
 const TAIL_BYTES_MIN: u64 = 1 << 20;
+/// However small its record, a commit takes a restore as long as this many bytes do.
+const COMMIT_BYTES_MIN: u64 = 2 << 10;
+/// Up to this size, a database is rebuilt from the stream at the start of the window. A larger one keeps earlier images
+/// instead, until they have left the window.
+const REBUILT_BYTES_MAX: u64 = 64 << 20;
 const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 /// A failed attempt pauses this many times as long as it took. After a success that would make each snapshot longer
@@ -32,8 +38,12 @@ pub struct State {
     pub commit: u64,
     /// That commit's time.
     pub commit_ms: Option<u64>,
-    /// Its size.
+    /// Its size; that of its latest image if it is incremental.
     pub bytes: u64,
+    /// Whether it is stored as chunks.
+    pub incremental: bool,
+    /// The bytes of chunks that the last snapshot from this directory uploaded.
+    pub uploaded_bytes: u64,
     /// The first byte that the stream retains.
     pub retained_offset: u64,
     /// The point-in-time window that the snapshot records.
@@ -44,6 +54,8 @@ pub struct State {
     pub examined_offset: u64,
     /// Consecutive failed attempts.
     pub failures: u32,
+    /// Consecutive attempts that found corrupt data on the server.
+    pub corrupt_attempts: u32,
     /// Why the last one failed.
     pub last_error: Option<String>,
     /// No background attempt starts before this time.
@@ -59,6 +71,8 @@ pub struct Facts {
     pub retention_ms: Option<u64>,
     /// The end of the last acknowledged write.
     pub stream_end: u64,
+    /// The last acknowledged commit.
+    pub commit: u64,
     /// The size of the database.
     pub database_bytes: u64,
 }
@@ -77,6 +91,33 @@ impl Facts {
     /// The highest offset that retention may move to while writes continue.
     pub(super) fn trailing_limit(self) -> u64 {
         self.stream_end.saturating_sub(TRAILING_FACTOR * self.database_bytes)
+    }
+
+    /// Whether the database is small enough for a working copy at the start of the window.
+    pub(super) fn rebuilds_window_start(self) -> bool {
+        self.database_bytes <= REBUILT_BYTES_MAX
+    }
+
+    /// The time between the images that a large database keeps. Its history is up to that much longer than the window.
+    fn spacing_ms(self) -> Option<u64> {
+        self.retention_ms.map(|window| window / 2)
+    }
+
+    /// Drops images that are not needed. The first is the latest, and stays.
+    pub(super) fn thin(self, images: &mut Vec<Image>, keeps_oldest: bool, keeps_spaced: bool) {
+        let time = |image: &Image| image.restorable().time.map_or(0, |time| time.0);
+        let spacing_ms = self.spacing_ms().filter(|_| keeps_spaced);
+        let mut kept: Vec<Image> = Vec::new();
+        for image in images.split_off(images.len().min(1)).into_iter().rev() {
+            let is_needed = match kept.last() {
+                None => keeps_oldest || spacing_ms.is_some(),
+                Some(older) => spacing_ms.is_some_and(|ms| time(&image) >= time(older).saturating_add(ms)),
+            };
+            if is_needed && kept.len() + 1 < usize::from(CHUNKED_IMAGES_MAX) {
+                kept.push(image);
+            }
+        }
+        images.extend(kept.into_iter().rev());
     }
 
     /// As these facts were `ms` ago.
@@ -106,10 +147,11 @@ impl State {
     /// Whether a new snapshot would about halve what a restore reads, or must record a new window.
     pub(super) fn is_outdated(&self, facts: Facts) -> bool {
         let tail = facts.stream_end.saturating_sub(self.offset);
+        let replay = tail.max(facts.commit.saturating_sub(self.commit).saturating_mul(COMMIT_BYTES_MIN));
         match self.offset {
-            0 => tail >= TAIL_BYTES_MIN.max(2 * facts.database_bytes),
+            0 => replay >= TAIL_BYTES_MIN.max(2 * facts.database_bytes),
             _ => {
-                tail >= TAIL_BYTES_MIN.max(facts.database_bytes)
+                replay >= TAIL_BYTES_MIN.max(facts.database_bytes)
                     || (tail > 0 && self.retention_ms != facts.retention_ms)
             }
         }
@@ -118,6 +160,14 @@ impl State {
     /// Whether history has been outside the window for so long that it is worth a snapshot, however little was written.
     pub(super) fn has_overdue_history(&self, facts: Facts) -> bool {
         let slack_ms = (facts.retention_ms.unwrap_or(0) / 4).max(facts.database_bytes / EXPIRY_BYTES_PER_MS);
+        if self.incremental && !facts.rebuilds_window_start() {
+            // Retention waits for an image to expire, and another one so soon after the last would not be kept.
+            let due_ms =
+                self.commit_ms.map_or(0, |ms| ms.saturating_add(slack_ms.max(facts.spacing_ms().unwrap_or(0))));
+            if facts.now_ms < due_ms {
+                return false;
+            }
+        }
         self.oldest_commit_ms.is_some() && self.oldest_commit_ms <= facts.earlier(slack_ms).cutoff()
     }
 
@@ -140,7 +190,8 @@ impl State {
 
     /// `quiet` says that writing has stopped, so that there is no load to make way for.
     pub(super) fn is_due(&self, facts: Facts, quiet: bool) -> bool {
-        !self.is_paused(facts.now_ms, quiet) && (self.can_trim(facts, quiet) || self.is_outdated(facts))
+        !self.is_paused(facts.now_ms, quiet)
+            && (self.corrupt_attempts > 0 || self.can_trim(facts, quiet) || self.is_outdated(facts))
     }
 
     pub(super) fn finish(&mut self, error: Option<String>, now_ms: u64, took_ms: u64) {
@@ -158,7 +209,7 @@ mod tests {
     use highwater_base::Offset;
 
     const FACTS: Facts =
-        Facts { now_ms: 100_000, retention_ms: Some(1_000), stream_end: 9 << 20, database_bytes: 4 << 20 };
+        Facts { now_ms: 100_000, retention_ms: Some(1_000), stream_end: 9 << 20, commit: 0, database_bytes: 4 << 20 };
 
     #[test]
     fn only_acknowledged_history_known_to_be_outside_a_set_window_expires() {
@@ -173,6 +224,36 @@ mod tests {
         assert!(!FACTS.has_expired(at(5, None)));
         assert!(Facts { retention_ms: Some(0), ..FACTS }.has_expired(at(5, None)));
         assert!(!Facts { retention_ms: None, ..FACTS }.has_expired(at(5, Some(1))));
+    }
+
+    #[test]
+    fn many_small_commits_make_a_snapshot_outdated() {
+        let state =
+            State { offset: FACTS.stream_end - 1, commit: 10, retention_ms: FACTS.retention_ms, ..State::default() };
+        assert!(!state.is_outdated(Facts { commit: 2_057, ..FACTS }));
+        assert!(state.is_outdated(Facts { commit: 2_058, ..FACTS }));
+    }
+
+    #[test]
+    fn large_database_keeps_images_half_a_window_apart() {
+        let thinned = |facts: Facts, keeps_oldest, keeps_spaced| {
+            let at = |ms| Boundary { time: Some(Millis(ms)), ..Boundary::default() };
+            let image = |ms| Image { boundary: at(ms), bytes: 0..1, chunked: None };
+            let mut images = [1_300, 1_200, 1_100, 700, 600, 200, 100].map(image).to_vec();
+            facts.thin(&mut images, keeps_oldest, keeps_spaced);
+            Vec::from_iter(images.iter().filter_map(|image| Some(image.boundary.time?.0)))
+        };
+        assert_eq!(thinned(FACTS, false, true), [1_300, 1_100, 600, 100]);
+        assert_eq!(thinned(FACTS, true, false), [1_300, 100]);
+        assert_eq!(thinned(Facts { retention_ms: None, ..FACTS }, false, true), [1_300]);
+    }
+
+    #[test]
+    fn large_database_takes_no_image_for_expiry_until_the_last_is_old() {
+        let state = State { incremental: true, oldest_commit_ms: Some(1), commit_ms: Some(DAY_MS), ..State::default() };
+        const DAY_MS: u64 = 86_400_000;
+        let at = |now_ms| Facts { now_ms, retention_ms: Some(DAY_MS), database_bytes: 1 << 30, ..FACTS };
+        assert!(!state.has_overdue_history(at(DAY_MS * 3 / 2 - 1)) && state.has_overdue_history(at(DAY_MS * 3 / 2)));
     }
 
     #[test]

@@ -148,9 +148,22 @@ fn attempt(
         engine.sync_meta().map_err(BindError::Io)?;
         let remote = Remote::new(&meta.binding.url, client)?;
         let is_last_writer = &|end| is_last_writer(engine, end);
-        Attempt { disk, layout, remote: &remote, meta: &meta, facts: facts(engine, meta.stream_end.0), is_last_writer }
-            .run(&mut state, trigger, progress)
+        Attempt {
+            engine,
+            disk,
+            layout,
+            remote: &remote,
+            meta: &meta,
+            facts: facts(engine, meta.stream_end.0),
+            is_last_writer,
+        }
+        .run(&mut state, trigger, progress)
     });
+    state.corrupt_attempts = match &result {
+        Ok(()) => 0,
+        Err(StreamError::Damaged { .. }) => state.corrupt_attempts.saturating_add(1),
+        Err(_) => state.corrupt_attempts,
+    };
     state.finish(result.as_ref().err().map(ToString::to_string), wall().0, started.elapsed().as_millis() as u64);
     if engine.is_at_original_path() {
         // The state is only a cache of what the stream says.
@@ -173,5 +186,6 @@ fn state(engine: &Engine) -> State {
 
 fn facts(engine: &Engine, stream_end: u64) -> Facts {
     let retention_ms = settings::retention_ms(engine.disk(), &engine.layout().database);
-    Facts { now_ms: wall().0, retention_ms, stream_end, database_bytes: engine.database_bytes() }
+    let commit = engine.progress().acknowledged_lsn;
+    Facts { now_ms: wall().0, retention_ms, stream_end, commit, database_bytes: engine.database_bytes() }
 }

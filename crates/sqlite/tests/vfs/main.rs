@@ -14,4 +14,5 @@ mod ranges;
 mod rejections;
 mod reports;
 mod script;
+mod snapshots;
 mod versions;

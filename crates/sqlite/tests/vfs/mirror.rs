@@ -64,6 +64,10 @@ impl Mirror {
         self.parts = 0;
     }
 
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Sends all that is confirmed.
     pub fn send_all(&mut self, engine: &Engine) {
         self.send(engine, engine.confirmed_end());

@@ -1,0 +1,8 @@
+//! Branches: writable copies of a database that share its history and its snapshot on the server.
+
+mod create;
+mod marker;
+
+pub use create::{BranchError, BranchPoint, Created, create};
+pub(crate) use marker::record;
+pub use marker::source;

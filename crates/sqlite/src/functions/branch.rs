@@ -1,0 +1,30 @@
+//! `highwater_branch(source_url, new_url[, options])`.
+
+use super::bind::Options;
+use crate::branch::{self, BranchPoint};
+use crate::ffi::code;
+use crate::vfs::failure::Failure;
+use highwater_base::Millis;
+use serde_json::{Map, Value};
+
+/// Creates a branch, and returns it as JSON. The options are `commit` or `time_ms`, and those of `highwater_bind` that
+/// reach the server.
+/// # Errors
+/// `SQLITE_ERROR` with the reason.
+pub fn branch(source: &str, new: &str, options: &str) -> Result<String, Failure> {
+    let usage = |text: &dyn std::fmt::Display| Failure::new(code::ERROR, format!("usage: invalid options: {text}"));
+    let options = if options.trim().is_empty() { "{}" } else { options };
+    let mut options: Map<String, Value> = serde_json::from_str(options).map_err(|error| usage(&error))?;
+    let commit = serde_json::from_value(options.remove("commit").unwrap_or_default());
+    let time_ms = serde_json::from_value(options.remove("time_ms").unwrap_or_default());
+    let point = match (commit.map_err(|error| usage(&error))?, time_ms.map_err(|error| usage(&error))?) {
+        (None, None) => BranchPoint::Latest,
+        (Some(commit), None) => BranchPoint::Commit(commit),
+        (None, Some(ms)) => BranchPoint::At(Millis(ms)),
+        (Some(_), Some(_)) => return Err(usage(&"give a commit or a time, not both")),
+    };
+    let client = Options::parse(&Value::Object(options).to_string())?.client();
+    let created =
+        branch::create(source, new, point, client).map_err(|error| Failure::new(code::ERROR, error.to_string()))?;
+    Ok(serde_json::json!(created).to_string())
+}

@@ -64,6 +64,33 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Create a writable copy of a database on its server, without copying its pages
+    Branch {
+        /// Stream URL of the database
+        #[arg(value_name = "SOURCE_URL")]
+        source: String,
+        /// Stream URL or path for the branch, on the same server; must not exist
+        #[arg(value_name = "NEW_URL")]
+        url: String,
+        /// Branch from this commit instead of the last
+        #[arg(long, value_name = "N")]
+        commit: Option<std::num::NonZeroU64>,
+        /// Branch from the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
+        #[arg(long, value_name = "TIME", value_parser = times::time, conflicts_with = "commit")]
+        at: Option<Millis>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the databases on a server, with their branches, size, last commit and restore window
+    List {
+        /// Server URL, or a stream URL that the listed ones begin with
+        #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
+        url: String,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Compare a database with its stream, page by page
     Verify {
         /// Database file; must have no open connection
@@ -109,7 +136,7 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Take a snapshot now and apply retention
+    /// Take a snapshot now, replace a corrupt one, and apply retention
     Snapshot {
         /// Database file
         file: PathBuf,

@@ -87,8 +87,10 @@ pub fn snapshot(file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
         return output::json(&state);
     }
     let (size, removed) = (output::bytes(state.bytes), output::bytes(state.retained_offset));
+    let uploaded = output::bytes(state.uploaded_bytes);
+    let uploaded = if state.incremental { format!(", after an upload of {uploaded}") } else { String::new() };
     println!(
-        "the snapshot holds commit {} in {size}; retention has removed the stream's first {removed}",
+        "the snapshot holds commit {} in {size}{uploaded}; retention has removed the stream's first {removed}",
         state.commit
     );
     Ok(())

@@ -2,10 +2,12 @@
 
 pub mod arguments;
 mod bind;
+mod branch;
 mod child;
 mod exec;
 mod follow;
 mod history;
+mod list;
 mod push;
 mod repair;
 mod restore;
@@ -17,6 +19,7 @@ use anyhow::{Context as _, Result};
 use arguments::DbCommand;
 use highwater_client::{Nodes, Options};
 use highwater_disk::Disk;
+use highwater_sqlite::branch::BranchPoint;
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::permissions::DatabaseDisk;
 use highwater_sqlite::replicator::ConnectOptions;
@@ -44,6 +47,11 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 json,
             )
         }
+        DbCommand::Branch { source, url, commit, at, json } => {
+            let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);
+            branch::run(&source, &url, point, client, json)
+        }
+        DbCommand::List { url, json } => list::run(&url, client.nodes.as_ref(), json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
         DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, client, json),
         DbCommand::Snapshot { file, json } => history::snapshot(&absolute(&file)?, client, json),

@@ -88,8 +88,11 @@ impl Server {
             429 | 503 => Status::Later,
             _ => Status::Failed,
         };
-        let hint =
-            if answer.status == 401 { "; give a key with the scope admin in HIGHWATER_TOKEN or --key" } else { "" };
+        let hint = match answer.status {
+            401 if path.starts_with("/v1/databases") => "; give a key with the scope read in HIGHWATER_TOKEN",
+            401 => "; give a key with the scope admin in HIGHWATER_TOKEN or --key",
+            _ => "",
+        };
         Err(exit::with(status, format!("{url}: {said}{hint}")))
     }
 }

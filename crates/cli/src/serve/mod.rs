@@ -1,6 +1,7 @@
 //! `highwater serve`: starts the server and shuts it down cleanly.
 
 pub mod data;
+mod databases;
 mod descriptors;
 mod exposure;
 pub mod log;
@@ -136,6 +137,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
     let connection_threads = ConnectionThreads::start().context("cannot start the connection threads")?;
     let mut server = Server::new(handle.clone(), options).over(connection_threads).with_webhooks(webhooks);
+    server = server.with_databases(std::sync::Arc::new(databases::Sqlite));
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());
     }

@@ -115,8 +115,16 @@ fn the_window_moves_and_every_commit_in_it_stays_restorable() {
     }
 }
 
+/// Renames the header by which a server offers chunks.
+pub fn hide_chunks(response: &mut [u8]) {
+    const HEADER: &[u8] = b"highwater-max-chunks";
+    if let Some(at) = response.windows(HEADER.len()).take(2_000).position(|bytes| bytes == HEADER) {
+        response[at] = b'x';
+    }
+}
+
 /// A proxy that counts responses down and withholds the one at zero. While the count is negative it corrupts large ones.
-fn proxy(port: u16, left: Arc<AtomicI64>) -> String {
+fn proxy(port: u16, left: Arc<AtomicI64>, takes_chunks: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/v1/stream/apps/app", listener.local_addr().expect("an address"));
     let relay = move |mut client: TcpStream, left: Arc<AtomicI64>| -> std::io::Result<()> {
@@ -131,7 +139,12 @@ fn proxy(port: u16, left: Arc<AtomicI64>) -> String {
             if read == 0 || (starts && left.fetch_sub(1, SeqCst) == 1) {
                 return Ok(());
             }
-            is_snapshot = if starts { buffer.starts_with(b"HTTP/1.1 206") } else { is_snapshot };
+            if starts {
+                is_snapshot = String::from_utf8_lossy(&buffer[..read.min(2_000)]).contains("application/octet-stream");
+            }
+            if starts && !takes_chunks {
+                hide_chunks(&mut buffer[..read]);
+            }
             if is_snapshot && read > 4_000 && left.load(SeqCst) < 0 {
                 buffer[read / 2] ^= 1;
             }
@@ -148,10 +161,19 @@ fn proxy(port: u16, left: Arc<AtomicI64>) -> String {
 }
 
 #[test]
-fn a_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothing() {
+fn whole_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothing() {
+    corrupt_then_kill_snapshots(false);
+}
+
+#[test]
+fn chunked_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothing() {
+    corrupt_then_kill_snapshots(true);
+}
+
+fn corrupt_then_kill_snapshots(takes_chunks: bool) {
     let (folder, left) = (folder(), Arc::new(AtomicI64::new(-1)));
     let server = Server::start(folder.path());
-    let (url, proxied) = (&server.url("apps/app"), &proxy(server.port, left.clone()));
+    let (url, proxied) = (&server.url("apps/app"), &proxy(server.port, left.clone(), takes_chunks));
     let file = &bound(folder.path(), proxied);
     let commit = |mut session: Session, sql| {
         session.all(&[sql]);

@@ -3,7 +3,9 @@
 
 mod backup;
 mod bed;
+mod branches;
 mod chaos;
+mod chunks;
 mod cluster;
 mod cold;
 mod command_line;

@@ -2,7 +2,7 @@
 
 use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::content::stock;
-use crate::history::Background;
+use crate::history::{Background, hide_chunks};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use serde_json::Value;
 use std::io::{Read as _, Write as _};
@@ -13,15 +13,28 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 
 /// A proxy that calls `before_request` with the start of each request, and counts the bytes of responses.
-fn proxy(port: u16, before_request: impl Fn(&str) + Send + Sync + 'static) -> (String, Arc<AtomicUsize>) {
+pub fn proxy(port: u16, before_request: impl Fn(&str) + Send + Sync + 'static) -> (String, Arc<AtomicUsize>) {
+    editing_proxy(port, before_request, |_| ())
+}
+
+/// The address of a proxy behind which the server seems to store no chunks, like an earlier release.
+pub fn without_chunks(port: u16) -> String {
+    editing_proxy(port, |_| (), hide_chunks).0
+}
+
+fn editing_proxy(
+    port: u16,
+    before_request: impl Fn(&str) + Send + Sync + 'static,
+    edit_response: fn(&mut [u8]),
+) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let base = format!("http://{}", listener.local_addr().expect("an address"));
     let (hook, received) = (Arc::new(before_request), Arc::new(AtomicUsize::new(0)));
     let count = received.clone();
-    let pump = |mut from: TcpStream, mut to: TcpStream, each: &dyn Fn(&[u8])| {
+    let pump = |mut from: TcpStream, mut to: TcpStream, each: &dyn Fn(&mut [u8])| {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(read @ 1..) = from.read(&mut buffer) {
-            each(&buffer[..read]);
+            each(&mut buffer[..read]);
             if to.write_all(&buffer[..read]).is_err() {
                 break;
             }
@@ -35,7 +48,11 @@ fn proxy(port: u16, before_request: impl Fn(&str) + Send + Sync + 'static) -> (S
             let (near, far) = (client.try_clone().expect("a socket"), server.try_clone().expect("a socket"));
             let (hook, count) = (hook.clone(), count.clone());
             std::thread::spawn(move || pump(near, far, &|bytes| hook(&String::from_utf8_lossy(bytes))));
-            std::thread::spawn(move || pump(server, client, &|bytes| _ = count.fetch_add(bytes.len(), SeqCst)));
+            let respond = move |bytes: &mut [u8]| {
+                edit_response(bytes);
+                count.fetch_add(bytes.len(), SeqCst);
+            };
+            std::thread::spawn(move || pump(server, client, &respond));
         }
     });
     (base, received)
@@ -48,9 +65,12 @@ fn snapshot_requests(port: u16) -> (String, Receiver<()>, Sender<()>) {
     let (base, _) = proxy(port, move |request| {
         let range = request.split_once("range: bytes=").and_then(|(_, rest)| rest.lines().next()?.split_once('-'));
         let bytes = range.and_then(|(first, last)| Some(last.parse::<u64>().ok()? - first.parse::<u64>().ok()?));
-        // Every second one, so that the reader gets a part of each snapshot.
-        if bytes > Some(100_000) && count.fetch_add(1, SeqCst) % 2 == 1 && arrived.send(()).is_ok() {
-            _ = releases.lock().expect("no panic").recv();
+        // Only some, so that the reader gets a part of each snapshot.
+        if bytes > Some(100_000) || request.contains("/snapshot/chunks?id=") {
+            let every = if bytes.is_some() { 2 } else { 8 };
+            if count.fetch_add(1, SeqCst) % every == every - 1 && arrived.send(()).is_ok() {
+                _ = releases.lock().expect("no panic").recv();
+            }
         }
     });
     (base, arrivals, release)
@@ -71,11 +91,10 @@ pub fn slow_restore(port: u16, stream: &str, copy: &Path, mut meanwhile: impl Fn
 }
 
 #[test]
-fn restore_finishes_although_every_snapshot_is_replaced_while_it_reads() {
+fn restore_finishes_although_every_whole_snapshot_is_replaced_while_it_reads() {
     let folder = folder();
     let server = Server::start(folder.path());
-    let url = &server.url("apps/busy");
-    let file = &bound(folder.path(), url);
+    let file = &bound(folder.path(), &format!("{}/v1/stream/apps/busy", without_chunks(server.port)));
     let mut session = Session::on(file);
     session.all(&["CREATE TABLE t (n, b)"]);
     session.all(&["INSERT INTO t VALUES (0, randomblob(100000))"; 45]);

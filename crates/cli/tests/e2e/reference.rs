@@ -190,6 +190,8 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     for command in ["db retention", "db snapshot"] {
         check.run(command, &[text(old)], b"").ok();
     }
+    check.run("db branch", &[url, "json/branch"], b"").ok();
+    check.run("db list", &[&server.url("json")], b"").ok();
     check.run("db history", &[url], b"").ok();
     check.run("db set-url", &[text(old), url], b"").ok();
     check.run("db export-lost", &[text(&folder.join("copy.db"))], b"").ok();

@@ -1,0 +1,42 @@
+//! Gives the server's database routes the SQLite extension's format.
+
+use bytes::Bytes;
+use highwater_base::Offset;
+use highwater_http::database_format::{BranchPoint, BranchStart, DatabaseFormat, StoredDatabase};
+use highwater_sqlite::batch::Until;
+use highwater_sqlite::catalog::{Point, Stored};
+use serde_json::{Value, json};
+use std::io;
+
+#[derive(Debug)]
+pub struct Sqlite;
+
+fn stored<'a>(database: &StoredDatabase<'a>) -> Stored<'a> {
+    Stored { retained: database.retained, next: database.next, manifest: database.manifest, read: database.read }
+}
+
+fn point(point: Option<Point>) -> Value {
+    point.map(|(commit, time)| json!({ "commit": commit, "time_ms": time.map(|time| time.0) })).into()
+}
+
+impl DatabaseFormat for Sqlite {
+    fn describe(&self, database: &StoredDatabase<'_>) -> io::Result<Value> {
+        let found = stored(database).describe()?;
+        Ok(json!({
+            "database_bytes": found.database_bytes, "epoch": found.epoch, "retention_ms": found.retention_ms,
+            "last": point(found.last), "snapshot": point(found.snapshot), "oldest": point(found.oldest), "error": null,
+        }))
+    }
+
+    fn branch_start(&self, database: &StoredDatabase<'_>, point: BranchPoint) -> io::Result<BranchStart> {
+        let until = Until { lsn: point.commit.unwrap_or(Until::END.lsn), time: point.time.unwrap_or(Until::END.time) };
+        let start = stored(database).branch_start(until)?;
+        let (commit, time) = start.last;
+        Ok(BranchStart { commit, time, offset: start.offset, body: start.body.into() })
+    }
+
+    fn branch_manifest(&self, database: &StoredDatabase<'_>, commit: u64) -> io::Result<(Offset, Bytes)> {
+        let (offset, manifest) = stored(database).branch_manifest(commit)?;
+        Ok((offset, manifest.into()))
+    }
+}

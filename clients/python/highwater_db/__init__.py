@@ -1,5 +1,6 @@
 """Replicated SQLite databases and queues on a Highwater server."""
 
+from ._branch import Branch, branch
 from ._connection import Connection, Cursor, agate, gate, open
 from ._extension import Error, SyncedTimeout, load, loadable_path
 from ._queue import (
@@ -16,6 +17,7 @@ from ._queue import (
 
 __all__ = [
     "AsyncQueue",
+    "Branch",
     "Connection",
     "Cursor",
     "Error",
@@ -29,6 +31,7 @@ __all__ = [
     "Settlement",
     "SyncedTimeout",
     "agate",
+    "branch",
     "gate",
     "load",
     "loadable_path",

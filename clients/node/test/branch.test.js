@@ -1,0 +1,31 @@
+// `cargo xtask packages` runs this against its server, with the package installed.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { branch, open } from "highwater-db";
+
+const { HIGHWATER_URL, TEST_TOKEN: token } = process.env;
+
+test("a branch starts at the last commit or an earlier one", async () => {
+  const url = `${HIGHWATER_URL}/v1/stream/tests/${randomUUID()}`;
+  const db = open(url, { token });
+  db.exec("CREATE TABLE t AS SELECT 1 AS x");
+  await db.synced();
+  const first = branch(url, `${url}-first`, { token });
+  await setTimeout(5);
+  db.exec("UPDATE t SET x = 2");
+  await db.synced();
+  assert.equal(branch(url, `${url}-commit`, { token, commit: first.commit }).commit, first.commit);
+
+  const preview = open(branch(url, `${url}-time`, { token, at: first.time }).url, { token });
+  preview.exec("UPDATE t SET x = x + 10");
+  await preview.synced();
+  await db.synced();
+  assert.deepEqual([db, preview].map((each) => each.prepare("SELECT x FROM t").get().x), [2, 11]);
+  assert.throws(() => branch(url, first.url, { token }), { code: "exists" });
+  assert.throws(() => branch(url, "x", { at: new Date("never") }), TypeError);
+  preview.close();
+  db.close();
+});

@@ -14,6 +14,7 @@ mod daemon;
 mod database;
 mod growth;
 mod jobs;
+mod large;
 mod load;
 mod nodes;
 mod outbox;
@@ -85,6 +86,14 @@ enum What {
     },
     /// Measure the cost of an append at 100,000 and at 1,000,000 streams
     Growth(Table),
+    /// Measure snapshots, restores and branches of a large database, beside Litestream if it is on PATH
+    Large {
+        #[command(flatten)]
+        table: Table,
+        /// The size of the database; the disk needs five times as much free
+        #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+        megabytes: u64,
+    },
     /// Measure three nodes against one
     Cluster(Table),
     /// Measure queues against the brokers that are on PATH
@@ -145,6 +154,17 @@ fn main() -> Result<()> {
             json.map_or(Ok(()), |path| std::fs::write(path, rows).context("cannot write the results"))
         }
         What::Growth(arguments) => table(&growth::TABLE, arguments),
+        What::Large { table: Table { options, binary }, megabytes } => {
+            let binary = highwater_binary(binary)?;
+            let cell = Cell {
+                name: format!("database of {megabytes} MB"),
+                durability: "synced before each command ends",
+                run: Box::new(move |directory, _, duration| {
+                    large::measure(nodes::Setup { binary: &binary, directory, duration }, megabytes)
+                }),
+            };
+            measure(vec![cell], options, Duration::from_millis(500))
+        }
         What::Cluster(arguments) => table(&cluster::TABLE, arguments),
         What::Queues(arguments) => table(&queues::TABLE, arguments),
         What::Outbox(arguments) => table(&outbox::TABLE, arguments),
@@ -173,9 +193,14 @@ fn cells() -> Vec<Cell> {
         .collect()
 }
 
-fn table(workloads: &[nodes::Workload], Table { options, binary }: Table) -> Result<()> {
-    let binary = binary.unwrap_or(std::env::current_exe()?.with_file_name("highwater"));
+fn highwater_binary(given: Option<PathBuf>) -> Result<PathBuf> {
+    let binary = given.unwrap_or(std::env::current_exe()?.with_file_name("highwater"));
     ensure!(binary.is_file(), "{} does not exist. Build it, or pass --binary", binary.display());
+    Ok(binary)
+}
+
+fn table(workloads: &[nodes::Workload], Table { options, binary }: Table) -> Result<()> {
+    let binary = highwater_binary(binary)?;
     let cells = workloads.iter().map(|&(name, durability, run)| {
         let binary = binary.clone();
         Cell {

@@ -75,7 +75,7 @@ def database(side: str, server_up: bool = True) -> Iterator[tuple[str, str]]:
         if side == "litestream":
             processes.enter_context(running("litestream", "replicate", path, url))
         # Both servers do start-up work in the background.
-        time.sleep(1.2)
+        time.sleep(0 if side == "stock" else 1.2)
         if not server_up:
             processes.close()
         os.sync()

@@ -54,7 +54,12 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
     flip(&file, 5_000);
     let engine = Engine::open(Arc::new(OsDisk::new()), &file, OpenOptions::default()).expect("opens");
     let commit = CommitShape { page_size: 4_096, pages_after: 2, pages: &[2] };
-    engine.append_commit(commit, &mut |_, page| engine.database().read_exact_at(page, 4_096)).expect("logged");
+    let mut change_page = |_, page: &mut [u8]| {
+        engine.database().read_exact_at(page, 4_096)?;
+        page[2_000] ^= 1;
+        Ok(())
+    };
+    engine.append_commit(commit, &mut change_page).expect("logged");
     engine.confirm();
     engine.sync_log().expect("synced");
     let replication =

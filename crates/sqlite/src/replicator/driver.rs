@@ -42,9 +42,9 @@ const BULK_BYTES: u64 = 64 << 10;
 
 /// The longest time for which a caller of `synced()` waits in its own request. The sender threads then repeat it.
 pub(super) const DIRECT: Duration = Duration::from_millis(500);
-/// A caller sends its own request only if the last one took less than this. Beside a slower one, waking a thread costs
-/// nothing.
-const DIRECT_RESPONSE_MS_MAX: u64 = 200;
+/// A caller sends its own request only if the last one took less than this. A new TLS connection then still fits
+/// into [`DIRECT`], and beside a slower request, waking a thread costs nothing.
+const DIRECT_RESPONSE_MS_MAX: u64 = 100;
 
 /// Called about every [`POLL_MS`], with whether this process may write to the stream.
 pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;

@@ -1,7 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 
 export class ApiError extends Error {
-  constructor(readonly status: number, message: string) {
+  constructor(readonly status: number, message: string, readonly headers?: Headers) {
     super(message);
   }
 }
@@ -12,18 +12,31 @@ export const session = {
   set: (name: "key" | "account", value: string): void => sessionStorage.setItem(name, value),
 };
 
-export async function api<T = unknown>(method: string, path: string, body?: object): Promise<T> {
+export const DATABASE_TYPE = "application/vnd.ursula.sqlite-vfs.v2";
+
+/** A node that is paused or cut off accepts a connection and never responds. */
+const READ_TIMEOUT_MS = 10_000;
+
+export const streamUrl = (path: string): string => `/v1/stream/${path.split("/").map(encodeURIComponent).join("/")}`;
+
+/** Rejects with an `ApiError` unless the status is a success. */
+export async function request(method: string, path: string, body?: object, signal?: AbortSignal): Promise<Response> {
   const url = new URL(path, location.origin);
   if (session.get("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
   const headers: Record<string, string> = body ? { "Content-Type": "application/json" } : {};
   if (session.get("key")) headers.Authorization = `Bearer ${session.get("key")}`;
-  const response = await fetch(url, { method, headers, body: JSON.stringify(body) }).catch(() => {
-    throw new ApiError(0, `Cannot reach this node.${method === "GET" ? "" : " The request may or may not have taken effect."}`);
+  const response = await fetch(url, { method, headers, body: JSON.stringify(body), signal, cache: "no-store" }).catch(() => {
+    throw new ApiError(0, `Cannot reach this node.${["GET", "HEAD"].includes(method) ? "" : " The request may or may not have taken effect."}`);
   });
+  if (response.ok) return response;
   const json = await response.json().catch(() => ({}));
-  if (response.ok) return json as T;
   if (response.status === 401) dispatchEvent(new Event("unauthorized"));
-  throw new ApiError(response.status, json.detail ?? json.error?.message ?? json.message ?? `HTTP ${response.status}`);
+  throw new ApiError(response.status, json.detail ?? json.error?.message ?? json.message ?? `HTTP ${response.status}`, response.headers);
+}
+
+export async function api<T = unknown>(method: string, path: string, body?: object): Promise<T> {
+  const response = await request(method, path, body, method === "GET" ? AbortSignal.timeout(READ_TIMEOUT_MS) : undefined);
+  return (await response.json().catch(() => ({}))) as T;
 }
 
 export interface Loaded<T> {

@@ -6,8 +6,8 @@ import "uplot/dist/uPlot.min.css";
 const COLORS = ["#1f7ac0", "#1d9a6c", "#c98a14", "#cf4444"];
 const HEIGHT = 170;
 
-/** Each sample is a time in seconds, then one value for each label. */
-export function Chart({ title, labels, samples }: { title: string; labels: string[]; samples: number[][] }): VNode {
+/** Each sample is a time in seconds, then one value for each label. Null leaves a gap. */
+export function Chart({ title, labels, samples }: { title: string; labels: string[]; samples: (number | null)[][] }): VNode {
   const element = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   useEffect(() => {
@@ -26,7 +26,7 @@ export function Chart({ title, labels, samples }: { title: string; labels: strin
       chart.destroy();
     };
   }, []);
-  const column = (index: number): number[] => samples.map((sample) => sample[index]);
-  useEffect(() => plot.current?.setData([column(0), ...labels.map((_, index) => column(index + 1))]), [samples]);
-  return <div class="chart" ref={element} />;
+  const column = (index: number): (number | null)[] => samples.map((sample) => sample[index]);
+  useEffect(() => plot.current?.setData([column(0) as number[], ...labels.map((_, index) => column(index + 1))]), [samples]);
+  return <div class="chart" ref={element} data-samples={samples.length} />;
 }

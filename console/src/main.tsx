@@ -1,24 +1,45 @@
 import { type VNode, render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type ApiError, api, session, useApi } from "./api";
-import { ClusterPage } from "./pages/cluster";
+import { Banner } from "./banner";
+import { DatabasePage, DatabasesPage } from "./pages/databases";
 import { KeysPage } from "./pages/keys";
-import { PdsPage, StreamsPage } from "./pages/lists";
+import { OverviewPage } from "./pages/overview";
+import { PdsPage } from "./pages/pds";
 import { QueuePage } from "./pages/queue";
 import { QueuesPage } from "./pages/queues";
 import { SpoolsPage } from "./pages/spools";
+import { StreamPage } from "./pages/stream";
+import { StreamsPage } from "./pages/streams";
 import { Card, Form } from "./ui";
 import "./style.css";
 
-/** Each page's title, and whether it needs the admin scope. */
-const PAGES: [string, () => VNode, boolean][] = [
-  ["Cluster", ClusterPage, true],
-  ["Spools", SpoolsPage, false],
-  ["Queues", QueuesPage, false],
-  ["Streams", StreamsPage, true],
-  ["PDS", PdsPage, true],
-  ["Keys", KeysPage, true],
+interface Section {
+  title: string;
+  needsAdmin: boolean;
+  List: () => VNode;
+  /** The page of one of the things listed. */
+  Item?: (props: { name: string }) => VNode;
+}
+
+const SECTIONS: Section[] = [
+  { title: "Overview", needsAdmin: true, List: OverviewPage },
+  { title: "Databases", needsAdmin: false, List: DatabasesPage, Item: DatabasePage },
+  { title: "Queues", needsAdmin: false, List: QueuesPage, Item: QueuePage },
+  { title: "Spools", needsAdmin: false, List: SpoolsPage },
+  { title: "Streams", needsAdmin: true, List: StreamsPage, Item: StreamPage },
+  { title: "PDS", needsAdmin: true, List: PdsPage },
+  { title: "Keys", needsAdmin: true, List: KeysPage },
 ];
+
+/** An address that someone typed may not be encoded. */
+function decode(text: string): string {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
 
 function restart(name: "key" | "account", value: string): void {
   session.set("account", "");
@@ -47,14 +68,16 @@ function SignIn(): VNode {
 function Console({ route }: { route: string }): VNode | null {
   const { data, error } = useApi<{ accounts: { name: string }[] }>("/v1/accounts");
   if (!data && !error) return null;
-  const pages = PAGES.filter(([, , admin]) => !admin || error?.status !== 403);
-  const [name, queue] = route.slice(1).split("/");
-  const [current, Page] = pages.find(([title]) => title.toLowerCase() === name) ?? pages[0];
+  const admin = error?.status !== 403;
+  const sections = SECTIONS.filter((section) => admin || !section.needsAdmin);
+  const [name, ...rest] = route.slice(1).split("/");
+  const item = decode(rest.join("/"));
+  const { title: current, List, Item } = sections.find(({ title }) => title.toLowerCase() === name) ?? sections[0];
   return (
     <>
       <header>
         <h1>Highwater</h1>
-        <nav>{pages.map(([title]) => <a href={`#${title.toLowerCase()}`} aria-current={title === current ? "page" : undefined}>{title}</a>)}</nav>
+        <nav>{sections.map(({ title }) => <a href={`#${title.toLowerCase()}`} aria-current={title === current ? "page" : undefined}>{title}</a>)}</nav>
         {Boolean(data?.accounts.length) && (
           <select aria-label="Account" value={session.get("account")} onChange={(event) => restart("account", event.currentTarget.value)}>
             <option value="">no account</option>
@@ -63,7 +86,10 @@ function Console({ route }: { route: string }): VNode | null {
         )}
         {session.get("key") && <button onClick={() => restart("key", "")}>Sign out</button>}
       </header>
-      <main>{queue ? <QueuePage key={queue} name={queue} /> : <Page />}</main>
+      <main>
+        <Banner admin={admin} />
+        {Item && item ? <Item key={item} name={item} /> : <List />}
+      </main>
     </>
   );
 }

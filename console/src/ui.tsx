@@ -5,8 +5,40 @@ import type { Loaded } from "./api";
 export type Tone = "good" | "warn" | "bad";
 type Children = { children?: ComponentChildren };
 
-export const count = (value?: number): string => value?.toLocaleString("en") ?? "–";
+export const count = (value?: number | null): string => value?.toLocaleString("en") ?? "–";
 export const time = (value?: number | string | null): string => (value ? new Date(value).toLocaleString() : "–");
+
+export function bytes(value?: number | null): string {
+  if (value == null) return "–";
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
+  return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+export function duration(ms: number): string {
+  const units: [string, number][] = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000]];
+  const [unit, size] = units.find(([, size]) => ms >= size) ?? ["second", 1000];
+  return Math.round(ms / size).toLocaleString("en", { style: "unit", unit, unitDisplay: "long" });
+}
+
+export const ago = (ms: number): string => (ms > Date.now() + 60_000 ? time(ms) : `${duration(Math.max(0, Date.now() - ms))} ago`);
+
+/** A link to the page of one queue, stream or database. */
+export function Link({ page, to }: { page: string; to: string }): VNode {
+  return <a href={`#${page}/${encodeURIComponent(to)}`}>{to}</a>;
+}
+
+/** Names and values. A name without a value is left out. */
+export function Facts({ of }: { of: Record<string, ComponentChildren> }): VNode {
+  return <dl>{Object.entries(of).map(([name, value]) => value && <><dt>{name}</dt><dd>{value}</dd></>)}</dl>;
+}
+
+export function Search({ label, onSearch }: { label: string; onSearch: (text: string) => void }): VNode {
+  const search = (event: Event): void => {
+    event.preventDefault();
+    onSearch(String(new FormData(event.currentTarget as HTMLFormElement).get("text")).trim());
+  };
+  return <form role="search" onSubmit={search}><label class="wide">{label} <input name="text" type="search" /></label><button>Search</button></form>;
+}
 
 export function Badge({ tone, children }: { tone: Tone } & Children): VNode {
   return <span class={`badge ${tone}`}>{children}</span>;
@@ -25,10 +57,10 @@ export function Card({ title, of, children }: { title: string; of?: Loaded<unkno
 export function Table({ head, rows = [], empty }: { head: string[]; rows?: ComponentChildren[][]; empty?: string }): VNode {
   if (!rows.length) return <p class="muted">{empty}</p>;
   return (
-    <div class="scroll">
+    <div class="scroll" tabIndex={0}>
       <table>
         <thead><tr>{head.map((name) => <th>{name}</th>)}</tr></thead>
-        <tbody>{rows.map((row) => <tr>{row.map((cell) => <td>{cell}</td>)}</tr>)}</tbody>
+        <tbody>{rows.map((row) => <tr>{row.map((cell, column) => <td data-label={head[column]}>{cell}</td>)}</tr>)}</tbody>
       </table>
     </div>
   );
@@ -47,6 +79,7 @@ export function Form({ submit, confirm, action, children }: FormProps): VNode {
   const run = async (event: Event): Promise<void> => {
     event.preventDefault();
     const data = new FormData(event.currentTarget as HTMLFormElement);
+    if (state.busy) return;
     if (confirm && !window.confirm(confirm)) return;
     setState({ busy: true });
     const result = action((name) => String(data.get(name) ?? "").trim(), data);
@@ -56,7 +89,7 @@ export function Form({ submit, confirm, action, children }: FormProps): VNode {
   return (
     <form onSubmit={run}>
       {children}
-      <button disabled={state.busy} class={confirm ? "danger" : "primary"}>{submit}{state.busy && "…"}</button>
+      <button aria-disabled={state.busy} class={confirm ? "danger" : "primary"}>{submit}{state.busy && "…"}</button>
       {state.error && <p role="alert" class="bad">{state.error}</p>}
       {typeof state.done === "string" && <p role="status" class="good">{state.done}</p>}
     </form>

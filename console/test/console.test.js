@@ -6,34 +6,49 @@ import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
+import { resolve } from "node:path";
 import { env } from "node:process";
 import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
 import { chromium } from "playwright-core";
 
-const binary = env.HIGHWATER_BIN ?? "../target/debug/highwater";
+const binary = resolve(env.HIGHWATER_BIN ?? "../target/debug/highwater");
 const dir = mkdtempSync(`${tmpdir()}/highwater-console-`);
 const lab = (...args) => execFileSync(binary, ["lab", ...args, "--dir", dir], { encoding: "utf8" });
+const highwater = (...args) => execFileSync(binary, [...args, "--url", url], { encoding: "utf8", cwd: dir });
 const MARKUP = '<img src=x onerror="document.title=1">';
+const WIDE = { width: 1200, height: 600 };
 const errors = [];
 let cluster, browser, page, url;
 
-const post = (path, body) => fetch(url + path, { method: "POST", body: JSON.stringify(body) });
+const post = (path, body) => fetch(url + path, { method: "POST", body: JSON.stringify(body), headers: { "Content-Type": "application/json" } });
+const put = (path, body, type = "application/json") => fetch(url + path, { method: "PUT", body: JSON.stringify(body), headers: { "Content-Type": type } });
+const get = async (path) => (await fetch(url + path)).json();
 const see = (text) => page.getByText(text).first().waitFor();
 const click = (name, role = "button") => page.getByRole(role, { name, exact: true }).click();
 const fill = (label, value) => page.getByLabel(label, { exact: true }).fill(value);
-const shot = (name) => env.SCREENSHOTS && page.screenshot({ path: `${env.SCREENSHOTS}/${name}.png`, fullPage: true });
+const screenshot = (name) => env.SCREENSHOTS && page.screenshot({ path: `${env.SCREENSHOTS}/${name}.png`, fullPage: true });
+
+/** Checks that the page shows no user's markup and fits a phone, and takes a picture of it at both widths. */
+async function shot(name) {
+  assert.equal(await page.locator("img").count(), 0);
+  await screenshot(name);
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.waitForFunction("[document.documentElement, ...document.querySelectorAll('.scroll')].every((box) => box.scrollWidth <= box.clientWidth)");
+  await screenshot(`${name}-phone`);
+  await page.setViewportSize(WIDE);
+}
 
 before(async () => {
   cluster = spawn(binary, ["lab", "up", "--nodes", "3", "--port", "0", "--dir", dir], { stdio: ["ignore", "pipe", "ignore"] });
-  await new Promise((resolve, reject) => {
-    createInterface(cluster.stdout).on("line", (line) => line.startsWith("lab is ready") && resolve());
+  await new Promise((ready, reject) => {
+    createInterface(cluster.stdout).on("line", (line) => line.startsWith("lab is ready") && ready());
     cluster.on("exit", () => reject(new Error("the lab did not start")));
   });
   url = JSON.parse(lab("status", "--json")).nodes[0].url;
   const executablePath = env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
   browser = await chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"] });
-  page = await browser.newPage({ viewport: { width: 1200, height: 600 } });
+  page = await browser.newPage({ viewport: WIDE, timezoneId: "Europe/Berlin", permissions: ["clipboard-read", "clipboard-write"] });
   page.on("pageerror", (error) => errors.push(error)).on("dialog", (dialog) => dialog.accept());
 });
 
@@ -72,24 +87,126 @@ test("messages are sent, shown as text, charted and redriven", async () => {
   await click("Create queue");
   await click("jobs", "link");
   await fill("Body", MARKUP);
+  await fill("Attributes", `trace=${MARKUP}`);
   await click("Send");
-  await page.getByRole("cell", { name: MARKUP }).waitFor();
+  await page.getByRole("cell", { name: MARKUP, exact: true }).waitFor();
+  await page.getByRole("cell", { name: `trace ${MARKUP}` }).waitFor();
   const { messages } = await (await post("/v1/queues/jobs/receive", {})).json();
   assert.equal((await post("/v1/queues/jobs/dead-letter", { lease: messages[0].lease, reason: MARKUP })).status, 204);
   await see("1 dead");
   await click("Redrive failed messages");
+  await see("1 message redriven.");
   await see("1 ready");
-  assert.deepEqual([await page.locator("img").count(), await page.locator("canvas").count()], [0, 2]);
+  await click("Redrive failed messages");
+  await see("There was no dead message");
+  assert.equal(await page.locator("canvas").count(), 2);
+});
+
+test("a queue is paused, configured and scheduled, and one message is retried or deleted", async () => {
+  const kill = async (body) => {
+    await post("/v1/queues/jobs/messages", { body, priority: 9 });
+    const { messages } = await (await post("/v1/queues/jobs/receive", {})).json();
+    await post("/v1/queues/jobs/dead-letter", { lease: messages[0].lease, reason: "the mail server is down" });
+    return page.getByRole("row", { name: new RegExp(`dead.*${body}`) });
+  };
+  const [first, second] = [await kill("receipt 17"), await kill("receipt 18")];
+  await fill("Schedule name", "nightly");
+  await fill("Cron", "30 2 * * *");
+  await fill("Scheduled body", MARKUP);
+  await click("Save schedule");
+  await page.getByRole("row", { name: /nightly 30 2/ }).waitFor();
+  await fill("Max attempts", "3");
+  await fill("First retry after (s)", "5");
+  await click("Pause");
+  await see("nothing is delivered");
+  await click("Save settings");
+  await see("Saved.");
+  const queue = await get("/v1/queues/jobs");
+  assert.deepEqual([queue.paused, queue.maxAttempts, queue.retryDelay], [true, 3, { min: 5, max: 5 }]);
+  await second.waitFor();
   await shot("queue");
+  await click("Resume");
+  await first.getByRole("button", { name: "Retry" }).click();
+  await see("2 ready");
+  assert.equal((await get("/v1/queues/jobs/stats")).dead, 1);
+  await second.getByRole("button", { name: "Delete" }).click();
+  await see("0 dead");
+});
+
+test("a redrive that leaves messages behind says so", async () => {
+  await put("/v1/queues/failed", { spool: "orders" });
+  await put("/v1/queues/gone", { spool: "orders", deadLetter: "failed" });
+  await post("/v1/queues/gone/messages", { body: "orphan" });
+  const { messages } = await (await post("/v1/queues/gone/receive", {})).json();
+  await post("/v1/queues/gone/dead-letter", { lease: messages[0].lease });
+  assert.equal((await fetch(`${url}/v1/queues/gone`, { method: "DELETE" })).status, 204);
+  await click("Queues", "link");
+  await click("failed", "link");
+  await click("Redrive failed messages");
+  await page.getByRole("alert").getByText("0 messages redriven, and 1 left").waitFor();
+});
+
+test("a database is shown and branched by keyboard, and its restore command works", async () => {
+  const sql = (text) => execFileSync("sqlite3", ["shop.db", text], { cwd: dir, encoding: "utf8" });
+  sql("CREATE TABLE orders AS SELECT 'tea' AS item");
+  highwater("db", "bind", "shop.db", "apps/Jo's shop");
+  execFileSync(binary, ["db", "push", "shop.db"], { cwd: dir });
+  await click("Databases", "link");
+  await page.getByLabel("Path starts with").focus();
+  await page.getByRole("link", { name: "apps/Jo's shop" }).waitFor();
+  for (const key of ["Tab", "Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+  await page.getByLabel("Path", { exact: true }).focus();
+  await page.keyboard.type("previews/pr-12\n");
+  await see("Created previews/pr-12 from commit 1.");
+  await page.getByRole("link", { name: "previews/pr-12" }).waitFor();
+
+  await page.getByLabel("Time (yours").fill("2999-01-01T12:00");
+  await click("Copy command");
+  await see("Copied.");
+  const command = await page.evaluate("navigator.clipboard.readText()");
+  assert.match(command, / --at 2999-01-01T11:00:00.000Z /);
+  execFileSync("sh", ["-c", command.replace("highwater", '"$0"'), binary], { cwd: dir });
+  assert.equal(execFileSync("sqlite3", ["restored.db", "SELECT item FROM orders"], { cwd: dir, encoding: "utf8" }), "tea\n");
+  await shot("database");
+  await click("Databases", "link");
+  await page.getByRole("row", { name: /previews\/pr-12 branch/ }).waitFor();
+  await shot("databases");
+});
+
+test("a stream is found and followed live, with its forks and failing subscriptions", async () => {
+  const earlier = Array.from({ length: 2000 }, (_, order) => ({ order, note: 'a "quoted", [bracketed] note' }));
+  await put("/v1/stream/shop/orders", earlier);
+  highwater("stream", "fork", "shop/orders", "shop/replay");
+  highwater("stream", "create", "shop/wakes", "--content-type", "application/json");
+  highwater("subscription", "create", "billing", "--pattern", "shop/orders", "--wake-stream", "shop/wakes");
+  highwater("stream", "close", "shop/wakes");
+  await click("Streams", "link");
+  await fill("Path contains", "orders");
+  await click("Search");
+  await page.getByRole("link", { name: "shop/orders" }).waitFor();
+  assert.equal(await page.getByRole("link", { name: "shop/replay" }).count(), 0);
+  await click("shop/orders", "link");
+  await page.getByRole("cell", { name: JSON.stringify(earlier.at(-1)) }).waitFor();
+  await fetch(`${url}/v1/stream/shop/orders`, { method: "POST", headers: { "Content-Type": "application/json" }, body: `[[12345678901234567890123], ${JSON.stringify(MARKUP)}]` });
+  await see("[12345678901234567890123]");
+  await page.getByRole("link", { name: "shop/replay" }).waitFor();
+  await shot("stream");
+  await click("Streams", "link");
+  await page.getByRole("row", { name: /billing.*failed.*closed/ }).waitFor();
+  await page.getByRole("alert").getByText("the subscription billing is").waitFor();
+  await shot("streams");
+  highwater("subscription", "delete", "billing");
 });
 
 test("streams and PDS accounts are listed, and names stay text", async () => {
   assert.equal((await fetch(`${url}/v1/stream/app/${encodeURIComponent(MARKUP)}`, { method: "PUT" })).status, 201);
-  const { handle } = JSON.parse(execFileSync(binary, ["pds", "account", "create", "--url", url, "--json"], { encoding: "utf8" }));
-  await click("Streams", "link");
-  await see(`app/${MARKUP}`);
+  const { handle } = JSON.parse(highwater("pds", "account", "create", "--json"));
+  await click(`app/${MARKUP}`, "link");
+  await see(`Stream app/${MARKUP}`);
+  await shot("stream-name");
   await click("PDS", "link");
   await see(handle);
+  await shot("pds");
 });
 
 test("a page of another origin cannot act on the open server or frame the console", async (context) => {
@@ -99,19 +216,42 @@ test("a page of another origin cannot act on the open server or frame the consol
   context.after(() => other.close().then(() => server.close()));
   await other.goto(`http://127.0.0.1:${server.address().port}`);
   await other.evaluate((url) => fetch(`${url}/v1/queues/jobs/purge`, { method: "POST", mode: "no-cors", body: "{}" }).catch(() => null), url);
-  assert.equal((await (await fetch(`${url}/v1/queues/jobs/stats`)).json()).ready, 1);
+  assert.equal((await (await fetch(`${url}/v1/queues/jobs/stats`)).json()).ready, 2);
   assert.notEqual(await other.frames()[1].title(), "Highwater");
 });
 
-test("the cluster page says what a lost node would cost, and shows one that is lost", async () => {
-  await click("Cluster", "link");
+test("the overview opens with its history, says what a lost node would cost, and shows one that is lost", async () => {
+  const { samples } = await get("/v1/admin/history");
+  assert.ok(samples.some((sample) => sample.requests > 0 && sample.ready > 0), JSON.stringify(samples));
+  await page.goto(`${url}/console#overview`);
+  await page.reload();
+  assert.ok(Number(await page.locator(".chart").first().getAttribute("data-samples")) >= samples.length);
+  await page.getByRole("alert").waitFor({ state: "detached" });
   await see("Spool ledger: nothing lost, but writes would wait");
   await see("Spool events: the latest writes can be lost");
-  await shot("cluster");
+  await shot("overview");
   lab("kill", "3");
   await see("node 3: unreachable");
   await see("Streams: no majority would be left");
+  await page.getByRole("alert").getByText("node 3 is down").waitFor();
+  await see("At risk");
   await shot("node-down");
+});
+
+test("with two of three nodes down, every page shows the outage until they return", async () => {
+  lab("kill", "2");
+  const outage = page.getByRole("alert").filter({ hasText: "Outage" });
+  await outage.getByText("node 2 is down").waitFor();
+  await shot("outage");
+  for (const name of ["Databases", "Queues", "Spools", "Streams", "PDS", "Keys"]) {
+    await click(name, "link");
+    await outage.waitFor();
+    await page.getByText("Loading…").first().waitFor({ state: "detached" });
+    await shot(`outage-${name.toLowerCase()}`);
+  }
+  lab("start", "2");
+  lab("start", "3");
+  await page.locator(".banner").waitFor({ state: "detached" });
 });
 
 test("keys are created, used to sign in, and revoked", async () => {
@@ -122,7 +262,7 @@ test("keys are created, used to sign in, and revoked", async () => {
     await page.getByLabel(scope, { exact: true }).uncheck();
     return /hw_\S+/.exec(await page.getByRole("status").innerText())[0];
   };
-  await click("Keys", "link");
+  await page.reload();
   const [admin, sender] = [await create("admin"), await create("send")];
   const row = page.getByRole("row", { name: /send/ });
   await row.getByRole("button", { name: "SQS credential" }).click();

@@ -11,7 +11,7 @@ interface Cluster {
   control: Group;
 }
 
-export function ClusterPage(): VNode {
+export function Nodes(): VNode {
   const cluster = useApi<Cluster>("/v1/admin/cluster", 1000);
   const spools = useApi<{ spools: Spool[] }>("/v1/spools", 1000);
   const rows = ({ nodes, groups, control, pds_node }: Cluster) =>

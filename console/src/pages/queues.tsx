@@ -1,15 +1,16 @@
 import type { VNode } from "preact";
 import { api, useApi } from "../api";
 import type { Spool } from "../durability";
-import { Card, Form, Table, count, usePages } from "../ui";
-import { STATES, type Stats } from "./queue";
+import { Badge, Card, Form, Link, Table, count, usePages } from "../ui";
+import type { Stats } from "./queue";
+import { STATES } from "./queue-messages";
 
 export function QueuesPage(): VNode {
   const [page, pager] = usePages();
-  const queues = useApi<{ queues: { name: string; spool: string; stats?: Stats }[]; cursor?: string }>(`/v1/queues?limit=50${page}`, 2000);
+  const queues = useApi<{ queues: { name: string; spool: string; paused?: boolean; stats?: Stats }[]; cursor?: string }>(`/v1/queues?limit=50${page}`, 2000);
   const spools = useApi<{ spools: Spool[] }>("/v1/spools");
-  const rows = queues.data?.queues.map(({ name, spool, stats }) => [
-    <a href={`#queues/${name}`}>{name}</a>,
+  const rows = queues.data?.queues.map(({ name, spool, paused, stats }) => [
+    <><Link page="queues" to={name} /> {paused && <Badge tone="warn">paused</Badge>}{!stats && <Badge tone="bad">unavailable</Badge>}</>,
     spool,
     ...STATES.map((state) => count(stats?.[state])),
     count(stats?.oldestReadySeconds),

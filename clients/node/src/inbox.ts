@@ -37,6 +37,10 @@ export interface Progress {
 export class Inbox {
   constructor(private readonly queue: string, private readonly db: Connection & Replicated) {
     if (typeof db?.synced !== "function") throw new TypeError("inbox must be a connection from open()");
+    // Queues are not branched, so a preview's worker would take production's messages.
+    if (db.prepare("SELECT 1 WHERE NOT highwater_outbox_is_enabled()").get()) {
+      throw new HighwaterError("branch: a worker on a branch could take production's messages; enable the branch's outbox first");
+    }
   }
 
   /** Calls `handler` unless the message has a marker, commits, and waits for the server. False if it was not begun. */

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { branch, open } from "highwater-db";
+import { Queue, branch, open } from "highwater-db";
 
 const { HIGHWATER_URL, TEST_TOKEN: token } = process.env;
 
@@ -24,6 +24,7 @@ test("a branch starts at the last commit or an earlier one", async () => {
   await preview.synced();
   await db.synced();
   assert.deepEqual([db, preview].map((each) => each.prepare("SELECT x FROM t").get().x), [2, 11]);
+  await assert.rejects(new Queue("jobs", { token }).work(() => {}, { inbox: preview }), { code: "branch" });
   assert.throws(() => branch(url, first.url, { token }), { code: "exists" });
   assert.throws(() => branch(url, "x", { at: new Date("never") }), TypeError);
   preview.close();

@@ -44,7 +44,11 @@ class Branches(Case):
         preview.synced(30)
         eventually(lambda: (preview.status()["outbox"] or {}).get("enabled") is False)
         self.assertEqual([message.body for message in queue.browse()], ["production"])
+        with self.assertRaisesRegex(highwater_db.Error, "^branch: "):
+            queue.work(lambda message, db: None, inbox=preview, until_empty=True)
 
         preview.enable_outbox()
         eventually(lambda: len(queue.browse()) > 1)
         self.assertEqual([message.body for message in queue.browse()], ["production", "preview"])
+        queue.work(lambda message, db: None, inbox=preview, until_empty=True)
+        self.assertEqual(queue.browse(), [])

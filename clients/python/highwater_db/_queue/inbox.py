@@ -169,6 +169,12 @@ class Inbox:
         return True
 
 
+def reject_branch(db: sqlite3.Connection) -> None:
+    """Queues are not branched, so a preview's worker would take production's messages."""
+    if not sqlite3.Cursor(db).execute("SELECT highwater_outbox_is_enabled()").fetchall()[0][0]:
+        raise Error("branch: a worker on a branch could take production's messages; enable the branch's outbox first")
+
+
 def _identity(message: Message) -> str:
     if message.origin is not None:
         commit, row = message.origin.sequence
@@ -246,6 +252,7 @@ class OwnConnections:
                 inspect.signature(handler).bind("message", "db")
         except TypeError:
             raise TypeError("with an inbox, the handler takes two arguments: the message and a connection") from None
+        reject_branch(db)
         self.replicated = db
         self._pragmas: dict[str, int] = {}
         cursor = sqlite3.Cursor(db)

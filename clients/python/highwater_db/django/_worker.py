@@ -15,7 +15,7 @@ from django.db import close_old_connections, reset_queries, transaction
 from django.utils import timezone
 
 from .._queue.client import Client
-from .._queue.inbox import Inbox
+from .._queue.inbox import Inbox, reject_branch
 from .._queue.messages import Message
 from .._queue.network import BlockingNetwork, complete
 from .._queue.runners import ThreadRunner
@@ -37,6 +37,8 @@ class _DjangoDatabase:
     def __init__(self, backend: OutboxBackend) -> None:
         self._backend = backend
         self.replicated = hold(backend.connection.settings_dict)
+        backend.connection.ensure_connection()
+        reject_branch(backend.connection.connection)
 
     @contextlib.contextmanager
     def connect(self, message: Message) -> Iterator[sqlite3.Connection]:

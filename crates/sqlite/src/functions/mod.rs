@@ -96,15 +96,17 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
         outbox_function::<HOST, 5>(),
         outbox_function::<HOST, 6>(),
         outbox_function::<HOST, 7>(),
+        outbox_function::<HOST, 8>(),
     ]
 }
 
 type Body = fn(&Arguments<'_>) -> Result<Answer, Failure>;
 
 /// The outbox's functions: name, number of arguments, flags, implementation.
-const OUTBOX: [(&CStr, c_int, c_int, Body); 8] = [
+const OUTBOX: [(&CStr, c_int, c_int, Body); 9] = [
     (c"highwater_create_outbox", 0, code::UTF8_DIRECTONLY, outbox::create),
     (c"highwater_enable_outbox", 0, code::UTF8_DIRECTONLY, outbox::enable),
+    (c"highwater_outbox_is_enabled", 0, code::UTF8_DIRECTONLY, outbox::is_enabled),
     (c"highwater_stamp", 0, code::UTF8_INNOCUOUS, outbox::stamp),
     (c"highwater_check_message", 12, code::UTF8_INNOCUOUS, outbox::check_message),
     (c"highwater_sent", 3, code::UTF8_INNOCUOUS, outbox::sent),

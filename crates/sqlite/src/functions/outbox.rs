@@ -6,7 +6,7 @@ use crate::ffi::api::{OwnConnection, SqlError};
 use crate::ffi::{SqlValue, code};
 use crate::outbox::message::{Invalid, Message};
 use crate::outbox::schema::{self, ID_MAX, Stamp};
-use crate::relay::Outbox;
+use crate::relay::{Outbox, table};
 use crate::vfs::failure::Failure;
 use crate::vfs::file;
 use crate::vfs::main_file::{FCNTL_SELF, MainFile};
@@ -30,8 +30,19 @@ pub(super) fn enable(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
     atomically(&connection, &sql)
 }
 
+/// `highwater_outbox_is_enabled()`.
+pub(super) fn is_enabled(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+    let connection = arguments.connection();
+    let branch = main_file(&connection)?.outbox().branch_path();
+    let enabled = table::is_enabled(&connection, branch.as_deref()).map_err(failed)?;
+    Ok(Answer::Integer(enabled.into()))
+}
+
+fn failed(error: SqlError) -> Failure {
+    Failure::new(error.code, error.text)
+}
+
 fn atomically(connection: &OwnConnection, sql: &str) -> Result<Answer, Failure> {
-    let failed = |error: SqlError| Failure::new(error.code, error.text);
     connection.execute("SAVEPOINT highwater_outbox").map_err(failed)?;
     if let Err(error) = connection.execute(sql).and_then(|()| connection.execute("RELEASE highwater_outbox")) {
         // It fails only if the error has already rolled back the transaction.

@@ -235,11 +235,7 @@ impl Relay {
     fn read<T>(&self, read: impl FnOnce(&Snapshot<'_>) -> Result<T, SqlError>) -> Result<Option<T>, SqlError> {
         let mut reader = lock(&self.reader);
         let (Some(reader), Some(sqlite)) = (reader.as_mut(), self.sqlite.get()) else { return Ok(None) };
-        let engine = &self.outbox.engine;
-        // An unreadable marker may be a branch's.
-        let is_branch = !matches!(crate::branch::source(engine.disk(), &engine.layout().database), Ok(None));
-        let branch = is_branch.then(|| self.outbox.stream_path());
-        reader.snapshot(*sqlite, engine, branch.as_deref(), read).map(Some)
+        reader.snapshot(*sqlite, &self.outbox.engine, self.outbox.branch_path().as_deref(), read).map(Some)
     }
 
     /// Lines for the application's log: once when a queue's rows are held, and once when they move again.

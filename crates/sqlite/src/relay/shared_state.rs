@@ -1,5 +1,6 @@
 //! This process's copy of the relay's state, which all processes of a database share through a file.
 
+use crate::branch;
 use crate::engine::{Engine, wall};
 use crate::guard::lock;
 use crate::outbox::machine::{Machine, View};
@@ -38,6 +39,13 @@ impl Outbox {
     /// The path of the database's stream on its server.
     pub fn stream_path(&self) -> String {
         super::send::split_url(&self.engine.binding().url).1.to_owned()
+    }
+
+    /// That path, if the stream is a branch.
+    pub fn branch_path(&self) -> Option<String> {
+        // An unreadable marker may be a branch's.
+        let is_branch = !matches!(branch::source(self.engine.disk(), &self.engine.layout().database), Ok(None));
+        is_branch.then(|| self.stream_path())
     }
 
     /// Whether the insert of this row should delete sent rows. Most need not, which saves their commits a page.

@@ -13,8 +13,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 /// The URI parameter that marks the relay's connection for our VFS.
 pub(crate) const PARAMETER: &CStr = c"highwater_relay";
 
-const TABLES: &CStr = c"SELECT name FROM sqlite_schema WHERE name IN ('highwater_outbox', 'highwater_outbox_enabled')";
-const IS_ENABLED: &CStr = c"SELECT 1 FROM highwater_outbox_enabled WHERE stream = ?1";
+const HAS_TABLE: &CStr = c"SELECT 1 FROM main.sqlite_schema WHERE name = ?1";
+const IS_ENABLED: &CStr = c"SELECT 1 FROM main.highwater_outbox_enabled WHERE stream = ?1";
 const ROWS: &CStr = c"SELECT id, queue, stamp, created_at FROM highwater_outbox
     WHERE id BETWEEN ?1 AND ?2 AND (?4 IS NULL OR queue = ?4) ORDER BY id LIMIT ?3";
 /// The columns that [`Message::parse`] takes, then `not_before` in RFC 3339.
@@ -78,6 +78,18 @@ fn open(api: Api, vfs: &CStr, engine: &Engine) -> Result<OwnConnection, SqlError
     Ok(connection)
 }
 
+/// Whether rows may be sent. `branch` is the stream's path if the database is a branch.
+pub(crate) fn is_enabled(connection: &OwnConnection, branch: Option<&str>) -> Result<bool, SqlError> {
+    let Some(path) = branch else { return Ok(true) };
+    Ok(has_row(connection, HAS_TABLE, "highwater_outbox_enabled")? && has_row(connection, IS_ENABLED, path)?)
+}
+
+fn has_row(connection: &OwnConnection, sql: &CStr, parameter: &str) -> Result<bool, SqlError> {
+    let mut query = connection.prepare(sql)?;
+    query.start(&[], Some(parameter))?;
+    query.step()
+}
+
 /// An open read transaction.
 pub(super) struct Snapshot<'a> {
     connection: &'a OwnConnection,
@@ -88,21 +100,8 @@ pub(super) struct Snapshot<'a> {
 
 impl<'a> Snapshot<'a> {
     fn take(connection: &'a OwnConnection, engine: &Engine, branch: Option<&str>) -> Result<Self, SqlError> {
-        let mut has_table = false;
-        let mut has_enabled_table = false;
-        let mut tables = connection.prepare(TABLES)?;
-        while tables.step()? {
-            match tables.column(0).text() {
-                Some("highwater_outbox") => has_table = true,
-                _ => has_enabled_table = true,
-            }
-        }
-        let mut enabled = branch.is_none();
-        if !enabled && has_enabled_table {
-            let mut query = connection.prepare(IS_ENABLED)?;
-            query.start(&[], branch)?;
-            enabled = query.step()?;
-        }
+        let has_table = has_row(connection, HAS_TABLE, "highwater_outbox")?;
+        let enabled = is_enabled(connection, branch)?;
         // Only now, because the first read has fixed the snapshot.
         Ok(Self { connection, has_table, enabled, commit: engine.visible_lsn() })
     }

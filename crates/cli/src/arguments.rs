@@ -296,6 +296,14 @@ pub enum StreamCommand {
         #[arg(long)]
         json: bool,
     },
+    /// List a stream's direct forks and its source, also after it was deleted; needs the admin scope
+    Forks {
+        /// Stream URL or path
+        url: String,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Copy a stream's data unchanged, also to another server; run it again to continue or update the copy
     Copy {
         /// URL or path of the stream to copy

@@ -6,8 +6,8 @@ use crate::output;
 use anyhow::Result;
 use clap::Subcommand;
 use highwater_client::Verb;
+use highwater_http::problems::skew;
 use serde_json::json;
-use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -28,11 +28,4 @@ pub fn run(Command::Accept { target }: Command) -> Result<()> {
         step_ms => println!("The server now follows its system clock, which was {}.", skew(step_ms)),
     }
     Ok(())
-}
-
-/// A clock's error, such as `5days ahead`.
-pub fn skew(milliseconds: i64) -> String {
-    let length =
-        humantime::format_duration(Duration::from_secs(milliseconds.unsigned_abs().saturating_add(500) / 1_000));
-    format!("{length} {}", if milliseconds < 0 { "behind" } else { "ahead" })
 }

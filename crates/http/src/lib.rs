@@ -38,6 +38,8 @@ mod context;
 mod core;
 pub mod error;
 mod names;
+#[doc(hidden)]
+pub mod problems;
 mod queues;
 mod router;
 pub mod server;

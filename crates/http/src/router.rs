@@ -49,7 +49,7 @@ pub(crate) struct App<S> {
     /// Needs a real node.
     queues: Option<Queues>,
     sqs: Option<Sqs>,
-    admin: Admin<S>,
+    pub(crate) admin: Admin<S>,
     mounted: Option<Arc<Mounted>>,
 }
 
@@ -66,6 +66,7 @@ impl<S: Service> App<S> {
             certificates,
             mounted: mounted.clone(),
             metrics: vec![Arc::new(streams.clone())],
+            history: Arc::default(),
         };
         let queues = context.of_node().map(Queues::new);
         let sqs = context.of_node().zip(queues.as_ref()).map(|(node, queues)| Sqs::new(node, queues));
@@ -298,7 +299,10 @@ fn is_public(head: &Parts) -> bool {
 
 fn is_monitoring(head: &Parts) -> bool {
     matches!(head.method, Method::GET | Method::HEAD)
-        && matches!(head.uri.path(), "/metrics" | "/v1/admin/status" | "/v1/admin/cluster")
+        && matches!(
+            head.uri.path(),
+            "/metrics" | "/v1/admin/status" | "/v1/admin/cluster" | "/v1/admin/problems" | "/v1/admin/history"
+        )
 }
 
 /// Whether a queue with `receiveWithoutMajority` may serve this request.

@@ -89,6 +89,7 @@ impl<S: Service> Server<S> {
         let mut app = App::new(context, certificates, mounted, webhooks);
         app.databases = databases;
         app.streams.spawn(&mut watching);
+        app.admin.spawn(&mut watching);
         let routes = app.routes();
         let served = listen(acceptor, Arc::new(lanes), listeners, routes, shutdown).await;
         watching.shutdown().await;

@@ -97,7 +97,8 @@ fn settle(node: &Node) -> Result<()> {
     wait(&format!("node {} to be ready", node.id), || Ok(status::readiness(node).filter(|ready| *ready)))?;
     let pending = |status: &ClusterStatus| {
         let moving = status.groups.iter().any(|group| group.leader.as_ref() != group.placement.first());
-        cluster::status::problem(status).or_else(|| moving.then(|| "leaders are being balanced".to_owned()))
+        highwater_http::problems::cluster::problem(status)
+            .or_else(|| moving.then(|| "leaders are being balanced".to_owned()))
     };
     cluster::status::wait(&status::server(node)?, TIMEOUT, pending).map(drop)
 }

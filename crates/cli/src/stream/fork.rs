@@ -1,15 +1,18 @@
-//! Resolves the source and the destination of `highwater stream fork`.
+//! The addresses of `highwater stream fork`, and a stream's relatives.
 
 use crate::exit::{self, Status};
+use crate::manage::arguments::Target;
+use crate::manage::{Server, columns, segment, text};
+use crate::output;
 use anyhow::Result;
+use highwater_client::{Nodes, Stream};
+use serde_json::Value;
 
 const ROOT: &str = "/v1/stream/";
 
 /// The source's URL path and the fork's URL.
 pub fn locate(source: &str, fork: &str) -> Result<(String, String)> {
-    let Some((server, path)) = source.split_once(ROOT) else {
-        return Err(exit::with(Status::Wrong, format!("{source} is not a stream URL; it must contain {ROOT}")));
-    };
+    let (server, path) = split(source)?;
     let name = match fork.split_once(ROOT) {
         Some((other, name)) if other.is_empty() || server.ends_with(other) => name,
         None if !fork.contains("://") => fork.trim_start_matches('/'),
@@ -21,4 +24,41 @@ pub fn locate(source: &str, fork: &str) -> Result<(String, String)> {
         }
     };
     Ok((format!("{ROOT}{path}"), format!("{server}{ROOT}{name}")))
+}
+
+/// A stream URL's server and path.
+fn split(url: &str) -> Result<(&str, &str)> {
+    url.split_once(ROOT)
+        .ok_or_else(|| exit::with(Status::Wrong, format!("{url} is not a stream URL; it must contain {ROOT}")))
+}
+
+/// The stream's `source` and `forks`.
+fn family(stream: &Stream, nodes: &Nodes) -> Result<Value> {
+    let (url, path) = split(stream.url().as_str())?;
+    let path = percent_encoding::percent_decode_str(path).decode_utf8()?;
+    let server = Server::new(&Target { url: url.to_owned(), key: None, json: false })?.with_nodes(nodes);
+    server.get(&format!("/v1/admin/forks?path={}", segment(&path)))
+}
+
+fn forks(family: &Value) -> impl Iterator<Item = String> {
+    family["forks"].as_array().into_iter().flatten().map(text)
+}
+
+pub fn list(stream: &Stream, nodes: &Nodes, json: bool) -> Result<()> {
+    let family = family(stream, nodes)?;
+    if json {
+        return output::json(&family);
+    }
+    let source = family["source"].as_str().map(|path| vec![path.to_owned(), "source".to_owned()]);
+    let forks = forks(&family).map(|path| vec![path, "fork".to_owned()]);
+    columns(&["PATH", "RELATION"], &Vec::from_iter(source.into_iter().chain(forks)))
+}
+
+/// After a deletion, names the forks that keep the stream's data and path. Only an admin may ask for them.
+pub fn report_remaining(stream: &Stream, nodes: &Nodes) {
+    let Ok(family) = family(stream, nodes) else { return };
+    let forks = Vec::from_iter(forks(&family));
+    if !forks.is_empty() {
+        eprintln!("Its data and path stay until these forks are deleted: {}", forks.join(", "));
+    }
 }

@@ -38,6 +38,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
             append::run(&open(&url)?, file.as_deref(), content_type, close, json)
         }
         StreamCommand::Read { url, offset, leader, json } => read::all(&open(&url)?, offset, leader, json),
+        StreamCommand::Forks { url, json } => fork::list(&open(&url)?, nodes, json),
         StreamCommand::Copy { source, destination, json } => copy::run(&open(&source)?, &open(&destination)?, json),
         StreamCommand::Tail { url, offset, last, json } => {
             let stream = open(&url)?;
@@ -46,7 +47,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
         }
         StreamCommand::Head { url, json } => head(&open(&url)?, json),
         StreamCommand::Close { url, json } => close(&open(&url)?, json),
-        StreamCommand::Delete { url, yes } => delete(&open(&url)?, yes),
+        StreamCommand::Delete { url, yes } => delete(&open(&url)?, nodes, yes),
     }
 }
 
@@ -107,7 +108,9 @@ fn advice(url: &str, rejection: &Refusal) -> String {
         (410, Some(retained)) => {
             format!("; data before offset {0} is no longer retained; continue with --offset {0}", retained.0)
         }
-        (410, None) => "; deleted streams are kept only for their forks".to_owned(),
+        (410, None) => {
+            "; deleted streams are kept only for their forks, which `highwater stream forks` lists".to_owned()
+        }
         (429, _) => "; the account has reached a limit of its plan".to_owned(),
         _ => String::new(),
     }
@@ -219,7 +222,7 @@ fn close(stream: &Stream, json: bool) -> Result<()> {
     Ok(())
 }
 
-fn delete(stream: &Stream, yes: bool) -> Result<()> {
+fn delete(stream: &Stream, nodes: &Nodes, yes: bool) -> Result<()> {
     let head = fetch_head(stream)?;
     if !yes {
         confirm_deletion(stream, &head)?;
@@ -227,6 +230,7 @@ fn delete(stream: &Stream, yes: bool) -> Result<()> {
     let (_, answer) = stream.delete(Some(head.incarnation));
     done(stream, answer)?;
     eprintln!("{} is deleted", stream.url());
+    fork::report_remaining(stream, nodes);
     Ok(())
 }
 

@@ -125,3 +125,16 @@ fn a_copy_keeps_arrays_and_continues_only_its_own_source() {
     assert!(piped.status == 0 && piped.stderr.contains("stream copy"), "{}", piped.stderr);
     at(&server, "stream copy points/a points/c", "").fails(4, &["other data"]);
 }
+
+#[test]
+fn the_forks_that_keep_a_deleted_stream_can_be_found() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    at(&server, "stream create chat/original", "").ok();
+    at(&server, "stream fork chat/original drafts/reply", "").ok();
+    assert_eq!(at(&server, "stream forks drafts/reply --json", "").json()["source"], "chat/original");
+    assert!(at(&server, "stream delete chat/original --yes", "").stderr.contains("forks are deleted: drafts/reply"));
+    at(&server, "stream head chat/original", "").fails(3, &["stream forks"]);
+    assert!(at(&server, "stream forks chat/original", "").ok().contains("drafts/reply  fork"));
+    assert!(!at(&server, "stream delete drafts/reply --yes", "").stderr.contains("forks"));
+}

@@ -10,21 +10,36 @@ use std::path::{Path, PathBuf};
 
 const GENERATED: &str = "reference -->\n";
 
+/// The flags that the page explains once.
+const SHARED_FLAGS: [&str; 5] = ["--url", "--key", "--json", "--yes", "--help"];
+
 fn page() -> PathBuf {
     let root =
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root");
     root.join("docs/reference/cli.md")
 }
 
-/// A command's help, and below it that of each of its own commands.
-fn help(command: &[&str], out: &mut String) {
-    let output_text = highwater(command.iter().copied().chain(["--help"])).ok();
-    let named = std::iter::once("highwater").chain(command.iter().copied()).collect::<Vec<_>>().join(" ");
-    out.push_str(&format!("\n### `{named}`\n\n```text\n{}\n```\n", output_text.trim_end()));
-    let below = output_text.split_once("Commands:\n").map_or("", |(_, rest)| rest);
+/// A table row for the command, or for each of its subcommands. `--help` has the rest.
+fn index(command: &[&str], out: &mut String) {
+    let help = highwater(command.iter().copied().chain(["-h"])).ok();
+    if let Some((_, example)) = help.split_once("Example:\n") {
+        let about = help.lines().next().unwrap_or_default();
+        let lines = help.lines().map(|line| line.trim_start().trim_start_matches("-n, "));
+        let flags = lines.filter(|line| line.starts_with("--")).filter_map(|line| line.split([' ', '[']).next());
+        let flags = flags
+            .filter(|flag| !SHARED_FLAGS.contains(flag) && (*flag != "--nodes" || command[0] == "lab"))
+            .map(|flag| format!("`{flag}`"));
+        let flags = match command {
+            ["serve" | "check-config"] => "The [settings](settings.md)".to_owned(),
+            _ => Vec::from_iter(flags).join(" "),
+        };
+        let example = example.trim().trim_start_matches("highwater ");
+        out.push_str(&format!("| `{example}` | {about} | {flags} |\n"));
+    }
+    let below = help.split_once("Commands:\n").map_or("", |(_, rest)| rest);
     let names = below.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| *name != "help") {
-        help(&[command, &[name]].concat(), out);
+        index(&[command, &[name]].concat(), out);
     }
 }
 
@@ -32,8 +47,8 @@ fn help(command: &[&str], out: &mut String) {
 fn the_page_of_the_command_line_has_every_command_and_flag() {
     let written = fs::read_to_string(page()).expect("the page is there");
     let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
-    let mut expected = format!("{by_hand}{GENERATED}");
-    help(&[], &mut expected);
+    let mut expected = format!("{by_hand}{GENERATED}\n| Example | Purpose | Flags |\n| --- | --- | --- |\n");
+    index(&[], &mut expected);
     if std::env::var_os("HIGHWATER_WRITE_DOCS").is_some() {
         fs::write(page(), &expected).expect("the page can be written");
     } else {
@@ -137,6 +152,8 @@ fn every_command_prints_the_members_that_the_page_names_and_no_others() {
     check.run("stream read", &[url], b"").ok();
     check.run("stream head", &[url], b"").ok();
     check.run("stream list", &[url], b"").ok();
+    check.run("stream copy", &[url, &server.url("json/copy")], b"").ok();
+    check.run("stream forks", &[url], b"").ok();
     check.run("status", &[&format!(":{}", server.port)], b"").ok();
     check.run("extension path", &[], b"").ok();
     check.run("stream close", &[url], b"").ok();

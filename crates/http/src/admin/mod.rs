@@ -2,6 +2,7 @@
 
 mod backup;
 pub(crate) mod cluster;
+mod history;
 mod manage;
 mod process;
 mod queues;
@@ -23,6 +24,8 @@ pub(crate) fn routes<S: Service>(state: Admin<S>) -> Router {
         .route("/metrics", get(status::metrics::<S>))
         .route("/__ursula/live", get(status::live))
         .route("/v1/admin/status", get(status::status::<S>))
+        .route("/v1/admin/problems", get(status::problems::<S>))
+        .route("/v1/admin/history", get(status::history::<S>))
         .merge(manage::routes())
         .merge(backup::routes())
         .with_state(state)

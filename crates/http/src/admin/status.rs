@@ -7,6 +7,7 @@ use crate::core::mount::{Number, StatusSource};
 use crate::core::policy::Arrival;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
+use crate::problems;
 use crate::service::Service;
 use axum::Json;
 use axum::extract::{Request, State};
@@ -103,13 +104,46 @@ fn why_not(status: &Status) -> String {
 
 /// `/v1/admin/status`: the node, its groups and its log, as JSON.
 pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
+    Ok(uncached(describe(&app, &head).await?))
+}
+
+/// `/v1/admin/problems`: what `highwater status` reports.
+pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
+    let status = describe(&app, &head).await?;
+    let mut problems = problems::node::problems(&status);
+    let mut warnings = Vec::new();
+    let mut outage = !app.service.ready() || status["disk_pressure"] == true;
+    if let Some(node) = app.of_node() {
+        match node.service.cluster_status().await {
+            Ok(cluster) => {
+                outage |= cluster.groups.iter().chain([&cluster.control]).any(|group| group.leader.is_none());
+                outage |= cluster.spools.iter().any(|spool| spool.primary.is_none());
+                problems.extend(problems::cluster::problems(&cluster));
+                warnings = problems::cluster::warnings_of_others(cluster);
+            }
+            Err(error) => problems.push(format!("no cluster status: {error}")),
+        }
+    }
+    Ok(uncached(json!({ "outage": outage, "problems": problems, "warnings": warnings })))
+}
+
+/// `/v1/admin/history`.
+pub(crate) async fn history<S: Service>(State(app): State<Admin<S>>) -> Response {
+    uncached(json!({ "node_id": app.service.identity().node_id, "samples": *app.history.samples() }))
+}
+
+fn uncached(body: Value) -> Response {
+    ([(header::CACHE_CONTROL, "no-store")], Json(body)).into_response()
+}
+
+async fn describe<S: Service>(app: &Admin<S>, head: &Parts) -> Result<Value, Error> {
     let now = app.service.wall();
     let mut status = json!({
-        "node": node_status(&app).await?,
+        "node": node_status(app).await?,
         "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
-        "pds": query_mounted(&app, |told| told.status()).await?,
+        "pds": query_mounted(app, |told| told.status()).await?,
         "http": {
-            "mode": if Authority::of(&head)?.view.is_keyed() { "keyed" } else { "open" },
+            "mode": if Authority::of(head)?.view.is_keyed() { "keyed" } else { "open" },
             "request_bytes_max": app.options.request_bytes_max,
             "certificates": app.certificates.iter().map(|tls| certificate(tls, now)).collect::<Vec<_>>(),
         },
@@ -117,7 +151,7 @@ pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts)
     for source in &app.metrics {
         source.describe(&mut status);
     }
-    Ok(([(header::CACHE_CONTROL, "no-store")], Json(status)).into_response())
+    Ok(status)
 }
 
 /// Queries the mounted service, if any, on a blocking thread.

@@ -1,7 +1,8 @@
-//! `GET /v1/admin/streams`: a paged list of all streams.
+//! `GET /v1/admin/streams` and `/v1/admin/forks`: a paged list of all streams, and the relatives of one.
 
 use crate::admin::manage::{answered, invalid, only};
 use crate::context::Context;
+use crate::core::page_cursor;
 use crate::error::Error;
 use axum::Router;
 use axum::extract::{Query, State};
@@ -12,8 +13,14 @@ use highwater_node::Handle;
 use serde::Deserialize;
 use serde_json::json;
 
+/// A search reads this many pages at most, and then returns a cursor even if it has found nothing.
+const SEARCH_PAGES_MAX: usize = 200;
+
 pub(crate) fn routes(context: Context<Handle>) -> Router {
-    Router::new().route("/v1/admin/streams", only("GET", get(list))).with_state(context)
+    Router::new()
+        .route("/v1/admin/streams", only("GET", get(list)))
+        .route("/v1/admin/forks", only("GET", get(forks)))
+        .with_state(context)
 }
 
 #[derive(Deserialize)]
@@ -21,20 +28,35 @@ pub(crate) fn routes(context: Context<Handle>) -> Router {
 struct Page {
     cursor: Option<String>,
     limit: Option<usize>,
+    #[serde(default)]
+    contains: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OneStream {
+    path: String,
 }
 
 async fn list(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> {
-    let page = Query::try_from_uri(&uri).ok().and_then(|Query(Page { cursor, limit })| {
-        let (group, key) = cursor.as_deref().filter(|cursor| !cursor.is_empty()).unwrap_or("0-0").split_once('-')?;
-        Some(((group.parse().ok()?, key.parse().ok()?), limit.unwrap_or(100)))
-            .filter(|(_, limit)| (1..=1_000).contains(limit))
-    });
-    let (from, limit) = page.ok_or_else(|| {
-        invalid("the parameters are limit (1 to 1000) and the cursor of the previous page".to_owned())
-    })?;
-    let (streams, next) = app.service.list_streams(from, limit).await?;
-    Ok(answered(
-        StatusCode::OK,
-        &json!({ "streams": streams, "cursor": next.map(|(group, key)| format!("{group}-{key}")) }),
-    ))
+    let usage =
+        || invalid("the parameters are contains, limit (1 to 1000) and the cursor of the previous page".to_owned());
+    let Query(page): Query<Page> = Query::try_from_uri(&uri).map_err(|_| usage())?;
+    let limit = Some(page.limit.unwrap_or(100)).filter(|limit| (1..=1_000).contains(limit)).ok_or_else(usage)?;
+    let mut next = Some(page_cursor::parse(page.cursor.as_deref().unwrap_or_default()).ok_or_else(usage)?);
+    let mut streams = Vec::new();
+    for _ in 0..SEARCH_PAGES_MAX {
+        let Some(from) = next.filter(|_| streams.len() < limit) else { break };
+        let (found, after) = app.service.list_streams(from, limit - streams.len()).await?;
+        streams.extend(found.into_iter().filter(|stream| stream.path.contains(&page.contains)));
+        next = after;
+    }
+    Ok(answered(StatusCode::OK, &json!({ "streams": streams, "cursor": next.map(page_cursor::render) })))
+}
+
+async fn forks(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> {
+    let Query(OneStream { path }) =
+        Query::try_from_uri(&uri).map_err(|_| invalid("the parameter is path".to_owned()))?;
+    let family = app.service.family(&path).await??;
+    Ok(answered(StatusCode::OK, &json!({ "source": family.source, "forks": family.forks })))
 }

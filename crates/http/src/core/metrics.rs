@@ -112,6 +112,14 @@ impl Counts {
         }
     }
 
+    /// All responses so far, and those with a 5xx status.
+    pub(crate) fn totals(&self) -> (u64, u64) {
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let all = self.answered.iter().flatten().map(load).sum();
+        let server_errors = self.answered.iter().map(|classes| load(&classes[CLASSES - 1])).sum();
+        (all, server_errors)
+    }
+
     /// Appends the request metrics.
     pub(crate) fn render(&self, out: &mut String) {
         let counted = |labels, count: &AtomicU64| Some((labels, count.load(Ordering::Relaxed))).filter(|(_, n)| *n > 0);

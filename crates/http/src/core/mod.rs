@@ -20,6 +20,7 @@ pub mod network;
 pub(crate) mod observe;
 pub mod options;
 pub mod outbound;
+pub(crate) mod page_cursor;
 pub(crate) mod paths;
 pub(crate) mod permits;
 pub mod policy;

@@ -78,11 +78,12 @@ pub struct Holder<'a> {
 }
 
 impl Machine {
-    /// The relatives of the stream at `path`.
+    /// The relatives of the stream at `path`, also if it is kept only for its forks.
     /// # Errors
     /// `StreamNotFound`.
     pub fn family(&self, path: &str, at: Millis) -> Result<Family, Refusal> {
-        let (_, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let kept = || self.object_at(path).map(|object| &*self.streams[&object]).filter(|stream| stream.forks() > 0);
+        let stream = self.find(path, at).map(|(_, stream)| stream).or_else(kept).ok_or(Refusal::StreamNotFound)?;
         let forks = stream.lineage().into_iter().flat_map(|lineage| lineage.holds.keys());
         Ok(Family {
             source: stream.origin().map(|origin| origin.source.clone()),

@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_host::{Boot, Dependencies, Host, Running};
 use highwater_http::mount::{Mounted, Routers};
+use highwater_http::problems::node::NO_ZONE;
 use highwater_pds::lifecycle::Announce;
 use highwater_pds::names::Zone;
 use highwater_xrpc::{Auth, AuthOptions, Context, operator};
@@ -26,10 +27,6 @@ use std::time::Duration;
 pub const DIRECTORY: &str = "pds";
 /// The witness file in the data directory, which detects a rollback or loss of the PDS directory alone.
 const HIGH_WATER_MARK_FILE: &str = "pds.known";
-
-/// Why there is no PDS when no zone is set and no listener is for this machine alone.
-pub const NO_ZONE: &str =
-    "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
 
 /// The overall timeout for closing firehose sockets. Each socket also has its own.
 const CLOSING_WITHIN: Duration = Duration::from_secs(8);

@@ -3,6 +3,7 @@
 use super::reader::{Databases, Opened};
 use crate::auth::Authority;
 use crate::context::Context;
+use crate::core::page_cursor;
 use crate::error::{Code, Error};
 use crate::streams::head::DATABASE_CONTENT_TYPE;
 use axum::extract::Query;
@@ -26,6 +27,8 @@ struct Page {
     #[serde(default)]
     cursor: String,
     limit: Option<usize>,
+    /// Only this database, without a scan.
+    path: Option<String>,
 }
 
 pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Parts) -> Result<Value, Error> {
@@ -33,13 +36,19 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
     authority.permit_anywhere(Scope::Read)?;
     let invalid = || {
         let message =
-            format!("the parameters are prefix, limit (1 to {LIMIT_MAX}) and the cursor of the previous page");
+            format!("the parameters are path, or prefix, limit (1 to {LIMIT_MAX}) and the cursor of the previous page");
         Error::new(Code::InvalidRequest, message)
     };
     let Query(page): Query<Page> = Query::try_from_uri(&head.uri).map_err(|_| invalid())?;
+    if let Some(path) = &page.path {
+        authority.permit(&[Scope::Read], path)?;
+        let is_database = app.service.head(path).await?.is_ok_and(|head| head.content_type == DATABASE_CONTENT_TYPE);
+        let found = if is_database { entry(&app.service, databases, authority, path).await? } else { None };
+        return Ok(json!({ "databases": found.as_slice(), "cursor": null }));
+    }
     let limit = Some(page.limit.unwrap_or(LIMIT_MAX)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit.ok_or_else(invalid)?;
-    let mut next = Some(parse_cursor(&page.cursor).ok_or_else(invalid)?);
+    let mut next = Some(page_cursor::parse(&page.cursor).ok_or_else(invalid)?);
 
     let may_read = |path: &str| authority.permit(&[Scope::Read], path).is_ok();
     let mut listed = Vec::new();
@@ -53,30 +62,32 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
             if stream.content_type != DATABASE_CONTENT_TYPE || !path.starts_with(&page.prefix) || !may_read(&path) {
                 continue;
             }
-            // It may have been deleted since the scan.
-            let Ok(family) = app.service.family(&path).await? else { continue };
-            // One corrupt database must not hide the others.
-            let mut entry = match describe(&app.service, databases, &path).await {
-                Ok(entry) => entry,
-                Err(error) => json!({ "error": error.message() }),
-            };
-            entry["owner"] = json!(authority.view.owner_of(&path).map(|account| &account.name));
-            entry["source"] = json!(family.source);
-            entry["branches"] = json!(Vec::from_iter(family.forks.iter().filter(|fork| may_read(fork))));
-            entry["stored_bytes"] = family.stored_bytes.into();
-            entry["path"] = path.into();
-            listed.push(entry);
+            listed.extend(entry(&app.service, databases, authority, &path).await?);
         }
     }
-    Ok(json!({ "databases": listed, "cursor": next.map(|(group, key)| format!("{group}-{key}")) }))
+    Ok(json!({ "databases": listed, "cursor": next.map(page_cursor::render) }))
 }
 
-fn parse_cursor(cursor: &str) -> Option<(u32, u64)> {
-    if cursor.is_empty() {
-        return Some((0, 0));
-    }
-    let (group, key) = cursor.split_once('-')?;
-    Some((group.parse().ok()?, key.parse().ok()?))
+/// `None` if it has been deleted.
+async fn entry(
+    node: &Handle,
+    databases: &Databases,
+    authority: &Authority,
+    path: &str,
+) -> Result<Option<Value>, Error> {
+    let Ok(family) = node.family(path).await? else { return Ok(None) };
+    // One corrupt database must not hide the others.
+    let mut entry = match describe(node, databases, path).await {
+        Ok(entry) => entry,
+        Err(error) => json!({ "error": error.message() }),
+    };
+    let readable = family.forks.iter().filter(|fork| authority.permit(&[Scope::Read], fork).is_ok());
+    entry["owner"] = json!(authority.view.owner_of(path).map(|account| &account.name));
+    entry["source"] = json!(family.source);
+    entry["branches"] = json!(Vec::from_iter(readable));
+    entry["stored_bytes"] = family.stored_bytes.into();
+    entry["path"] = path.into();
+    Ok(Some(entry))
 }
 
 async fn describe(node: &Handle, databases: &Databases, path: &str) -> Result<Value, Error> {

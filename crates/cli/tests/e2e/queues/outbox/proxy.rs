@@ -41,11 +41,11 @@ impl Proxy {
     }
 
     pub fn set_streams(&self, link: Link) {
-        self.links.lock().unwrap().streams = link;
+        self.links.lock().expect("no holder panics").streams = link;
     }
 
     pub fn set_queues(&self, link: Link) {
-        self.links.lock().unwrap().queues = link;
+        self.links.lock().expect("no holder panics").queues = link;
     }
 }
 
@@ -53,7 +53,7 @@ fn serve(client: &TcpStream, server_port: u16, links: &Mutex<Links>) {
     let mut start = [0; 16];
     let (Ok(_), Ok(server)) = (client.peek(&mut start), TcpStream::connect(("127.0.0.1", server_port))) else { return };
     let link = || {
-        let links = links.lock().unwrap();
+        let links = links.lock().expect("no holder panics");
         if start.starts_with(b"POST /v1/queues") { links.queues } else { links.streams }
     };
     thread::scope(|scope| {

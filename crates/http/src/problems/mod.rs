@@ -1,0 +1,13 @@
+//! What an operator must know about a server, in words. The console and `highwater status` both show it.
+
+pub mod cluster;
+pub mod node;
+
+use std::time::Duration;
+
+/// A clock's error, such as `5days ahead`.
+pub fn skew(milliseconds: i64) -> String {
+    let length =
+        humantime::format_duration(Duration::from_secs(milliseconds.unsigned_abs().saturating_add(500) / 1_000));
+    format!("{length} {}", if milliseconds < 0 { "behind" } else { "ahead" })
+}

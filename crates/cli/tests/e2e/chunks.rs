@@ -229,6 +229,12 @@ fn killed_restore_keeps_the_chunks_that_it_has() {
     let result = highwater(["db", "restore", "--detached", "--json", url, text(copy)]).json();
     assert!(number(&result["stream_bytes"]) < 2_200_000, "{result}");
     assert_eq!(summary_of(copy), expected);
+
+    let (other, precious) = (folder.path().join("other.db-highwater"), folder.path().join("precious"));
+    std::fs::create_dir(&other).and_then(|()| std::fs::write(&precious, "kept")).expect("written");
+    std::os::unix::fs::symlink(&precious, other.join("database.new")).expect("a link");
+    highwater(["db", "restore", url, text(&folder.path().join("other.db"))]).ok();
+    assert_eq!(std::fs::read(precious).expect("a file"), b"kept");
 }
 
 #[test]

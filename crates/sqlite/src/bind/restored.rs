@@ -13,6 +13,7 @@ use crate::record::{Decoder, Event, PreviousPage, page_hash, pages_of};
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -63,11 +64,7 @@ impl Restoring {
     /// # Errors
     /// See [`BindError`].
     pub fn begin(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
-        let restoring = Self::resume(disk, path)?;
-        if restoring.file.length().map_err(BindError::io(&restoring.layout))? > 0 {
-            restoring.file.set_length(0).map_err(BindError::io(&restoring.layout))?;
-        }
-        Ok(restoring)
+        Self::open(disk, Layout::of(path), false)
     }
 
     /// Like [`Restoring::begin`], but keeps the file of an earlier attempt, whatever it holds. The caller makes it an
@@ -75,14 +72,25 @@ impl Restoring {
     /// # Errors
     /// See [`BindError`].
     pub fn resume(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
-        let layout = Layout::of(path);
+        Self::open(disk, Layout::of(path), true)
+    }
+
+    fn open(disk: &Arc<dyn Disk>, layout: Layout, resumes: bool) -> Result<Self, BindError> {
         let io_error = BindError::io(&layout);
         install::require_vacant(&**disk, &layout)?;
         disk.create_directory(&layout.log).map_err(&io_error)?;
         let process = lock_process(&**disk, &layout)?;
         install::require_vacant(&**disk, &layout)?;
-        install::clear_log(&**disk, &layout).map_err(&io_error)?;
-        let file = disk.open(&layout.database_new, OpenMode::Create).map_err(&io_error)?;
+        // Writing through a link would overwrite some other file.
+        let is_plain = |found: std::fs::Metadata| found.is_file() && found.nlink() == 1;
+        let mode = if resumes && layout.database_new.symlink_metadata().is_ok_and(is_plain) {
+            install::clear_log(&**disk, &layout).map_err(&io_error)?;
+            OpenMode::Write
+        } else {
+            install::clear(&**disk, &layout).map_err(&io_error)?;
+            OpenMode::CreateNew
+        };
+        let file = disk.open(&layout.database_new, mode).map_err(&io_error)?;
         let arriving = Decoder::new().map_err(&io_error)?;
         let state = State {
             lsn: 0,

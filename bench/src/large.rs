@@ -112,6 +112,8 @@ pub fn measure(setup: Setup<'_>, megabytes: u64) -> Result<Vec<Row>> {
     let second = highwater(&["snapshot", "--json", path])?;
     let uploaded = serde_json::from_slice::<Value>(&second.stdout)?["uploaded_bytes"].as_f64().context("no upload")?;
     let growth = stored_bytes()? - stored_before;
+    // Makes room for the restored copy.
+    std::fs::remove_file(path)?;
     let ours = median_restore(setup.binary, &["db", "restore", "--detached", url, copy], copy, bytes)?;
     let branch = highwater(&["branch", url, "bench/branch"])?;
 

@@ -90,7 +90,7 @@ enum What {
     Large {
         #[command(flatten)]
         table: Table,
-        /// The size of the database; the disk needs five times as much free
+        /// The size of the database; the disk needs three times as much free, and 1 GB
         #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
         megabytes: u64,
     },

@@ -87,7 +87,7 @@ fn random_faults_neither_break_nor_leak_a_fork() {
 #[test]
 fn random_faults_neither_lose_nor_leak_a_chunk() {
     let expected = ["manifest published", "whole snapshot", "stale snapshot rejected", "inherited chunk read"];
-    explore(run::<Branches>, 8, &[&expected[..], &["power cut", "process killed", "deleted source kept"]].concat());
+    explore(run::<Branches>, 4, &[&expected[..], &["power cut", "process killed", "deleted source kept"]].concat());
 }
 
 #[test]

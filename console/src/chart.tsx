@@ -6,6 +6,8 @@ import "uplot/dist/uPlot.min.css";
 const COLORS = ["#1f7ac0", "#1d9a6c", "#c98a14", "#cf4444"];
 const HEIGHT = 170;
 
+const clock = (seconds: number): string => new Date(seconds * 1000).toLocaleTimeString([], { hour12: false });
+
 /** Each sample is a time in seconds, then one value for each label. Null leaves a gap. */
 export function Chart({ title, labels, samples }: { title: string; labels: string[]; samples: (number | null)[][] }): VNode {
   const element = useRef<HTMLDivElement>(null);
@@ -17,7 +19,7 @@ export function Chart({ title, labels, samples }: { title: string; labels: strin
       x: { range: (_plot, min, max) => [Math.min(min, max - 60), max] },
       y: { range: (_plot, _min, max) => [0, Math.max(4, max * 1.1)] },
     };
-    const chart = new uPlot({ title, width: 300, height: HEIGHT, series, scales, axes: [axis, { ...axis, size: 70 }] }, [], element.current!);
+    const chart = new uPlot({ title, width: 300, height: HEIGHT, series, scales, axes: [{ ...axis, space: 90, size: 34, values: (_plot, ticks) => ticks.map(clock) }, { ...axis, size: 70 }] }, [], element.current!);
     const observer = new ResizeObserver(([entry]) => chart.setSize({ width: entry.contentRect.width, height: HEIGHT }));
     observer.observe(element.current!);
     plot.current = chart;

@@ -194,6 +194,7 @@ test("a stream is found and followed live, with its forks and failing subscripti
   await click("Streams", "link");
   await page.getByRole("row", { name: /billing.*failed.*closed/ }).waitFor();
   await page.getByRole("alert").getByText("the subscription billing is").waitFor();
+  await see("At risk");
   await shot("streams");
   highwater("subscription", "delete", "billing");
 });
@@ -221,9 +222,10 @@ test("a page of another origin cannot act on the open server or frame the consol
 });
 
 test("the overview opens with its history, says what a lost node would cost, and shows one that is lost", async () => {
-  const { samples } = await get("/v1/admin/history");
-  assert.ok(samples.some((sample) => sample.requests > 0 && sample.ready > 0), JSON.stringify(samples));
   await page.goto(`${url}/console#overview`);
+  await see("3 ready messages");
+  const { samples } = await get("/v1/admin/history");
+  assert.ok(samples.at(-1).requests > 0, JSON.stringify(samples));
   await page.reload();
   assert.ok(Number(await page.locator(".chart").first().getAttribute("data-samples")) >= samples.length);
   await page.getByRole("alert").waitFor({ state: "detached" });
@@ -234,7 +236,7 @@ test("the overview opens with its history, says what a lost node would cost, and
   await see("node 3: unreachable");
   await see("Streams: no majority would be left");
   await page.getByRole("alert").getByText("node 3 is down").waitFor();
-  await see("At risk");
+  await page.getByRole("alert").filter({ hasText: "Outage" }).getByText("writes to spool ledger wait").waitFor();
   await shot("node-down");
 });
 

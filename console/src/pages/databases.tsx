@@ -28,7 +28,7 @@ interface Page {
   cursor: string | null;
 }
 
-const commit = (at?: Commit | null): string => (at ? `${count(at.commit)}${at.time_ms ? `, ${ago(at.time_ms)}` : ""}` : "none");
+const commit = (at?: Commit | null): string => (!at ? "none" : at.time_ms ? `${ago(at.time_ms)} (commit ${count(at.commit)})` : `commit ${count(at.commit)}`);
 const restorable = ({ oldest }: Database): string => (!oldest ? "–" : oldest.time_ms ? `since ${time(oldest.time_ms)}` : `since commit ${oldest.commit}`);
 const links = (paths: string[]): VNode => <div class="row">{paths.map((path) => <Link page="databases" to={path} />)}</div>;
 

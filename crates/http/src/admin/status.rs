@@ -21,6 +21,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const SPOOLS_SHOWN: usize = 5;
+
 /// `/healthz`: the process is running.
 pub(crate) async fn health() -> Response {
     ([(header::CACHE_CONTROL, "no-store")], "ok\n").into_response()
@@ -122,6 +124,13 @@ pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>, head: Part
                 warnings = problems::cluster::warnings_of_others(cluster);
             }
             Err(error) => problems.push(format!("no cluster status: {error}")),
+        }
+        let spools = node.service.active_spools().await.unwrap_or_default();
+        let waiting =
+            spools.values().filter(|status| status.primary.is_some() && status.have_copies < status.need_copies);
+        for status in waiting.take(SPOOLS_SHOWN) {
+            outage = true;
+            problems.push(format!("writes to spool {} wait for a missing copy", status.spool.name));
         }
     }
     Ok(uncached(json!({ "outage": outage, "problems": problems, "warnings": warnings })))

@@ -19,7 +19,7 @@ impl Host {
         let account = caller.account;
         let usage = self.state(|state| {
             let row = state.accounts.get(&account).ok_or(Refused::NoAccount)?;
-            caller.authority.check(row).and_then(|()| row.may_act()).map_err(Refused::from)?;
+            caller.authority.check(row).and_then(|()| row.may_upload()).map_err(Refused::from)?;
             Ok::<_, Refused>(state.blob_usage(account))
         })?;
         if usage.list_bytes > LIST_BYTES_MAX {
@@ -51,7 +51,7 @@ impl Host {
                 if open_transaction.row().standing.erased {
                     return Err(highwater_pds::Refused::Erased.into());
                 }
-                open_transaction.row().may_act()?;
+                open_transaction.row().may_upload()?;
                 let (known, used) = stored_bytes(open_transaction, &cid);
                 if !known && used.saturating_add(bytes) > quota {
                     return Ok(Built::nothing(open_transaction, Err(KeepError::Quota(quota))));
@@ -77,7 +77,14 @@ impl Host {
     /// [`BlobError`].
     pub fn open_blob(&self, account: AccountId, cid: &Cid) -> Result<Option<(BlobReader, u64, String)>, BlobError> {
         let public = || {
-            self.state(|state| state.blobs.get(&account)?.public(cid).map(|blob| (blob.bytes, blob.media_type.clone())))
+            self.state(|state| {
+                state
+                    .blobs
+                    .get(&account)?
+                    .public(cid)
+                    .filter(|blob| !blob.is_awaited())
+                    .map(|blob| (blob.bytes, blob.media_type.clone()))
+            })
         };
         let Some((bytes, media_type)) = public() else { return Ok(None) };
         match self.blob_files().open(account, *cid, bytes) {
@@ -145,10 +152,11 @@ impl Host {
 /// Whether the account has this blob, and the size of all its blobs. Uploads that are not durable yet count too.
 fn stored_bytes(open_transaction: &Transaction<'_>, wanted: &Cid) -> (bool, u64) {
     open_transaction.with_blobs(|blobs, usage, pending| {
+        let is_stored = |cid: &Cid| blobs.0.get(cid).is_some_and(|blob| !blob.is_awaited());
         let new = BTreeMap::from_iter(pending.iter().filter_map(|change| match change {
-            Change::Uploaded { cid, bytes, .. } if !blobs.0.contains_key(cid) => Some((cid, *bytes)),
+            Change::Uploaded { cid, bytes, .. } if !is_stored(cid) => Some((cid, *bytes)),
             _ => None,
         }));
-        (blobs.0.contains_key(wanted) || new.contains_key(wanted), usage.stored_bytes + new.values().sum::<u64>())
+        (is_stored(wanted) || new.contains_key(wanted), usage.stored_bytes + new.values().sum::<u64>())
     })
 }

@@ -95,7 +95,7 @@ impl Host {
         Ok(waiting)
     }
 
-    fn generate_key(&self, curve: Curve) -> Result<SigningKey, Refused> {
+    pub(crate) fn generate_key(&self, curve: Curve) -> Result<SigningKey, Refused> {
         let draw = || {
             let mut secret = [0; 32];
             let mut random = lock(&self.shared.random);
@@ -157,11 +157,11 @@ impl Host {
         self.facts(caller, vec![fact])
     }
 
-    /// Like [`Self::fact`], for several changes in one transaction.
+    /// Like [`Self::fact`], for several changes in one transaction. They may include server values.
     pub fn facts(&self, caller: impl Into<Caller>, facts: Vec<Fact>) -> PendingResult<()> {
         let caller = caller.into();
         let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == caller.account);
-        if !facts.iter().all(of_account) {
+        if !facts.iter().all(|fact| of_account(fact) || matches!(fact, Fact::ServerValue(_))) {
             return Pending::ready(Err(Refused::Invalid(
                 "this call can change only the account's own credentials, blobs and private values".into(),
             )));
@@ -206,7 +206,7 @@ fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: 
 }
 
 /// The commit blocks that a draft stores outside any event.
-fn commit_blocks(draft: &Draft) -> std::collections::BTreeMap<highwater_repo::Cid, Bytes> {
+pub(crate) fn commit_blocks(draft: &Draft) -> std::collections::BTreeMap<highwater_repo::Cid, Bytes> {
     let mut blocks = std::collections::BTreeMap::new();
     for part in &draft.parts {
         if let highwater_pds::Part::Alone { sections, .. } = part {

@@ -8,6 +8,7 @@
 //! # Modules
 //! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
 //! - [`host`]: the handle; [`change`], [`mod@write`], [`read`]: account changes, record writes and reads
+//! - [`identity`], `key_cache`: sign-ups, handle changes and signing keys; [`import`]: repository imports
 //! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
@@ -46,7 +47,10 @@ mod export_registry;
 pub mod fair_share;
 pub mod files;
 pub mod host;
+pub mod identity;
+pub mod import;
 mod index;
+mod key_cache;
 pub mod key_file;
 pub mod layout;
 pub mod open;

@@ -89,10 +89,10 @@ impl Host {
     }
 }
 
-/// Rejects a zone in which the existing accounts would not resolve. The first account's zone is authoritative.
+/// Rejects a zone in which the existing accounts would not resolve. The first `did:web` account's zone is authoritative.
 fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
     let zone = zone(options)?;
-    match state.accounts.values().next().and_then(|first| zone.conflict_with(&first.did)) {
+    match state.accounts.values().find(|row| !row.is_plc()).and_then(|first| zone.conflict_with(&first.did)) {
         Some(theirs) => Err(OpenError::ZoneOther {
             directory: paths.directory.clone(),
             accounts: state.accounts.len() as u64,

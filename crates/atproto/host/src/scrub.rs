@@ -45,7 +45,7 @@ impl Host {
         let accounts: Vec<AccountId> = shared.state().blobs.keys().copied().collect();
         for account in accounts {
             let blobs = shared.state().blobs.get(&account).cloned().unwrap_or_default();
-            for (cid, blob) in blobs.0 {
+            for (cid, blob) in blobs.0.into_iter().filter(|(_, blob)| !blob.is_awaited()) {
                 pace(blob.bytes).then_some(())?;
                 scrub.bytes += blob.bytes;
                 // The blob may have been deleted since it was listed.

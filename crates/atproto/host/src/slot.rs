@@ -1,13 +1,13 @@
 //! Per-account memory: pending transactions, the cached tree and the block index.
 
 use crate::index::Index;
+use crate::key_cache::KeyCache;
 use bytes::Bytes;
 use highwater_pds::{Account, AccountId, blob};
-use highwater_repo::key::SigningKey;
 use highwater_repo::{Cid, Tree};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Tree layers cached from the root down: about 85 nodes of four keys, or half of an account's 100 KB budget.
 pub(crate) const TREE_LAYERS: u32 = 4;
@@ -71,7 +71,7 @@ pub(crate) struct Slot {
     /// The cached tree of the latest durable commit.
     pub tree: Mutex<Option<Tree>>,
     pub index: Mutex<Option<Index>>,
-    pub key: OnceLock<SigningKey>,
+    pub key: KeyCache,
     /// The number of running exports. They prevent compaction.
     pub exports: AtomicUsize,
     /// Whether a compaction is running.
@@ -100,7 +100,7 @@ impl Slot {
             refused_below: AtomicU64::new(0),
             tree: Mutex::default(),
             index: Mutex::default(),
-            key: OnceLock::new(),
+            key: KeyCache::default(),
             exports: AtomicUsize::new(0),
             compacting: AtomicBool::new(false),
             compacting_beyond: AtomicU64::new(0),

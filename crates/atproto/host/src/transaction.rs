@@ -325,14 +325,14 @@ fn blob_change(part: &Part) -> Option<blob::Change> {
 
 /// Returns the account's signing key, decrypting it on first use.
 pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<&'a SigningKey, ReadError> {
-    if let Some(key) = slot.key.get() {
-        return Ok(key);
-    }
+    slot.key.get_or_load(&row.key.public, || decrypt_key(shared, row))
+}
+
+fn decrypt_key(shared: &Shared, row: &Account) -> Result<SigningKey, ReadError> {
     let damaged = |what: &str| ReadError::Damaged(format!("the key of {}: {what}", row.did));
     let secret = shared.unseal(row.key.sealed, &row.key.secret).ok_or_else(|| damaged("it cannot be decrypted"))?;
     let secret: [u8; 32] = secret.try_into().map_err(|_| damaged("it is not 32 bytes long"))?;
-    let key = SigningKey::from_secret(row.key.curve, &secret).map_err(|error| damaged(&error.to_string()))?;
-    Ok(slot.key.get_or_init(|| key))
+    SigningKey::from_secret(row.key.curve, &secret).map_err(|error| damaged(&error.to_string()))
 }
 
 /// Queues a draft that belongs to no account.

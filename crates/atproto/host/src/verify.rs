@@ -229,7 +229,7 @@ fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mu
 fn blobs(shared: &Shared, verified: &mut Verified) {
     let all = shared.state().blobs.clone();
     for (account, blobs) in all {
-        for (cid, blob) in blobs.0 {
+        for (cid, blob) in blobs.0.into_iter().filter(|(_, blob)| !blob.is_awaited()) {
             verified.blobs += 1;
             let read = shared.blob_files.open(account, cid, blob.bytes).and_then(|mut file| {
                 while file.read()?.is_some() {}

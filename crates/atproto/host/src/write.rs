@@ -150,10 +150,9 @@ fn combine(
     Err(WriteRefused::Write(error))
 }
 
-/// A quick filter: a record that refers to a blob contains the text `blob`.
+/// A quick filter: a record that refers to a blob contains the text `blob`, or `mimeType` in the legacy form.
 fn may_refer(record: &[u8]) -> bool {
-    const MARK: &[u8] = b"blob";
-    record.windows(MARK.len()).any(|window| window == MARK)
+    ["blob", "mimeType"].iter().any(|mark| record.windows(mark.len()).any(|window| window == mark.as_bytes()))
 }
 
 /// Computes the changes to the account's blob references.

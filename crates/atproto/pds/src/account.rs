@@ -222,7 +222,7 @@ pub struct StoredKey {
 }
 
 impl StoredKey {
-    fn encode(&self, out: &mut Writer) {
+    pub(crate) fn encode(&self, out: &mut Writer) {
         out.u8(match self.curve {
             Curve::K256 => 0,
             Curve::P256 => 1,
@@ -230,7 +230,7 @@ impl StoredKey {
         out.bytes(self.public.as_bytes()).bool(self.sealed).bytes(&self.secret);
     }
 
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let curve = match input.u8()? {
             0 => Curve::K256,
             1 => Curve::P256,
@@ -279,9 +279,9 @@ pub struct Account {
     pub id: AccountId,
     /// Its permanent DID.
     pub did: Did,
-    /// Its handle, which never changes.
+    /// Its handle.
     pub handle: Handle,
-    /// The key that signs its commits, which never changes.
+    /// The key that signs its commits.
     pub key: StoredKey,
     /// The creation time.
     pub created: Micros,
@@ -340,7 +340,15 @@ impl Account {
     /// `docs/pds/accounts.md`.
     #[must_use]
     pub fn owner_reads(&self) -> bool {
-        self.position() == Some(Position::Inactive(Status::Deactivated)) && !self.standing.decommissioned
+        let deactivated = self.standing.shown() == Position::Inactive(Status::Deactivated);
+        let exists = self.position().is_some() || self.is_plc();
+        deactivated && exists && !self.standing.decommissioned
+    }
+
+    /// Whether its DID document is kept by a PLC directory, so that it can move between servers.
+    #[must_use]
+    pub fn is_plc(&self) -> bool {
+        self.did.as_str().starts_with("did:plc:")
     }
 
     /// The latest commit of a writable account, if no event has announced it. The next event needs its block.

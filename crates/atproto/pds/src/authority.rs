@@ -98,6 +98,13 @@ impl Account {
         self.may_have_sessions()?;
         if self.standing.deactivated { Err(AccessError::Deactivated) } else { Ok(()) }
     }
+
+    /// Checks that the account may upload blobs. One that is moving here does so before it is activated.
+    /// # Errors
+    /// As [`Self::may_act`].
+    pub fn may_upload(&self) -> Result<(), AccessError> {
+        if self.is_plc() { self.may_have_sessions() } else { self.may_act() }
+    }
 }
 
 impl Authority {
@@ -131,9 +138,8 @@ impl Fact {
             Self::Credentials(_, Change::SessionOpened { .. } | Change::SessionRotated { .. }) => {
                 account.may_have_sessions()
             }
-            Self::Credentials(_, Change::AppPasswordCreated(..)) | Self::Blob(_, blob::Change::Uploaded { .. }) => {
-                account.may_act()
-            }
+            Self::Credentials(_, Change::AppPasswordCreated(..)) => account.may_act(),
+            Self::Blob(_, blob::Change::Uploaded { .. }) => account.may_upload(),
             _ => Ok(()),
         }
     }

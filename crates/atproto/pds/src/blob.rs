@@ -26,7 +26,7 @@ pub const TEMPORARY_MAX: usize = 1_000;
 /// A blob's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blob {
-    /// Its size.
+    /// Its size, or 0 while it is awaited.
     pub bytes: u64,
     /// Its media type.
     pub media_type: String,
@@ -67,6 +67,8 @@ pub enum Change {
     Dereferenced(Cid, String),
     /// The blob is deleted. Ignored while a record refers to it.
     Removed(Cid),
+    /// An imported record refers to a blob that has not been uploaded. Ignored if the blob is known.
+    Awaited(Cid),
 }
 
 /// A record before and after a write.
@@ -149,6 +151,25 @@ fn references(record: &Value) -> BTreeMap<Cid, BTreeSet<Reference>> {
     found
 }
 
+/// Every blob that a record refers to, including by the legacy form, which only imported records count.
+#[must_use]
+pub fn referenced(record: &Value) -> BTreeSet<Cid> {
+    let (mut found, mut open) = (BTreeSet::from_iter(references(record).into_keys()), vec![record]);
+    while let Some(value) = open.pop() {
+        match value {
+            Value::List(values) => open.extend(values),
+            Value::Map(map) => match (map.len(), map.get("cid"), map.get("mimeType")) {
+                (2, Some(Value::Text(cid)), Some(Value::Text(_))) => {
+                    found.extend(cid.parse::<Cid>().ok().filter(|cid| cid.codec() == Codec::Raw));
+                }
+                _ => open.extend(map.iter().map(|(_, value)| value)),
+            },
+            _ => {}
+        }
+    }
+    found
+}
+
 /// The encoded size of a blob entry, excluding its media type and references.
 const BLOB_BYTES: u64 = CID_BYTES as u64 + 8 + 4 + 8 + 4;
 
@@ -193,6 +214,12 @@ impl Usage {
 }
 
 impl Blob {
+    /// Whether imported records refer to it and its content has not been uploaded. No upload is empty.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.bytes == 0
+    }
+
     /// A copy with only these references and one other, which shows that they are not the last.
     fn excerpt(&self, paths: &BTreeSet<&str>) -> Self {
         let other = self.records.iter().find(|(path, _)| !paths.contains(path.as_str()));
@@ -242,7 +269,7 @@ impl Blobs {
     ) -> Result<Vec<Change>, ReferenceError> {
         let mut touched = BTreeMap::<Cid, BTreeSet<&str>>::new();
         for write in writes {
-            for cid in write.before.into_iter().chain(write.after).flat_map(|record| references(record).into_keys()) {
+            for cid in write.before.into_iter().chain(write.after).flat_map(referenced) {
                 touched.entry(cid).or_default().insert(write.path);
             }
         }
@@ -273,7 +300,7 @@ impl Blobs {
                 let said_before = before.get(cid);
                 let mut said = said.iter().filter(|said| said_before.is_none_or(|before| !before.contains(said)));
                 let Some(first) = said.next() else { continue };
-                let blob = self.0.get(cid);
+                let blob = self.0.get(cid).filter(|blob| !blob.is_awaited());
                 let blob = blob.ok_or_else(|| ReferenceError::Absent { path: write.path.to_owned(), cid: *cid })?;
                 std::iter::once(first).chain(said).try_for_each(|said| blob.check(write.path, *cid, said))?;
                 if said_before.is_some() {
@@ -284,7 +311,11 @@ impl Blobs {
                 touched.entry(*cid).or_insert_with(|| self.referring(cid)).insert(write.path);
                 changes.push(Change::Referenced(*cid, write.path.to_owned(), rev));
             }
-            for cid in before.keys().filter(|cid| !after.contains_key(cid) && self.0.contains_key(cid)) {
+            let [old, kept] = [write.before, write.after].map(|record| record.map(referenced).unwrap_or_default());
+            let is_counted = |cid: &&Cid| {
+                self.0.get(cid).is_some_and(|blob| before.contains_key(cid) || blob.records.contains_key(write.path))
+            };
+            for cid in old.difference(&kept).filter(is_counted) {
                 touched.entry(*cid).or_insert_with(|| self.referring(cid)).remove(write.path);
                 changes.push(Change::Dereferenced(*cid, write.path.to_owned()));
             }
@@ -300,6 +331,30 @@ impl Blobs {
             .filter(|(cid, records)| records.is_empty() && !self.0.get(cid).is_some_and(Blob::was_uploaded_again));
         changes.extend(last.map(|(cid, _)| Change::Removed(cid)));
         Ok(changes)
+    }
+
+    /// Computes the changes after which the account has exactly these references, each a blob and a record path.
+    /// # Errors
+    /// [`ReferenceError::ListFull`].
+    pub fn imported(&self, references: &BTreeSet<(Cid, String)>, rev: Tid) -> Result<Vec<Change>, ReferenceError> {
+        let mut changes = Vec::new();
+        for (cid, blob) in &self.0 {
+            let gone = blob.records.keys().filter(|path| !references.contains(&(*cid, (*path).clone())));
+            changes.extend(gone.map(|path| Change::Dereferenced(*cid, path.clone())));
+        }
+        let mut previous = None;
+        for (cid, path) in references {
+            let known = self.0.get(cid);
+            if known.is_none() && previous != Some(cid) {
+                changes.push(Change::Awaited(*cid));
+            }
+            if known.is_none_or(|blob| !blob.records.contains_key(path)) {
+                changes.push(Change::Referenced(*cid, path.clone(), rev));
+            }
+            previous = Some(cid);
+        }
+        let list_bytes: u64 = references.iter().map(|(_, path)| BLOB_BYTES + reference_bytes(path)).sum();
+        if list_bytes > LIST_BYTES_MAX { Err(ReferenceError::ListFull) } else { Ok(changes) }
     }
 
     /// The encoded size of the list.
@@ -348,6 +403,12 @@ impl Blobs {
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::Uploaded { cid, bytes, media_type, at } => match self.0.get_mut(cid) {
+                Some(blob) if blob.is_awaited() => {
+                    blob.bytes = *bytes;
+                    blob.media_type.clone_from(media_type);
+                    // Dated like its references, it is deleted with the last one, and not as a repeated upload is.
+                    blob.uploaded = blob.records.values().map(|rev| Micros(rev.micros())).min().unwrap_or(*at);
+                }
                 // Keep the media type that existing records state.
                 Some(blob) if !blob.records.is_empty() => blob.uploaded = *at,
                 _ => {
@@ -355,6 +416,10 @@ impl Blobs {
                     self.0.insert(*cid, Blob { bytes: *bytes, media_type, uploaded: *at, records });
                 }
             },
+            Change::Awaited(cid) => {
+                let empty = Blob { bytes: 0, media_type: String::new(), uploaded: Micros(0), records: BTreeMap::new() };
+                self.0.entry(*cid).or_insert(empty);
+            }
             Change::Referenced(cid, record, rev) => {
                 if let Some(blob) = self.0.get_mut(cid) {
                     blob.records.insert(record.clone(), *rev);
@@ -419,7 +484,7 @@ impl ReferenceError {
 impl Change {
     fn subject(&self) -> (Cid, Option<&str>) {
         match self {
-            Self::Uploaded { cid, .. } | Self::Removed(cid) => (*cid, None),
+            Self::Uploaded { cid, .. } | Self::Removed(cid) | Self::Awaited(cid) => (*cid, None),
             Self::Referenced(cid, path, _) | Self::Dereferenced(cid, path) => (*cid, Some(path)),
         }
     }
@@ -439,6 +504,7 @@ impl Change {
                 out.bytes(record.as_bytes());
             }
             Self::Removed(cid) => encode_cid(cid, out.u8(4)),
+            Self::Awaited(cid) => encode_cid(cid, out.u8(5)),
         }
     }
 
@@ -450,6 +516,7 @@ impl Change {
             2 => Self::Referenced(cid, input.string()?, decode_tid(input)?),
             3 => Self::Dereferenced(cid, input.string()?),
             4 => Self::Removed(cid),
+            5 => Self::Awaited(cid),
             _ => return Err(DecodeError::Invalid("change of blobs")),
         })
     }

@@ -83,6 +83,8 @@ pub enum Change {
     },
     /// A logout.
     SessionClosed(SessionId),
+    /// Replaces the grant of an open session.
+    SessionRegranted(SessionId, Grant),
 }
 
 impl Credentials {
@@ -118,7 +120,19 @@ impl Credentials {
             Change::SessionClosed(id) => {
                 self.sessions.remove(id);
             }
+            Change::SessionRegranted(id, grant) => {
+                if let Some(session) = self.sessions.get_mut(id) {
+                    session.grant = grant.clone();
+                }
+            }
         }
+    }
+
+    /// Ends the OAuth sessions. Returns whether there were any.
+    pub(crate) fn end_oauth_sessions(&mut self) -> bool {
+        let before = self.sessions.len();
+        self.sessions.retain(|_, session| !matches!(session.grant, Grant::OAuth(_)));
+        self.sessions.len() < before
     }
 
     /// Forgets sessions whose newest refresh token has expired.
@@ -201,6 +215,7 @@ impl Change {
             Self::SessionClosed(id) => {
                 out.u8(6).raw(&id.0);
             }
+            Self::SessionRegranted(id, grant) => grant.encode(out.u8(7).raw(&id.0)),
         }
     }
 
@@ -215,6 +230,7 @@ impl Change {
             }
             5 => Self::SessionRotated { id: SessionId(input.array()?), from: input.u32()?, at: Micros(input.u64()?) },
             6 => Self::SessionClosed(SessionId(input.array()?)),
+            7 => Self::SessionRegranted(SessionId(input.array()?), Grant::decode(input)?),
             _ => return Err(DecodeError::Invalid("change of credentials")),
         })
     }

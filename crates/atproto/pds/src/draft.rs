@@ -98,6 +98,7 @@ impl Draft {
             Part::Frame(_, frame) => frame.bytes_max() + 40,
             Part::Alone { sections, .. } | Part::Copied { sections, .. } => sections.len() + 200,
             Part::Fact(Fact::Private(_, name, value)) => name.len() + value.len() + 200,
+            Part::Fact(Fact::ServerValue(value)) => value.name.len() + value.bytes.len() + 200,
             Part::Fact(_) | Part::Sent { .. } => 200,
         };
         self.parts.iter().map(part).sum()
@@ -177,6 +178,8 @@ impl Account {
             Fact::Created(account) if account.id == self.id => self.clone_from(account),
             Fact::Standing(id, standing) if *id == self.id => self.set_flags(*standing),
             Fact::Announced(id, position) if *id == self.id => self.announced = Some(*position),
+            Fact::Handle(id, handle) if *id == self.id => self.handle = handle.clone(),
+            Fact::Key(id, key) if *id == self.id => self.key = key.clone(),
             Fact::HeadSent(id, rev) if *id == self.id => self.note_sent(*rev),
             Fact::Credentials(id, change) if *id == self.id => self.credentials.apply(change),
             _ => {}

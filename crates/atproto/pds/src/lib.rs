@@ -10,6 +10,7 @@
 //! - [`draft`], [`record`]: a transaction before and after its events are numbered
 //! - [`frame`]: firehose messages
 //! - [`lifecycle`], [`transaction`]: status changes, and commits with their events
+//! - [`identity`]: arrivals, and changes of handle or key; [`values`]: invite codes, tokens and other server values
 //! - [`boot`], [`restore`]: the events sent at startup and after a restore
 //! - [`witness`]: high-water marks stored outside the data directory
 //! - [`names`]: allocation of DIDs and handles
@@ -34,6 +35,7 @@ pub mod cursor;
 pub mod draft;
 pub mod events;
 pub mod frame;
+pub mod identity;
 pub mod lifecycle;
 pub mod names;
 pub mod private;
@@ -44,6 +46,7 @@ pub mod sequence;
 pub mod state;
 pub mod time;
 pub mod transaction;
+pub mod values;
 pub mod witness;
 
 pub use account::{Account, AccountId, Head, Position, Status, StatusFlags, Unserved};

@@ -21,6 +21,11 @@ impl PrivateValues {
         self.values.get(&account).and_then(|values| values.get(name)).cloned().unwrap_or_default()
     }
 
+    /// The accounts that have a value of this name, each with the value.
+    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (AccountId, &'a Bytes)> {
+        self.values.iter().filter_map(move |(account, values)| Some((*account, values.get(name)?)))
+    }
+
     pub(crate) fn set(&mut self, account: AccountId, name: &str, value: &[u8]) {
         self.changed.insert(account);
         let values = self.values.entry(account).or_default();

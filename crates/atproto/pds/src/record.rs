@@ -1,13 +1,15 @@
 //! The WAL record of one transaction. `docs/formats/pds.md` describes the format.
 
-use crate::account::{Account, AccountId, Head, Position, StatusFlags};
+use crate::account::{Account, AccountId, Head, Position, StatusFlags, StoredKey};
 use crate::frame::Kind;
 use crate::sequence::{SEQ_MAX, Seq};
 use crate::time::Micros;
+use crate::values::ServerValue;
 use crate::{blob, credentials};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_repo::Tid;
+use highwater_repo::syntax::Handle;
 use std::ops::Range;
 
 /// The version of a record.
@@ -51,6 +53,12 @@ pub enum Fact {
     },
     /// A named value of an account that is not part of its repository, such as preferences. Empty bytes delete it.
     Private(AccountId, String, Bytes),
+    /// An account has a new handle. The old one is free.
+    Handle(AccountId, Handle),
+    /// An account has a new signing key.
+    Key(AccountId, StoredKey),
+    /// A named value of the server.
+    ServerValue(ServerValue),
 }
 
 /// A step of a restore.
@@ -167,6 +175,11 @@ pub(crate) fn encode_fact(fact: &Fact, out: &mut Writer) {
         Fact::Private(account, name, value) => {
             out.u8(14).u64(account.0).bytes(name.as_bytes()).bytes(value);
         }
+        Fact::Handle(account, handle) => {
+            out.u8(15).u64(account.0).bytes(handle.as_str().as_bytes());
+        }
+        Fact::Key(account, key) => key.encode(out.u8(16).u64(account.0)),
+        Fact::ServerValue(value) => value.encode(out.u8(17)),
         Fact::Floor(floor) => {
             out.u8(6).u64(*floor);
         }
@@ -218,6 +231,9 @@ fn decode_fact(input: &mut Reader) -> Result<Fact, DecodeError> {
         12 => Fact::SessionSecret { sealed: input.bool()?, secret: input.bytes()? },
         13 => Fact::HeadSent(account(input)?, crate::account::decode_tid(input)?),
         14 => Fact::Private(account(input)?, input.string()?, input.bytes()?),
+        15 => Fact::Handle(account(input)?, input.string()?.parse().map_err(|_| DecodeError::Invalid("handle"))?),
+        16 => Fact::Key(account(input)?, StoredKey::decode(input)?),
+        17 => Fact::ServerValue(ServerValue::decode(input)?),
         _ => return Err(DecodeError::Invalid("fact")),
     })
 }

@@ -256,18 +256,24 @@ pub fn left(state: &State, id: u64) -> impl Iterator<Item = &Account> {
 /// Builds an account's restore events. `#account` is always sent, because the lost run may have announced anything. An
 /// active account also gets `#sync` with a fresh commit.
 ///
+/// A `did:plc` account is silenced instead, until it has been compared with the directory.
+///
 /// `signer` must have the state's `rev_min`. Returns `None` for an unannounced account.
 /// # Errors
 /// [`RestoreError::ClockBehind`].
 pub fn account(account: &Account, id: u64, signer: &Signer, at: Micros) -> Result<Option<Draft>, RestoreError> {
     let Some(position) = account.position() else { return Ok(None) };
+    let progress = Fact::Restore(Restore::Progress { id, account: account.id });
+    if account.is_plc() && !account.standing.erased {
+        return Ok(Some(crate::identity::hold(account, at).fact(progress)));
+    }
     let mut draft = announce_status(Draft::new(at), account, position);
     let told = position == Position::Active && !active(Bug::SkipFreshCommits);
     if let Some(fresh) = signer.fresh(account, at).filter(|_| told) {
         check_rev(account, fresh.commit.rev, at)?;
         draft = announce_fresh(draft, account, &fresh);
     }
-    Ok(Some(draft.fact(Fact::Restore(Restore::Progress { id, account: account.id }))))
+    Ok(Some(draft.fact(progress)))
 }
 
 /// Accounts that relays had not heard of when the backup was taken. The lost run may have announced them.

@@ -8,15 +8,19 @@ use crate::private::PrivateValues;
 use crate::record::{Committed, Copied, Entry, Event, Fact, Record, Restore};
 use crate::sequence::{SEQ_MAX, Sequence};
 use crate::time::Micros;
+use crate::values::ServerValues;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_repo::Tid;
+use highwater_repo::syntax::Handle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use thiserror::Error;
 
 /// The version of the stored state.
 const VERSION: u16 = 1;
+/// The version that ends with server values. It is written only if there are any.
+const VERSION_WITH_VALUES: u16 = 2;
 
 /// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +47,8 @@ pub struct State {
     blob_usage: BTreeMap<AccountId, Usage>,
     /// Their unpublished values.
     pub private: PrivateValues,
+    /// The server's own values.
+    pub values: ServerValues,
     /// Accounts by their DIDs.
     dids: BTreeMap<String, AccountId>,
     /// Accounts by their handles.
@@ -215,6 +221,7 @@ impl State {
                     effects.push(Effect::BlocksReleased { account: *id, front: account.blocks.end });
                     self.erase_blobs(*id, effects);
                     self.private.erase(*id);
+                    self.free_handle(*id);
                 }
             }
             Fact::Announced(id, position) => self.account(*id)?.announced = Some(*position),
@@ -226,6 +233,9 @@ impl State {
                     self.private.set(*id, name, value);
                 }
             }
+            Fact::Handle(id, handle) => self.rename(*id, handle)?,
+            Fact::Key(id, key) => self.account(*id)?.key = key.clone(),
+            Fact::ServerValue(value) => self.values.set(value, at),
             Fact::Floor(floor) if *floor > SEQ_MAX => {
                 return Err(Contradiction(format!("floor {floor} exceeds the maximum sequence number")));
             }
@@ -253,16 +263,46 @@ impl State {
         Ok(())
     }
 
+    /// An erased `did:plc` account holds no names, because its DID may return.
     fn is_taken(&self, account: &Account) -> bool {
-        self.dids.contains_key(account.did.as_str())
-            || self.handles.contains_key(account.handle.as_str())
-            || self.accounts.contains_key(&account.id)
+        let did_taken = self.by_did(account.did.as_str()).is_some_and(|other| !has_left(other));
+        let names_taken = did_taken || self.handles.contains_key(account.handle.as_str());
+        self.accounts.contains_key(&account.id) || names_taken && !has_left(account)
     }
 
     fn insert(&mut self, account: Account) {
-        self.dids.insert(account.did.as_str().to_owned(), account.id);
-        self.handles.insert(account.handle.as_str().to_owned(), account.id);
+        let newest = self.dids.entry(account.did.as_str().to_owned()).or_insert(account.id);
+        *newest = account.id.max(*newest);
+        if !has_left(&account) {
+            self.handles.insert(account.handle.as_str().to_owned(), account.id);
+        }
         self.accounts.insert(account.id, account);
+    }
+
+    fn free_handle(&mut self, id: AccountId) {
+        if self.accounts.get(&id).is_some_and(has_left) {
+            self.handles.retain(|_, owner| *owner != id);
+        }
+    }
+
+    fn rename(&mut self, id: AccountId, handle: &Handle) -> Result<(), Contradiction> {
+        if self.handles.get(handle.as_str()).is_some_and(|owner| *owner != id) {
+            return Err(Contradiction(format!("the handle {handle} is taken")));
+        }
+        let old = std::mem::replace(&mut self.account(id)?.handle, handle.clone());
+        self.handles.remove(old.as_str());
+        self.handles.insert(handle.as_str().to_owned(), id);
+        Ok(())
+    }
+
+    /// Ends everything that may have been spent or revoked after the backup was taken.
+    fn void_grants(&mut self) {
+        self.values.void_single_use();
+        for account in self.accounts.values_mut() {
+            if account.credentials.end_oauth_sessions() {
+                self.changed.insert(account.id);
+            }
+        }
     }
 
     fn change_blobs(&mut self, id: AccountId, change: &Change, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
@@ -327,6 +367,9 @@ impl State {
     }
 
     fn restore(&mut self, step: Restore, at: Micros) -> Result<(), Contradiction> {
+        if matches!(step, Restore::Begun { .. }) {
+            self.void_grants();
+        }
         match (step, &mut self.restore) {
             (Restore::Begun { id, rev_min }, restore) => {
                 *restore = Some(Restoring { id, begun: at, rev_min, progress: BTreeSet::new(), done: false });
@@ -363,7 +406,7 @@ impl State {
     #[must_use]
     pub fn encode_rest(&self) -> Bytes {
         let mut out = Writer::new();
-        out.u16(VERSION);
+        out.u16(if self.values.is_empty() { VERSION } else { VERSION_WITH_VALUES });
         self.sequence.encode(&mut out);
         self.events.encode(&mut out);
         out.option(self.restore.as_ref(), |out, restore| {
@@ -379,6 +422,9 @@ impl State {
         out.option(self.session_secret.as_ref(), |out, (sealed, secret)| {
             out.bool(*sealed).bytes(secret);
         });
+        if !self.values.is_empty() {
+            self.values.encode(&mut out);
+        }
         out.into_vec().into()
     }
 
@@ -387,16 +433,18 @@ impl State {
     /// The bytes are corrupt or have an unknown version.
     pub fn decode_rest(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
-        match input.u16()? {
-            VERSION => {}
+        let has_values = match input.u16()? {
+            VERSION => false,
+            VERSION_WITH_VALUES => true,
             version => return Err(DecodeError::Version(version)),
-        }
+        };
         let sequence = Sequence::decode(&mut input)?;
         let events = Events::decode(&mut input)?;
         let restore = input.option(decode_restoring)?;
         let (poke_pending, boot_nonce, boot_nonce_before) = (input.bool()?, input.u64()?, input.u64()?);
         let newest = Micros(input.u64()?);
         let session_secret = input.option(|input| Ok((input.bool()?, input.bytes()?)))?;
+        let values = if has_values { ServerValues::decode(&mut input)? } else { ServerValues::default() };
         input.finish()?;
         Ok(Self {
             sequence,
@@ -407,6 +455,7 @@ impl State {
             boot_nonce_before,
             newest,
             session_secret,
+            values,
             ..Self::default()
         })
     }
@@ -437,6 +486,10 @@ impl State {
         self.blobs.insert(account, blobs);
         Ok(())
     }
+}
+
+fn has_left(account: &Account) -> bool {
+    account.standing.erased && account.is_plc()
 }
 
 /// Checks that an announcement fact follows the event that it describes.

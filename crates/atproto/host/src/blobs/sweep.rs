@@ -52,7 +52,8 @@ impl BlobFiles {
 
     fn sweep_account(&self, account: AccountId, rows: &Blobs, swept: &mut Swept) -> Result<(), BlobError> {
         let directory = self.directory_of(account);
-        let mut missing: BTreeSet<Cid> = rows.0.keys().copied().collect();
+        let mut missing: BTreeSet<Cid> =
+            rows.0.iter().filter(|(_, blob)| !blob.is_awaited()).map(|(cid, _)| *cid).collect();
         for name in self.names(&directory)? {
             let cid = name.parse::<Cid>().ok().filter(|cid| cid.to_string() == name);
             let upload = name.starts_with(UPLOAD_PREFIX) && name.ends_with(UPLOAD_SUFFIX);

@@ -120,7 +120,9 @@ impl Upload {
     }
 
     /// The CID of the bytes written so far.
-    pub(super) fn cid(&self) -> Result<Cid, BlobError> {
+    /// # Errors
+    /// Nothing was written.
+    pub fn cid(&self) -> Result<Cid, BlobError> {
         if self.bytes == 0 {
             return Err(BlobError::Empty);
         }

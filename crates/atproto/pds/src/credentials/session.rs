@@ -1,6 +1,7 @@
 //! A session: one login and its chain of refresh tokens.
 
 use crate::time::Micros;
+use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::VecDeque;
 use std::fmt;
@@ -58,6 +59,8 @@ pub enum Grant {
         /// Whether it has privileged access.
         privileged: bool,
     },
+    /// The owner's consent to an OAuth client. The bytes describe the client, its key and its permissions.
+    OAuth(Bytes),
 }
 
 impl Grant {
@@ -65,7 +68,7 @@ impl Grant {
     #[must_use]
     pub fn app_password(&self) -> Option<&String> {
         match self {
-            Self::Full => None,
+            Self::Full | Self::OAuth(_) => None,
             Self::AppPassword { name, .. } => Some(name),
         }
     }
@@ -74,6 +77,7 @@ impl Grant {
         match self {
             Self::Full => out.u8(0),
             Self::AppPassword { name, privileged } => out.u8(1).bytes(name.as_bytes()).bool(*privileged),
+            Self::OAuth(details) => out.u8(2).bytes(details),
         };
     }
 
@@ -81,6 +85,8 @@ impl Grant {
         Ok(match input.u8()? {
             0 => Self::Full,
             1 => Self::AppPassword { name: input.string()?, privileged: input.bool()? },
+            // A slice would keep the whole WAL buffer in memory.
+            2 => Self::OAuth(Bytes::copy_from_slice(&input.bytes()?)),
             _ => return Err(DecodeError::Invalid("grant")),
         })
     }

@@ -8,6 +8,7 @@ use highwater_pds::lifecycle::{Announce, Change};
 use highwater_pds::record::{RECORD_BYTES_MAX, Restore, decode_event};
 use highwater_pds::restore::Marker;
 use highwater_pds::sequence::SEQ_MAX;
+use highwater_pds::values::ServerValue;
 use highwater_pds::{
     Account, AccountId, Draft, Entry, Fact, Part, Position, Record, Sequence, State, Status, StatusFlags, credentials,
 };
@@ -140,7 +141,7 @@ fn unknown_version_is_rejected() {
     };
     let (_, record) = records().swap_remove(0);
     assert_eq!(Record::decode(later(&record)), Err(DecodeError::Version(2)));
-    assert_eq!(State::decode_rest(later(&state().encode_rest())).map(drop), Err(DecodeError::Version(2)));
+    assert_eq!(State::decode_rest(later(&later(&state().encode_rest()))).map(drop), Err(DecodeError::Version(3)));
     let row = later(&encoded(&row(ID, "golden")));
     assert_eq!(Account::decode(&mut Reader::new(row)), Err(DecodeError::Version(2)));
 }
@@ -249,4 +250,31 @@ fn private_values_keep_their_format() {
     assert_eq!(loaded.load(id, Bytes::from_static(&[2, 0])), Err(DecodeError::Version(2)));
     assert_eq!(loaded.load(id, stored), Ok(()));
     assert_eq!(loaded.get(id, "preferences"), "[]");
+}
+
+#[test]
+fn identity_facts_and_server_values_keep_their_format() {
+    let value = |name: &str, expires| ServerValue { name: name.into(), bytes: Bytes::from_static(b"true"), expires };
+    let (session, grant) = (credentials::SessionId([3; 16]), credentials::Grant::OAuth(Bytes::from_static(b"{}")));
+    let facts = vec![
+        Fact::Created(Box::new(row(ID, "golden"))),
+        Fact::Handle(ID, "renamed.pds.example".parse().expect("a handle")),
+        Fact::Key(ID, row(AccountId(8), "other").key),
+        Fact::Credentials(ID, credentials::Change::SessionOpened { id: session, grant: grant.clone(), at: BEGIN }),
+        Fact::Credentials(ID, credentials::Change::SessionRegranted(session, grant)),
+        Fact::Blob(ID, blob::Change::Awaited(Cid::of(Codec::Raw, b"a blob"))),
+        Fact::ServerValue(value("once.invite.a", None)),
+        Fact::ServerValue(value("challenge.b", Some(BEGIN.plus_seconds(60)))),
+    ];
+    let draft = facts.iter().cloned().fold(Draft::new(BEGIN), Draft::fact);
+    let bytes = draft.number(&mut Sequence::default()).expect("there are numbers");
+    golden("record-identity-1.bin", &bytes);
+    let record = Record::decode(bytes).expect("a record");
+    assert_eq!(record.entries, facts.into_iter().map(Entry::Fact).collect::<Vec<_>>());
+    let mut state = State::default();
+    state.apply(&record).expect("it is consistent");
+    golden("rest-2.bin", &state.encode_rest());
+    let values = State::decode_rest(state.encode_rest()).expect("a state").values;
+    assert_eq!(values, state.values);
+    assert!(values.get("challenge.b", BEGIN).is_some() && values.get("challenge.b", BEGIN.plus_seconds(60)).is_none());
 }

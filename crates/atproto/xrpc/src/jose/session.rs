@@ -38,6 +38,8 @@ impl TokenScope {
     pub fn of(grant: &Grant) -> Self {
         match grant {
             Grant::Full => Self::Access,
+            // No token of this kind gives access, so none can stand in for an OAuth token.
+            Grant::OAuth(_) => Self::Refresh,
             Grant::AppPassword { privileged: false, .. } => Self::AppPass,
             Grant::AppPassword { privileged: true, .. } => Self::AppPassPrivileged,
         }
@@ -118,6 +120,20 @@ impl SessionKey {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
         mac.update(signed.as_bytes());
         mac
+    }
+
+    /// Signs a value for one purpose. The line break keeps the signed text apart from that of any session token.
+    pub(crate) fn sign_value(&self, purpose: &str, value: &impl Serialize) -> String {
+        let payload = encode(serde_json::json!(value).to_string().as_bytes());
+        let signature = encode(&self.mac(&format!("{purpose}\n{payload}")).finalize().into_bytes());
+        format!("{payload}.{signature}")
+    }
+
+    /// The value that [`Self::sign_value`] signed for this purpose.
+    pub(crate) fn verified_value<T: serde::de::DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
+        let (payload, signature) = text.split_once('.')?;
+        self.mac(&format!("{purpose}\n{payload}")).verify_slice(&decode(signature)?).ok()?;
+        decode_json(payload)
     }
 
     /// Signs a token for `audience`. The same claims always give the same token.

@@ -1,10 +1,13 @@
 //! The `com.atproto.admin` methods, which require the admin password.
 
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::response;
+use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::{directory, response, takedown};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, credentials};
+use highwater_repo::Cid;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -21,19 +24,25 @@ fn account(call: &Call, did: &str) -> Result<Account> {
     row.ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))
 }
 
-fn info(account: &Account) -> Json {
-    json!({
+fn info(call: &Call, account: &Account) -> Json {
+    let mut info = json!({
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
         "indexedAt": account.created.to_string(),
         "invitesDisabled": true,
-    })
+    });
+    for (field, name) in [("email", EMAIL), ("emailConfirmedAt", EMAIL_CONFIRMED)] {
+        if let Some(text) = call.context.private_text(account.id, name) {
+            info[field] = text.into();
+        }
+    }
+    info
 }
 
 /// `com.atproto.admin.getAccountInfo`
 pub async fn get_account_info(call: Call) -> Result {
     call.admin()?;
-    response::json(&info(&account(&call, call.query.required("did")?)?))
+    response::json(&info(&call, &account(&call, call.query.required("did")?)?))
 }
 
 /// `com.atproto.admin.getAccountInfos`. Unknown accounts are omitted.
@@ -43,8 +52,8 @@ pub async fn get_account_infos(call: Call) -> Result {
     if dids.is_empty() || dids.len() > INFOS_MAX {
         return Err(Error::invalid(format!("the parameter dids must have 1 to {INFOS_MAX} values")));
     }
-    let infos =
-        call.context.host.state(|state| dids.iter().filter_map(|did| state.by_did(did)).map(info).collect::<Vec<_>>());
+    let infos: Vec<Json> =
+        dids.iter().filter_map(|did| account(&call, did).ok()).map(|row| info(&call, &row)).collect();
     response::json(&json!({ "infos": infos }))
 }
 
@@ -64,15 +73,62 @@ fn status_of(call: &Call, account: &Account) -> Json {
     })
 }
 
-/// `com.atproto.admin.getSubjectStatus`, for accounts only.
+/// A record or a blob.
+struct Item {
+    account: AccountId,
+    /// The private value that holds its takedown.
+    name: String,
+    subject: Json,
+}
+
+impl Item {
+    fn record(call: &Call, uri: &str, cid: Option<String>) -> Result<Self> {
+        let parts = uri.strip_prefix("at://").and_then(|rest| rest.split_once('/'));
+        let parts = parts.filter(|(_, path)| highwater_repo::mst::is_key(path));
+        let (did, path) = parts.ok_or_else(|| Error::invalid("uri must be the AT URI of a record"))?;
+        let subject = json!({ "$type": "com.atproto.repo.strongRef", "uri": uri, "cid": cid });
+        Ok(Self { account: account(call, did)?.id, name: takedown::of_record(path), subject })
+    }
+
+    fn blob(call: &Call, did: &str, cid: &str) -> Result<Self> {
+        let name = takedown::of_blob(&cid.parse::<Cid>().map_err(|error| Error::invalid(error.to_string()))?);
+        let subject = json!({ "$type": "com.atproto.admin.defs#repoBlobRef", "did": did, "cid": cid });
+        Ok(Self { account: account(call, did)?.id, name, subject })
+    }
+
+    fn status(&self, context: &Context) -> Result {
+        let stored = context.private_text(self.account, &self.name).and_then(|text| serde_json::from_str(&text).ok());
+        let takedown: Json = stored.unwrap_or_else(|| json!({ "applied": false }));
+        response::json(&json!({ "subject": self.subject, "takedown": takedown }))
+    }
+
+    async fn update(&self, context: &Context, takedown: Option<Applied>) -> Result {
+        let stored = match takedown {
+            None => return self.status(context),
+            Some(Applied { applied: false, .. }) => String::new(),
+            Some(Applied { r#ref: None, .. }) => json!({ "applied": true }).to_string(),
+            Some(Applied { r#ref, .. }) => json!({ "applied": true, "ref": r#ref }).to_string(),
+        };
+        context.store_private(self.account.into(), vec![(&self.name, stored)]).await?;
+        self.status(context)
+    }
+}
+
+/// `com.atproto.admin.getSubjectStatus`
 pub async fn get_subject_status(call: Call) -> Result {
     call.admin()?;
-    let did = call
-        .query
-        .optional("did")?
-        .filter(|_| call.query.all("uri").chain(call.query.all("blob")).next().is_none())
-        .ok_or_else(|| Error::invalid("only account status is supported: pass did, without uri or blob"))?;
-    response::json(&status_of(&call, &account(&call, did)?))
+    if let Some(cid) = call.query.optional("blob")? {
+        return Item::blob(&call, call.query.required("did")?, cid)?.status(&call.context);
+    }
+    let Some(uri) = call.query.optional("uri")? else {
+        return response::json(&status_of(&call, &account(&call, call.query.required("did")?)?));
+    };
+    let mut item = Item::record(&call, uri, None)?;
+    let (host, id, path) = (call.context.host.for_owner(), item.account, uri.splitn(4, '/').last().map(str::to_owned));
+    let record = crate::call::reading(&call.context, move || Ok(host.record(id, &path.unwrap_or_default())?)).await?;
+    let (cid, _) = record.ok_or_else(|| Error::new(Name::RecordNotFound, "the record does not exist"))?;
+    item.subject["cid"] = cid.to_string().into();
+    item.status(&call.context)
 }
 
 #[derive(Deserialize)]
@@ -80,6 +136,8 @@ struct Subject {
     #[serde(rename = "$type")]
     kind: Option<String>,
     did: Option<String>,
+    uri: Option<String>,
+    cid: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -95,14 +153,16 @@ struct Update {
     deactivated: Option<Applied>,
 }
 
-/// `com.atproto.admin.updateSubjectStatus`. Applies or reverses an account takedown. Individual records and blobs
-/// cannot be taken down.
+/// `com.atproto.admin.updateSubjectStatus`. Applies or reverses the takedown of an account, record or blob.
 pub async fn update_subject_status(mut call: Call) -> Result {
     call.admin()?;
     let Update { subject, takedown, deactivated } = call.json().await?;
-    let did = subject.did.filter(|_| subject.kind.as_deref().is_none_or(|kind| kind == REPO));
-    let did =
-        did.ok_or_else(|| Error::invalid("only accounts can be taken down: the subject must be a repoRef with a did"))?;
+    let did = match (subject.kind.as_deref(), subject.did, subject.uri, subject.cid) {
+        (None | Some(REPO), Some(did), None, None) => did,
+        (_, None, Some(uri), cid) => return Item::record(&call, &uri, cid)?.update(&call.context, takedown).await,
+        (_, Some(did), None, Some(cid)) => return Item::blob(&call, &did, &cid)?.update(&call.context, takedown).await,
+        _ => return Err(Error::invalid("the subject must be a repoRef, a strongRef or a repoBlobRef")),
+    };
     let id = account(&call, &did)?.id;
     if matches!((&takedown, &deactivated), (Some(Applied { applied: true, .. }), Some(Applied { applied: false, .. })))
     {
@@ -113,7 +173,7 @@ pub async fn update_subject_status(mut call: Call) -> Result {
     let takedown = takedown.map(|takedown| if takedown.applied { Change::TakeDown } else { Change::Restore });
     let deactivated = deactivated.map(|change| if change.applied { Change::Deactivate } else { Change::Reactivate });
     for change in [takedown, deactivated].into_iter().flatten() {
-        call.context.change(id, change).await?;
+        directory::change_status(&call.context, id.into(), change).await?;
     }
     // Afterwards, so that a full disk cannot prevent the takedown.
     if let Some(reference) = reference.filter(|reference| *reference != takedown_ref(&call, id)) {

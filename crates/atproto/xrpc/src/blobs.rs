@@ -5,7 +5,9 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::quota::Party;
 use crate::response;
+use crate::scope::Need;
 use crate::streaming::{self, Source};
+use crate::takedown;
 use axum::body::HttpBody as _;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -60,7 +62,8 @@ async fn write(mut upload: Upload, chunk: Bytes) -> Result<Upload> {
 
 /// `com.atproto.repo.uploadBlob`
 pub async fn upload_blob(mut call: Call) -> Result {
-    let access = call.access_or_service(UPLOAD)?;
+    let access =
+        call.access_or_service(UPLOAD, Need::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")))?;
     let context = Arc::clone(&call.context);
     let bytes_max = context.options.blob_bytes_max;
     call.check_uncompressed()?;
@@ -75,11 +78,14 @@ pub async fn upload_blob(mut call: Call) -> Result {
         return Err(KeepError::Quota(quota).into());
     }
     let _place = context.uploads.take(Party::Account(access.account), 1)?;
-    let host = context.host.clone();
+    let (host, account) = (context.host.clone(), access.account);
     let upload =
         call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(bytes_max).max(1))).await??;
     // The upload enforces the size limit itself.
     let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
+    if upload.cid().is_ok_and(|cid| takedown::hides_blob(&context, account, &cid)) {
+        return Err(Error::invalid("Blob has been takendown, cannot re-upload"));
+    }
     let said = call.media_type();
     let host = context.host.clone();
     let kept = call::blocking(move || host.keep_blob_within(upload, said.as_deref(), quota)).await??;
@@ -115,7 +121,8 @@ pub async fn get_blob(call: Call) -> Result {
     let (host, id) = (call.context.host.clone(), row.id);
     let found = call::blocking(move || host.open_blob(id, &cid)).await??;
     let not_found = || Error::new(Name::BlobNotFound, "blob not found, or no record refers to it");
-    let (reader, bytes, media_type) = found.ok_or_else(not_found)?;
+    let (reader, bytes, media_type) =
+        found.filter(|_| !takedown::hides_blob(&call.context, id, &cid)).ok_or_else(not_found)?;
     let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
     let mut response: Response = streaming::body(reader, "a blob").into_response();
@@ -152,7 +159,7 @@ pub async fn list_blobs(call: Call) -> Result {
 
 /// `com.atproto.repo.listMissingBlobs`. Lists referenced blobs whose files are missing.
 pub async fn list_missing_blobs(call: Call) -> Result {
-    let row = call.row(&call.access()?)?;
+    let row = call.row(&call.access_for(Need::Session)?)?;
     let limit = call.query.integer("limit", 1..=1_000, 500)? as usize;
     let after: Option<Cid> = call.query.parsed_optional("cursor")?;
     let (host, id) = (call.context.host.clone(), row.id);

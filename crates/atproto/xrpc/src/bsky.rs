@@ -1,10 +1,11 @@
 //! The `app.bsky` methods that are served here: preferences, and what a client needs to log in without an AppView.
 
 use crate::app_texts::{FORBIDDEN_PREFERENCES, NO_PROFILE};
-use crate::auth::Scope;
+use crate::auth::{Access, Scope};
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::response;
+use crate::scope::Need;
 use highwater_pds::AccountId;
 use highwater_repo::data::Encoded;
 use serde::Deserialize;
@@ -34,9 +35,14 @@ fn stored_preferences(call: &Call, account: AccountId, store: &str) -> Result<Ve
     serde_json::from_slice(&stored).map_err(|error| response::damaged(&error))
 }
 
+/// Authenticates a method for which OAuth clients hold the same scope as if the AppView served it.
+fn access_as_appview(call: &Call, method: &str) -> Result<Access> {
+    call.access_for(Need::Rpc { method, audience: &crate::proxy::audience(call)? })
+}
+
 /// `app.bsky.actor.getPreferences`
 pub async fn get_preferences(call: Call) -> Result {
-    let access = call.access()?;
+    let access = access_as_appview(&call, "app.bsky.actor.getPreferences")?;
     let mut preferences = stored_preferences(&call, access.account, GENERAL_STORE)?;
     // An earlier release stored whatever age a client claimed.
     preferences.retain(|one| one["$type"] != AGE_TYPE);
@@ -59,7 +65,7 @@ pub async fn put_preferences(mut call: Call) -> Result {
     struct Input {
         preferences: Vec<Value>,
     }
-    let access = call.access()?;
+    let access = access_as_appview(&call, "app.bsky.actor.putPreferences")?;
     let Input { mut preferences } = call.json_up_to(PREFERENCES_BYTES_MAX).await?;
     if !preferences.iter().all(|one| one["$type"].as_str().is_some_and(|kind| kind.starts_with("app.bsky."))) {
         return Err(Error::invalid("every preference needs a $type in the app.bsky namespace"));
@@ -85,9 +91,11 @@ pub async fn get_profile(call: Call) -> Result {
     let record = match host {
         Ok(host) => call::reading(&call.context, move || Ok(host.record(id, "app.bsky.actor.profile/self")?)).await?,
         // With `on-first-write` the repository is hidden, and clients fetch the profile before they can write.
-        Err(_) if row.may_act().is_ok() && call.access()?.account == id => None,
+        Err(_) if row.may_act().is_ok() && call.access_for(Need::Session)?.account == id => None,
         Err(error) => return Err(error),
     };
+    let record =
+        record.filter(|_| !crate::takedown::hides_record(&call.context.host, id, "app.bsky.actor.profile/self"));
     let record =
         serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| response::damaged(&error))?;
     let mut profile =
@@ -111,7 +119,7 @@ pub async fn get_profile(call: Call) -> Result {
 
 /// `app.bsky.notification.listNotifications` without an AppView. `@skyware/bot` polls it, and exits on an error.
 pub async fn list_notifications(call: Call) -> Result {
-    call.access()?;
+    access_as_appview(&call, "app.bsky.notification.listNotifications")?;
     // The network cannot see a `localhost` account. For any other, an empty list would hide real notifications.
     if call.context.host.zone().host() != "localhost" {
         return Err(Error::new(

@@ -18,7 +18,7 @@ pub struct Row {
 }
 
 macro_rules! names {
-    ($($variant:ident $status:literal $when:literal;)+) => {
+    ($($variant:ident $([$wire:literal])? $status:literal $when:literal;)+) => {
         /// An XRPC error name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Name {
@@ -34,7 +34,7 @@ macro_rules! names {
         }
 
         /// Every name, in the order of [`Name`].
-        pub static TABLE: &[Row] = &[$(Row { name: stringify!($variant), status: $status, when: $when },)+];
+        pub static TABLE: &[Row] = &[$(Row { name: [$($wire,)? stringify!($variant)][0], status: $status, when: $when },)+];
     };
 }
 
@@ -54,7 +54,7 @@ names! {
     UnsupportedDomain 400 "The handle is outside this server's zone.";
     HandleNotAvailable 400 "The handle is reserved, or is or was in use.";
     InvalidPassword 400 "The password must be 8 to 512 bytes.";
-    IncompatibleDidDoc 400 "Existing DIDs are not accepted; the server assigns them.";
+    IncompatibleDidDoc 400 "The DID cannot move to this server.";
     HandleNotFound 400 "The handle does not resolve.";
     InvalidToken 400 "The token is from another server, has the wrong type, or lacks permission.";
     ExpiredToken 400 "The token or session has expired. Refresh the session or log in again.";
@@ -79,8 +79,15 @@ names! {
     InvalidSize 400 "A record gives a blob another size than `uploadBlob` returned.";
     UnknownFeed 400 "The feed's generator record cannot be fetched.";
     BlobQuotaExceeded 413 "The account's blobs would exceed `pds.blob_quota_bytes`.";
-    UpstreamFailure 502 "The proxied service is unreachable, has a private address, or sent an unusable response.";
+    UpstreamFailure 502 "The proxied service, PLC directory or SMTP server is unreachable, has a private address, or sent an unusable response.";
     UpstreamTimeout 504 "The proxied service did not respond in time. It may have applied the request.";
+    InvalidInviteCode 400 "The invite code is unknown, disabled or used up.";
+    InvalidEmail 400 "The address is not the account's.";
+    TokenRequired 400 "Changing a confirmed address needs the token that was sent to it.";
+    ScopeMissingError 403 "The OAuth session lacks the scope that the message names.";
+    InvalidOauthToken ["invalid_token"] 401 "The OAuth access token has expired, was revoked, or is bound to another key. Refresh it.";
+    InvalidDpopProof ["invalid_dpop_proof"] 401 "The DPoP proof is invalid or was used before.";
+    UseDpopNonce ["use_dpop_nonce"] 401 "Retry with the nonce in the `DPoP-Nonce` header.";
 }
 
 /// An XRPC error response.

@@ -3,6 +3,7 @@
 use crate::firehose::Incoming;
 use crate::query::Query;
 use crate::repo;
+use crate::scope::Permission;
 
 /// Feeds `data` to the request parser selected by its first byte.
 ///
@@ -11,7 +12,8 @@ use crate::repo;
 pub fn request_anything(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 3 {
-        0 => std::str::from_utf8(data).is_ok_and(|text| Query::parse(Some(text)).is_ok()),
+        0 => std::str::from_utf8(data)
+            .is_ok_and(|text| Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()),
         1 => repo::write_anything(data),
         _ => {
             let read = |chunk: usize| {

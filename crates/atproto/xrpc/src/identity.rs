@@ -56,7 +56,7 @@ impl Cache {
     }
 }
 
-async fn fetch(client: &Outbound, url: &str) -> Result<Response<Bytes>, String> {
+pub(crate) async fn fetch(client: &Outbound, url: &str) -> Result<Response<Bytes>, String> {
     let request = Request::get(url).body(Body::empty()).map_err(|error| error.to_string())?;
     client.fetch(request, LOOKUP).await.map_err(|error| error.to_string())
 }
@@ -134,8 +134,11 @@ pub(crate) async fn handle_at_domain(services: &Services, handle: &str) -> Resol
 
 /// The URL of the service `#id` in a DID's document.
 pub(crate) async fn endpoint(services: &Services, did: &str, id: &str) -> Resolved {
-    let is_plc = |id: &str| id.len() == 24 && id.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'));
-    let (client, url) = if did.strip_prefix("did:plc:").is_some_and(is_plc) {
+    service(&document(services, did).await?, did, id)
+}
+
+pub(crate) async fn document(services: &Services, did: &str) -> Result<Value, String> {
+    let (client, url) = if crate::plc::is_plc(did) {
         (&services.configured, format!("{}/{did}", services.plc_url.as_ref().ok_or("pds.plc_url is not set")?))
     } else if let Some(port) = did.strip_prefix("did:web:localhost%3A").and_then(|port| port.parse::<u16>().ok()) {
         (&services.outbound, format!("http://localhost:{port}/.well-known/did.json"))
@@ -148,6 +151,11 @@ pub(crate) async fn endpoint(services: &Services, did: &str, id: &str) -> Resolv
     if document["id"] != did {
         return Err("the document belongs to another DID".to_owned());
     }
+    Ok(document)
+}
+
+/// The origin of the service `#id` in a DID document.
+pub(crate) fn service(document: &Value, did: &str, id: &str) -> Resolved {
     let mut listed = document["service"].as_array().into_iter().flatten();
     let service = listed.find(|service| service["id"] == format!("#{id}") || service["id"] == format!("{did}#{id}"));
     let url = service.ok_or("the DID document has no such service")?["serviceEndpoint"].as_str();

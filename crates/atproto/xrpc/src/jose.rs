@@ -6,11 +6,13 @@
 //!
 //! Source: RFC 7515 (compact serialization), RFC 7519; atproto specification "XRPC", service auth.
 
+mod proof;
 mod service;
 mod session;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use proof::{ClientToken, thumbprint};
 pub use service::{
     SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, SERVICE_SKEW_SECONDS, ServiceClaims, ServiceError,
     ServiceExpected, mint_service, parse_service,
@@ -59,10 +61,17 @@ fn encode(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The fuzzing entry point. Returns whether the bytes parse as either kind of token.
+/// The SHA-256 digest of a text, in base64url.
+pub(crate) fn digest(text: &str) -> String {
+    encode(&<sha2::Sha256 as sha2::Digest>::digest(text))
+}
+
+/// The fuzzing entry point. Returns whether the bytes parse as any kind of token.
 #[must_use]
 pub fn token_anything(bytes: &[u8]) -> bool {
     let Ok(token) = std::str::from_utf8(bytes) else { return false };
     let key = SessionKey::new([7; 32]);
-    key.verify(token, "did:web:pds.example", 0).is_ok() || parse_service(token).is_ok()
+    key.verify(token, "did:web:pds.example", 0).is_ok()
+        || parse_service(token).is_ok()
+        || ClientToken::parse(token).is_some_and(|proof| proof.verify(&proof.header["jwk"]).is_some())
 }

@@ -12,6 +12,10 @@
 //! - [`auth`], [`sessions`], [`jose`], [`passwords`]: authentication, sessions, tokens and password hashes
 //! - [`limits`]: rate limits; `quota`, `response_budget`: per-client shares of memory and concurrency
 //! - `server`, `admin`, `repo`, `sync`, `blobs`: the `com.atproto` methods; `bsky`: local `app.bsky` methods
+//! - `plc`, `directory`, `migration`: PLC operations, keeping accounts in agreement with them, and moving accounts
+//! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
+//! - `oauth`, `scope`, `dpop`: the authorization server, its scopes and proofs of possession
+//! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
 //! - `firehose`: the `subscribeRepos` WebSocket
 //! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings
 //! - [`lexicons`]: built-in and operator-supplied schemas
@@ -31,35 +35,46 @@ mod app_texts;
 mod blobs;
 mod bsky;
 mod compat;
+mod directory;
 pub mod dns;
+mod dpop;
+mod email;
 pub mod error;
 mod firehose;
 pub mod fuzz;
 mod identity;
+mod invites;
 pub mod jose;
 pub mod lexicons;
 pub mod limits;
+pub mod mail;
 pub mod methods;
+mod migration;
 mod names;
+mod oauth;
 pub mod operator;
 pub mod options;
 mod pages;
 pub mod passwords;
+mod plc;
 mod proxy;
 pub mod query;
 mod quota;
+mod read_after_write;
 mod repo;
 mod request;
 mod response;
 mod response_budget;
 pub mod router;
+mod scope;
 mod server;
 pub mod services;
 mod streaming;
 mod sync;
+mod takedown;
+mod tokens;
 
 pub use auth::{Access, Authenticator, Scope};
-pub use blobs::upkeep;
 pub use call::{Call, Peer};
 #[doc(hidden)]
 pub use compat::*;
@@ -71,3 +86,8 @@ pub use request::{auth, call, context, sessions};
 pub use router::router;
 pub use services::{AppView, Services};
 pub use sessions::{Auth, AuthError, AuthOptions};
+
+/// Runs the background work until the server stops: expiry of uploads, and changes that wait for the PLC directory.
+pub async fn upkeep(context: std::sync::Arc<Context>) {
+    tokio::join!(blobs::upkeep(context.clone()), directory::upkeep(context));
+}

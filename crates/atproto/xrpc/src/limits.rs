@@ -107,6 +107,7 @@ pub struct Limits {
     sessions: RateLimit<(IpAddr, Whom)>,
     /// Logins per address, over all identifiers.
     logins: RateLimit<IpAddr>,
+    emails: RateLimit<AccountId>,
 }
 
 /// The target of a login attempt.
@@ -133,11 +134,14 @@ impl Whom {
 /// An address may attempt this many times the per-account login limit in total. More bots than that must reuse their
 /// sessions.
 const LOGIN_NAMES: u64 = 10;
+/// Emails per account and hour, so that nobody can flood an address through this server.
+const EMAILS_PER_HOUR: u64 = 10;
 
 impl Limits {
     pub(crate) fn new(rates: Rates) -> Self {
         Self {
             enabled: rates.enabled,
+            emails: RateLimit::new(EMAILS_PER_HOUR, HOUR_MS),
             requests: RateLimit::new(rates.requests_per_5_min, FIVE_MINUTES_MS),
             hour: RateLimit::new(rates.points_per_hour, HOUR_MS),
             day: RateLimit::new(rates.points_per_day, DAY_MS),
@@ -198,6 +202,11 @@ impl Limits {
         }
         let rate = self.sessions.spend((network(address), Whom::Administrator), 0, now)?;
         if rate.remaining == 0 { Err(rate.refuse(now)) } else { Ok(()) }
+    }
+
+    /// Counts an email to an account.
+    pub(crate) fn email(&self, account: AccountId, now: Millis) -> Result<()> {
+        if self.enabled { self.emails.spend(account, 1, now).map(drop) } else { Ok(()) }
     }
 
     /// Counts a wrong admin password.

@@ -103,15 +103,15 @@ methods! {
     "com.atproto.sync.listBlobs" Query "anyone" crate::blobs::list_blobs,
         "Lists referenced blobs, optionally since a revision.";
     "com.atproto.server.activateAccount" Procedure "the account's password" crate::server::activate_account,
-        "Reactivates the account.";
+        "Activates the account. A `did:plc` document must name this server.";
     "com.atproto.server.checkAccountStatus" Query "the account" crate::server::check_account_status,
         "The account's status and content counts.";
-    "com.atproto.server.createAccount" Procedure "the operator" crate::server::create_account,
-        "Creates an active account.";
+    "com.atproto.server.createAccount" Procedure "an invite code, or the operator" crate::server::create_account,
+        "Creates an account. With `did`, it starts deactivated and needs a service token of that DID.";
     "com.atproto.server.createAppPassword" Procedure "the account's password" crate::server::create_app_password,
         "Creates an app password, shown only once.";
     "com.atproto.server.createSession" Procedure "anyone" crate::server::create_session,
-        "Logs in by handle or DID, with the account's password or an app password.";
+        "Logs in by handle, DID or email address, with the account's password or an app password.";
     "com.atproto.server.deactivateAccount" Procedure "the account's password" crate::server::deactivate_account,
         "Hides the account until it is activated again.";
     "com.atproto.server.deleteSession" Procedure "a refresh token" crate::server::delete_session,
@@ -125,16 +125,52 @@ methods! {
         "Rotates the tokens. A used refresh token returns the same successor for two hours.";
     "com.atproto.server.revokeAppPassword" Procedure "the account's password" crate::server::revoke_app_password,
         "Revokes an app password and its sessions.";
+    "com.atproto.identity.updateHandle" Procedure "the account's password" crate::migration::update_handle,
+        "Changes the handle. One on another domain must name the DID first.";
+    "com.atproto.identity.requestPlcOperationSignature" Procedure "the account's password" crate::migration::request_plc_operation_signature,
+        "Emails the token that `signPlcOperation` needs.";
+    "com.atproto.identity.signPlcOperation" Procedure "the account's password" crate::migration::sign_plc_operation,
+        "Signs a change of the DID document, without publishing it.";
+    "com.atproto.identity.submitPlcOperation" Procedure "the account's password" crate::migration::submit_plc_operation,
+        "Publishes an operation that keeps the account on this server.";
+    "com.atproto.repo.importRepo" Procedure "the account's password" crate::migration::import_repo,
+        "Replaces a deactivated account's repository with a CAR file of up to 2 GiB.";
+    "com.atproto.server.requestEmailConfirmation" Procedure "the account" crate::email::request_email_confirmation,
+        "Emails the token that `confirmEmail` needs.";
+    "com.atproto.server.confirmEmail" Procedure "the account" crate::email::confirm_email, "Confirms the address.";
+    "com.atproto.server.requestEmailUpdate" Procedure "the account" crate::email::request_email_update,
+        "Emails the token that `updateEmail` needs, if the address is confirmed.";
+    "com.atproto.server.updateEmail" Procedure "the account's password" crate::email::update_email, "Changes the address.";
+    "com.atproto.server.requestPasswordReset" Procedure "anyone" crate::email::request_password_reset,
+        "Emails the token that `resetPassword` needs.";
+    "com.atproto.server.resetPassword" Procedure "an emailed token" crate::email::reset_password,
+        "Sets the password and ends all sessions.";
+    "com.atproto.server.requestAccountDelete" Procedure "the account's password" crate::email::request_account_delete,
+        "Emails the token that `deleteAccount` needs.";
+    "com.atproto.server.deleteAccount" Procedure "the password and an emailed token" crate::email::delete_account,
+        "Erases the account permanently.";
+    "com.atproto.server.createInviteCode" Procedure "the operator" crate::invites::create_invite_code, "Creates an invite code.";
+    "com.atproto.server.createInviteCodes" Procedure "the operator" crate::invites::create_invite_codes,
+        "Creates up to 1,000 invite codes.";
+    "com.atproto.server.getAccountInviteCodes" Query "the account's password" crate::invites::get_account_invite_codes,
+        "The invite codes that the operator created for the account.";
+    "com.atproto.temp.checkSignupQueue" Query "the account" crate::server::check_signup_queue, "Always reports `activated`.";
+    "com.atproto.admin.getInviteCodes" Query "the operator" crate::invites::get_invite_codes, "All invite codes and their uses.";
+    "com.atproto.admin.disableInviteCodes" Procedure "the operator" crate::invites::disable_invite_codes, "Disables invite codes.";
+    "com.atproto.admin.sendEmail" Procedure "the operator" crate::email::send_email, "Sends plain text to an account's address.";
+    "com.atproto.admin.updateAccountEmail" Procedure "the operator" crate::email::update_account_email, "Sets an account's address.";
+    "com.atproto.admin.updateAccountHandle" Procedure "the operator" crate::migration::update_account_handle,
+        "Changes an account's handle.";
     "com.atproto.admin.deleteAccount" Procedure "the operator" crate::admin::delete_account,
-        "Erases an account permanently. Its DID and handle are never reused.";
+        "Erases an account permanently. A `did:web` and its handle are never reused.";
     "com.atproto.admin.getAccountInfo" Query "the operator" crate::admin::get_account_info, "An account's DID and handle.";
     "com.atproto.admin.getAccountInfos" Query "the operator" crate::admin::get_account_infos, "DIDs and handles of several accounts.";
     "com.atproto.admin.getSubjectStatus" Query "the operator" crate::admin::get_subject_status,
-        "Whether an account is taken down or deactivated.";
+        "Whether an account, record or blob is taken down.";
     "com.atproto.admin.updateAccountPassword" Procedure "the operator" crate::admin::update_account_password,
         "Sets an account's password and ends its sessions.";
     "com.atproto.admin.updateSubjectStatus" Procedure "the operator" crate::admin::update_subject_status,
-        "Takes an account down or deactivates it, or undoes that.";
+        "Takes down an account, record or blob, deactivates an account, or undoes that.";
     "app.bsky.actor.getPreferences" Query "the account" crate::bsky::get_preferences, "The account's private preferences.";
     "app.bsky.actor.putPreferences" Procedure "the account" crate::bsky::put_preferences, "Replaces the preferences, up to 256 KiB.";
     "app.bsky.actor.getProfile" Query "anyone" crate::bsky::get_profile, "Proxied. Without an AppView: a local account's profile record.";
@@ -148,39 +184,27 @@ impl Method {
     /// cannot lock the operator out.
     #[must_use]
     pub fn is_operators(&self) -> bool {
-        self.who == OPERATOR
+        self.who.ends_with(OPERATOR)
     }
 }
 
 /// Standard PDS methods that are not implemented, each with the reason.
 pub static LEFT_OUT: &[(&str, &str)] = &[
+    ("com.atproto.admin.disableAccountInvites", "Accounts do not earn invite codes."),
+    ("com.atproto.admin.enableAccountInvites", "As `disableAccountInvites`."),
     ("com.atproto.identity.refreshIdentity", "Cached identities expire after ten minutes."),
-    ("com.atproto.identity.requestPlcOperationSignature", "Accounts use did:web, not did:plc."),
     ("com.atproto.identity.resolveDid", "Clients resolve DID documents directly."),
     ("com.atproto.identity.resolveIdentity", "As `resolveDid`."),
-    ("com.atproto.identity.signPlcOperation", "As `requestPlcOperationSignature`."),
-    ("com.atproto.identity.submitPlcOperation", "As `requestPlcOperationSignature`."),
-    ("com.atproto.identity.updateHandle", "Handles are permanent."),
-    ("com.atproto.moderation.createReport", "Proxied when `atproto-proxy` names a moderation service."),
-    ("com.atproto.repo.importRepo", "Account migration is not supported."),
-    ("com.atproto.server.confirmEmail", "The server sends no email."),
-    ("com.atproto.server.createInviteCode", "The operator creates accounts."),
-    ("com.atproto.server.createInviteCodes", "As `createInviteCode`."),
-    ("com.atproto.server.deleteAccount", "Requires email; the operator erases accounts."),
-    ("com.atproto.server.getAccountInviteCodes", "As `createInviteCode`."),
-    ("com.atproto.server.requestAccountDelete", "As `deleteAccount`."),
-    ("com.atproto.server.requestEmailConfirmation", "The server sends no email."),
-    ("com.atproto.server.requestEmailUpdate", "The server sends no email."),
-    ("com.atproto.server.requestPasswordReset", "Requires email; the operator sets passwords."),
-    ("com.atproto.server.reserveSigningKey", "Keys are created with accounts; migration is not supported."),
-    ("com.atproto.server.resetPassword", "Requires email; the operator sets passwords."),
-    ("com.atproto.server.updateEmail", "The server sends no email."),
+    (
+        "com.atproto.moderation.createReport",
+        "Proxied to the service in `atproto-proxy`, or else to `pds.report_service`.",
+    ),
+    ("com.atproto.server.reserveSigningKey", "`createAccount` creates the key."),
     ("com.atproto.sync.getHostStatus", "A relay's."),
     ("com.atproto.sync.listHosts", "A relay's."),
     ("com.atproto.sync.listReposByCollection", "A relay's."),
     ("com.atproto.sync.notifyOfUpdate", "A deprecated relay method."),
     ("com.atproto.sync.requestCrawl", "A relay's."),
-    ("com.atproto.temp.checkSignupQueue", "There is no public sign-up."),
 ];
 
 /// Finds a method by NSID.

@@ -7,8 +7,10 @@ use crate::error::{Error, Name, Result};
 use crate::identity::{self, Resolved};
 use crate::options::Options;
 use crate::pages;
+use crate::plc::Document;
 use crate::quota::Party;
 use crate::response;
+use crate::scope::Need;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
@@ -102,7 +104,10 @@ pub async fn resolve_handle(call: Call) -> Result {
     }
     let host = &call.context.host;
     // A custom handle is verified at activation, and its owner may reuse it once the account is gone.
-    let verified = |row: &Account| row.standing.activated && !row.standing.erased && !row.standing.decommissioned;
+    let verified = |row: &Account| {
+        let may_have_left = row.is_plc() && row.standing.deactivated;
+        row.standing.activated && !row.standing.erased && !row.standing.decommissioned && !may_have_left
+    };
     let did = if host.zone().contains(&handle) || host.state(|state| state.by_handle(&handle).is_some_and(verified)) {
         resolve(&call.context, &handle).ok_or_else(|| "no account on this server has it".to_owned())
     } else {
@@ -118,14 +123,15 @@ pub(crate) async fn resolve_remote(context: &Context, caller: Party, handle: &st
     Ok(context.identities.get(handle, context.clock.monotonic(), identity::handle(&context.services, handle)).await)
 }
 
-/// `com.atproto.identity.getRecommendedDidCredentials`. There are no rotation keys, because `did:web` has none.
+/// `com.atproto.identity.getRecommendedDidCredentials`. A `did:web` has no rotation keys.
 pub async fn recommended_did_credentials(call: Call) -> Result {
-    let row = call.row(&call.access()?)?;
-    response::json(&json!({
-        "alsoKnownAs": [format!("at://{}", row.handle)],
-        "verificationMethods": { "atproto": format!("did:key:{}", row.key.public) },
-        "services": { "atproto_pds": { "type": "AtprotoPersonalDataServer", "endpoint": call.context.options.public_url } },
-    }))
+    let (row, context) = (call.row(&call.access_for(Need::Session)?)?, &call.context);
+    let mut credentials =
+        json!(Document::hosted(&context.services, &context.options.public_url, &row.handle, &row.key.public));
+    if let Some(fields) = credentials.as_object_mut().filter(|_| !row.is_plc()) {
+        fields.remove("rotationKeys");
+    }
+    response::json(&credentials)
 }
 
 /// `com.atproto.server.describeServer`. It needs no session, because relays call it before crawling.

@@ -4,6 +4,7 @@
 //! as in its other management routes: `{"error":{"code","message"}}`.
 
 mod accounts;
+mod identity;
 mod status;
 
 pub use status::status;
@@ -58,6 +59,12 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts", only("GET, POST", get(accounts::list).post(accounts::create)))
         .route("/v1/pds/accounts/{account}", only("GET", get(accounts::one)))
         .route("/v1/pds/accounts/{account}/{what}", only("POST", post(accounts::change)))
+        .route("/v1/pds/accounts/{account}/handle", only("POST", post(identity::handle)))
+        .route("/v1/pds/accounts/{account}/revoke", only("POST", post(identity::revoke)))
+        .route("/v1/pds/accounts/{account}/rotate-key", only("POST", post(identity::rotate_key)))
+        .route("/v1/pds/accounts/{account}/sessions", only("GET", get(identity::list_sessions)))
+        .route("/v1/pds/accounts/{account}/token", only("POST", post(identity::token)))
+        .route("/v1/pds/invites", only("POST", post(identity::invite)))
         .route("/v1/pds/status", only("GET", get(status::status_page)))
         .route("/v1/pds/announce", only("POST", post(status::announce)))
         .route("/v1/pds/backup", only("POST", post(status::backup)))
@@ -171,7 +178,7 @@ impl From<BackupError> for Failure {
 impl From<error::Error> for Failure {
     fn from(error: error::Error) -> Self {
         let code = match error.name() {
-            Name::NotEnoughResources => "PDS_BUSY",
+            Name::NotEnoughResources | Name::UpstreamFailure => "PDS_BUSY",
             Name::AccountTakedown | Name::AccountDeactivated | Name::ExpiredToken => "ACCOUNT_STATE",
             Name::InternalServerError => "INTERNAL",
             _ => "INVALID_REQUEST",

@@ -9,6 +9,8 @@ use crate::error::{Error, Name, Result};
 use crate::identity;
 use crate::jose::SERVICE_SECONDS_MAX;
 use crate::quota::Reservation;
+use crate::read_after_write::Merge;
+use crate::scope::Need;
 use crate::server::{is_audience, may_call, service_token};
 use crate::services::{AppView, Services};
 use axum::body::Body;
@@ -23,6 +25,7 @@ use std::sync::Arc;
 const HEADER: &str = "atproto-proxy";
 const HEADER_BYTES_MAX: usize = 512;
 const APPVIEW: &str = "bsky_appview";
+const REPORT_PATH: &str = "/xrpc/com.atproto.moderation.createReport";
 const NOTIFICATIONS: &str = "bsky_notif";
 
 /// These name their service in the body, whatever the `atproto-proxy` header says.
@@ -76,12 +79,21 @@ fn is_appview(services: &Services, did: &str) -> bool {
     services.appview.as_ref().is_some_and(|own| own.did == did)
 }
 
-/// The DID and service ID of the `atproto-proxy` header.
+/// The DID and service ID of the `atproto-proxy` header, or of the default service for a report.
 fn requested(call: &Call) -> Result<Option<(&str, &str)>> {
-    let Some(value) = call.head.headers.get(HEADER) else { return Ok(None) };
+    let Some(value) = call.head.headers.get(HEADER) else {
+        let default = call.context.services.report_service.as_deref().filter(|_| call.head.uri.path() == REPORT_PATH);
+        return Ok(default.and_then(|service| service.split_once('#')));
+    };
     let valid = value.to_str().ok().filter(|text| text.len() <= HEADER_BYTES_MAX && is_audience(text));
     let parts = valid.and_then(|text| text.split_once('#'));
     parts.map(Some).ok_or_else(|| Error::invalid("the atproto-proxy header must have the form <did>#<service>"))
+}
+
+/// The service that a request is for, as OAuth scopes name it.
+pub(crate) fn audience(call: &Call) -> Result<String> {
+    let appview = call.context.services.appview.as_ref().map(|appview| (appview.did.as_str(), APPVIEW));
+    Ok(requested(call)?.or(appview).map_or_else(|| "*".to_owned(), |(did, id)| format!("{did}#{id}")))
 }
 
 /// As [`requested`], but `None` for the configured AppView.
@@ -104,7 +116,7 @@ pub(crate) fn handles(call: &Call, nsid: &str, local: bool) -> Result<bool> {
             requested(call)?.is_some_and(|(did, id)| id != APPVIEW || appview.is_some_and(|own| own.did != did))
         }
         _ if nsid.starts_with("app.bsky.") => is_nsid(nsid) && (has_target(call) || !local),
-        _ => named && !local && is_nsid(nsid),
+        _ => !local && is_nsid(nsid) && (named || requested(call)?.is_some()),
     })
 }
 
@@ -119,12 +131,15 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     if !is_push && other_service(&call)?.is_none() {
         Target::appview(&context.services)?;
     }
-    let scope = call.access()?.scope;
+    let scope = call.access_for(Need::Session)?.scope;
+    if !is_push {
+        call.require(Need::Rpc { method: nsid, audience: &audience(&call)? })?;
+    }
     may_call(scope, Some(nsid))
         .map_err(|error| Error::new(Name::InvalidToken, format!("{WRONG_METHOD}: {}", error.message())))?;
     let permit = context.upstream.take(call.party(), 1)?;
     let (target, body) = if is_push {
-        read_push_request(&context, &mut call).await?
+        read_push_request(&context, &mut call, nsid).await?
     } else {
         let other = other_service(&call)?;
         let target = Target::resolve(&context, other).await?;
@@ -133,16 +148,21 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     // The AppView passes this token on to the feed generator.
     let (audience, method) = match nsid {
         "app.bsky.feed.getFeed" => {
+            call.require(Need::Rpc { method: "app.bsky.feed.getFeedSkeleton", audience: &audience(&call)? })?;
             (feed_generator(&target, call.query.required("feed")?).await?, "app.bsky.feed.getFeedSkeleton")
         }
         _ => (target.did.clone(), nsid),
     };
     // Checked again, because the account may have been locked during a lookup.
-    let row = call.row(&call.access()?)?;
+    let row = call.row(&call.access_for(Need::Session)?)?;
     row.may_act()?;
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;
-    send(call, nsid, &target, body, Some(token), permit).await
+    let Some(merge) = Merge::new(&call, nsid, &row) else {
+        return send(call, nsid, &target, body, Some(token), permit).await;
+    };
+    call.head.headers.remove(header::ACCEPT_ENCODING);
+    merge.apply(&context, send(call, nsid, &target, body, Some(token), permit).await?).await
 }
 
 /// Forwards a public read to the requested service or the AppView, without a token.
@@ -155,12 +175,19 @@ pub(crate) async fn forward_anonymously(call: Call, nsid: &str) -> Result {
 }
 
 /// The notification service that a device token is for, and the body to send it.
-async fn read_push_request<'a>(context: &'a Context, call: &mut Call) -> Result<(Target<'a>, Body)> {
+async fn read_push_request<'a>(context: &'a Context, call: &mut Call, method: &str) -> Result<(Target<'a>, Body)> {
     let input: Value = call.json().await?;
     let did = input["serviceDid"].as_str().filter(|did| is_did(did));
     let did = did.ok_or_else(|| Error::invalid("the field serviceDid must be a DID"))?;
     let other = (!is_appview(&context.services, did)).then_some((did, NOTIFICATIONS));
+    require_push_scope(call, method, did, other.is_none())?;
     Ok((Target::resolve(context, other).await?, input.to_string().into()))
+}
+
+/// An OAuth client may name the AppView by either of its two services.
+fn require_push_scope(call: &Call, method: &str, did: &str, is_appview: bool) -> Result<()> {
+    let require = |id: &str| call.require(Need::Rpc { method, audience: &format!("{did}#{id}") });
+    require(NOTIFICATIONS).or_else(|error| if is_appview { require(APPVIEW) } else { Err(error) })
 }
 
 fn streamed_body(call: &mut Call) -> Result<Body> {

@@ -6,4 +6,6 @@
 pub mod auth;
 pub mod call;
 pub mod context;
+pub(crate) mod oauth;
 pub mod sessions;
+pub(crate) mod values;

@@ -32,6 +32,11 @@ pub fn secret<T: Serialize>(value: &T) -> Result {
     Ok(response)
 }
 
+/// An empty 200 response.
+pub fn nothing() -> Response {
+    axum::http::StatusCode::OK.into_response()
+}
+
 /// A CAR response.
 pub fn archive(bytes: impl Into<axum::body::Body>) -> Response {
     ([(header::CONTENT_TYPE, CAR)], bytes.into()).into_response()

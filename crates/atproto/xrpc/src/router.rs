@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::methods::{self, Method, Verb};
-use crate::{names, pages, proxy};
+use crate::{dpop, names, oauth, pages, proxy};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, header};
@@ -25,7 +25,7 @@ static CORS: Policy = Policy {
     preflight_seconds: 86_400,
 };
 
-/// All routes: `/xrpc/`, the well-known files and the plain pages.
+/// All routes: `/xrpc/`, `/oauth/`, the well-known files and the plain pages.
 pub fn router(context: Arc<Context>) -> Router {
     Router::new()
         .route("/xrpc/{method}", any(xrpc))
@@ -33,17 +33,22 @@ pub fn router(context: Arc<Context>) -> Router {
         .route("/.well-known/atproto-did", get(names::handle_did))
         .route("/robots.txt", get(pages::robots))
         .route("/", get(names::root))
-        .layer(middleware::from_fn(around))
+        .merge(oauth::routes())
+        .layer(middleware::from_fn_with_state(Arc::clone(&context), around))
         .with_state(context)
 }
 
-/// Middleware for every route, which handles CORS.
-async fn around(request: Request, next: Next) -> Response {
+/// Middleware for every route, which handles CORS and DPoP nonces.
+async fn around(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+    let needs_nonce = request.headers().contains_key(dpop::HEADER) || request.uri().path().starts_with("/oauth/");
     let mut response = match *request.method() {
         http::Method::OPTIONS => CORS.preflight(request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
         _ => next.run(request).await,
     };
     CORS.allow_all(response.headers_mut());
+    if needs_nonce && let Ok(nonce) = HeaderValue::try_from(context.proofs.nonce(context.clock.monotonic())) {
+        response.headers_mut().insert("dpop-nonce", nonce);
+    }
     response
 }
 

@@ -1,7 +1,9 @@
 //! Settings for proxying, identity resolution, validation and the blob quota.
 
 use crate::dns::Dns;
+use crate::mail::Mailer;
 use highwater_http::outbound::{Limits, Outbound};
+use highwater_repo::key::SigningKey;
 use highwater_repo::lexicon::Catalog;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +37,14 @@ pub struct Services {
     pub lexicons: Arc<Catalog>,
     /// Total size of one account's blobs.
     pub blob_quota_bytes: u64,
+    /// The server's `did:plc` rotation key, then retired ones. Without any, nothing is published to the directory.
+    pub rotation_keys: Vec<SigningKey>,
+    /// The operator's offline rotation key, as a `did:key`.
+    pub recovery_key: Option<String>,
+    /// Sends tokens by email.
+    pub mailer: Option<Mailer>,
+    /// The `<did>#<service>` that receives reports which name no service.
+    pub report_service: Option<String>,
 }
 
 impl Default for Services {
@@ -48,6 +58,10 @@ impl Default for Services {
             proxy: Limits { timeout: Duration::from_secs(30), response_bytes_max: 16 << 20 },
             lexicons: crate::lexicons::built_in(),
             blob_quota_bytes: u64::MAX,
+            rotation_keys: Vec::new(),
+            recovery_key: None,
+            mailer: None,
+            report_service: None,
         }
     }
 }

@@ -43,6 +43,8 @@ pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) 
         Pages::All => Ok(()),
         Pages::Origin(origin) if streams_or_probe(head.uri.path()) || is_own(origin, head) => Ok(()),
         Pages::Origin(_) => Err(Error::new(Code::Forbidden, "cross-origin requests may access only streams")),
+        // An OAuth client sends the browser here from its own site. The page only asks for a password.
+        Pages::None if head.method == Method::GET && path == "/oauth/authorize" => Ok(()),
         Pages::None => Err(Error::new(
             Code::Forbidden,
             "cross-site requests are not allowed in open mode; add the origin to cors_origins, or use API keys",

@@ -18,7 +18,7 @@ pub(crate) fn is_databases(path: &str) -> bool {
 
 /// Whether a path is the AT Protocol's.
 pub(crate) fn is_xrpc(path: &str) -> bool {
-    below(path, "/xrpc") || below(path, "/.well-known") || path == "/robots.txt"
+    below(path, "/xrpc") || below(path, "/oauth") || below(path, "/.well-known") || path == "/robots.txt"
 }
 
 /// Whether a request is from an SQS client, which posts to the root or to a queue's URL.

@@ -55,14 +55,26 @@ pub(super) fn describe(account: &Account) -> Value {
     })
 }
 
+/// As [`describe`], and shows whether the account is deactivated only until the PLC directory responds.
+fn describe_in(state: &highwater_pds::State, account: &Account) -> Value {
+    let mut description = describe(account);
+    if description["state"] == "deactivated" && crate::directory::is_pending(state, account.id) {
+        description["state"] = "waiting for the PLC directory".into();
+    }
+    description
+}
+
 /// `GET /v1/pds/accounts`
 pub(super) async fn list(State(operator): State<Operator>) -> Response {
-    let accounts: Vec<Value> = operator.context.host.state(|state| state.accounts.values().map(describe).collect());
+    let accounts: Vec<Value> = operator
+        .context
+        .host
+        .state(|state| state.accounts.values().map(|account| describe_in(state, account)).collect());
     json_response(&json!({ "accounts": accounts }))
 }
 
 /// Finds an account by its DID, its handle or the first label of its handle.
-fn find(host: &Host, name: &str) -> Outcome<AccountId> {
+pub(super) fn find(host: &Host, name: &str) -> Outcome<AccountId> {
     let whole = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
     let found = host.state(|state| state.named(&whole).map(|account| account.id));
     found.ok_or_else(|| {
@@ -70,8 +82,8 @@ fn find(host: &Host, name: &str) -> Outcome<AccountId> {
     })
 }
 
-fn row(host: &Host, id: AccountId) -> Outcome<Value> {
-    let row = host.state(|state| state.accounts.get(&id).map(describe));
+pub(super) fn row(host: &Host, id: AccountId) -> Outcome<Value> {
+    let row = host.state(|state| state.accounts.get(&id).map(|account| describe_in(state, account)));
     let mut row = row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "account not found"))?;
     row["blob_bytes"] = host.state(|state| state.blob_usage(id).stored_bytes).into();
     Ok(row)

@@ -6,6 +6,7 @@ use crate::error::{Error, Name, Result};
 use crate::names;
 use crate::response;
 use crate::response_budget;
+use crate::takedown::hides_record;
 use axum::http::HeaderValue;
 use bytes::Bytes;
 use highwater_host::{Host, List};
@@ -85,7 +86,7 @@ pub async fn get_record(call: Call) -> Result {
     let read = call::reading(&call.context, move || {
         let found = host.record(account.id, &path)?.filter(|(cid, _)| wanted.is_none_or(|wanted| wanted == *cid));
         let not_found = || Error::new(Name::RecordNotFound, format!("{NO_RECORD} at://{}/{path}", account.did));
-        let (cid, record) = found.ok_or_else(not_found)?;
+        let (cid, record) = found.filter(|_| !hides_record(&host, account.id, &path)).ok_or_else(not_found)?;
         to_json(&record_view(&account.did, &path, &cid, record))
     });
     let read = read.await?;
@@ -112,8 +113,11 @@ pub async fn list_records(call: Call) -> Result {
         // A full page may be the last one, in which case the next is empty.
         let cursor = page.records.last().filter(|_| page.full).map(|last| last.rkey.clone());
         let path = |rkey: &str| format!("{}/{rkey}", list.collection);
-        let records =
-            page.records.into_iter().map(|one| record_view(&account.did, &path(&one.rkey), &one.cid, one.record));
+        let records = page
+            .records
+            .into_iter()
+            .filter(|one| !hides_record(&host, account.id, &path(&one.rkey)))
+            .map(|one| record_view(&account.did, &path(&one.rkey), &one.cid, one.record));
         to_json(&Page { records: records.collect(), cursor })
     });
     let read = read.await?;

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::{Points, Rate};
 use crate::response;
+use crate::scope::Need;
 use highwater_host::{Action, WriteBatch, Written};
 use highwater_repo::lexicon::Catalog;
 use highwater_repo::syntax::Did;
@@ -25,12 +26,24 @@ async fn read<T: DeserializeOwned + 'static>(
     parse: fn(T, &Catalog) -> Result<WriteRequest>,
 ) -> Result<Read<WriteRequest>> {
     let lexicons = call.context.services.lexicons.clone();
-    call.large_json(move |input| parse(input, &lexicons)).await
+    let request = call.large_json(move |input| parse(input, &lexicons)).await?;
+    for write in request.value.writes.iter().filter(|_| call.uses_oauth()) {
+        let actions: &[&str] = match write.action {
+            Action::Create => &["create"],
+            Action::Put => &["create", "update"],
+            Action::Update => &["update"],
+            Action::Delete | Action::Remove => &["delete"],
+        };
+        for action in actions {
+            call.require(Need::Write { collection: &write.collection, action })?;
+        }
+    }
+    Ok(request)
 }
 
 /// `com.atproto.repo.createRecord`
 pub async fn create_record(mut call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     let request = read(&mut call, CreateRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut answer = result(&repo, &written, 0);
@@ -40,7 +53,7 @@ pub async fn create_record(mut call: Call) -> Result {
 
 /// `com.atproto.repo.putRecord`
 pub async fn put_record(mut call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     let request = read(&mut call, PutRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut answer = result(&repo, &written, 0);
@@ -52,7 +65,7 @@ pub async fn put_record(mut call: Call) -> Result {
 
 /// `com.atproto.repo.deleteRecord`
 pub async fn delete_record(mut call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     let request = read(&mut call, DeleteRecord::into_request).await?;
     let (_, written, rate) = commit(&call.context, &access, request).await?;
     rated(&if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) }, rate)
@@ -60,7 +73,7 @@ pub async fn delete_record(mut call: Call) -> Result {
 
 /// `com.atproto.repo.applyWrites`
 pub async fn apply_writes(mut call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     let request = read(&mut call, ApplyWrites::into_request).await?;
     let actions: Vec<Action> = request.value.writes.iter().map(|write| write.action).collect();
     let (repo, written, rate) = commit(&call.context, &access, request).await?;

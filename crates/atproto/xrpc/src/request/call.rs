@@ -6,6 +6,8 @@ use crate::error::{Error, Name, Result};
 use crate::limits::network;
 use crate::query::Query;
 use crate::quota::{Party, Reservation};
+use crate::request::oauth::Delegated;
+use crate::scope::Need;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::header;
@@ -47,15 +49,41 @@ pub struct Call {
     /// The unread body.
     pub body: Body,
     /// The account, once authenticated.
-    account: OnceLock<AccountId>,
+    pub(super) account: OnceLock<AccountId>,
+    /// The OAuth session, once its token and proof have been verified.
+    pub(super) oauth: OnceLock<Delegated>,
     /// Whether the admin password has been verified.
     operator: AtomicBool,
 }
 
+/// A request without its body. Unlike a [`Call`], it can be borrowed across an await.
+pub(crate) struct Received {
+    pub context: Arc<Context>,
+    pub head: Parts,
+    pub query: Query,
+    pub peer: IpAddr,
+    /// As [`Call::party`].
+    pub party: Party,
+}
+
 impl Call {
+    pub(crate) fn received(&self) -> Received {
+        let (context, head, query) = (Arc::clone(&self.context), self.head.clone(), self.query.clone());
+        Received { context, head, query, peer: self.peer, party: self.party() }
+    }
+
     pub(crate) fn new(context: Arc<Context>, head: Parts, body: Body) -> Result<Self> {
         let (query, peer) = (Query::parse(head.uri.query())?, peer(&head));
-        Ok(Self { context, head, query, peer, body, account: OnceLock::new(), operator: AtomicBool::new(false) })
+        Ok(Self {
+            context,
+            head,
+            query,
+            peer,
+            body,
+            account: OnceLock::new(),
+            oauth: OnceLock::new(),
+            operator: AtomicBool::new(false),
+        })
     }
 
     /// Authenticates the request against the durable state. Pass [`Access::caller`] with any change, so that the
@@ -63,6 +91,10 @@ impl Call {
     /// # Errors
     /// As [`crate::Authenticator::access`].
     pub fn access(&self) -> Result<Access> {
+        // A method must name the scope that it needs, so that a new one is closed to OAuth clients by default.
+        if self.uses_oauth() {
+            return Err(Error::new(Name::Forbidden, "OAuth credentials are not supported for this endpoint"));
+        }
         let access = self.context.gatekeeper.access(&self.context, &self.head)?;
         self.account.get_or_init(|| access.account);
         Ok(access)
@@ -80,7 +112,7 @@ impl Call {
         let host = &self.context.host;
         let Err(unserved) = account.served() else { return Ok(host.clone()) };
         let shows = self.head.headers.contains_key(header::AUTHORIZATION);
-        if account.owner_reads() && shows && self.access()?.account == account.id {
+        if account.owner_reads() && shows && self.access_for(Need::Session)?.account == account.id {
             return Ok(host.for_owner());
         }
         Err(unserved.into())
@@ -115,6 +147,20 @@ impl Call {
         self.check_json()?;
         let body = self.bytes(bytes_max).await?;
         parse(&body.value)
+    }
+
+    /// Reads the fields of a form, or of the JSON object that some OAuth clients send instead.
+    pub(crate) async fn form(&mut self) -> Result<Query> {
+        let body = self.bytes(self.context.options.fields_bytes_max).await?.value;
+        match self.media_type().as_deref() {
+            Some("application/x-www-form-urlencoded") => Query::parse(Some(&String::from_utf8_lossy(&body))),
+            Some("application/json") => {
+                let object: serde_json::Map<String, serde_json::Value> = parse(&body)?;
+                let texts = object.iter().filter_map(|(name, value)| Some((name, value.as_str()?)));
+                Query::parse(Some(&form_urlencoded::Serializer::new(String::new()).extend_pairs(texts).finish()))
+            }
+            _ => Err(Error::new(Name::UnsupportedMediaType, "the body must be application/x-www-form-urlencoded")),
+        }
     }
 
     /// Reads a possibly large JSON body and converts it with `make`, on a blocking thread unless it is small. The

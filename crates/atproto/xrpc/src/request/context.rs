@@ -1,6 +1,7 @@
 //! The state shared by all method handlers.
 
 use crate::auth::Authenticator;
+use crate::dpop::{self, Seen};
 use crate::firehose::{Permits, SubscriberAddresses};
 use crate::identity::Cache;
 use crate::limits::Limits;
@@ -17,6 +18,9 @@ use tokio::sync::{Semaphore, watch};
 /// half.
 const UPSTREAM_MAX: usize = 256;
 const LOOKUPS_MAX: usize = 128;
+/// The limit on concurrent imports. The largest takes about 200 MB of memory.
+const IMPORTS_MAX: usize = 4;
+const DAY_MS: u64 = 86_400_000;
 
 /// Dependencies that tests replace.
 pub struct Dependencies {
@@ -60,6 +64,16 @@ pub struct Context {
     pub(crate) identities: Cache,
     pub(crate) upstream: Pool,
     pub(crate) lookups: Pool,
+    pub(crate) imports: Pool,
+    /// Held while a single-use value is read and spent.
+    pub(super) spending: Arc<tokio::sync::Mutex<()>>,
+    /// One of these is held while an account's DID document changes.
+    pub(super) publishing: [tokio::sync::Mutex<()>; 32],
+    pub(crate) proofs: dpop::Verifier,
+    /// The IDs of recent client assertions.
+    pub(crate) assertions: Seen,
+    /// The PKCE challenges of recent requests. Those of granted requests are also in the PDS state.
+    pub(crate) challenges: Seen,
     random: Mutex<Box<dyn Random>>,
     closing: watch::Sender<bool>,
 }
@@ -69,6 +83,12 @@ impl Context {
     #[must_use]
     pub fn new(host: Host, options: Options, dependencies: Dependencies) -> Self {
         Self {
+            imports: Pool::new(IMPORTS_MAX, "imports"),
+            spending: Arc::default(),
+            publishing: Default::default(),
+            proofs: dpop::Verifier::new([host.random_u64(), host.random_u64()]),
+            assertions: Seen::new(2 * dpop::SKEW_SECONDS * 1_000),
+            challenges: Seen::new(DAY_MS),
             host,
             permits: Permits::new(&options.stream),
             subscriber_addresses: SubscriberAddresses::default(),

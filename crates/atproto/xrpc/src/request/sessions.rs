@@ -6,12 +6,13 @@
 //! Session changes are synced to the WAL before the response. A rotation lost in a crash would invalidate the token
 //! that the client already holds.
 
-use crate::app_texts::WRONG_SCOPE;
+use crate::app_texts::{WRONG_LOGIN, WRONG_SCOPE};
 use crate::auth::{Access, Authenticator, Scope};
-use crate::call::{self, Call};
+use crate::call::{self, Call, Received};
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::jose::{SessionClaims, SessionKey, TokenError, TokenScope};
+use crate::limits::Whom;
 use crate::passwords::{Cost, Passwords};
 use axum::http::header;
 use axum::http::request::Parts;
@@ -59,7 +60,7 @@ pub enum AuthError {
 
 /// Authenticates sessions and the administrator.
 pub struct Auth {
-    key: SessionKey,
+    pub(crate) key: SessionKey,
     pub(crate) passwords: Passwords,
     /// This server's DID, which is the audience of its tokens.
     audience: String,
@@ -97,7 +98,7 @@ pub(crate) struct Tokens {
     pub refresh: String,
 }
 
-fn authorization<'a>(head: &'a Parts, scheme: &str) -> Result<&'a str> {
+pub(crate) fn authorization<'a>(head: &'a Parts, scheme: &str) -> Result<&'a str> {
     let missing = || Error::new(Name::AuthMissing, format!("the method needs `Authorization: {scheme} …`"));
     let value = head.headers.get(header::AUTHORIZATION).ok_or_else(missing)?;
     let (found, rest) = value.to_str().ok().and_then(|value| value.split_once(' ')).ok_or_else(missing)?;
@@ -288,6 +289,23 @@ impl Call {
     pub(crate) fn row(&self, access: &Access) -> Result<Account> {
         let row = self.context.host.state(|state| state.accounts.get(&access.account).cloned());
         row.ok_or_else(ended)
+    }
+}
+
+impl Received {
+    /// Checks an account password, but not an app password. An unknown name takes as long as a wrong password.
+    /// # Errors
+    /// `AuthenticationRequired`, `RateLimitExceeded`, or the error for the account's status.
+    pub(crate) async fn verify_password(&self, identifier: &str, password: &str) -> Result<Caller> {
+        let row = self.context.identified(identifier);
+        let whom = Whom::named(identifier, row.as_ref().map(|row| row.id));
+        self.context.limits.session(self.peer, whom, self.context.clock.wall())?;
+        let hash = row.as_ref().and_then(|row| row.credentials.password.clone());
+        let fits = self.context.auth()?.passwords.verify(self.party, password, hash.as_deref()).await?;
+        let (row, hash) =
+            row.zip(hash).filter(|_| fits).ok_or_else(|| Error::new(Name::AuthenticationRequired, WRONG_LOGIN))?;
+        row.may_have_sessions()?;
+        Ok(Caller { account: row.id, authority: Authority::Password(hash) })
     }
 }
 

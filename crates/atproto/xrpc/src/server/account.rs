@@ -1,19 +1,14 @@
-//! Account creation, activation, deactivation and status.
+//! Account activation, deactivation and status.
 
-use super::session::session_response;
 use crate::call::{self, Call};
-use crate::error::{Error, Name, Result};
+use crate::directory;
+use crate::error::Result;
 use crate::limits::Points;
 use crate::response;
-use axum::http::header;
+use crate::scope::Need;
+use highwater_host::ReadError;
 use highwater_host::read::Counts;
-use highwater_host::{NewAccount, ReadError};
-use highwater_pds::Authority;
-use highwater_pds::credentials::Grant;
 use highwater_pds::lifecycle::Change;
-use highwater_repo::key::Curve;
-use highwater_repo::syntax::Handle;
-use serde::Deserialize;
 use serde_json::json;
 
 /// `com.atproto.server.activateAccount`
@@ -31,13 +26,14 @@ pub async fn deactivate_account(call: Call) -> Result {
 async fn change_status(call: Call, change: Change) -> Result {
     let access = call.owner()?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
-    call.context.change(access.caller(), change).await?;
+    directory::change_status(&call.context, access.caller(), change).await?;
     Ok(super::nothing())
 }
 
 /// `com.atproto.server.checkAccountStatus`, which account migration tools use.
 pub async fn check_account_status(call: Call) -> Result {
-    let row = call.row(&call.access()?)?;
+    let row = call.row(&call.access_for(Need::Session)?)?;
+    let is_valid = !row.is_plc() || directory::check_document(&call.context, &row).await.is_ok();
     let counting = (call.context.host.for_owner(), row.id);
     let counting = call::reading(&call.context, move || {
         let (host, id) = counting;
@@ -55,7 +51,7 @@ pub async fn check_account_status(call: Call) -> Result {
     });
     response::json(&json!({
         "activated": row.standing.may_write(),
-        "validDid": true,
+        "validDid": is_valid,
         "repoCommit": row.head.map(|head| head.commit.to_string()).unwrap_or_default(),
         "repoRev": row.head.map(|head| head.rev.to_string()).unwrap_or_default(),
         "repoBlocks": counts.blocks,
@@ -64,55 +60,4 @@ pub async fn check_account_status(call: Call) -> Result {
         "expectedBlobs": expected,
         "importedBlobs": expected.saturating_sub(missing?.len()),
     }))
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct New {
-    handle: String,
-    password: Option<String>,
-    did: Option<String>,
-}
-
-/// Parses a handle that is allowed on this server.
-fn handle(call: &Call, text: &str) -> Result<Handle> {
-    let text = text.to_ascii_lowercase();
-    if text.parse::<Handle>().is_err() {
-        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
-    }
-    let zone = call.context.host.zone();
-    if zone.is_reserved(&text) {
-        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
-    }
-    let hint = "for a handle on your own domain, use `highwater pds account create --handle`";
-    zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")))
-}
-
-/// `com.atproto.server.createAccount`. Requires the admin password.
-pub async fn create_account(mut call: Call) -> Result {
-    let basic =
-        call.head.headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "));
-    if !basic {
-        let message = "sign-up is disabled; ask the operator to create an account";
-        return Err(Error::new(Name::Forbidden, message));
-    }
-    call.admin()?;
-    let new: New = call.json().await?;
-    if new.did.is_some() {
-        return Err(Error::new(Name::IncompatibleDidDoc, "this server assigns DIDs; omit `did`"));
-    }
-    let handle = handle(&call, &new.handle)?;
-    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
-    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await;
-    let hash = hash.map_err(|error| match error.name() {
-        Name::InvalidRequest => Error::new(Name::InvalidPassword, error.message().to_owned()),
-        _ => error,
-    })?;
-    let host = &call.context.host;
-    let new = NewAccount { handle: Some(handle), password_hash: Some(hash), curve: Curve::K256, activate: true };
-    let making = host.clone();
-    let id = call::blocking(move || making.create_account(new)).await?.await?;
-    let did = host.state(|state| state.accounts.get(&id).map(|account| account.did.to_string()));
-    let (account, tokens) = call.context.open_session(&did.unwrap_or_default(), Grant::Full, Authority::Server).await?;
-    session_response(&call, &account, &tokens)
 }

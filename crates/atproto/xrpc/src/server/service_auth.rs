@@ -8,6 +8,7 @@ use crate::jose::{
     parse_service,
 };
 use crate::response;
+use crate::scope::Need;
 use crate::sessions::bearer;
 use highwater_pds::{Account, Authority};
 use highwater_repo::key::{PublicKey, SigningKey};
@@ -53,7 +54,7 @@ pub(crate) fn is_audience(text: &str) -> bool {
 
 /// `com.atproto.server.getServiceAuth`
 pub async fn get_service_auth(call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     let row = call.row(&access)?;
     row.may_act()?;
     let audience = call.query.required("aud")?;
@@ -62,6 +63,7 @@ pub async fn get_service_auth(call: Call) -> Result {
     }
     let method = call.query.optional("lxm")?;
     may_call(access.scope, method)?;
+    call.require(Need::Rpc { method: method.unwrap_or("*"), audience })?;
     let now = call.context.clock.wall().0 / 1_000;
     let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };
     let exp = call.query.integer("exp", 0..=u64::MAX, now + SERVICE_SECONDS_MAX)?;
@@ -110,7 +112,10 @@ impl Call {
     /// Authenticates by session, or by a service token that a local account signed for this method.
     /// # Errors
     /// As [`Call::access`].
-    pub(crate) fn access_or_service(&self, method: &str) -> Result<Access> {
+    pub(crate) fn access_or_service(&self, method: &str, need: Need<'_>) -> Result<Access> {
+        if self.uses_oauth() {
+            return self.access_for(need);
+        }
         let Ok(token) = parse_service(bearer(&self.head)?) else { return self.access() };
         let auth = self.auth()?;
         let row = self.context.host.state(|state| state.by_did(token.issuer()).cloned());

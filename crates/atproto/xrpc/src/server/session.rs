@@ -6,7 +6,9 @@ use crate::error::{Error, Name, Result};
 use crate::limits::Whom;
 use crate::names;
 use crate::passwords::{fits_app_password, is_app_password};
+use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response;
+use crate::scope::Need;
 use crate::sessions::Tokens;
 use highwater_pds::credentials::{AppPassword, Change, Grant, Refresh};
 use highwater_pds::{Account, AccountId, Authority, Caller};
@@ -22,6 +24,11 @@ fn session_json(call: &Call, account: &Account) -> Json {
         "didDoc": names::document(account, &call.context.options),
         "active": !account.standing.deactivated,
     });
+    if let Some(email) = call.context.private_text(account.id, EMAIL).filter(|_| call.require(Need::ReadEmail).is_ok())
+    {
+        body["email"] = email.into();
+        body["emailConfirmed"] = call.context.private_text(account.id, EMAIL_CONFIRMED).is_some().into();
+    }
     if account.standing.deactivated {
         body["status"] = "deactivated".into();
     }
@@ -51,13 +58,15 @@ struct StoredCredentials {
 }
 
 fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
-    let kept = call.context.host.state(|state| {
-        let account = state.named(identifier.trim_start_matches('@'))?;
-        let credentials = &account.credentials;
-        let (hash, app_passwords) = (credentials.password.clone(), credentials.app_passwords.clone());
-        Some(StoredCredentials { id: Some(account.id), did: account.did.to_string(), hash, app_passwords })
-    });
-    kept.unwrap_or_default()
+    let Some(Account { id, did, credentials, .. }) = call.context.identified(identifier) else {
+        return StoredCredentials::default();
+    };
+    StoredCredentials {
+        id: Some(id),
+        did: did.to_string(),
+        hash: credentials.password,
+        app_passwords: credentials.app_passwords,
+    }
 }
 
 /// `com.atproto.server.createSession`
@@ -119,7 +128,7 @@ pub async fn refresh_session(call: Call) -> Result {
 
 /// `com.atproto.server.getSession`
 pub async fn get_session(call: Call) -> Result {
-    let access = call.access()?;
+    let access = call.access_for(Need::Session)?;
     response::json(&session_json(&call, &call.row(&access)?))
 }
 

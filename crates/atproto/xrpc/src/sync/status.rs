@@ -73,6 +73,8 @@ pub async fn list_repos(call: Call) -> Result {
     let (rows, last) = call.context.host.state(|state| {
         let behind = (Bound::Excluded(AccountId(behind)), Bound::Unbounded);
         let listed = state.accounts.range(behind).filter_map(|(id, account)| {
+            // A DID that was erased and has returned has two rows.
+            state.by_did(account.did.as_str()).filter(|newest| newest.id == *id)?;
             let (position, head) = (account.position()?, account.head?);
             let row =
                 json!({ "did": account.did.as_str(), "head": head.commit.to_string(), "rev": head.rev.to_string() });

@@ -92,6 +92,15 @@ impl AuthServer {
         Self { server, cost: CHEAP, clock }
     }
 
+    /// A server with this public URL, on new or existing files.
+    pub fn placed(directory: tempfile::TempDir, url: &str, services: Services) -> Self {
+        let clock = SetClock::new();
+        let change = |options: &mut Options| options.public_url = url.to_owned();
+        let server =
+            Server::placed(directory, change, |_| (), clock.clone(), |host| Arc::new(auth(host, CHEAP)), services);
+        Self { server, cost: CHEAP, clock }
+    }
+
     /// A new account and its access token.
     pub fn logged_in(&self) -> (Account, String) {
         let account = self.account();

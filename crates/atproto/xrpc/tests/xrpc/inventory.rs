@@ -33,16 +33,6 @@ fn wrong_verb_and_unknown_method_are_rejected() {
     assert_eq!(missing.header("upgrade"), Some("websocket"));
 }
 
-/// Another server's import accepted a repository of a different DID (atproto, pull request 4067). If imports are added,
-/// they must check the commit's DID against the account's.
-#[test]
-fn import_repo_is_not_served() {
-    let server = Server::start();
-    let answer = wire::ask(server.address, "POST", "/xrpc/com.atproto.repo.importRepo", &[], Some(b"archive"));
-    assert_eq!(answer.refused(), (501, "MethodNotImplemented".to_owned()));
-    assert!(METHODS.iter().all(|method| !method.nsid.contains("import")));
-}
-
 /// Every method that a PDS must or should serve is implemented or has a documented reason not to be.
 ///
 /// Source: the lexicons, and docs/reference/xrpc.md for what is left out.
@@ -136,7 +126,9 @@ const PROTOCOL: &[(&str, &str)] = &[
     ("app.bsky.notification", "listNotifications"),
     (
         "com.atproto.admin",
-        "deleteAccount getAccountInfo getAccountInfos getSubjectStatus updateAccountPassword updateSubjectStatus",
+        "deleteAccount disableAccountInvites disableInviteCodes enableAccountInvites getAccountInfo getAccountInfos \
+         getInviteCodes getSubjectStatus sendEmail updateAccountEmail updateAccountHandle updateAccountPassword \
+         updateSubjectStatus",
     ),
     (
         "com.atproto.identity",

@@ -2,20 +2,27 @@
 
 mod account_status;
 mod administration;
+mod app;
 mod auth_server;
 mod blobs;
 mod bodies;
 mod bsky;
 mod consumer;
 mod corruption;
+mod identity;
 mod inventory;
 mod lexicons;
 mod limits;
+mod migration;
 mod names;
+mod network;
+mod oauth;
+mod oauth_client;
 mod proxy;
 mod records;
 mod reference;
 mod repositories;
+mod restore;
 mod revocation;
 mod server;
 mod sessions;

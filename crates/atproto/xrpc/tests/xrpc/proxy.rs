@@ -17,7 +17,7 @@ use std::time::Duration;
 const SERVICE: &str = "did:web:service.test#main";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Fixed(SocketAddr);
+pub struct Fixed(pub SocketAddr);
 
 impl Resolver for Fixed {
     fn resolve<'a>(&'a self, _: &'a str, _: u16) -> Resolving<'a> {
@@ -175,7 +175,7 @@ fn nothing_is_proxied_without_permission() {
         it.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).refused(),
         refused(401, "AuthMissing")
     );
-    assert_eq!(it.call(SERVICE, "com.atproto.server.updateEmail", None).refused(), refused(400, "InvalidToken"));
+    assert_eq!(it.call(SERVICE, "com.atproto.server.reserveSigningKey", None).refused(), refused(400, "InvalidToken"));
     assert_eq!(it.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
     assert_eq!(it.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], it.account.did.as_str());
     it.token = it.home.app_token(&it.account, &it.token);

@@ -29,7 +29,14 @@ impl Response {
         (self.status, body["error"].as_str().unwrap_or_default().to_owned())
     }
 
+    /// Asserts status 200 without a body.
+    #[track_caller]
+    pub fn ok_empty(&self) {
+        assert_eq!((self.status, &*String::from_utf8_lossy(&self.body)), (200, ""));
+    }
+
     /// Asserts status 200 and returns the JSON body.
+    #[track_caller]
     pub fn ok(&self) -> Value {
         assert_eq!(self.status, 200, "{}", String::from_utf8_lossy(&self.body));
         self.json()

@@ -1,0 +1,256 @@
+//! Keeps `did:plc` accounts and the directory in agreement.
+//!
+//! What is about to be published is first stored in a private value of the account, and the value is deleted in the
+//! transaction that announces the change. [`settle`] finishes whatever such values describe, so a crash or an
+//! unreachable directory only delays a change.
+
+use crate::call;
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::identity;
+use crate::plc::{self, Current};
+use crate::response;
+use bytes::Bytes;
+use highwater_pds::account::StoredKey;
+use highwater_pds::identity::{RESTORED, Update, WAS_ACTIVE};
+use highwater_pds::lifecycle::Change;
+use highwater_pds::{Account, AccountId, Caller};
+use highwater_repo::key::Curve;
+use highwater_repo::syntax::Handle;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The signed first operation of a new account.
+pub(crate) const GENESIS: &str = "plc.genesis";
+/// A [`NextKey`].
+const NEXT_KEY: &str = "plc.key";
+/// The handle that is being published.
+const NEXT_HANDLE: &str = "plc.handle";
+const PENDING: [&str; 4] = [GENESIS, NEXT_KEY, NEXT_HANDLE, RESTORED];
+const RETRY: Duration = Duration::from_secs(5);
+
+/// A k256 signing key that is being published.
+#[derive(Serialize, Deserialize)]
+struct NextKey {
+    public: String,
+    sealed: bool,
+    secret: Vec<u8>,
+}
+
+/// Whether the account waits for the directory.
+pub(crate) fn is_pending(state: &highwater_pds::State, id: AccountId) -> bool {
+    PENDING.iter().any(|name| !state.private.get(id, name).is_empty())
+}
+
+async fn apply(context: &Context, caller: Caller, update: Update) -> Result<()> {
+    let host = context.host.clone();
+    Ok(call::blocking(move || host.update_identity(caller, update)).await??)
+}
+
+fn cleared(names: &[&str]) -> Vec<(String, Bytes)> {
+    names.iter().map(|name| ((*name).to_owned(), Bytes::new())).collect()
+}
+
+async fn store_next_key(context: &Context, id: AccountId) -> Result<()> {
+    let StoredKey { public, sealed, secret, .. } = context.host.new_key()?;
+    let key = json!(NextKey { public, sealed, secret: secret.into() });
+    context.store_private(id.into(), vec![(NEXT_KEY, key.to_string())]).await
+}
+
+fn next_key(context: &Context, id: AccountId) -> Result<Option<StoredKey>> {
+    let Some(text) = context.private_text(id, NEXT_KEY) else { return Ok(None) };
+    let NextKey { public, sealed, secret } = serde_json::from_str(&text).map_err(|error| response::damaged(&error))?;
+    Ok(Some(StoredKey { curve: Curve::K256, public, sealed, secret: secret.into() }))
+}
+
+/// Finishes an account's pending changes.
+pub(crate) async fn settle(context: &Context, id: AccountId) -> Result<()> {
+    let _exclusive = context.lock_account(id).await;
+    settle_locked(context, id).await
+}
+
+async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
+    if !context.host.state(|state| is_pending(state, id)) {
+        return Ok(());
+    }
+    let (row, services) = (context.account(id)?, &context.services);
+    let did = row.did.as_str();
+    let (genesis, restored) = (context.private_text(id, GENESIS), context.private_text(id, RESTORED));
+    if let Some(genesis) = &genesis
+        && plc::find(services, did).await?.is_none()
+    {
+        plc::submit(services, did, &serde_json::from_str(genesis).map_err(|error| response::damaged(&error))?).await?;
+    }
+    let current = plc::current(services, did).await?;
+    let mut update = Update { private: cleared(&PENDING), ..Update::default() };
+    let mut is_ours = current.document.is_hosted_at(&context.options.public_url);
+    if is_ours {
+        update.key = publish_key(context, &row, &current).await?;
+        is_ours = update.key.is_some() || current.document.key() == Some(&row.key.public);
+        let is_free = |handle: &Handle| *handle != row.handle && context.host.check_handle(handle).is_ok();
+        update.handle = current.document.handle().filter(is_free);
+    }
+    if genesis.is_some() || restored.is_some() {
+        update.deactivated = Some(!is_ours || restored.is_some_and(|before| before != WAS_ACTIVE));
+        if !is_ours {
+            tracing::warn!(event = "account_left", did, "deactivated the account: its DID names another server or key");
+        }
+    }
+    apply(context, id.into(), update).await
+}
+
+/// Publishes the pending key, or a new one if a restore lost the key that the directory names.
+async fn publish_key(context: &Context, row: &Account, current: &Current) -> Result<Option<StoredKey>> {
+    let services = &context.services;
+    let published = current.document.key();
+    if next_key(context, row.id)?.is_none() && published != Some(&row.key.public) {
+        let was_silenced = [RESTORED, GENESIS].iter().any(|name| context.private_text(row.id, name).is_some());
+        if was_silenced {
+            store_next_key(context, row.id).await?;
+        }
+    }
+    let Some(key) = next_key(context, row.id)? else { return Ok(None) };
+    if published == Some(&key.public) {
+        return Ok(Some(key));
+    }
+    // A missing key file is the operator's mistake, and is retried. A removed rotation key is the owner's choice.
+    plc::rotation_key(services)?;
+    if current.document.signer(services).is_err() {
+        return Ok(None);
+    }
+    plc::amend(services, row.did.as_str(), current, |document| document.set_key(&key.public)).await?;
+    Ok(Some(key))
+}
+
+/// The document of an account that this server hosts and may change.
+async fn editable(context: &Context, row: &Account) -> Result<Current> {
+    let current = plc::current(&context.services, row.did.as_str()).await?;
+    current.document.signer(&context.services)?;
+    if !current.document.is_hosted_at(&context.options.public_url) {
+        return Err(Error::invalid(format!("the DID document of {} names another server", row.did)));
+    }
+    Ok(current)
+}
+
+/// Gives an account a new signing key.
+pub(crate) async fn rotate_key(context: &Context, id: AccountId) -> Result<()> {
+    let _exclusive = context.lock_account(id).await;
+    if next_key(context, id)?.is_none() {
+        editable(context, &context.account(id)?).await?;
+        store_next_key(context, id).await?;
+    }
+    settle_locked(context, id).await
+}
+
+/// Parses a handle as people type it. One outside the zone needs the DID that its domain must name.
+pub(crate) async fn allowed_handle(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
+    let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
+    if text.parse::<Handle>().is_err() {
+        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
+    }
+    let zone = context.host.zone();
+    if zone.is_reserved(&text) {
+        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
+    }
+    let (Some(handle), Some(did)) = (zone.custom_handle(&text), did) else {
+        let hint = "for a handle on your own domain, change it after the account is created";
+        return zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")));
+    };
+    context.identities.forget(&text);
+    let why = match identity::handle_at_domain(&context.services, &text).await {
+        Ok(found) if found == did => return Ok(handle),
+        Ok(found) => format!("it resolves to {found}"),
+        Err(why) => why,
+    };
+    let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
+    Err(Error::invalid(format!("cannot verify the handle {handle} ({why}). {advice}")))
+}
+
+/// Verifies, publishes, stores and announces a new handle.
+pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str) -> Result<()> {
+    let id = caller.account;
+    let handle = allowed_handle(context, text, Some(context.account(id)?.did.as_str())).await?;
+    let _exclusive = context.lock_account(id).await;
+    settle_locked(context, id).await?;
+    let row = context.account(id)?;
+    if handle != row.handle {
+        context.host.check_handle(&handle)?;
+    }
+    if row.is_plc() {
+        let current = editable(context, &row).await?;
+        context.store_private(caller.clone(), vec![(NEXT_HANDLE, handle.to_string())]).await?;
+        plc::amend(&context.services, row.did.as_str(), &current, |document| document.set_handle(&handle)).await?;
+    }
+    apply(context, caller, Update { handle: Some(handle), private: cleared(&[NEXT_HANDLE]), ..Update::default() }).await
+}
+
+/// Announces an account's handle again, after its document has changed.
+pub(crate) async fn announce_identity(context: &Context, caller: Caller) -> Result<()> {
+    let _exclusive = context.lock_account(caller.account).await;
+    let handle = context.account(caller.account)?.handle;
+    apply(context, caller, Update { handle: Some(handle), ..Update::default() }).await
+}
+
+/// Checks that the directory names this server and the account's key.
+pub(crate) async fn check_document(context: &Context, row: &Account) -> Result<()> {
+    let document = plc::current(&context.services, row.did.as_str()).await?.document;
+    let url = &context.options.public_url;
+    if !document.is_hosted_at(url) {
+        return Err(Error::invalid(format!("the DID document does not name this server, {url}")));
+    }
+    if document.key() != Some(&row.key.public) {
+        return Err(Error::invalid("the DID document does not name the signing key that this server has"));
+    }
+    Ok(())
+}
+
+/// Changes an account's status. A `did:plc` account becomes active only if its document names this server.
+pub(crate) async fn change_status(context: &Context, caller: Caller, change: Change) -> Result<()> {
+    if !context.account(caller.account)?.is_plc() || ![Change::Reactivate, Change::Deactivate].contains(&change) {
+        return context.change(caller, change).await;
+    }
+    let _exclusive = context.lock_account(caller.account).await;
+    if change == Change::Deactivate {
+        // Otherwise the end of a restore would undo it.
+        if context.private_text(caller.account, RESTORED).is_some() {
+            context.store_private(caller.clone(), vec![(RESTORED, "deactivated".into())]).await?;
+        }
+        return context.change(caller, change).await;
+    }
+    settle_locked(context, caller.account).await?;
+    check_document(context, &context.account(caller.account)?).await?;
+    apply(context, caller, Update { deactivated: Some(false), ..Update::default() }).await
+}
+
+/// Settles every account that waits for the directory, until the server stops.
+pub(crate) async fn upkeep(context: Arc<Context>) {
+    let mut reported = BTreeSet::new();
+    loop {
+        let pending: BTreeSet<AccountId> = context.host.state(|state| {
+            let ids = PENDING.iter().flat_map(|name| state.private.all(name)).map(|(id, _)| id);
+            ids.filter(|id| state.accounts.get(id).is_some_and(|row| !row.standing.decommissioned)).collect()
+        });
+        reported.retain(|id| pending.contains(id));
+        for id in pending {
+            if let Err(error) = settle(&context, id).await
+                && reported.insert(id)
+            {
+                let did = context.account(id).map(|row| row.did.to_string()).unwrap_or_default();
+                let error = error.message();
+                tracing::warn!(
+                    event = "directory_pending",
+                    did,
+                    error,
+                    "the account waits for the PLC directory; will retry"
+                );
+            }
+        }
+        tokio::select! {
+            () = context.closing() => return,
+            () = tokio::time::sleep(RETRY) => {}
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Sends email through the operator's SMTP server.
+
+use axum::http::Uri;
+use mail_send::SmtpClientBuilder;
+use mail_send::mail_builder::MessageBuilder;
+use percent_encoding::percent_decode_str;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const ADDRESS_BYTES_MAX: usize = 254;
+
+/// An SMTP server and the sender's address.
+#[derive(Clone)]
+pub struct Mailer {
+    host: String,
+    port: u16,
+    implicit_tls: bool,
+    login: Option<(String, String)>,
+    from: String,
+}
+
+impl fmt::Debug for Mailer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mailer").field("host", &self.host).field("port", &self.port).finish_non_exhaustive()
+    }
+}
+
+/// Whether this is a plain address, which is safe to put in a header or an SMTP command.
+pub(crate) fn is_address(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_graphic() || c.is_alphanumeric();
+    let is_part = |part: &str| !part.is_empty() && part.chars().all(|c| is_plain(c) && !"@<>()[]\\,;:\"".contains(c));
+    text.len() <= ADDRESS_BYTES_MAX && text.split_once('@').is_some_and(|(name, host)| is_part(name) && is_part(host))
+}
+
+impl Mailer {
+    /// Takes `smtps://user:password@host:465` for TLS, or `smtp://user:password@host:587` for STARTTLS. A loopback
+    /// server is reached without TLS.
+    /// # Errors
+    /// What is wrong with the URL or the address. The text never quotes the URL.
+    pub fn new(url: &str, from: &str) -> Result<Self, &'static str> {
+        const FORM: &str = "the SMTP URL must have the form smtps://user:password@host:465 or smtp://host:587";
+        let uri: Uri = url.trim().parse().map_err(|_| FORM)?;
+        let (implicit_tls, port) = match uri.scheme_str() {
+            Some("smtps") => (true, 465),
+            Some("smtp") => (false, 587),
+            _ => return Err(FORM),
+        };
+        if !is_address(from) {
+            return Err("the sender must be an email address such as pds@example.com");
+        }
+        let authority = uri.authority().ok_or(FORM)?;
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let login = authority.as_str().rsplit_once('@').and_then(|(login, _)| login.split_once(':'));
+        Ok(Self {
+            host: authority.host().to_owned(),
+            port: authority.port_u16().unwrap_or(port),
+            implicit_tls,
+            login: login.map(|(user, password)| (decode(user), decode(password))),
+            from: from.to_owned(),
+        })
+    }
+
+    fn is_local(&self) -> bool {
+        self.host == "localhost" || self.host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    pub(crate) async fn send(&self, to: &str, subject: &str, text: &str) -> Result<(), String> {
+        let message = MessageBuilder::new().from(self.from.as_str()).to(to).subject(subject).text_body(text);
+        let mut client = SmtpClientBuilder::new(self.host.as_str(), self.port)?;
+        client = client.implicit_tls(self.implicit_tls).timeout(TIMEOUT);
+        if let Some((user, password)) = &self.login {
+            client = client.credentials((user.as_str(), password.as_str()));
+        }
+        let sending = async {
+            if self.is_local() && !self.implicit_tls {
+                client.connect_plain().await?.send(message).await
+            } else {
+                client.connect().await?.send(message).await
+            }
+        };
+        sending.await.map(drop).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,30 @@
+//! Renders the pages. The template escapes every value.
+
+use super::Failure;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use minijinja::{AutoEscape, Environment};
+use serde_json::{Value, json};
+
+/// There is no `form-action`, because Chrome applies it to the redirect that follows the form.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'";
+
+pub(super) fn render(status: StatusCode, values: &Value) -> Response {
+    let mut templates = Environment::empty();
+    templates.set_auto_escape_callback(|_| AutoEscape::Html);
+    let headers = [
+        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_FRAME_OPTIONS, "DENY"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    match templates.render_str(include_str!("page.html"), values) {
+        Ok(html) => (status, headers, html).into_response(),
+        Err(error) => crate::response::internal(&error).into_response(),
+    }
+}
+
+pub(super) fn error(failure: &Failure) -> Response {
+    render(failure.status, &json!({ "title": "Cannot continue", "error": failure.description }))
+}

@@ -1,0 +1,150 @@
+//! Resolves permission sets: schemas that an `include:` scope names, published as signed records.
+
+use super::{Outcome, failure};
+use crate::call::Received;
+use crate::identity::{self, Resolved};
+use crate::plc;
+use crate::scope::Permission;
+use crate::services::Services;
+use bytes::Bytes;
+use highwater_repo::data::Encoded;
+use highwater_repo::key::PublicKey;
+use highwater_repo::{Commit, Tree, car};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const SCHEMAS: &str = "com.atproto.lexicon.schema";
+const SETS_MAX: usize = 16;
+/// The permissions are stored in the account's row, once for each session.
+const PERMISSIONS_BYTES_MAX: usize = 32 << 10;
+
+/// The scopes, each `include:` followed by what it grants now.
+pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<String> {
+    let (context, mut expanded, mut sets) = (&call.context, Vec::new(), 0);
+    for scope in scopes.split(' ') {
+        expanded.push(scope.to_owned());
+        let Some(Permission::Include { nsid, audience }) = Permission::parse(scope) else { continue };
+        sets += 1;
+        if sets > SETS_MAX {
+            return Err(failure("invalid_scope", format!("the request has more than {SETS_MAX} permission sets")));
+        }
+        let _permit = context.lookups.take(call.party, 1)?;
+        let resolving =
+            async { Ok(granted(&nsid, audience.as_deref(), &schema(&context.services, &nsid).await?)?.join(" ")) };
+        let found = context.identities.get(scope, context.clock.monotonic(), resolving).await;
+        let found = found
+            .map_err(|why| failure("invalid_scope", format!("cannot resolve the permission set {nsid}: {why}")))?;
+        expanded.extend(found.split_whitespace().map(str::to_owned));
+    }
+    let expanded = expanded.join(" ");
+    if expanded.len() > PERMISSIONS_BYTES_MAX {
+        return Err(failure("invalid_scope", format!("the permissions exceed {PERMISSIONS_BYTES_MAX} bytes")));
+    }
+    Ok(expanded)
+}
+
+/// Fetches a schema from the repository that its domain names.
+async fn schema(services: &Services, nsid: &str) -> Result<Value, String> {
+    let domain = nsid.rsplit('.').skip(1).collect::<Vec<_>>().join(".").to_ascii_lowercase();
+    let records = services.dns.txt(&format!("_lexicon.{domain}")).await.map_err(|error| error.to_string())?;
+    let dids: Vec<&str> = records.iter().filter_map(|text| text.trim().strip_prefix("did=")).collect();
+    let [did] = dids[..] else { return Err(format!("_lexicon.{domain} needs exactly one TXT record with a DID")) };
+    let document = identity::document(services, did).await?;
+    let key = signing_key(services, did, &document).await?;
+    let pds = identity::service(&document, did, "atproto_pds")?;
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("did", did), ("collection", SCHEMAS), ("rkey", nsid)])
+        .finish();
+    let response =
+        identity::fetch(&services.outbound, &format!("{pds}/xrpc/com.atproto.sync.getRecord?{query}")).await?;
+    let record = proven_record(response.body(), did, &key, &format!("{SCHEMAS}/{nsid}"));
+    let record = record.ok_or("its server sent no valid proof of the schema record")?;
+    serde_json::to_value(Encoded(record)).map_err(|error| error.to_string())
+}
+
+async fn signing_key(services: &Services, did: &str, document: &Value) -> Resolved {
+    // Older directories render keys in a legacy form. An operation always has a did:key.
+    if plc::is_plc(did) {
+        let current = plc::current(services, did).await.map_err(|error| error.message().to_owned())?;
+        return current.document.key().map(str::to_owned).ok_or_else(|| "its DID has no signing key".to_owned());
+    }
+    let mut methods = document["verificationMethod"].as_array().into_iter().flatten();
+    let method = methods.find(|method| method["id"].as_str().is_some_and(|id| id.ends_with("#atproto")));
+    let key = method.and_then(|method| method["publicKeyMultibase"].as_str());
+    key.map(str::to_owned).ok_or_else(|| "its DID document has no signing key".to_owned())
+}
+
+/// The record at `path`, if the CAR file proves that the DID's key signed it.
+fn proven_record(archive: &[u8], did: &str, key: &str, path: &str) -> Option<Bytes> {
+    let (mut reader, mut blocks) = (car::Reader::new(), BTreeMap::new());
+    reader.push(archive);
+    while let Some((cid, block)) = reader.block().ok()? {
+        blocks.insert(cid, block);
+    }
+    let commit = Commit::decode(blocks.get(reader.finish().ok()?.first()?)?.clone()).ok()?;
+    commit.verify(&PublicKey::parse(key).ok()?).ok().filter(|()| commit.did.as_str() == did)?;
+    let cid = Tree::open(commit.data, &blocks).ok()?.get(path, &blocks).ok()??;
+    blocks.remove(&cid)
+}
+
+/// The scopes that a set grants. Entries that are unknown, or reach outside the set's namespace, are skipped.
+fn granted(nsid: &str, audience: Option<&str>, schema: &Value) -> Result<Vec<String>, String> {
+    let set = &schema["defs"]["main"];
+    if schema["id"] != nsid || set["type"] != "permission-set" {
+        return Err("its schema is not a permission set".to_owned());
+    }
+    let namespace = &nsid[..nsid.rfind('.').map_or(0, |dot| dot + 1)];
+    let scope = |entry: &Value| {
+        let (resource, names, others): (_, _, &[&str]) = match entry["resource"].as_str()? {
+            "repo" => ("repo", "collection", &["action"]),
+            "rpc" => ("rpc", "lxm", &["aud", "inheritAud"]),
+            _ => return None,
+        };
+        let is_known =
+            |field: &String| ["type", "resource", names].contains(&field.as_str()) || others.contains(&field.as_str());
+        if entry["type"] != "permission" || !entry.as_object()?.keys().all(is_known) {
+            return None;
+        }
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        for name in entry[names].as_array()? {
+            query.append_pair(names, name.as_str().filter(|name| name.starts_with(namespace))?);
+        }
+        if let Some(actions) = entry.get("action") {
+            for action in actions.as_array().filter(|actions| !actions.is_empty())? {
+                query.append_pair("action", action.as_str()?);
+            }
+        }
+        match (resource, entry["aud"].as_str(), entry["inheritAud"] == true) {
+            ("repo", ..) => &mut query,
+            (_, None, true) => query.append_pair("aud", audience?),
+            (_, Some("*"), false) => query.append_pair("aud", "*"),
+            _ => return None,
+        };
+        Some(format!("{resource}?{}", query.finish())).filter(|scope| Permission::parse(scope).is_some())
+    };
+    Ok(set["permissions"].as_array().into_iter().flatten().filter_map(scope).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn set_grants_only_known_entries_of_its_namespace() {
+        let permissions = json!([
+            { "type": "permission", "resource": "repo", "collection": ["a.b.post"], "action": ["create"] },
+            { "type": "permission", "resource": "rpc", "lxm": ["a.b.feed.get"], "inheritAud": true },
+            { "type": "permission", "resource": "repo", "collection": ["a.b.post", "a.bc.post"] },
+            { "type": "permission", "resource": "repo", "collection": ["*"] },
+            { "type": "permission", "resource": "repo", "collection": ["a.b.like"], "until": "2030" },
+            { "type": "permission", "resource": "rpc", "lxm": ["a.b.get"], "aud": "did:web:other.test#main" },
+            { "type": "permission", "resource": "blob", "accept": ["*/*"] },
+        ]);
+        let schema =
+            json!({ "id": "a.b.basic", "defs": { "main": { "type": "permission-set", "permissions": permissions } } });
+        let expected = ["repo?collection=a.b.post&action=create", "rpc?lxm=a.b.feed.get&aud=did%3Aweb%3Ax.test%23main"];
+        assert_eq!(granted("a.b.basic", Some("did:web:x.test#main"), &schema).expect("a set"), expected);
+        assert!(granted("a.b.other", None, &schema).is_err());
+    }
+}

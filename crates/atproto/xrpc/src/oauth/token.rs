@@ -1,0 +1,208 @@
+//! The token and revocation endpoints.
+
+use super::client::Client;
+use super::push::Pushed;
+use super::{Failure, Outcome, failure, json_response, proof_key, sets};
+use crate::call::{Call, Received};
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::jose;
+use crate::query::Query;
+use crate::request::oauth::{ACCESS_TOKEN, Consent, Handle};
+use crate::request::values;
+use axum::http::StatusCode;
+use highwater_pds::credentials::{Change, REFRESH_SECONDS, SessionId};
+use highwater_pds::values::{SINGLE_USE, ServerValue};
+use highwater_pds::{AccountId, Authority, Caller, Fact};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+const CODE: &str = "code";
+const REFRESH_TOKEN: &str = "refresh";
+const CODE_SECONDS: u64 = 300;
+const ACCESS_SECONDS: u64 = 15 * 60;
+/// The whole life of a public client's session. A confidential client's lasts while it refreshes.
+const PUBLIC_SESSION_SECONDS: u64 = 14 * 86_400;
+
+/// A granted request that waits for its token request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Code {
+    pub request: Pushed,
+    /// A digest of the password hash. The code is void once the password changes.
+    pub password: String,
+}
+
+fn code_name(handle: &Handle) -> String {
+    format!("{SINGLE_USE}code.{}", SessionId(handle.session))
+}
+
+/// A new code and the value to store. The code names its future session, so that a second use can end that session.
+pub(super) fn new_code(context: &Context, account: AccountId, code: &Code) -> Result<(String, ServerValue)> {
+    let expires = context.host.now().plus_seconds(CODE_SECONDS);
+    let handle = Handle {
+        account: account.0,
+        session: context.random_16_bytes(),
+        generation: 0,
+        expires: expires.0 / 1_000_000,
+    };
+    Ok((context.sign(CODE, &handle)?, values::stored(code_name(&handle), code, Some(expires))))
+}
+
+fn invalid_grant(why: &'static str) -> Failure {
+    failure("invalid_grant", why)
+}
+
+/// Ends a session, if it is open. This blocks.
+fn end(context: &Context, handle: &Handle) -> Result<()> {
+    if context.session(handle).is_none() {
+        return Ok(());
+    }
+    let id = AccountId(handle.account);
+    Ok(context.host.fact(id, Fact::Credentials(id, Change::SessionClosed(SessionId(handle.session)))).wait()?)
+}
+
+async fn end_session(call: &Received, handle: Handle) -> Result<()> {
+    call.context.exclusively(move |context| end(context, &handle)).await
+}
+
+fn reused() -> Error {
+    Error::new(Name::ExpiredToken, "the code or token has expired or was used before, and its session has ended")
+}
+
+/// `POST /oauth/token`
+pub(super) async fn exchange(mut call: Call) -> Outcome {
+    let form = call.form().await?;
+    let call = call.received();
+    let dpop_key = proof_key(&call)?;
+    match form.required("grant_type")? {
+        "authorization_code" => redeem(&call, &form, dpop_key).await,
+        "refresh_token" => refresh(&call, &form, &dpop_key).await,
+        _ => Err(failure("unsupported_grant_type", "grant_type must be authorization_code or refresh_token")),
+    }
+}
+
+async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
+    let context = &call.context;
+    let handle: Handle = context.verified(CODE, form.required("code")?).ok_or_else(|| invalid_grant("invalid code"))?;
+    let Some(Code { request, password }) = context.value(&code_name(&handle)) else {
+        end_session(call, handle).await?;
+        return Err(reused().into());
+    };
+    let verifier = form.required("code_verifier")?;
+    for (holds, why) in [
+        (form.required("client_id")? == request.client_id, "the code belongs to another client"),
+        (form.required("redirect_uri")? == request.redirect_uri, "redirect_uri differs from the request's"),
+        ((43..=128).contains(&verifier.len()) && jose::digest(verifier) == request.challenge, "code_verifier is wrong"),
+        (request.dpop_key.as_ref().is_none_or(|key| *key == dpop_key), "the code is bound to another DPoP key"),
+    ] {
+        if !holds {
+            return Err(invalid_grant(why));
+        }
+    }
+    if request.client_key.is_some() {
+        let client = Client::load(call, &request.client_id).await?;
+        let keys = client.keys(call).await?;
+        if client.authenticate(call, form, keys.as_deref())? != request.client_key {
+            return Err(invalid_grant("the code is bound to another key of the client"));
+        }
+    }
+    let permissions = sets::expand(call, &request.scope).await?;
+    let Pushed { client_id, client_key, scope, may_refresh, .. } = request;
+    let consent = Consent { client_id, client_key, dpop_key, scope, permissions };
+    let grant = consent.grant();
+    let opening = context.exclusively(move |context| {
+        if context.value::<Code>(&code_name(&handle)).is_none() {
+            end(context, &handle)?;
+            return Err(reused());
+        }
+        let account = AccountId(handle.account);
+        let hash = context.account(account)?.credentials.password.filter(|hash| jose::digest(hash) == password);
+        let caller = Caller { account, authority: Authority::Password(hash.ok_or_else(reused)?) };
+        let opened = Change::SessionOpened { id: SessionId(handle.session), grant, at: context.host.now() };
+        let facts = vec![Fact::ServerValue(values::deleted(code_name(&handle))), Fact::Credentials(account, opened)];
+        Ok(context.host.facts(caller, facts).wait()?)
+    });
+    opening.await?;
+    let lifetime = if consent.client_key.is_some() { REFRESH_SECONDS } else { PUBLIC_SESSION_SECONDS };
+    tokens(context, Handle { generation: 1, expires: context.seconds() + lifetime, ..handle }, &consent, may_refresh)
+}
+
+async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
+    let context = &call.context;
+    let handle = context.verified::<Handle>(REFRESH_TOKEN, form.required("refresh_token")?);
+    let handle = handle.ok_or_else(|| invalid_grant("invalid refresh token"))?;
+    let consent = context.session(&handle).as_ref().and_then(Consent::of);
+    let mut consent = consent.ok_or_else(|| invalid_grant("the session has ended"))?;
+    if form.required("client_id")? != consent.client_id || dpop_key != consent.dpop_key {
+        return Err(invalid_grant("the refresh token is bound to another client or DPoP key"));
+    }
+    let mut expires = handle.expires;
+    if let Some(bound) = &consent.client_key {
+        let client = Client::load(call, &consent.client_id).await?;
+        let keys = client.keys(call).await?;
+        if !keys
+            .iter()
+            .flatten()
+            .any(|key| key["kid"] == bound.kid && jose::thumbprint(key).as_ref() == Some(&bound.thumbprint))
+        {
+            end_session(call, handle).await?;
+            return Err(invalid_grant("the client no longer publishes the key of this session, which has ended"));
+        }
+        if client.authenticate(call, form, keys.as_deref())?.as_ref() != Some(bound) {
+            return Err(invalid_grant("the refresh token is bound to another key of the client"));
+        }
+        expires = context.seconds() + REFRESH_SECONDS;
+    }
+    let mut changes =
+        vec![Change::SessionRotated { id: SessionId(handle.session), from: handle.generation, at: context.host.now() }];
+    // If a permission set cannot be resolved now, the session keeps what it had.
+    if let Ok(permissions) = sets::expand(call, &consent.scope).await
+        && permissions != consent.permissions
+    {
+        consent.permissions = permissions;
+        changes.push(Change::SessionRegranted(SessionId(handle.session), consent.grant()));
+    }
+    let rotating = context.exclusively(move |context| {
+        let is_newest =
+            context.session(&handle).is_some_and(|session| session.newest().generation == handle.generation);
+        if !is_newest || context.seconds() >= handle.expires {
+            end(context, &handle)?;
+            return Err(reused());
+        }
+        let account = AccountId(handle.account);
+        let facts = changes.into_iter().map(|change| Fact::Credentials(account, change)).collect();
+        Ok(context
+            .host
+            .facts(Caller { account, authority: Authority::Session(SessionId(handle.session)) }, facts)
+            .wait()?)
+    });
+    rotating.await?;
+    tokens(context, Handle { generation: handle.generation + 1, expires, ..handle }, &consent, true)
+}
+
+fn tokens(context: &Context, refresh: Handle, consent: &Consent, may_refresh: bool) -> Outcome {
+    let now = context.seconds();
+    let access = Handle { expires: refresh.expires.min(now + ACCESS_SECONDS), ..refresh };
+    let mut body = json!({
+        "access_token": context.sign(ACCESS_TOKEN, &access)?,
+        "token_type": "DPoP",
+        "expires_in": access.expires.saturating_sub(now),
+        "scope": consent.permissions,
+        "sub": context.account(AccountId(refresh.account))?.did.as_str(),
+    });
+    if may_refresh {
+        body["refresh_token"] = context.sign(REFRESH_TOKEN, &refresh)?.into();
+    }
+    Ok(json_response(StatusCode::OK, &body))
+}
+
+/// `POST /oauth/revoke`. Either token ends the whole session, and an unknown token is not an error.
+pub(super) async fn revoke(mut call: Call) -> Outcome {
+    let form = call.form().await?;
+    let call = call.received();
+    let token = form.required("token")?;
+    if let Some(handle) = [ACCESS_TOKEN, REFRESH_TOKEN].iter().find_map(|kind| call.context.verified(kind, token)) {
+        end_session(&call, handle).await?;
+    }
+    Ok(json_response(StatusCode::OK, &json!({})))
+}

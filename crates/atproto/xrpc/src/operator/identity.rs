@@ -1,0 +1,92 @@
+//! Management routes for invite codes, tokens, handles, keys and sessions.
+
+use super::accounts::{find, row};
+use super::{Operator, Outcome, json_response, read};
+use crate::oauth::sessions;
+use crate::tokens::{self, Purpose};
+use crate::{directory, invites};
+use axum::body::Body;
+use axum::extract::{Path, State};
+use serde::Deserialize;
+use serde_json::json;
+
+/// `POST /v1/pds/invites`
+pub(super) async fn invite(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        uses: Option<usize>,
+    }
+    let uses = read::<Input>(body).await?.uses.unwrap_or(1);
+    let codes = invites::create(&context, vec![None], uses).await?;
+    Ok(json_response(&json!({ "code": codes.first(), "uses": uses, "service": context.options.public_url })))
+}
+
+/// `POST /v1/pds/accounts/{account}/token`
+pub(super) async fn token(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+    body: Body,
+) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        purpose: Purpose,
+    }
+    let Input { purpose } = read(body).await?;
+    let id = find(&context.host, &name)?;
+    let token = tokens::issue(&context, id.into(), purpose).await?;
+    tracing::info!(event = "token_issued", account = name, ?purpose, "the operator issued a token");
+    Ok(json_response(&json!({ "token": token, "expires_in_s": tokens::TOKEN_MINUTES * 60 })))
+}
+
+/// `POST /v1/pds/accounts/{account}/handle`
+pub(super) async fn handle(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+    body: Body,
+) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        handle: String,
+    }
+    let Input { handle } = read(body).await?;
+    let handle = if handle.contains('.') { handle } else { format!("{handle}.{}", context.host.zone().host()) };
+    let id = find(&context.host, &name)?;
+    directory::change_handle(&context, id.into(), &handle).await?;
+    Ok(json_response(&row(&context.host, id)?))
+}
+
+/// `POST /v1/pds/accounts/{account}/rotate-key`
+pub(super) async fn rotate_key(State(Operator { context, .. }): State<Operator>, Path(name): Path<String>) -> Outcome {
+    let id = find(&context.host, &name)?;
+    directory::rotate_key(&context, id).await?;
+    let row = context.account(id)?;
+    Ok(json_response(&json!({ "did": row.did.as_str(), "key": format!("did:key:{}", row.key.public) })))
+}
+
+/// `GET /v1/pds/accounts/{account}/sessions`
+pub(super) async fn list_sessions(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+) -> Outcome {
+    let row = context.account(find(&context.host, &name)?)?;
+    Ok(json_response(&json!({ "sessions": sessions::list(&row) })))
+}
+
+/// `POST /v1/pds/accounts/{account}/revoke`
+pub(super) async fn revoke(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+    body: Body,
+) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        session: String,
+    }
+    let Input { session } = read(body).await?;
+    sessions::revoke(&context, find(&context.host, &name)?, &session).await?;
+    Ok(json_response(&json!({ "revoked": session })))
+}

@@ -1,0 +1,148 @@
+//! `createAccount`: new accounts, and accounts that move here with their DID.
+
+use super::session::session_response;
+use crate::call::{Call, Received};
+use crate::error::{Error, Name, Result};
+use crate::jose::{ServiceExpected, parse_service};
+use crate::limits::Whom;
+use crate::plc::{self, Document};
+use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::sessions::bearer;
+use crate::{directory, email, invites, response};
+use highwater_host::identity::SignUp;
+use highwater_pds::credentials::{Change, Grant};
+use highwater_pds::identity::Update;
+use highwater_pds::{AccountId, Authority, Fact};
+use highwater_repo::key::PublicKey;
+use highwater_repo::syntax::Did;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct New {
+    handle: String,
+    password: Option<String>,
+    email: Option<String>,
+    invite_code: Option<String>,
+    did: Option<String>,
+    recovery_key: Option<String>,
+    plc_op: Option<Value>,
+}
+
+/// `com.atproto.server.createAccount`. Requires an invite code or the admin password.
+pub async fn create_account(mut call: Call) -> Result {
+    let is_operator = call.shows_password();
+    if is_operator {
+        call.admin()?;
+    }
+    let new: New = call.json().await?;
+    if !is_operator {
+        if new.invite_code.is_none() {
+            return Err(Error::new(Name::Forbidden, "sign-up needs an invite code; ask the operator for one"));
+        }
+        call.context.limits.session(call.peer, Whom::Nobody(String::new()), call.context.clock.wall())?;
+    }
+    let received = call.received();
+    let id = match unfinished(&received, &new).await {
+        Some(id) => id,
+        None => create(&received, new).await?,
+    };
+    directory::settle(&call.context, id).await?;
+    let did = call.context.account(id)?.did;
+    let (account, tokens) = call.context.open_session(did.as_str(), Grant::Full, Authority::Server).await?;
+    session_response(&call, &account, &tokens)
+}
+
+/// The account of an earlier attempt by the same person, whose DID could not be published.
+async fn unfinished(call: &Received, new: &New) -> Option<AccountId> {
+    let row = call.context.identified(&new.handle)?;
+    call.context.private_text(row.id, directory::GENESIS)?;
+    Some(call.verify_password(&new.handle, new.password.as_deref()?).await.ok()?.account)
+}
+
+/// Checks that the request carries a service token of this DID, and that the DID is hosted elsewhere.
+async fn verify_mover(call: &Received, did: &str) -> Result<Did> {
+    let (context, incompatible) = (&call.context, |why: &str| Error::new(Name::IncompatibleDidDoc, why.to_owned()));
+    plc::rotation_key(&context.services).map_err(|error| incompatible(error.message()))?;
+    let parsed = did.parse().ok().filter(|_| plc::is_plc(did));
+    let parsed = parsed.ok_or_else(|| incompatible("only a did:plc can move to this server"))?;
+    let token = parse_service(bearer(&call.head)?)?;
+    if token.issuer() != did {
+        return Err(Error::new(Name::AuthenticationRequired, format!("the service token is not from {did}")));
+    }
+    let document = plc::current(&context.services, did).await?.document;
+    let key = document.key().and_then(|key| PublicKey::parse(key).ok());
+    let key = key.ok_or_else(|| incompatible("the DID document has no signing key"))?;
+    let (method, now) = ("com.atproto.server.createAccount", context.clock.wall().0 / 1_000);
+    token.verify(&key, &ServiceExpected { audience: context.auth()?.audience(), method, now })?;
+    if context.identified(did).is_some_and(|row| !row.standing.erased && document.key() == Some(&row.key.public)) {
+        return Err(Error::invalid(format!("{did} already has an account on this server")));
+    }
+    Ok(parsed)
+}
+
+async fn create(call: &Received, new: New) -> Result<AccountId> {
+    let (context, services) = (&call.context, &call.context.services);
+    if new.plc_op.is_some() {
+        return Err(Error::invalid("plcOp is not supported; use submitPlcOperation afterwards"));
+    }
+    // Checked before the costly steps, and again when it is spent.
+    if let Some(code) = &new.invite_code {
+        invites::used(context, code, "")?;
+    }
+    let mut did = match &new.did {
+        Some(did) => Some(verify_mover(call, did).await?),
+        None => None,
+    };
+    let handle = directory::allowed_handle(context, &new.handle, new.did.as_deref()).await?;
+    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
+    let hash = context.auth()?.passwords.hash(call.party, &password, context.random_16_bytes()).await;
+    let password_hash = hash.map_err(|error| match error.name() {
+        Name::InvalidRequest => Error::new(Name::InvalidPassword, error.message().to_owned()),
+        _ => error,
+    })?;
+    let (key, mut private) = (context.host.new_key()?, Vec::new());
+    if let (None, Ok(rotation_key)) = (&did, plc::rotation_key(services)) {
+        let mut document = Document::hosted(services, &context.options.public_url, &handle, &key.public);
+        if let Some(own) = new.recovery_key {
+            let own = PublicKey::parse(&own).map_err(|error| Error::invalid(format!("recoveryKey: {error}")))?;
+            document.rotation_keys.insert(0, own.did_key());
+        }
+        let genesis = document.sign(None, rotation_key)?;
+        did = Some(plc::did_of(&genesis)?);
+        private.push((directory::GENESIS.to_owned(), genesis.to_string().into()));
+    }
+    let (code, address) = (new.invite_code, new.email.filter(|email| !email.is_empty()));
+    let creating = context.exclusively(move |context| {
+        let returning =
+            did.as_ref().and_then(|did| context.identified(did.as_str())).filter(|row| !row.standing.erased);
+        if let Some(address) = address {
+            let address = email::available(context, &address, returning.as_ref().map(|row| row.id))?;
+            private.push((EMAIL.to_owned(), address.into()));
+        }
+        // A did:web is allocated only by the transaction itself.
+        let user = did.as_ref().map_or(handle.as_str(), Did::as_str);
+        let invite = code.map(|code| invites::used(context, &code, user)).transpose()?;
+        let Some(row) = returning else {
+            let values = invite.into_iter().collect();
+            return Ok(context.host.sign_up(SignUp { did, handle, key, password_hash, private, values })?);
+        };
+        // The DID proved control, and is hosted elsewhere: it gets its old account back, deactivated.
+        row.may_have_sessions()?;
+        private.push((EMAIL_CONFIRMED.to_owned(), bytes::Bytes::new()));
+        let update = Update { handle: Some(handle), deactivated: Some(true), private, key: None };
+        context.host.update_identity(row.id, update)?;
+        let mut facts = vec![Fact::Credentials(row.id, Change::Password(password_hash))];
+        facts.extend(invite.map(Fact::ServerValue));
+        context.host.facts(row.id, facts).wait()?;
+        Ok(row.id)
+    });
+    creating.await
+}
+
+/// `com.atproto.temp.checkSignupQueue`. Sign-ups never wait.
+pub async fn check_signup_queue(call: Call) -> Result {
+    call.access()?;
+    response::json(&json!({ "activated": true }))
+}

@@ -1,0 +1,119 @@
+//! Single-use tokens that an account's owner gets by email, or from the operator.
+
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::jose;
+use crate::passwords::app_password;
+use crate::request::values::{self, EMAIL};
+use highwater_pds::values::SINGLE_USE;
+use highwater_pds::{AccountId, Caller, Fact};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+pub(crate) const TOKEN_MINUTES: u64 = 15;
+
+/// What a token permits. An account has at most one token of each kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Purpose {
+    ConfirmEmail,
+    UpdateEmail,
+    ResetPassword,
+    DeleteAccount,
+    PlcOperation,
+}
+
+impl Purpose {
+    fn prefix(self) -> String {
+        format!("{SINGLE_USE}token.{}.", serde_json::json!(self).as_str().unwrap_or_default())
+    }
+
+    fn name(self, id: AccountId) -> String {
+        format!("{}{}", self.prefix(), id.0)
+    }
+
+    fn action(self) -> &'static str {
+        match self {
+            Self::ConfirmEmail => "confirm the email address",
+            Self::UpdateEmail => "change the email address",
+            Self::ResetPassword => "reset the password",
+            Self::DeleteAccount => "permanently delete the account",
+            Self::PlcOperation => "change the DID document, which can hand over control",
+        }
+    }
+}
+
+/// The stored form of a token. It covers the address and the password, so a change of either voids the token.
+fn digest(context: &Context, id: AccountId, token: &str) -> String {
+    let token: String = token.chars().filter(char::is_ascii_alphanumeric).collect();
+    let email = context.private_text(id, EMAIL).unwrap_or_default();
+    let password = context.host.state(|state| state.accounts.get(&id)?.credentials.password.clone());
+    jose::digest(&format!("{} {email} {}", token.to_ascii_uppercase(), password.unwrap_or_default()))
+}
+
+/// Stores a new token of 50 random bits, in the form that the Bluesky app expects.
+pub(crate) async fn issue(context: &Arc<Context>, caller: Caller, purpose: Purpose) -> Result<String> {
+    let digits = app_password([context.draw(), context.draw()]).replace('-', "").to_ascii_uppercase();
+    let token = format!("{}-{}", &digits[..5], &digits[5..10]);
+    let expires = context.host.now().plus_seconds(TOKEN_MINUTES * 60);
+    let value = values::stored(purpose.name(caller.account), &digest(context, caller.account, &token), Some(expires));
+    context.exclusively(move |context| Ok(context.host.fact(caller, Fact::ServerValue(value)).wait()?)).await?;
+    Ok(token)
+}
+
+/// Emails a new token. If that is not possible, the owner must get one from the operator.
+pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpose) -> Result<()> {
+    let row = context.account(caller.account)?;
+    let (Some(mailer), Some(email)) = (&context.services.mailer, context.private_text(row.id, EMAIL)) else {
+        tracing::warn!(
+            event = "token_requested",
+            did = row.did.as_str(),
+            purpose = serde_json::json!(purpose).as_str(),
+            "cannot email a token without an SMTP server and an address; print one with `highwater pds account token`"
+        );
+        return Ok(());
+    };
+    let token = issue(context, caller, purpose).await?;
+    let text = format!(
+        "Enter this code for @{} to {}:\n\n{token}\n\nIt expires in {TOKEN_MINUTES} minutes. If you did not ask for it, \
+         do not share it.\n",
+        row.handle,
+        purpose.action()
+    );
+    deliver(mailer, &email, &format!("Your code for @{}", row.handle), &text).await
+}
+
+pub(crate) async fn deliver(mailer: &crate::mail::Mailer, to: &str, subject: &str, text: &str) -> Result<()> {
+    mailer.send(to, subject, text).await.map_err(|error| {
+        tracing::error!(event = "email_failed", error, "cannot send email; check pds.smtp_url_file");
+        Error::new(Name::UpstreamFailure, "cannot send the email; see the server log")
+    })
+}
+
+fn invalid() -> Error {
+    Error::new(Name::InvalidToken, "Token is invalid: it is wrong, was used or has expired; request a new one")
+}
+
+pub(crate) fn check(context: &Context, id: AccountId, purpose: Purpose, token: &str) -> Result<()> {
+    let stored: Option<String> = context.value(&purpose.name(id));
+    if stored == Some(digest(context, id, token)) { Ok(()) } else { Err(invalid()) }
+}
+
+/// The account that a token was issued to.
+pub(crate) fn owner(context: &Context, purpose: Purpose, token: &str) -> Result<AccountId> {
+    let ids = context.values::<String>(&purpose.prefix()).into_iter().filter_map(|(id, _)| id.parse().ok());
+    ids.map(AccountId).find(|id| check(context, *id, purpose, token).is_ok()).ok_or_else(invalid)
+}
+
+/// Deletes a token in the transaction that applies `facts`. Call this inside [`Context::exclusively`].
+pub(crate) fn spend(
+    context: &Context,
+    caller: Caller,
+    purpose: Purpose,
+    token: &str,
+    mut facts: Vec<Fact>,
+) -> Result<()> {
+    check(context, caller.account, purpose, token)?;
+    facts.push(Fact::ServerValue(values::deleted(purpose.name(caller.account))));
+    Ok(context.host.facts(caller, facts).wait()?)
+}

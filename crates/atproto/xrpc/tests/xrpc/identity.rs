@@ -1,0 +1,121 @@
+//! Sign-ups, `did:plc` documents, handles and keys.
+
+use crate::auth_server::{AuthServer, PASSWORD, refused};
+use crate::network::{Network, Person, rotation_key, text};
+use highwater_repo::Commit;
+use highwater_repo::key::PublicKey;
+use serde_json::{Value, json};
+
+/// Whether the account's latest commit is signed by the key that the directory names.
+pub fn is_signed_by_published_key(network: &Network, home: &AuthServer, did: &str) -> bool {
+    let row = home.row(did);
+    let blocks = home.server.host.for_owner().blocks(row.id, &[row.head.expect("a head").commit]).expect("the commit");
+    let key = PublicKey::parse(&text(&network.document(did)["verificationMethods"]["atproto"])).expect("a key");
+    Commit::decode(blocks[0].1.clone()).expect("a commit").verify(&key).is_ok()
+}
+
+#[test]
+fn sign_up_publishes_a_did_and_then_announces_it() {
+    let network = Network::start();
+    let home = network.server();
+    let alice = home.sign_up("alice");
+    let document = network.document(&alice.did);
+    assert_eq!(document["rotationKeys"], json!([rotation_key(1).public().did_key()]));
+    assert_eq!((&document["prev"], &document["alsoKnownAs"]), (&Value::Null, &json!(["at://alice.pds.test"])));
+    assert_eq!(home.events(&alice.did), ["#identity", "#account", "#sync"]);
+    assert!(is_signed_by_published_key(&network, &home, &alice.did));
+    let session = home.try_login("Alice@Mail.test", PASSWORD).ok();
+    assert_eq!((&session["email"], &session["emailConfirmed"]), (&json!("alice@mail.test"), &json!(false)));
+    home.post(&home.row(&alice.did), &alice.token).ok();
+}
+
+#[test]
+fn nothing_is_published_without_a_rotation_key() {
+    let network = Network::start();
+    let home = AuthServer::placed(tempfile::tempdir().expect("a directory"), "https://pds.test", network.services(&[]));
+    let alice = home.sign_up("alice");
+    assert!(alice.did.starts_with("did:web:"));
+    home.ask(&alice, "identity.updateHandle", json!({ "handle": "alicia.pds.test" })).ok_empty();
+    assert_eq!(home.row(&alice.did).handle.as_str(), "alicia.pds.test");
+    assert!(network.contents().logs.is_empty());
+}
+
+#[test]
+fn invite_is_spent_once_and_only_by_a_sign_up_that_succeeds() {
+    let network = Network::start();
+    let home = network.server();
+    home.sign_up("taken");
+    let code = home.invite();
+    assert_eq!(home.try_sign_up("taken", &code).status, 400);
+    assert_eq!(home.try_sign_up("bob", "nonsense").refused(), refused(400, "InvalidInviteCode"));
+    let attempt = &|name: &str| home.try_sign_up(name, &code).status;
+    let mut statuses = std::thread::scope(|scope| {
+        ["ann", "ben", "cy", "di"]
+            .map(|name| scope.spawn(move || attempt(name)))
+            .map(|one| one.join().expect("no panic"))
+    });
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 400, 400, 400]);
+    let disabled = home.invite();
+    home.admin("com.atproto.admin.disableInviteCodes", Some(json!({ "codes": [disabled] }))).ok_empty();
+    assert_eq!(home.try_sign_up("eve", &disabled).refused(), refused(400, "InvalidInviteCode"));
+    let home = network.server_in(home.server.stop());
+    assert_eq!(home.try_sign_up("eve", &code).refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(home.admin("com.atproto.admin.getInviteCodes", None).ok()["codes"].as_array().map(Vec::len), Some(3));
+}
+
+#[test]
+fn sign_up_survives_a_directory_outage_and_a_lost_response() {
+    let network = Network::start();
+    let home = network.server();
+    let code = home.invite();
+    network.contents().is_down = true;
+    assert_eq!(home.try_sign_up("alice", &code).refused(), refused(502, "UpstreamFailure"));
+    assert_eq!(home.events("did:plc:"), [""; 0]);
+    let home = network.server_in(home.server.stop());
+    network.contents().is_down = false;
+    network.contents().loses_responses = true;
+    let alice = Person::of(&home.try_sign_up("alice", &code));
+    assert_eq!(network.contents().logs[&alice.did].len(), 1);
+    assert_eq!(home.events(&alice.did), ["#identity", "#account", "#sync"]);
+}
+
+#[test]
+fn handle_change_keeps_foreign_entries_and_can_be_repeated() {
+    let network = Network::start();
+    let home = network.server();
+    let (alice, bob) = (home.sign_up("alice"), home.sign_up("bob"));
+    let labeler = json!({ "type": "AtprotoLabeler", "endpoint": "https://labeler.test" });
+    network.edit(&alice.did, |document| {
+        document["services"]["atproto_labeler"] = labeler.clone();
+        document["alsoKnownAs"] = json!(["https://alice.test", "at://alice.pds.test"]);
+    });
+    let change = |person, handle: &str| home.ask(person, "identity.updateHandle", json!({ "handle": handle }));
+    assert_eq!(change(&alice, "bob.pds.test").refused(), refused(400, "HandleNotAvailable"));
+    assert_eq!(change(&alice, "unverified.test").refused(), refused(400, "InvalidRequest"));
+    change(&alice, "Alicia.pds.test").ok_empty();
+    change(&alice, "alicia.pds.test").ok_empty();
+    let document = network.document(&alice.did);
+    assert_eq!(document["alsoKnownAs"], json!(["https://alice.test", "at://alicia.pds.test"]));
+    assert_eq!((&document["services"]["atproto_labeler"], network.contents().logs[&alice.did].len()), (&labeler, 3));
+    assert_eq!(home.events(&alice.did)[3..], ["#identity", "#identity"]);
+    change(&bob, "alice.pds.test").ok_empty();
+    let home = network.server_in(home.server.stop());
+    assert_eq!(home.try_login("alice.pds.test", PASSWORD).ok()["did"], bob.did);
+}
+
+#[test]
+fn key_rotation_signs_again_and_replaces_a_retired_rotation_key() {
+    let network = Network::start();
+    let home = network.server();
+    let alice = home.sign_up("alice");
+    let before = home.row(&alice.did).key;
+    let home = AuthServer::placed(home.server.stop(), "https://pds.test", network.services(&[2, 1]));
+    home.post(&home.row(&alice.did), &alice.token).ok();
+    home.operate(&alice.did, "rotate-key", &json!({})).ok();
+    assert_ne!(home.row(&alice.did).key, before);
+    assert_eq!(network.document(&alice.did)["rotationKeys"], json!([rotation_key(2).public().did_key()]));
+    assert_eq!(home.events(&alice.did)[4..], ["#identity", "#sync"]);
+    home.post(&home.row(&alice.did), &alice.token).ok();
+    assert!(is_signed_by_published_key(&network, &home, &alice.did));
+}

@@ -1,0 +1,187 @@
+//! Moving an account between two servers.
+
+use crate::auth_server::{AuthServer, PASSWORD, audience, refused};
+use crate::identity::is_signed_by_published_key;
+use crate::network::{Network, Person, rotation_key, text};
+use crate::server::COLLECTION;
+use crate::wire::{self, Response};
+use bytes::Bytes;
+use highwater_repo::{Cid, Codec, Commit, Tid, Tree, car, data};
+use serde_json::{Value, json};
+
+pub fn upload(home: &AuthServer, person: &Person, method: &str, body: &[u8]) -> Response {
+    let headers = [("authorization", &*format!("Bearer {}", person.token)), ("content-type", "text/plain")];
+    wire::ask(home.server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body))
+}
+
+pub fn put(home: &AuthServer, person: &Person, rkey: &str, record: &Value) -> Value {
+    home.ask(
+        person,
+        "repo.putRecord",
+        json!({ "repo": person.did, "collection": COLLECTION, "rkey": rkey, "record": record }),
+    )
+    .ok()
+}
+
+fn export(home: &AuthServer, person: &Person, since: &str) -> Vec<u8> {
+    let response = home.ask(person, &format!("sync.getRepo?did={}&since={since}", person.did), Value::Null);
+    assert_eq!(response.status, 200);
+    response.body
+}
+
+fn status(home: &AuthServer, person: &Person) -> Value {
+    home.ask(person, "server.checkAccountStatus", Value::Null).ok()
+}
+
+fn try_arrive(from: &AuthServer, to: &AuthServer, person: &Person, did: &str, method: &str) -> Response {
+    let query = format!("server.getServiceAuth?aud={}&lxm={method}", audience());
+    let token = text(&from.ask(person, &query, Value::Null).ok()["token"]);
+    let input = json!({ "did": did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": to.invite() });
+    to.call("com.atproto.server.createAccount", &token, Some(input))
+}
+
+fn arrive(from: &AuthServer, to: &AuthServer, person: &Person) -> Person {
+    Person::of(&try_arrive(from, to, person, &person.did, "com.atproto.server.createAccount"))
+}
+
+fn switch((from, old): (&AuthServer, &Person), (to, new): (&AuthServer, &Person)) {
+    let mut wanted = to.ask(new, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    wanted["token"] = from.token(&old.did, "plc-operation").into();
+    let signed = from.ask(old, "identity.signPlcOperation", wanted.clone()).ok();
+    assert_eq!(from.ask(old, "identity.signPlcOperation", wanted).refused(), refused(400, "InvalidToken"));
+    for (field, wrong) in [
+        ("rotationKeys", json!([])),
+        ("alsoKnownAs", json!([])),
+        ("services", json!({})),
+        ("verificationMethods", json!({})),
+    ] {
+        let mut tampered = signed.clone();
+        tampered["operation"][field] = wrong;
+        assert_eq!(to.ask(new, "identity.submitPlcOperation", tampered).status, 400, "{field}");
+    }
+    assert_eq!(to.ask(new, "server.activateAccount", json!({})).status, 400, "the document names the old server");
+    to.ask(new, "identity.submitPlcOperation", signed).ok_empty();
+    from.ask(old, "server.deactivateAccount", json!({})).ok_empty();
+    to.ask(new, "server.activateAccount", json!({})).ok_empty();
+}
+
+fn servers(network: &Network) -> (AuthServer, AuthServer) {
+    (
+        network.server(),
+        AuthServer::placed(tempfile::tempdir().expect("a directory"), "https://new.test", network.services(&[2])),
+    )
+}
+
+#[test]
+fn account_moves_away_and_returns() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    let blob = upload(&old, &there, "uploadBlob", b"a blob").ok()["blob"].clone();
+    put(&old, &there, "one", &json!({ "file": blob }));
+    let rev = text(&put(&old, &there, "two", &json!({ "file": blob }))["commit"]["rev"]);
+    let here = arrive(&old, &new, &there);
+    for _ in 0..2 {
+        upload(&new, &here, "importRepo", &export(&old, &there, "")).ok_empty();
+    }
+    put(&old, &there, "three", &json!({ "text": "late" }));
+    upload(&new, &here, "importRepo", &export(&old, &there, &rev)).ok_empty();
+    let counts = |status: Value| {
+        json!([status["validDid"], status["indexedRecords"], status["expectedBlobs"], status["importedBlobs"]])
+    };
+    assert_eq!(counts(status(&new, &here)), json!([false, 3, 1, 0]));
+    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    assert_eq!(new.server.boot.warnings, [""; 0], "an awaited blob is not a lost one");
+    assert_eq!(new.ask(&here, "repo.listMissingBlobs", Value::Null).ok()["blobs"][0]["cid"], blob["ref"]["$link"]);
+    upload(&new, &here, "uploadBlob", b"a blob").ok();
+    assert_eq!(new.events(&here.did), [""; 0]);
+    switch((&old, &there), (&new, &here));
+    assert_eq!(counts(status(&new, &here)), json!([true, 3, 1, 1]));
+    assert_eq!(new.events(&here.did), ["#identity", "#account", "#sync"]);
+    let heads = [&old, &new].map(|home| home.row(&here.did).head.expect("a head"));
+    assert!(heads[0].data == heads[1].data && heads[0].rev < heads[1].rev);
+    assert!(is_signed_by_published_key(&network, &new, &here.did));
+    assert_eq!(old.ask(&there, "server.activateAccount", json!({})).status, 400);
+    assert_eq!(upload(&new, &here, "importRepo", &export(&old, &there, "")).status, 400, "it is active");
+
+    for rkey in ["one", "two"] {
+        put(&new, &here, rkey, &json!({ "text": "no file" }));
+    }
+    let back = arrive(&new, &old, &here);
+    upload(&old, &back, "importRepo", &export(&new, &here, "")).ok_empty();
+    switch((&new, &here), (&old, &back));
+    assert_eq!(counts(status(&old, &back)), json!([true, 3, 0, 0]));
+    assert_eq!(old.row(&back.did).head.map(|head| head.data), new.row(&back.did).head.map(|head| head.data));
+    assert!(is_signed_by_published_key(&network, &old, &back.did));
+}
+
+#[test]
+fn erased_did_can_return() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    arrive(&old, &new, &there);
+    new.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": there.did }))).ok_empty();
+    let again = arrive(&old, &new, &there);
+    new.server.host.checkpoint().expect("a checkpoint");
+    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    assert_eq!(new.try_login("mover.pds.test", PASSWORD).ok()["did"], again.did);
+}
+
+#[test]
+fn arrival_needs_a_token_of_the_did_for_this_method() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let (alice, bob) = (old.sign_up("alice"), old.sign_up("bob"));
+    let method = "com.atproto.server.createAccount";
+    assert_eq!(try_arrive(&old, &new, &bob, &alice.did, method).status, 401);
+    assert_eq!(try_arrive(&old, &new, &alice, &alice.did, "com.example.other").refused(), refused(400, "InvalidToken"));
+    network.edit(&alice.did, |document| {
+        document["verificationMethods"]["atproto"] = rotation_key(9).public().did_key().into()
+    });
+    assert_eq!(try_arrive(&old, &new, &alice, &alice.did, method).refused(), refused(400, "InvalidToken"));
+}
+
+/// The root and blocks of a repository with one record, the commit last.
+fn repository(did: &str, record: Value) -> (Cid, Vec<(Cid, Bytes)>) {
+    let record = Bytes::from(data::encode(&serde_json::from_value(record).expect("a record")));
+    let (cid, mut tree) = (Cid::of(Codec::DagCbor, &record), Tree::new());
+    tree.put(&format!("{COLLECTION}/old"), cid, &std::collections::BTreeMap::<Cid, Bytes>::new()).expect("a tree");
+    let (root, nodes) = tree.seal();
+    let commit =
+        Commit::sign(did.parse().expect("a DID"), Tid::new(1_700_000_000_000_000, 0), root, &rotation_key(5)).block();
+    (commit.0, [vec![(cid, record)], nodes, vec![commit]].concat())
+}
+
+fn archive(root: &Cid, blocks: &[(Cid, Bytes)]) -> Vec<u8> {
+    car::archive(root, blocks.iter().map(|(cid, block)| (cid, block)))
+}
+
+#[test]
+fn import_is_atomic_and_counts_legacy_blobs() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    let here = arrive(&old, &new, &there);
+    let record = json!({ "$type": COLLECTION, "image": { "cid": Cid::of(Codec::Raw, b"legacy").to_string(), "mimeType": "text/plain" } });
+    let ((root, blocks), (other_root, other)) =
+        (repository(&here.did, record.clone()), repository("did:web:other.test", json!({})));
+    let (whole, before) = (archive(&root, &blocks), new.row(&here.did).head);
+    let mut flipped = whole.clone();
+    flipped[whole.len() / 2] ^= 1;
+    let without = |index: usize| archive(&root, &[&blocks[..index], &blocks[index + 1..]].concat());
+    for bad in
+        [without(0), archive(&other_root, &other), flipped, whole[..whole.len() - 1].to_vec(), without(2), Vec::new()]
+    {
+        assert_eq!(upload(&new, &here, "importRepo", &bad).refused(), refused(400, "InvalidRequest"));
+        assert_eq!(new.row(&here.did).head, before);
+    }
+    upload(&new, &here, "importRepo", &whole).ok_empty();
+    assert_eq!(status(&new, &here)["expectedBlobs"], 1);
+    upload(&new, &here, "uploadBlob", b"legacy").ok();
+    switch((&old, &there), (&new, &here));
+    let query = format!("repo={}&collection={COLLECTION}&rkey=old", here.did);
+    assert_eq!(new.server.query("com.atproto.repo.getRecord", &query).ok()["value"], record);
+    put(&new, &here, "old", &json!({ "text": "no image" }));
+    assert!(new.server.host.state(|state| state.blobs.values().all(|blobs| blobs.0.is_empty())));
+}

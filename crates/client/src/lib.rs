@@ -57,7 +57,7 @@ pub use manage::{Managed, Verb};
 pub use nodes::{Nodes, NodesError};
 pub use producer::{ClosedBy, ClosedEpoch, ProducerRefusal, Receipt};
 pub use queue::{QueueError, Queues};
-pub use roots::trusted_roots;
+pub use roots::{trusted_certificates, trusted_roots};
 pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
 pub use token::{TokenId, TokenSource};
 pub use transport::with_deadline;

@@ -26,8 +26,14 @@ pub enum SetupError {
 #[must_use]
 pub fn trusted_roots() -> rustls::RootCertStore {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(system().into_iter().chain(built_in()));
+    roots.add_parsable_certificates(trusted_certificates());
     roots
+}
+
+/// As [`trusted_roots`], for libraries that take certificates.
+#[must_use]
+pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
+    system().into_iter().chain(built_in()).collect()
 }
 
 pub(crate) fn system() -> Vec<CertificateDer<'static>> {

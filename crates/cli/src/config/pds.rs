@@ -7,7 +7,9 @@ use highwater_host::SecretCipher;
 use highwater_host::key_file::KeyFile;
 use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
+use highwater_repo::key::{Curve, PublicKey, SigningKey};
 use highwater_xrpc::dns::Dns;
+use highwater_xrpc::mail::Mailer;
 use highwater_xrpc::{AppView, Services, lexicons};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,7 +23,7 @@ pub fn sealer(path: &Path) -> Result<Arc<dyn SecretCipher>> {
 }
 
 /// The settings of the table `[pds]`.
-pub const KEYS: [Key; 28] = [
+pub const KEYS: [Key; 33] = [
     Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
     Key {
         name: "pds.zone",
@@ -64,7 +66,30 @@ pub const KEYS: [Key; 28] = [
         help: "AppView that app.bsky requests are proxied to, such as https://api.bsky.app",
     },
     Key { name: "pds.appview_did", default: "", help: "DID of the AppView; defaults to did:web: followed by its host" },
-    Key { name: "pds.plc_url", default: "https://plc.directory", help: "Directory that resolves did:plc services" },
+    Key {
+        name: "pds.plc_url",
+        default: "https://plc.directory",
+        help: "Directory that resolves and stores did:plc documents",
+    },
+    Key {
+        name: "pds.plc_rotation_key_file",
+        default: "",
+        help: "File with the server's did:plc rotation key as 64 hexadecimal digits, then any retired keys, one per \
+               line. Nothing is published to the directory without it",
+    },
+    Key {
+        name: "pds.plc_recovery_key",
+        default: "",
+        help: "did:key of the operator's offline key, which new did:plc documents rank above the server's",
+    },
+    Key {
+        name: "pds.smtp_url_file",
+        default: "",
+        help: "File with the SMTP server's URL, such as smtps://user:password@mail.example.com; without it the \
+               operator prints tokens",
+    },
+    Key { name: "pds.email_from", default: "", help: "Sender of emails; defaults to pds.contact" },
+    Key { name: "pds.report_service", default: "", help: "DID of the moderation service for reports that name none" },
     Key {
         name: "pds.name_servers",
         default: "",
@@ -380,7 +405,41 @@ impl Settings {
         if !self.text("pds.lexicons").is_empty() {
             services.lexicons = lexicons::load(self.text("pds.lexicons").as_ref()).context("pds.lexicons")?;
         }
+        self.pds_identity(&mut services)?;
         Ok(services)
+    }
+
+    /// The text of the file that a setting names, if it is set.
+    fn pds_file(&self, name: &str) -> Result<Option<String>> {
+        let Some(path) = Some(self.text(name)).filter(|path| !path.is_empty()) else { return Ok(None) };
+        let text = std::fs::read(path).and_then(highwater_base::text::decode);
+        text.map(Some).with_context(|| format!("{name} = {path} cannot be read"))
+    }
+
+    fn pds_identity(&self, services: &mut Services) -> Result<()> {
+        let set = |name: &str| Some(self.text(name)).filter(|text| !text.is_empty());
+        if let Some(text) = self.pds_file("pds.plc_rotation_key_file")? {
+            let keys: Option<Vec<_>> = text.split_whitespace().map(rotation_key).collect();
+            services.rotation_keys = keys.filter(|keys| !keys.is_empty()).context(
+                "pds.plc_rotation_key_file must have 64 hexadecimal digits per line, as from `openssl rand -hex 32`",
+            )?;
+        }
+        if let Some(key) = set("pds.plc_recovery_key") {
+            services.recovery_key = Some(PublicKey::parse(key).context("pds.plc_recovery_key")?.did_key());
+        }
+        if let Some(url) = self.pds_file("pds.smtp_url_file")? {
+            let from =
+                set("pds.email_from").or(set("pds.contact")).context("pds.smtp_url_file needs pds.email_from")?;
+            services.mailer = Some(Mailer::new(&url, from).map_err(anyhow::Error::msg).context("pds.smtp_url_file")?);
+        }
+        if let Some(service) = set("pds.report_service") {
+            let (did, id) = service.split_once('#').unwrap_or((service, "atproto_labeler"));
+            if !highwater_repo::syntax::is_did(did) {
+                bail!("pds.report_service = {service:?} is not a DID");
+            }
+            services.report_service = Some(format!("{did}#{id}"));
+        }
+        Ok(())
     }
 
     fn pds_relays(&self) -> Result<Vec<String>> {
@@ -391,6 +450,12 @@ impl Settings {
         };
         texts.map(url).collect()
     }
+}
+
+fn rotation_key(digits: &str) -> Option<SigningKey> {
+    let byte = |index: usize| u8::from_str_radix(digits.get(2 * index..2 * index + 2)?, 16).ok();
+    let secret: Vec<u8> = (0..32).map(byte).collect::<Option<_>>().filter(|_| digits.len() == 64)?;
+    SigningKey::from_secret(Curve::K256, &secret.try_into().ok()?).ok()
 }
 
 /// Whether `text` could be an email address. The part before the last @ is not validated.

@@ -1,6 +1,7 @@
 //! `highwater pds account …`.
 
 use super::arguments::{One, PdsAccountCommand};
+use super::{identity, import};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
@@ -8,7 +9,7 @@ use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_client::Verb;
 use serde_json::{Value, json};
-use std::io::Read as _;
+use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 /// Runs one command.
 pub fn run(command: PdsAccountCommand) -> Result<()> {
@@ -17,6 +18,12 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
             let password = password_stdin.then(read_password).transpose()?;
             create(handle, password, !inactive, &target)
         }
+        PdsAccountCommand::Import(arguments) => import::run(&arguments, &read_password()?),
+        PdsAccountCommand::SetHandle { one, handle } => identity::set_handle(&one, &handle),
+        PdsAccountCommand::RotateKey(one) => identity::rotate_key(&one),
+        PdsAccountCommand::Token { one, purpose } => identity::token(&one, &purpose),
+        PdsAccountCommand::Sessions(one) => identity::sessions(&one),
+        PdsAccountCommand::Revoke { one, session } => identity::revoke(&one, &session),
         PdsAccountCommand::List { target } => list(&target),
         PdsAccountCommand::Show(one) => show(&one),
         PdsAccountCommand::Activate(one) => change(&one, "activate"),
@@ -32,7 +39,14 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
 /// The first line of standard input.
 fn read_password() -> Result<String> {
     let mut input = Vec::new();
-    std::io::stdin().take(64 << 10).read_to_end(&mut input).context("cannot read standard input")?;
+    let mut stdin = std::io::stdin().lock().take(64 << 10);
+    let read = if std::io::stdin().is_terminal() {
+        eprintln!("Password (it is visible as you type):");
+        stdin.read_until(b'\n', &mut input)
+    } else {
+        stdin.read_to_end(&mut input)
+    };
+    read.context("cannot read standard input")?;
     let input = highwater_base::text::decode(input).context("cannot read standard input as UTF-8 text")?;
     let password = input.lines().next().unwrap_or_default();
     if password.is_empty() {
@@ -120,12 +134,12 @@ fn announcement(account: &Value) -> String {
 }
 
 /// The API path of an account.
-fn account_path(account: &str) -> String {
+pub fn account_path(account: &str) -> String {
     format!("/v1/pds/accounts/{}", segment(account.strip_prefix('@').unwrap_or(account)))
 }
 
 /// The API path of an action on an account.
-fn path(account: &str, what: &str) -> String {
+pub fn path(account: &str, what: &str) -> String {
     format!("{}/{what}", account_path(account))
 }
 

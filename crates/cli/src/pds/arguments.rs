@@ -10,6 +10,15 @@ pub enum PdsCommand {
     /// Manage PDS accounts
     #[command(subcommand)]
     Account(PdsAccountCommand),
+    /// Create an invite code, with which a person can sign up or move here
+    Invite {
+        /// How many accounts the code can create
+        #[arg(long, default_value_t = 1)]
+        uses: u64,
+        /// Which server.
+        #[command(flatten)]
+        target: Target,
+    },
     /// Show firehose sequence numbers, subscribers and pending announcements
     Status {
         /// Which server.
@@ -168,6 +177,37 @@ pub enum PdsAccountCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Move a did:plc account here from another PDS. Reads its password from standard input; run it again to resume
+    Import(ImportArguments),
+    /// Change an account's handle. One on another domain must name the account's DID first
+    SetHandle {
+        /// Which account.
+        #[command(flatten)]
+        one: One,
+        /// The new handle, or its first label
+        handle: String,
+    },
+    /// Give a did:plc account a new signing key, and publish it
+    RotateKey(One),
+    /// Print a token that the account's owner would otherwise get by email; it lasts 15 minutes
+    Token {
+        /// Which account.
+        #[command(flatten)]
+        one: One,
+        /// What the token permits
+        #[arg(value_parser = ["confirm-email", "update-email", "reset-password", "delete-account", "plc-operation"])]
+        purpose: String,
+    },
+    /// List an account's OAuth and password sessions
+    Sessions(One),
+    /// End one of an account's sessions
+    Revoke {
+        /// Which account.
+        #[command(flatten)]
+        one: One,
+        /// The session's ID, from `sessions`
+        session: String,
+    },
     /// List accounts with their current and last announced status
     List {
         /// Which server.
@@ -211,6 +251,31 @@ pub enum PdsAccountCommand {
 pub struct One {
     /// DID, handle, or first label of the handle
     pub account: String,
+    /// Which server.
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The arguments of `highwater pds account import`.
+#[derive(Debug, Args)]
+pub struct ImportArguments {
+    /// The account's handle, DID or email address at the old server
+    pub account: String,
+    /// The old server, such as bsky.social
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// The handle here, or its first label. By default a handle on the owner's domain is kept, or else its first label
+    #[arg(long)]
+    pub handle: Option<String>,
+    /// The code that the old server emailed to permit the move
+    #[arg(long, value_name = "CODE")]
+    pub token: Option<String>,
+    /// The code that the old server emailed to permit the login, if it asks for one
+    #[arg(long, value_name = "CODE")]
+    pub login_code: Option<String>,
+    /// Move even if the old server has lost blobs
+    #[arg(long)]
+    pub skip_missing_blobs: bool,
     /// Which server.
     #[command(flatten)]
     pub target: Target,

@@ -4,6 +4,8 @@ mod account;
 pub mod arguments;
 mod backups;
 mod follow;
+mod identity;
+mod import;
 mod restored;
 
 pub use backups::check;
@@ -27,6 +29,7 @@ pub use restored::{Lost, mark as mark_restored};
 pub fn run(command: PdsCommand) -> Result<()> {
     match command {
         PdsCommand::Account(command) => account::run(command),
+        PdsCommand::Invite { uses, target } => identity::invite(uses, &target),
         PdsCommand::Status { target } => status(&target),
         PdsCommand::Announce { resync, force, yes, target } => announce(resync, force, yes, &target),
         PdsCommand::MarkRestored { data, min_rev, min_seq, json } => {

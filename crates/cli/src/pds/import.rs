@@ -1,0 +1,252 @@
+//! `highwater pds account import`: moves a `did:plc` account here from another PDS.
+//!
+//! The command keeps no state. Each step asks the two servers what is left to do, so running it again resumes the move.
+
+mod remote;
+
+use super::arguments::ImportArguments;
+use crate::exit::{self, Status};
+use crate::manage::{Server, text};
+use crate::output;
+use anyhow::{Context as _, Result, bail};
+use highwater_client::Verb;
+use remote::{Rejected, Remote};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io::{IsTerminal as _, Read};
+use std::time::{Duration, Instant};
+
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// The account, logged in at both servers.
+struct Move {
+    old: Remote,
+    new: Remote,
+    did: String,
+    /// The old server's commit that this run has copied.
+    copied: Value,
+    /// Blobs that the old server does not have.
+    lost: BTreeSet<String>,
+}
+
+pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
+    let server = Server::new(&arguments.target)?;
+    let mut old = Remote::new(&arguments.from);
+    let identifier = arguments.account.trim_start_matches('@');
+    let mut login = json!({ "identifier": identifier, "password": password });
+    if let Some(code) = &arguments.login_code {
+        login["authFactorToken"] = code.as_str().into();
+    }
+    let session = old.post("server.createSession", &login).context("cannot log in to the old server")?;
+    old.token = session["accessJwt"].as_str().map(str::to_owned);
+    let did = text(&session["did"]);
+    if !did.starts_with("did:plc:") {
+        return Err(exit::with(Status::Wrong, format!("only a did:plc can move, and this account is {did}")));
+    }
+    let mut new = Remote::new(&text(&server.get("/v1/pds/status")?["public_url"]));
+    if new.get("server.describeServer", &[])?["did"] == old.get("server.describeServer", &[])?["did"] {
+        return Err(exit::with(Status::Wrong, "--from names this server"));
+    }
+    let arrived = match new.post("server.createSession", &json!({ "identifier": did, "password": password })) {
+        Err(error) if rejection(&error).is_some_and(|rejected| rejected.name == "AuthenticationRequired") => {
+            create_account(&server, (&old, &new), &session, arguments.handle.as_deref(), password)?
+        }
+        other => other?,
+    };
+    new.token = arrived["accessJwt"].as_str().map(str::to_owned);
+    let mut moving = Move { old, new, did, copied: Value::Null, lost: BTreeSet::new() };
+    moving.run(arguments).context("the move is not finished; run the same command again to resume it")?;
+    let status = moving.status()?;
+    if arguments.target.json {
+        let (records, blobs) = (&status["indexedRecords"], &status["importedBlobs"]);
+        output::json(
+            &json!({ "did": moving.did, "handle": arrived["handle"], "records": records, "blobs": blobs, "missing_blobs": moving.lost }),
+        )?;
+    } else {
+        let (handle, records, blobs) = (text(&arrived["handle"]), &status["indexedRecords"], &status["importedBlobs"]);
+        println!("{handle} ({}) is active here, with {records} records and {blobs} blobs", moving.did);
+    }
+    if moving.lost.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, moving.lost_blobs())) }
+}
+
+fn rejection(error: &anyhow::Error) -> Option<&Rejected> {
+    error.downcast_ref()
+}
+
+fn create_account(
+    server: &Server,
+    (old, new): (&Remote, &Remote),
+    session: &Value,
+    handle: Option<&str>,
+    password: &str,
+) -> Result<Value> {
+    let (here, there) = (new.get("server.describeServer", &[])?, old.get("server.describeServer", &[])?);
+    // A handle under the old server's domain stays behind. One on the owner's domain moves along.
+    let current = text(&session["handle"]);
+    let mut domains = there["availableUserDomains"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let handle = handle.or_else(|| domains.find_map(|domain| current.strip_suffix(domain))).unwrap_or(&current);
+    let handle = if handle.contains('.') {
+        handle.to_owned()
+    } else {
+        format!("{handle}{}", text(&here["availableUserDomains"][0]))
+    };
+    eprintln!("creating the account {handle}");
+    let query = [("aud", here["did"].as_str().unwrap_or_default()), ("lxm", "com.atproto.server.createAccount")];
+    let token = old.get("server.getServiceAuth", &query)?["token"].as_str().map(str::to_owned);
+    let invite = server.change(Verb::Post, "/v1/pds/invites", &json!({}))?;
+    let account = json!({ "did": session["did"], "handle": handle, "email": session["email"], "password": password, "inviteCode": invite["code"] });
+    let mut as_mover = new.clone();
+    as_mover.token = token;
+    as_mover
+        .post("server.createAccount", &account)
+        .context("cannot create the account; --handle chooses another handle")
+}
+
+impl Move {
+    fn status(&self) -> Result<Value> {
+        self.new.get("server.checkAccountStatus", &[])
+    }
+
+    fn run(&mut self, arguments: &ImportArguments) -> Result<()> {
+        let status = self.status()?;
+        if status["activated"] == true && status["validDid"] == true {
+            return Ok(());
+        }
+        if status["activated"] == true {
+            // It moved away earlier without being deactivated here.
+            self.new.post("server.deactivateAccount", &json!({}))?;
+        }
+        self.copy(arguments.skip_missing_blobs)?;
+        if status["validDid"] != true {
+            self.switch_identity(arguments.token.as_deref())?;
+        }
+        eprintln!("deactivating the old account");
+        self.old.post("server.deactivateAccount", &json!({}))?;
+        // The old account accepted writes until now.
+        self.copy(arguments.skip_missing_blobs)?;
+        eprintln!("activating the account");
+        self.new.post("server.activateAccount", &Value::Null).map(drop)
+    }
+
+    fn copy(&mut self, skip_missing_blobs: bool) -> Result<()> {
+        let commit = self.old.get("server.checkAccountStatus", &[])?["repoCommit"].clone();
+        if commit.is_null() || commit != self.copied {
+            eprintln!("copying the repository");
+            let open = || {
+                let archive = self.old.download("sync.getRepo", &[("did", &self.did)])?.into_body().into_reader();
+                Ok((
+                    "application/vnd.ipld.car".to_owned(),
+                    Counting { inner: archive, bytes: 0, reported: Instant::now() },
+                ))
+            };
+            self.new.upload("repo.importRepo", open)?;
+            self.copied = commit;
+        }
+        self.copy_blobs()?;
+        if !self.lost.is_empty() && !skip_missing_blobs {
+            bail!("{}; pass --skip-missing-blobs to move without them", self.lost_blobs());
+        }
+        eprintln!("copying the preferences");
+        let preferences = self.old.get("app.bsky.actor.getPreferences", &[])?;
+        self.new.post("app.bsky.actor.putPreferences", &preferences).map(drop)
+    }
+
+    fn lost_blobs(&self) -> String {
+        format!(
+            "the old server lacks {} blobs, starting with {}",
+            self.lost.len(),
+            self.lost.first().map_or("", String::as_str)
+        )
+    }
+
+    fn copy_blobs(&mut self) -> Result<()> {
+        let status = self.status()?;
+        let (total, mut done) = (&status["expectedBlobs"], status["importedBlobs"].as_u64().unwrap_or(0));
+        let (mut cursor, mut reported) = (String::new(), Instant::now());
+        eprintln!("copying blobs: {done} of {total}");
+        self.lost.clear();
+        loop {
+            let page = self.new.get("repo.listMissingBlobs", &[("cursor", &cursor)])?;
+            for blob in page["blobs"].as_array().into_iter().flatten() {
+                let cid = text(&blob["cid"]);
+                if self.copy_blob(&cid).with_context(|| format!("cannot copy the blob {cid}"))? {
+                    done += 1;
+                } else {
+                    self.lost.insert(cid);
+                }
+                if reported.elapsed() > REPORT_EVERY {
+                    eprintln!("copying blobs: {done} of {total}");
+                    reported = Instant::now();
+                }
+            }
+            let Some(next) = page["cursor"].as_str() else { return Ok(()) };
+            next.clone_into(&mut cursor);
+        }
+    }
+
+    /// Returns whether the old server has the blob.
+    fn copy_blob(&self, cid: &str) -> Result<bool> {
+        let mut is_absent = false;
+        let open = || {
+            let response = self.old.download("sync.getBlob", &[("did", &self.did), ("cid", cid)]);
+            let is_not_found = |rejected: &Rejected| {
+                rejected.status == 404 || ["BlobNotFound", "InvalidRequest"].contains(&rejected.name.as_str())
+            };
+            is_absent = response.as_ref().err().and_then(rejection).is_some_and(is_not_found);
+            let body = response?.into_body();
+            Ok((body.mime_type().unwrap_or("application/octet-stream").to_owned(), body.into_reader()))
+        };
+        match self.new.upload("repo.uploadBlob", open) {
+            Ok(uploaded) => Ok(uploaded["blob"]["ref"]["$link"] == cid),
+            Err(_) if is_absent => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Has the old server sign an operation that names this one, and publishes it.
+    fn switch_identity(&self, token: Option<&str>) -> Result<()> {
+        let token = match token {
+            Some(token) => token.to_owned(),
+            None => self.ask_for_token()?,
+        };
+        eprintln!("updating the DID document");
+        let mut wanted = self.new.get("identity.getRecommendedDidCredentials", &[])?;
+        wanted["token"] = token.trim().into();
+        let signed = self.old.post("identity.signPlcOperation", &wanted);
+        let signed = signed.context("the old server did not sign; omit --token to have it send a new one")?;
+        self.new.post("identity.submitPlcOperation", &signed).map(drop)
+    }
+
+    fn ask_for_token(&self) -> Result<String> {
+        self.old.post("identity.requestPlcOperationSignature", &Value::Null)?;
+        if !std::io::stdin().is_terminal() {
+            return Err(exit::with(
+                Status::Later,
+                "the data is copied, and the old server has emailed a code: add --token CODE",
+            ));
+        }
+        eprintln!("The data is copied, and the old server has emailed a code. Enter it to move the account:");
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        Ok(line)
+    }
+}
+
+/// Reports how much of a repository has passed. Its size is not known in advance.
+struct Counting<R> {
+    inner: R,
+    bytes: u64,
+    reported: Instant,
+}
+
+impl<R: Read> Read for Counting<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.bytes += count as u64;
+        if self.reported.elapsed() > REPORT_EVERY {
+            eprintln!("copying the repository: {}", output::bytes(self.bytes));
+            self.reported = Instant::now();
+        }
+        Ok(count)
+    }
+}

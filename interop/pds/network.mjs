@@ -123,6 +123,7 @@ export class Network {
   #directory(url, request, body) {
     const [, did, part] = decodeURIComponent(url.pathname).split("/")
     if (request.method === "POST") {
+      this.documents.set(`${did}/log`, JSON.parse(body))
       this.documents.set(did, plcDocument(did, JSON.parse(body))).set(`${did}/data`, { did, ...JSON.parse(body) })
     }
     const document = this.documents.get(part ? `${did}/${part}` : did)

@@ -174,6 +174,43 @@ async function proxying(c) {
   }
 }
 
+async function identity(c) {
+  const { did, admin } = c
+  const wrong = "AAAAA-AAAAA"
+  const { code } = await c.post("createInviteCode", "server.createInviteCode", { useCount: 1, forAccount: did }, admin)
+  await c.post("createInviteCodes", "server.createInviteCodes", { useCount: 1, codeCount: 2 }, admin)
+  await c.get("getInviteCodes", "admin.getInviteCodes", {}, admin)
+  await c.get("getAccountInviteCodes", "server.getAccountInviteCodes", { createAvailable: false })
+  await c.post("disableInviteCodes", "admin.disableInviteCodes", { codes: [code] }, admin)
+  await c.get("checkSignupQueue", "temp.checkSignupQueue")
+  await c.get("getRecommendedDidCredentials", "identity.getRecommendedDidCredentials")
+  await c.get("checkAccountStatus", "server.checkAccountStatus")
+  const domain = c.login.identifier.slice("alice".length)
+  await c.post("updateHandle, reserved", "identity.updateHandle", { handle: `admin${domain}` })
+  await c.post("updateHandle", "identity.updateHandle", { handle: `alicia${domain}` })
+  await c.post("updateAccountHandle", "admin.updateAccountHandle", { did, handle: c.login.identifier }, admin)
+  for (const method of ["server.requestEmailConfirmation", "server.requestEmailUpdate", "server.requestAccountDelete", "identity.requestPlcOperationSignature"]) {
+    await c.post(method, method, null)
+  }
+  const email = "alice@owner.test"
+  await c.post("confirmEmail, wrong token", "server.confirmEmail", { email, token: wrong })
+  await c.post("updateEmail", "server.updateEmail", { email: "alicia@owner.test" })
+  await c.post("updateAccountEmail", "admin.updateAccountEmail", { account: did, email }, admin)
+  await c.post("requestPasswordReset", "server.requestPasswordReset", { email })
+  await c.post("requestPasswordReset, unknown", "server.requestPasswordReset", { email: "nobody@owner.test" })
+  await c.post("resetPassword, wrong token", "server.resetPassword", { token: wrong, password: "another password" })
+  await c.post("deleteAccount, wrong password", "server.deleteAccount", { did, token: wrong, password: "wrong" })
+  await c.post("deleteAccount, wrong token", "server.deleteAccount", { did, token: wrong, password: c.login.password })
+  await c.post("signPlcOperation, no token", "identity.signPlcOperation", {})
+  await c.post("signPlcOperation, wrong token", "identity.signPlcOperation", { token: wrong })
+  await c.post("submitPlcOperation, invalid", "identity.submitPlcOperation", { operation: {} })
+  const { uri, cid } = await c.create("record to take down", NOTE, {}, { rkey: "hidden" })
+  const subject = { $type: "com.atproto.repo.strongRef", uri, cid }
+  await c.post("record takedown", "admin.updateSubjectStatus", { subject, takedown: { applied: true, ref: "case-8" } }, admin)
+  await c.get("record status", "admin.getSubjectStatus", { uri }, admin)
+  await c.get("record after takedown", "repo.getRecord", { repo: did, collection: NOTE, rkey: "hidden" })
+}
+
 async function takedowns(c) {
   const { did, admin } = c
   const update = (label, change) => c.post(label, "admin.updateSubjectStatus", { subject: { $type: "com.atproto.admin.defs#repoRef", did }, ...change }, admin)
@@ -192,6 +229,6 @@ async function takedowns(c) {
 
 export async function run(url, adminPassword) {
   const client = new Client(url, adminPassword)
-  for (const part of [sessions, records, blobsAndSync, proxying, takedowns]) await part(client)
+  for (const part of [sessions, records, blobsAndSync, proxying, identity, takedowns]) await part(client)
   return client.results
 }

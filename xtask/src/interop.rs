@@ -45,6 +45,18 @@ pub fn sqs() -> Result<()> {
 
 /// Runs one script against `@atproto/pds` and Highwater, and compares the responses.
 pub fn compare_pds() -> Result<()> {
+    install_reference_pds()?;
+    run("node", &[&text(&folder().join("pds/compare.mjs"))?])
+}
+
+/// Runs OAuth clients in Chromium, and moves an account from `@atproto/pds` and back.
+pub fn pds_identity() -> Result<()> {
+    install_reference_pds()?;
+    let tests = text(&folder().join("pds/reference/*.test.mjs"))?;
+    run("node", &["--test", "--test-force-exit", &tests])
+}
+
+fn install_reference_pds() -> Result<()> {
     run("node", &["-e", "process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)"])
         .context("@atproto/pds needs Node.js 22 or later")?;
     let reference = folder().join("pds/reference");
@@ -53,7 +65,7 @@ pub fn compare_pds() -> Result<()> {
     if !reference.join("node_modules/better-sqlite3/build/Release/better_sqlite3.node").exists() {
         run("npm", &["run", "--prefix", &text(&reference.join("node_modules/better-sqlite3"))?, "build-release"])?;
     }
-    run("node", &[&text(&folder().join("pds/compare.mjs"))?])
+    Ok(())
 }
 
 /// Installs the npm and Python packages of the suite and the clients.

@@ -44,6 +44,7 @@ usage: cargo xtask <command>
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
   compare-pds  compare responses with those of @atproto/pds
+  pds-identity  run OAuth clients in Chromium, and move an account from @atproto/pds and back
   sqlite-newest  run the VFS and host tests on the SQLite of the newest apsw, better-sqlite3 and libsqlite3-sys
   semver  compare the Rust API of the library crates with a revision, the latest release by default
   fix     format and apply the lints' suggestions
@@ -96,6 +97,7 @@ fn run() -> Result<()> {
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
+        ["pds-identity"] => process::build().and_then(|()| interop::pds_identity()),
         ["sqlite-newest"] => tools::check(&["build", "tests", "sqlite"]).and_then(|()| sqlite::newest()),
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),

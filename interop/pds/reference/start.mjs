@@ -6,7 +6,7 @@ import { createServer } from "node:http"
 import { PDS } from "@atproto/pds"
 import { APPVIEW } from "../network.mjs"
 
-export async function startReference(network, dataDirectory, adminPassword) {
+export async function startReference(network, dataDirectory, adminPassword, settings = {}) {
   const listener = createServer().listen(0, "127.0.0.1")
   await once(listener, "listening")
   const { port } = listener.address()
@@ -25,6 +25,7 @@ export async function startReference(network, dataDirectory, adminPassword) {
     bskyAppViewUrl: network.appview,
     bskyAppViewDid: APPVIEW,
     crawlers: [network.relay],
+    ...settings,
   })
   // It has no setting for the listen address.
   const listen = pds.app.listen.bind(pds.app)

@@ -1,0 +1,112 @@
+// Measures createRecord with DPoP beside a password session, and the time and memory of imports. Linux only.
+// Usage: node measure.mjs [RECORDS...]
+
+import assert from "node:assert/strict"
+import { createHash, generateKeyPairSync, randomUUID, sign } from "node:crypto"
+import { readFileSync } from "node:fs"
+import { encode } from "@ipld/dag-cbor"
+import { Account, PASSWORD, World } from "./world.mjs"
+
+const NOTE = "com.example.note"
+const WRITES = 3_000
+const CLIENTS = 32
+const world = await World.start(["--pds-rate-limits", "false"])
+const sha256 = (data) => createHash("sha256").update(data).digest()
+const base64 = (value) => Buffer.from(JSON.stringify(value)).toString("base64url")
+
+async function seconds(work) {
+  const begun = Date.now()
+  await work()
+  return (Date.now() - begun) / 1_000
+}
+
+/** Returns a function that makes the headers of one OAuth request. */
+async function oauthHeaders(account) {
+  const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" })
+  const header = base64({ typ: "dpop+jwt", alg: "ES256", jwk: publicKey.export({ format: "jwk" }) })
+  const nonce = (await fetch(`${world.url}/oauth/sessions`)).headers.get("dpop-nonce")
+  const proof = (path, ath) => {
+    const signed = `${header}.${base64({ htm: "POST", htu: world.url + path, iat: Math.floor(Date.now() / 1_000), jti: randomUUID(), nonce, ath })}`
+    return `${signed}.${sign("sha256", Buffer.from(signed), { key: privateKey, dsaEncoding: "ieee-p1363" }).toString("base64url")}`
+  }
+  const [scope, code_verifier, redirect_uri] = ["atproto transition:generic", randomUUID() + randomUUID(), "http://127.0.0.1/"]
+  const client_id = `http://localhost?${new URLSearchParams({ scope })}`
+  const post = (path, fields, headers) => fetch(world.url + path, { method: "POST", redirect: "manual", headers, body: new URLSearchParams({ client_id, redirect_uri, ...fields }) })
+  const challenge = { code_challenge: sha256(code_verifier).toString("base64url"), code_challenge_method: "S256" }
+  const { request_uri } = await (await post("/oauth/par", { response_type: "code", scope, ...challenge })).json()
+  const page = await fetch(`${world.url}/oauth/authorize?${new URLSearchParams({ client_id, request_uri })}`)
+  const fields = { request_uri, csrf: (await page.text()).match(/name="csrf" value="([^"]+)/)[1], decision: "allow", identifier: account.did, password: PASSWORD }
+  const granted = await post("/oauth/authorize", fields, { cookie: page.headers.get("set-cookie").split(";")[0] })
+  const code = new URL(granted.headers.get("location")).searchParams.get("code")
+  const { access_token } = await (await post("/oauth/token", { grant_type: "authorization_code", code, code_verifier }, { dpop: proof("/oauth/token") })).json()
+  return () => ({ authorization: `DPoP ${access_token}`, dpop: proof("/xrpc/com.atproto.repo.createRecord", sha256(access_token).toString("base64url")) })
+}
+
+/** Proofs are signed beforehand, so that the client's signing is not measured. */
+async function writesPerSecond(account, headersOfOne) {
+  const queue = Array.from({ length: WRITES }, () => ({ ...headersOfOne(), "content-type": "application/json" }))
+  const body = JSON.stringify({ repo: account.did, collection: NOTE, record: { text: "hello" } })
+  const client = async () => {
+    while (queue.length > 0) {
+      const response = await fetch(`${world.url}/xrpc/com.atproto.repo.createRecord`, { method: "POST", headers: queue.pop(), body })
+      assert.equal(response.status, 200, await response.text())
+    }
+  }
+  return Math.round(WRITES / (await seconds(() => Promise.all(Array.from({ length: CLIENTS }, client)))))
+}
+
+/** A CAR file of records of about 250 bytes. The tree is built bottom-up, since inserting a million keys takes too long. */
+function repository(did, count) {
+  const sections = []
+  const varint = (n) => (n < 128 ? [n] : [(n & 127) | 128, ...varint(n >> 7)])
+  const put = (value) => {
+    const block = encode(value)
+    const bytes = Buffer.concat([Buffer.from([1, 0x71, 0x12, 32]), sha256(block)])
+    sections.push(Buffer.concat([Buffer.from(varint(36 + block.length)), bytes, block]))
+    const cid = { code: 0x71, version: 1, multihash: {}, bytes }
+    return Object.assign(cid, { asCID: cid })
+  }
+  const node = (leaves, layer) => {
+    const [entries, gaps] = [[], [[]]]
+    for (const leaf of leaves) {
+      if (leaf.layer < layer) {
+        gaps.at(-1).push(leaf)
+      } else {
+        entries.push(leaf)
+        gaps.push([])
+      }
+    }
+    const below = (gap) => (gap.length > 0 ? node(gap, layer - 1) : null)
+    const entry = ({ key, n }, index) => {
+      let p = 0
+      while (index > 0 && entries[index - 1].key[p] === key[p]) p++
+      return { p, k: Buffer.from(key.slice(p)), v: put({ $type: NOTE, text: `${n} `.padEnd(220, "x") }), t: below(gaps[index + 1]) }
+    }
+    return put({ l: below(gaps[0]), e: entries.map(entry) })
+  }
+  const leaves = Array.from({ length: count }, (_, n) => {
+    const key = `${NOTE}/${String(n).padStart(13, "0")}`
+    return { key, n, layer: Math.clz32(sha256(key).readUInt32BE()) >> 1 }
+  })
+  const data = node(leaves, leaves.reduce((top, { layer }) => Math.max(top, layer), 0))
+  const header = encode({ roots: [put({ did, rev: "3kznmn7xqxl22", sig: Buffer.alloc(64), data, prev: null, version: 3 })], version: 1 })
+  return Buffer.concat([Buffer.from(varint(header.length)), header, ...sections.reverse()])
+}
+
+const writer = await world.signUp("writer")
+const kinds = { password: () => ({ authorization: `Bearer ${writer.token}` }), dpop: await oauthHeaders(writer) }
+for (const kind of ["password", "dpop", "dpop", "password"]) {
+  console.log(`createRecord, ${kind}: ${await writesPerSecond(writer, kinds[kind])} per second`)
+}
+for (const count of process.argv.length > 2 ? process.argv.slice(2).map(Number) : [250_000, 1_000_000]) {
+  const { did } = await world.signUp(`mover-${count}`)
+  const archive = repository(did, count)
+  await world.server.end()
+  await world.server.restart()
+  const account = await Account.logIn(world.url, did)
+  await account.post("server.deactivateAccount", {})
+  const took = await seconds(() => account.raw("repo.importRepo", {}, archive, "application/vnd.ipld.car"))
+  const peak = readFileSync(`/proc/${world.server.process.pid}/status`, "utf8").match(/VmHWM:\s*(\d+)/)[1] >> 10
+  console.log(`importRepo, ${count} records in ${archive.length >> 20} MiB: ${took} s, peak memory ${peak} MiB`)
+}
+process.exit(0)

@@ -1,0 +1,135 @@
+// Two published OAuth clients log in through the consent page in Chromium.
+
+import assert from "node:assert/strict"
+import { once } from "node:events"
+import { createServer } from "node:http"
+import { after, test } from "node:test"
+import { MemoryStore, OAuthClient } from "@atcute/oauth-node-client"
+import { NodeOAuthClient, buildAtprotoLoopbackClientMetadata, requestLocalLock } from "@atproto/oauth-client-node"
+import { chromium } from "playwright-core"
+import { PASSWORD, World } from "./world.mjs"
+
+const NOTE = "com.example.note"
+const world = await World.start()
+const alice = await world.signUp("alice")
+// Chromium resolves no name but the test's own.
+const args = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
+const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
+const app = createServer((request, response) => {
+  const link = new URL(request.url, "http://app").searchParams.get("to") ?? ""
+  response.setHeader("content-type", "text/html").end(`<a href="${link}">Log in</a>`)
+})
+await once(app.listen(0, "127.0.0.1").unref(), "listening")
+const site = `http://127.0.0.1:${app.address().port}`
+const redirect_uris = [`${site}/callback`]
+after(() => Promise.all([browser.close(), world.server.finish()]))
+
+/** Follows a link from the app's site, as a person does. Returns the callback's parameters and the page's text. */
+async function consent(url, button = "Allow") {
+  const page = await browser.newPage()
+  await page.goto(`${site}/?${new URLSearchParams({ to: url })}`)
+  await page.click("a")
+  await page.waitForSelector("#client")
+  const shown = await page.innerText("main")
+  if (button === "Allow") await page.fill("[name=password]", PASSWORD)
+  await page.getByRole("button", { name: button }).click()
+  await page.waitForURL(/callback/)
+  const { searchParams } = new URL(page.url())
+  await page.close()
+  return { searchParams, shown }
+}
+
+function store() {
+  const map = new Map()
+  return { get: async (key) => map.get(key), set: async (key, value) => void map.set(key, value), del: async (key) => void map.delete(key) }
+}
+
+function official(scope) {
+  return new NodeOAuthClient({
+    clientMetadata: buildAtprotoLoopbackClientMetadata({ scope, redirect_uris }),
+    stateStore: store(),
+    sessionStore: store(),
+    requestLock: requestLocalLock,
+    allowHttp: true,
+    plcDirectoryUrl: world.network.plc,
+    handleResolver: world.url,
+  })
+}
+
+function write(send, collection = NOTE) {
+  const body = JSON.stringify({ repo: alice.did, collection, record: { text: "hello" } })
+  return send("/xrpc/com.atproto.repo.createRecord", { method: "POST", headers: { "content-type": "application/json" }, body })
+}
+
+async function sessions() {
+  return (await world.cli(["account", "sessions", "alice"])).json.sessions.filter(({ kind }) => kind === "oauth")
+}
+
+test("@atproto/oauth-client-node logs in, writes, refreshes across a kill and revokes", async () => {
+  const client = official(`atproto repo:${NOTE}`)
+  const { searchParams, shown } = await consent(await client.authorize(alice.handle))
+  assert.match(shown, /Records of com.example.note/)
+  const { session } = await client.callback(searchParams)
+  const send = session.fetchHandler.bind(session)
+  assert.deepEqual([(await write(send)).status, (await write(send, "com.example.other")).status], [200, 403])
+  await world.server.end("SIGKILL")
+  await world.server.restart()
+  assert.equal((await write(send)).status, 200)
+  await session.getTokenInfo(true)
+  assert.equal((await write(send)).status, 200)
+  assert.equal((await sessions()).length, 1)
+  await session.signOut()
+  assert.deepEqual(await sessions(), [])
+})
+
+test("@atcute/oauth-node-client logs in, writes, refreshes and revokes", async () => {
+  const client = new OAuthClient({
+    metadata: { redirect_uris, scope: "atproto transition:generic" },
+    actorResolver: { resolve: async () => ({ did: alice.did, handle: alice.handle, pds: (await world.document(alice.did)).services.atproto_pds.endpoint }) },
+    stores: { sessions: new MemoryStore(), states: new MemoryStore() },
+  })
+  // Its resolvers have a setting for loopback servers, which the client does not pass on.
+  client.resolver.protectedResourceResolver.allowHttp = true
+  client.resolver.authorizationServerResolver.allowHttp = true
+  const { url } = await client.authorize({ target: { type: "account", identifier: alice.did } })
+  const { session } = await client.callback((await consent(url)).searchParams)
+  assert.equal((await write(session.handle.bind(session))).status, 200)
+  const refreshed = await client.restore(alice.did, { refresh: true })
+  assert.equal((await write(refreshed.handle.bind(refreshed))).status, 200)
+  await client.revoke(alice.did)
+  assert.deepEqual(await sessions(), [])
+})
+
+test("a denial reaches the client", async () => {
+  const client = official("atproto")
+  const { searchParams } = await consent(await client.authorize(alice.handle), "Deny")
+  await assert.rejects(client.callback(searchParams), (error) => error.params.get("error") === "access_denied")
+})
+
+test("a permission set is resolved, and the owner and the operator revoke sessions", async () => {
+  const id = "com.example.authNotes"
+  const permissions = [NOTE, "org.other.note"].map((name) => ({ type: "permission", resource: "repo", collection: [name] }))
+  const record = { lexicon: 1, id, defs: { main: { type: "permission-set", permissions } } }
+  await alice.post("repo.putRecord", { repo: alice.did, collection: "com.atproto.lexicon.schema", rkey: id, record })
+  world.network.txt.set("_lexicon.example.com", `did=${alice.did}`)
+  const revocations = [
+    async () => world.cli(["account", "revoke", "alice", (await sessions())[0].id]),
+    async () => {
+      const page = await browser.newPage()
+      await page.goto(`${world.url}/oauth/sessions`)
+      await page.fill("[name=identifier]", "alice@owner.test")
+      await page.fill("[name=password]", PASSWORD)
+      await page.click("button")
+      await page.locator("li", { hasText: id }).getByRole("button").click()
+      await page.locator("li", { hasText: id }).waitFor({ state: "detached" })
+    },
+  ]
+  for (const revoke of revocations) {
+    const client = official(`atproto include:${id}`)
+    const { session } = await client.callback((await consent(await client.authorize(alice.did))).searchParams)
+    const send = session.fetchHandler.bind(session)
+    assert.deepEqual([(await write(send)).status, (await write(send, "org.other.note")).status], [200, 403])
+    await revoke()
+    assert.equal((await write(send)).status, 401)
+  }
+})

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict"
 import { after, test } from "node:test"
+import { Secp256k1Keypair } from "@atproto/crypto"
 import { verifyRepoCar } from "@atproto/repo"
 import { startReference } from "./start.mjs"
 import { Account, PASSWORD, World } from "./world.mjs"
@@ -55,8 +56,8 @@ test("emailed codes confirm an address, reset a password and delete an account",
 
 test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at each step, and back`, async () => {
   const from = await startReference(world.network, world.folder, "admin", { emailSmtpUrl: world.smtp, emailFromAddress: "old@owner.test", crawlers: [] })
-  const email = "alice@owner.test"
-  const old = new Account(from, await new Account(from).post("server.createAccount", { handle: "alice.test", email, password: PASSWORD }))
+  const [email, recoveryKey] = ["alice@owner.test", (await Secp256k1Keypair.create()).did()]
+  const old = new Account(from, await new Account(from).post("server.createAccount", { handle: "alice.test", email, password: PASSWORD, recoveryKey }))
   const [blobs, files] = [new Map(), []]
   for (let n = 0; n < BLOBS; n++) {
     const content = `blob ${n} `.repeat(500)
@@ -96,6 +97,7 @@ test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at ea
   const here = await Account.logIn(world.url, email)
   assert.deepEqual(await verifiedRecords(here), expected)
   await assertBlobs(here, blobs)
+  assert.equal((await world.document(here.did)).rotationKeys[0], recoveryKey)
   assert.deepEqual((await here.get("app.bsky.actor.getPreferences")).preferences, preferences)
   assert.equal((await old.get("server.checkAccountStatus")).activated, false)
   assert.equal((await world.cli(["backup", `${world.folder}/backup`])).status, 0)

@@ -91,7 +91,10 @@ async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
         update.key = publish_key(context, &row, &current).await?;
         is_ours = update.key.is_some() || current.document.key() == Some(&row.key.public);
         let is_free = |handle: &Handle| *handle != row.handle && context.host.check_handle(handle).is_ok();
-        update.handle = current.document.handle().filter(is_free);
+        // The owner's own rotation key can put any handle in the document.
+        if let Some(handle) = current.document.handle().filter(is_free) {
+            update.handle = allowed_handle(context, handle.as_str(), Some(did)).await.ok();
+        }
     }
     if genesis.is_some() || restored.is_some() {
         update.deactivated = Some(!is_ours || restored.is_some_and(|before| before != WAS_ACTIVE));

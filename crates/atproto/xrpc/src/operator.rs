@@ -59,6 +59,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts", only("GET, POST", get(accounts::list).post(accounts::create)))
         .route("/v1/pds/accounts/{account}", only("GET", get(accounts::one)))
         .route("/v1/pds/accounts/{account}/{what}", only("POST", post(accounts::change)))
+        .route("/v1/pds/accounts/{account}/document", only("GET", get(identity::document)))
         .route("/v1/pds/accounts/{account}/handle", only("POST", post(identity::handle)))
         .route("/v1/pds/accounts/{account}/revoke", only("POST", post(identity::revoke)))
         .route("/v1/pds/accounts/{account}/rotate-key", only("POST", post(identity::rotate_key)))

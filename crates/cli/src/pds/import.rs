@@ -6,7 +6,7 @@ mod remote;
 
 use super::arguments::ImportArguments;
 use crate::exit::{self, Status};
-use crate::manage::{Server, text};
+use crate::manage::{Server, segment, text};
 use crate::output;
 use anyhow::{Context as _, Result, bail};
 use highwater_client::Verb;
@@ -20,6 +20,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// The account, logged in at both servers.
 struct Move {
+    server: Server,
     old: Remote,
     new: Remote,
     did: String,
@@ -54,7 +55,7 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
         other => other?,
     };
     new.token = arrived["accessJwt"].as_str().map(str::to_owned);
-    let mut moving = Move { old, new, did, copied: Value::Null, lost: BTreeSet::new() };
+    let mut moving = Move { server, old, new, did, copied: Value::Null, lost: BTreeSet::new() };
     moving.run(arguments).context("the move is not finished; run the same command again to resume it")?;
     let status = moving.status()?;
     if arguments.target.json {
@@ -210,7 +211,9 @@ impl Move {
             None => self.ask_for_token()?,
         };
         eprintln!("updating the DID document");
-        let mut wanted = self.new.get("identity.getRecommendedDidCredentials", &[])?;
+        let current = self.server.get(&format!("/v1/pds/accounts/{}/document", segment(&self.did)))?;
+        let old = self.old.get("identity.getRecommendedDidCredentials", &[])?;
+        let mut wanted = moved_document(&current, &old, self.new.get("identity.getRecommendedDidCredentials", &[])?);
         wanted["token"] = token.trim().into();
         let signed = self.old.post("identity.signPlcOperation", &wanted);
         let signed = signed.context("the old server did not sign; omit --token to have it send a new one")?;
@@ -232,6 +235,27 @@ impl Move {
     }
 }
 
+/// The document that the new server recommends, plus everything in the current one that is not the old server's: the
+/// owner's rotation keys, other aliases, and services such as a labeler.
+fn moved_document(current: &Value, old: &Value, mut new: Value) -> Value {
+    let list = |document: &Value, name: &str| document[name].as_array().cloned().unwrap_or_default();
+    let servers = [list(old, "rotationKeys"), list(&new, "rotationKeys")];
+    let owners = list(current, "rotationKeys").into_iter().filter(|key| !servers.iter().any(|keys| keys.contains(key)));
+    new["rotationKeys"] = owners.chain(servers[1].clone()).collect();
+    let is_handle = |name: &Value| name.as_str().is_some_and(|name| name.starts_with("at://"));
+    let aliases = list(current, "alsoKnownAs").into_iter().filter(|name| !is_handle(name));
+    let names: Value = list(&new, "alsoKnownAs").into_iter().chain(aliases).collect();
+    new["alsoKnownAs"] = names;
+    for field in ["services", "verificationMethods"] {
+        for (name, value) in current[field].as_object().into_iter().flatten() {
+            if new[field][name].is_null() {
+                new[field][name] = value.clone();
+            }
+        }
+    }
+    new
+}
+
 /// Reports how much of a repository has passed. Its size is not known in advance.
 struct Counting<R> {
     inner: R,
@@ -248,5 +272,21 @@ impl<R: Read> Read for Counting<R> {
             self.reported = Instant::now();
         }
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn move_keeps_what_is_not_the_old_servers() {
+        let document = |keys: &[&str], names: &[&str], entries: Value| json!({ "rotationKeys": keys, "alsoKnownAs": names, "services": entries, "verificationMethods": entries });
+        let current =
+            document(&["own", "old"], &["at://old", "https://site"], json!({ "pds": "old", "labeler": "own" }));
+        let old = document(&["old"], &["at://old"], json!({ "pds": "old" }));
+        let new = document(&["new"], &["at://new"], json!({ "pds": "new" }));
+        let moved = document(&["own", "new"], &["at://new", "https://site"], json!({ "pds": "new", "labeler": "own" }));
+        assert_eq!(moved_document(&current, &old, new), moved);
     }
 }

@@ -4,7 +4,7 @@ use super::accounts::{find, row};
 use super::{Operator, Outcome, json_response, read};
 use crate::oauth::sessions;
 use crate::tokens::{self, Purpose};
-use crate::{directory, invites};
+use crate::{directory, invites, plc};
 use axum::body::Body;
 use axum::extract::{Path, State};
 use serde::Deserialize;
@@ -89,4 +89,11 @@ pub(super) async fn revoke(
     let Input { session } = read(body).await?;
     sessions::revoke(&context, find(&context.host, &name)?, &session).await?;
     Ok(json_response(&json!({ "revoked": session })))
+}
+
+/// `GET /v1/pds/accounts/{account}/document`: what the PLC directory has now.
+pub(super) async fn document(State(Operator { context, .. }): State<Operator>, Path(name): Path<String>) -> Outcome {
+    let row = context.account(find(&context.host, &name)?)?;
+    let current = plc::current(&context.services, row.did.as_str()).await?;
+    Ok(json_response(&json!(current.document)))
 }

@@ -131,7 +131,8 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         // The DID proved control, and is hosted elsewhere: it gets its old account back, deactivated.
         row.may_have_sessions()?;
         private.push((EMAIL_CONFIRMED.to_owned(), bytes::Bytes::new()));
-        let update = Update { handle: Some(handle), deactivated: Some(true), private, key: None };
+        let deactivated = (!row.standing.deactivated).then_some(true);
+        let update = Update { handle: Some(handle), deactivated, private, key: None };
         context.host.update_identity(row.id, update)?;
         let mut facts = vec![Fact::Credentials(row.id, Change::Password(password_hash))];
         facts.extend(invite.map(Fact::ServerValue));

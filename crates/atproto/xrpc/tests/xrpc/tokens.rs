@@ -18,9 +18,11 @@ fn missing_or_foreign_token_is_rejected() {
     let method = "com.atproto.server.getSession";
     let missing = refused(401, "AuthMissing");
     assert_eq!(home.send(method, &[], None).refused(), missing);
-    for value in ["", "Bearer", "Basic YTpi", &session.access, &format!("DPoP {}", session.access)] {
+    for value in ["", "Bearer", "Basic YTpi", &session.access] {
         assert_eq!(home.send(method, &[("authorization", value)], None).refused(), missing, "{value:.10}");
     }
+    let as_oauth = format!("DPoP {}", session.access);
+    assert_eq!(home.send(method, &[("authorization", &as_oauth)], None).refused(), refused(401, "invalid_token"));
     let (header, rest) = session.access.split_once('.').expect("three parts");
     let (payload, signature) = rest.split_once('.').expect("three parts");
     let none = "eyJ0eXAiOiJhdCtqd3QiLCJhbGciOiJub25lIn0";

@@ -61,11 +61,17 @@ impl<'a> Additions<'a> {
     fn has_new_key(&mut self, queue: &Queue, index: usize, item: &Item, now: u64) -> Result<bool, Error> {
         let settings = &queue.stored.settings;
         let Some((key, body)) = dedup_hashes(settings, item) else { return Ok(true) };
+        // An outbox cannot correct a committed message, so rejecting its key would hold up all later ones.
+        let is_from_outbox = item.origin.is_some();
+        if settings.dedup_window_seconds == 0 && is_from_outbox {
+            return Ok(true);
+        }
         if settings.dedup_window_seconds == 0 {
             return Err(Error::Item(index, ItemError::NoDedupWindow));
         }
         let earlier_body = queue.recent_key(&key, now).map(|earlier| &earlier.body).or(self.keys.get(&key));
         match earlier_body {
+            Some(earlier) if *earlier != body && is_from_outbox => Ok(true),
             // SQS compares only the key.
             Some(earlier) if *earlier != body && item.sqs.is_none() => {
                 Err(Error::Item(index, ItemError::DedupKeyMismatch))
@@ -121,6 +127,7 @@ impl Machine {
 
     /// Returns the message's ID, and whether it is a duplicate.
     fn send_one(&mut self, number: u64, mut item: Item, from_end: u32) -> (u64, bool) {
+        let is_from_outbox = item.origin.is_some();
         if let Some(origin) = item.origin.take() {
             let watermarks = &mut self.edit(number).stored.watermarks;
             let is_repeat = |watermark: &Sequence| {
@@ -134,9 +141,16 @@ impl Machine {
         }
         let now = self.meta.time;
         let queue = &self.queues[&number];
-        let dedup = dedup_hashes(&queue.stored.settings, &item);
-        if let Some(earlier) = dedup.and_then(|(key, _)| queue.recent_key(&key, now)) {
-            return (earlier.id, true);
+        let settings = &queue.stored.settings;
+        let mut dedup = dedup_hashes(settings, &item).filter(|_| settings.dedup_window_seconds > 0);
+        if let Some((key, body)) = dedup
+            && let Some(earlier) = queue.recent_key(&key, now)
+        {
+            if earlier.body == body || !is_from_outbox {
+                return (earlier.id, true);
+            }
+            // The key stays with the earlier body.
+            dedup = None;
         }
         let id = self.store(number, item, from_end);
         if let Some((key, body)) = dedup {

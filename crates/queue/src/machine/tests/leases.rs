@@ -171,6 +171,21 @@ fn watermark_drops_repeats_for_ever() {
 }
 
 #[test]
+fn key_never_holds_up_an_outbox() {
+    let row = |id, body| {
+        let mut message = keyed("k", body);
+        message.content.origin = Some(Box::new(Origin { source: "a".into(), sequence: (7, id) }));
+        message
+    };
+    let mut spool = Spool::new(Settings::default());
+    assert_eq!(spool.send(&[row(1, "a"), row(2, "a")]), Ok(Response::Sent(vec![(1, false), (2, false)])));
+
+    let mut spool = Spool::new(Settings { dedup_window_seconds: 60, ..Settings::default() });
+    let sent = spool.send(&[row(1, "a"), row(2, "b"), row(3, "a")]);
+    assert_eq!(sent, Ok(Response::Sent(vec![(1, false), (2, false), (1, true)])));
+}
+
+#[test]
 fn sqs_receive_takes_a_run_and_blocks_its_group() {
     let mut spool = Spool::new(Settings { ordered: true, ..Settings::default() });
     spool.send(&["a", "b", "a", "a"].map(grouped)).expect("sent");

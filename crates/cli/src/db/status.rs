@@ -84,7 +84,8 @@ fn outbox_rows(outbox: &Value) -> Vec<(&'static str, String)> {
     }
     for queue in queues.iter().filter(|queue| queue["condition"].is_string()) {
         let cause = format!("{}: {}", text(&queue["condition"]), text(&queue["last_error"]));
-        rows.push(("outbox held", format!("{}: {} ({cause})", text(&queue["queue"]), pending(queue))));
+        let held = format!("{}: {}, from row {}", text(&queue["queue"]), pending(queue), queue["oldest_id"]);
+        rows.push(("outbox held", format!("{held} ({cause})")));
     }
     rows
 }

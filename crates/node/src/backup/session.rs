@@ -10,6 +10,7 @@ use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
 use crate::data_dir::cluster_file;
 use crate::handle::Handle;
+use crate::shard::Export;
 use crate::threads::Shared;
 use crate::threads::backups::{Part, Session};
 use bytes::Bytes;
@@ -24,6 +25,13 @@ use std::time::Duration;
 
 /// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
+
+/// The checkpoints of a backup, by group.
+#[derive(Default)]
+struct Checkpoints {
+    pins: BTreeMap<String, Box<dyn Export>>,
+    absent: Vec<AbsentGroup>,
+}
 
 impl Handle {
     /// Sets where backups get their PDS files. Only the first call has an effect.
@@ -43,44 +51,13 @@ impl Handle {
         }
         let began_ms = shared.clock.wall().0;
         let groups = self.groups();
-        let mut pins = BTreeMap::new();
-        let mut absent = Vec::new();
-        // Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
-        let mut remaining = Vec::from_iter(PartitionId::permanent(groups).rev());
-        let mut spools = Vec::new();
-        let active =
-            || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| PartitionId::Spool(spool)));
-        let mut listed = Arc::clone(&self.routes().topology.spools.queues);
-        // A queue that changes spools between their checkpoints could be in neither, so they are all taken again.
-        while let Some(id) = remaining.pop().or_else(|| self.queue_moved_since(&listed).then_some(PartitionId::Control))
-        {
-            if id == PartitionId::Control {
-                spools = active();
-                listed = Arc::clone(&self.routes().topology.spools.queues);
-                pins.retain(|name: &String, _| PartitionId::from_name(name).is_some_and(PartitionId::is_streams));
-            }
-            let number = self.number_of(id);
-            let group = id.owner();
-            match self.export(number).await {
-                Ok(_) if id == PartitionId::Control && spools != active() => remaining.push(id),
-                Ok(pin) => {
-                    pins.insert(group.to_string(), pin);
-                    remaining.append(&mut spools);
-                }
-                Err(why @ Unavailable::NoLeader { .. }) if except_damaged && id.is_spool() => {
-                    absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
-                }
-                Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
-                    let why = self.describe_corruption(number, &why);
-                    tracing::warn!(event = "backup_without_group", %group, why, "backup skipped a corrupt group");
-                    absent.push(AbsentGroup { group: group.to_string(), why });
-                }
-                Err(why) => return Err(BackupError::Group { group, why }),
-            }
+        // Spools come before streams, so that every job and ack in the backup has its database commit there too.
+        let mut checkpoints = self.pin_control_and_spools(except_damaged).await?;
+        for group in 0..groups {
+            self.pin_partition(PartitionId::Streams(group), except_damaged, &mut checkpoints).await?;
         }
-        absent.retain(|absent| !pins.contains_key(&absent.group));
+        let Checkpoints { pins, mut absent } = checkpoints;
         absent.sort_by(|a, b| a.group.cmp(&b.group));
-        absent.dedup_by(|a, b| a.group == b.group);
         let cluster = read_cluster(&shared)?;
         let session = Session { cluster, pins, pds: OnceLock::new(), used_at: Mutex::new(shared.clock.monotonic()) };
         let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
@@ -100,6 +77,52 @@ impl Handle {
         shared.backups.all().insert(id, Arc::new(session));
         self.watch_backups();
         Ok(plan)
+    }
+
+    /// Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
+    async fn pin_control_and_spools(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
+        let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
+        loop {
+            let mut checkpoints = Checkpoints::default();
+            let spools = active();
+            let listed = Arc::clone(&self.routes().topology.spools.queues);
+            self.pin_partition(PartitionId::Control, except_damaged, &mut checkpoints).await?;
+            if spools != active() {
+                continue;
+            }
+            for spool in spools {
+                self.pin_partition(PartitionId::Spool(spool), except_damaged, &mut checkpoints).await?;
+            }
+            // A queue that changed spools between their checkpoints could be in neither.
+            if !self.queue_moved_since(&listed) {
+                return Ok(checkpoints);
+            }
+        }
+    }
+
+    async fn pin_partition(
+        &self,
+        id: PartitionId,
+        except_damaged: bool,
+        into: &mut Checkpoints,
+    ) -> Result<(), BackupError> {
+        let number = self.number_of(id);
+        let group = id.owner();
+        match self.export(number).await {
+            Ok(pin) => {
+                into.pins.insert(group.to_string(), pin);
+            }
+            Err(why @ Unavailable::NoLeader { .. }) if except_damaged && id.is_spool() => {
+                into.absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
+            }
+            Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
+                let why = self.describe_corruption(number, &why);
+                tracing::warn!(event = "backup_without_group", %group, why, "backup skipped a corrupt group");
+                into.absent.push(AbsentGroup { group: group.to_string(), why });
+            }
+            Err(why) => return Err(BackupError::Group { group, why }),
+        }
+        Ok(())
     }
 
     /// Whether a queue is now listed in another spool. `listed` has each account's queues and their spools.

@@ -21,12 +21,18 @@ pub(super) fn create(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
 /// `highwater_enable_outbox()`. The choice is stored in the database, so that it holds on every machine.
 pub(super) fn enable(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
     let connection = arguments.connection();
-    let stream = main_file(&connection)?.outbox().stream_path().replace('\'', "''");
+    let outbox = main_file(&connection)?.outbox();
+    let stream = outbox.stream_path().replace('\'', "''");
     // The stamp makes the relay look at this commit.
-    let sql = format!(
+    let mut sql = format!(
         "CREATE TABLE IF NOT EXISTS main.highwater_outbox_enabled (stream TEXT PRIMARY KEY, stamp TEXT);
          INSERT OR REPLACE INTO main.highwater_outbox_enabled VALUES ('{stream}', highwater_stamp());"
     );
+    if !table::is_enabled(&connection, outbox.branch_path().as_deref()).map_err(failed)? {
+        // Inherited rows carry the source's identity. Sending some would make its queues drop earlier ones as duplicates.
+        sql += schema::CREATE;
+        sql += "DELETE FROM main.highwater_outbox WHERE substr(stamp, 1, 32) != substr(highwater_stamp(), 1, 32);";
+    }
     atomically(&connection, &sql)
 }
 

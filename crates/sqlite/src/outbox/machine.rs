@@ -17,6 +17,8 @@ const SCAN_ROWS_MAX: usize = 5_000;
 const SCAN_PAUSE_MS: u64 = 100;
 /// With more unacknowledged commits than this, the application is busy and replication keeps its own pace.
 const HURRY_COMMITS_MAX: u64 = 2;
+/// How long sent rows stay. A backup copies queues just before streams, and needs the rows that were sent in between.
+const KEEP_SENT_MS: u64 = 10_000;
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 2_000;
 
@@ -149,6 +151,30 @@ struct Unreplicated {
     commit: u64,
 }
 
+/// Which sent rows are old enough to be deleted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Ages {
+    /// The sent rows up to this ID are old enough.
+    old_id: i64,
+    /// Those up to this ID were sent before `noted_at_ms`.
+    young_id: i64,
+    noted_at_ms: u64,
+}
+
+impl Ages {
+    fn advance(&mut self, last_sent_id: i64, now_ms: u64) {
+        if now_ms.abs_diff(self.noted_at_ms) >= KEEP_SENT_MS {
+            *self = Self { old_id: self.young_id, young_id: last_sent_id, noted_at_ms: now_ms };
+        }
+    }
+
+    /// A row that was held is sent after rows with higher IDs.
+    fn note_sent(&mut self, id: i64) {
+        self.old_id = self.old_id.min(id - 1);
+        self.young_id = self.young_id.min(id - 1);
+    }
+}
+
 /// The relay's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -156,6 +182,8 @@ pub struct Machine {
     confirmed: BTreeMap<String, BTreeMap<String, Sequence>>,
     /// The IDs of the first and the last confirmed row that may still be in the table.
     sent_ids: Option<(i64, i64)>,
+    #[serde(default)]
+    ages: Ages,
     backlogs: BTreeMap<String, Backlog>,
     /// The last row scanned. While the table has it, no ID up to it was reused.
     newest: Option<Row>,
@@ -177,7 +205,7 @@ pub struct Machine {
 impl Machine {
     /// Forgets what it knows of the table. What the queues have confirmed stays true.
     pub fn restart(&mut self) {
-        *self = Self { confirmed: std::mem::take(&mut self.confirmed), ..Self::default() };
+        *self = Self { confirmed: std::mem::take(&mut self.confirmed), ages: self.ages, ..Self::default() };
     }
 
     /// The next action.
@@ -248,6 +276,7 @@ impl Machine {
         }
         if is_complete {
             self.forget_deleted(table)?;
+            self.ages.advance(self.sent_ids.map_or(0, |(_, last)| last), view.now_ms);
             self.scanned_commit = view.changed_commit;
             self.scanned_at_ms = view.now_ms;
         }
@@ -333,6 +362,7 @@ impl Machine {
             let last = sources.entry(row.stamp.source.clone()).or_default();
             *last = row.sequence().max(*last);
             self.note_sent(row.id);
+            self.ages.note_sent(row.id);
         }
         let (Some(backlog), Some(next)) = (self.backlogs.remove(queue), batch.next) else { return };
         let rest = Backlog {
@@ -375,8 +405,11 @@ impl Machine {
     /// The IDs among which sent rows are deleted. The newest row stays, so that the next scan can continue from it.
     #[must_use]
     pub fn prunable_ids(&self) -> Option<RangeInclusive<i64>> {
-        let (first, last) = self.sent_ids?;
-        let ids = first..=last.min(self.newest.as_ref()?.id.saturating_sub(1));
+        let ids = match &self.newest {
+            Some(newest) => self.sent_ids?.0..=self.ages.old_id.min(newest.id - 1),
+            // A process that lives for one commit makes it before the first scan.
+            None => 1..=self.ages.old_id,
+        };
         (!ids.is_empty()).then_some(ids)
     }
 

@@ -68,6 +68,7 @@ pub(crate) fn status(machine: &Machine, now_ms: u64) -> Value {
         json!({
             "queue": name,
             "pending": backlog.rows,
+            "oldest_id": backlog.first.id,
             "oldest_age_ms": age_ms(backlog),
             "condition": cause.map(|cause| &cause.code),
             "last_error": cause.map(|cause| &cause.text),

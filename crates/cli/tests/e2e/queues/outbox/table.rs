@@ -2,12 +2,13 @@
 
 use super::proxy::Link;
 use super::{Shop, column, drained, held, jobs, messages, order, order_many, outbox_until};
-use crate::bed::{Ran, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
+use crate::bed::{Ran, SOON, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
 use crate::content::{SHELL, assert_sound, stock};
 use crate::queues::Api;
 use crate::session::{PYTHON, Session, bound, uri};
 use serde_json::json;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 #[test]
 fn a_job_follows_its_transaction_and_its_savepoint() {
@@ -132,13 +133,13 @@ fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
         session.synced(&shop.file);
         outbox_until(&shop.file, "the other rows to be sent", |outbox| outbox["pending"] == 602);
     }
-    let rows = session.value("SELECT count(*) FROM highwater_outbox WHERE queue = 'jobs'");
-    assert!(rows.as_u64() < Some(1_010), "{rows} rows are left");
     assert_eq!(super::matching_jobs(&shop.api, &shop.url, "jobs").len(), 4_000);
+    order_until_pruned(&shop, &mut session, "queue = 'jobs' AND body != 'later'");
 
     held(&shop.file, "queue_not_found");
     let outbox = held(&shop.file, "queue_full");
     assert_eq!(column(&outbox["queues"], "pending"), [600, 2]);
+    assert_eq!(column(&outbox["queues"], "oldest_id"), [1, 604]);
     assert!(outbox["oldest_age_ms"].is_u64(), "{outbox}");
     let shown = highwater(["db", "status", text(&shop.file)]).ok();
     assert!(shown.contains("deleted: 600 pending, the oldest for") && shown.contains("queue_not_found"), "{shown}");
@@ -151,12 +152,43 @@ fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
     shop.api.call("PATCH queues/small", json!({"maxMessages": 10})).is(200);
     assert_eq!(super::matching_jobs(&shop.api, &shop.url, "deleted").len(), 600);
     shop.assert_matches("small", &["s1", "s2", "s3", "s4", "s5"]);
-    for _ in 0..6 {
-        order(&mut session, "jobs", "later");
-        drained(&mut session, &shop.file);
+    order_until_pruned(&shop, &mut session, "body != 'later'");
+}
+
+/// Sent rows stay for up to 20 s, and then each insert deletes some.
+fn order_until_pruned(shop: &Shop, session: &mut Session, condition: &str) {
+    let started = Instant::now();
+    while session.value(&format!("SELECT count(*) FROM highwater_outbox WHERE {condition}")) != 0 {
+        assert!(started.elapsed() < 4 * SOON, "rows with {condition} are left");
+        order(session, "jobs", "later");
+        session.synced(&shop.file);
+        std::thread::sleep(Duration::from_millis(100));
     }
-    let rows = session.value("SELECT count(*) FROM highwater_outbox");
-    assert!(rows.as_u64() <= Some(3), "{rows} rows are left");
+}
+
+#[test]
+fn a_backup_under_load_has_a_job_for_each_order() {
+    let (shop, mut session) = Shop::start();
+    let backup = shop.folder.path().join("backup");
+    let server_url = format!("http://127.0.0.1:{}", shop.server.port);
+    std::thread::scope(|scope| {
+        let backing_up = scope.spawn(|| highwater(["backup", &server_url, text(&backup)]).ok());
+        for number in (0..).take_while(|_| !backing_up.is_finished()) {
+            order(&mut session, "jobs", &number.to_string());
+            session.synced(&shop.file);
+        }
+    });
+
+    let elsewhere = folder();
+    let mut server = Server::new(elsewhere.path());
+    highwater(["restore", text(&backup), "--data", text(&server.data)]).ok();
+    server.restart();
+    let (url, file) = (server.url("shops/one"), elsewhere.path().join("app.db"));
+    highwater(["db", "restore", &url, text(&file)]).ok();
+    let mut restored = Session::on(&file);
+    order(&mut restored, "jobs", "after the restore");
+    drained(&mut restored, &file);
+    super::matching_jobs(&Api::of(&server), &url, "jobs");
 }
 
 #[test]

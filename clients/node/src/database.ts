@@ -46,7 +46,14 @@ export interface OutboxStatus {
   pending: number;
   oldest_age_ms: number | null;
   last_error: string | null;
-  queues: { queue: string; pending: number; oldest_age_ms: number; condition: string | null; last_error: string | null }[];
+  queues: {
+    queue: string;
+    pending: number;
+    oldest_id: number;
+    oldest_age_ms: number;
+    condition: string | null;
+    last_error: string | null;
+  }[];
 }
 
 export interface Replicated {

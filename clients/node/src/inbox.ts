@@ -12,7 +12,9 @@ import { pause } from "./transport.js";
 /** Longer than the longest delay plus the longest retention of a queue, 14 days each. */
 const MARKER_SECONDS = 30 * 24 * 3600;
 const LOCK_POLL_MS_MAX = 25;
+const LOCK_WARNING_MS = 5000;
 const SQLITE_BUSY = 5;
+const SQLITE_FULL = 13;
 
 // The Python package uses the same table.
 const SCHEMA = `
@@ -24,6 +26,8 @@ const MARK = "INSERT OR IGNORE INTO main.highwater_inbox VALUES (?, ?, max(unixe
 const PRUNE = `DELETE FROM main.highwater_inbox WHERE (queue, message) IN (SELECT queue, message FROM main.highwater_inbox
   WHERE processed_at < min(unixepoch(), unixepoch(?)) - ${MARKER_SECONDS} LIMIT 16)`;
 const HAS_TABLE = "SELECT 1 FROM main.sqlite_schema WHERE name = 'highwater_inbox'";
+const HAS_OUTBOX = "SELECT 1 FROM main.sqlite_schema WHERE name = 'highwater_outbox'";
+const UNSENT = "SELECT 1 FROM main.highwater_outbox WHERE queue = ? AND NOT highwater_sent(id, queue, stamp) LIMIT 1";
 const IS_MARKED = "SELECT 1 FROM main.highwater_inbox WHERE queue = ? AND message = ?";
 
 /** The worker's side of one message. */
@@ -32,6 +36,7 @@ export interface Progress {
   stopping: AbortSignal;
   /** Suspends the timeout, or starts it again. */
   setWaiting(waiting: boolean): void;
+  report(error: Error): void;
 }
 
 export class Inbox {
@@ -46,9 +51,14 @@ export class Inbox {
   /** Calls `handler` unless the message has a marker, commits, and waits for the server. False if it was not begun. */
   async apply(message: Message, handler: () => unknown, progress: Progress): Promise<boolean> {
     progress.setWaiting(true);
+    let warnAt = performance.now() + LOCK_WARNING_MS;
     for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, LOCK_POLL_MS_MAX)) {
       if (progress.cancelled.aborted || progress.stopping.aborted) return false;
       if (await this.commit(message, handler, progress)) break;
+      if (performance.now() > warnAt) {
+        progress.report(new HighwaterError(`busy: message ${message.id} waits for the write lock; is a transaction still open?`));
+        warnAt = Infinity;
+      }
       await pause(pauseMs);
     }
     // A duplicate waits too, because its marker may be only local.
@@ -56,10 +66,16 @@ export class Inbox {
     return true;
   }
 
-  /** The reason, if the database accepts no more writes. */
-  stopped(): HighwaterError | undefined {
+  /** The reason, if `error` came from a database that accepts no more writes. */
+  stopped(error: unknown): HighwaterError | undefined {
     const { state, reason, text } = this.db.status().ownership;
-    return state === "stopped" ? new HighwaterError(`${reason}: ${text}`) : undefined;
+    if (state === "stopped") return new HighwaterError(`${reason}: ${text}`);
+    return hasCode(error, "SQLITE_FULL", SQLITE_FULL) ? new HighwaterError(`full: the inbox cannot be written: ${error}`) : undefined;
+  }
+
+  /** Whether the database has messages that the queue does not have yet. */
+  hasUnsent(): boolean {
+    return Boolean(this.db.prepare(HAS_OUTBOX).get() && this.db.prepare(UNSENT).get(this.queue));
   }
 
   /** False if other code has the write lock, or a standby missed a commit of the previous owner. */
@@ -150,8 +166,13 @@ function identity({ id, sentAt, origin }: Message): string {
 }
 
 function isBusy(error: unknown): boolean {
+  return hasCode(error, "SQLITE_BUSY", SQLITE_BUSY);
+}
+
+/** better-sqlite3 gives SQLite's result code by name, and node:sqlite by number. */
+function hasCode(error: unknown, name: string, number: number): boolean {
   const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
-  return String(code).startsWith("SQLITE_BUSY") || (errcode & 0xff) === SQLITE_BUSY;
+  return String(code).startsWith(name) || (errcode & 0xff) === number;
 }
 
 function isThenable(value: unknown): value is PromiseLike<unknown> {

@@ -46,6 +46,10 @@ function row(queue: string, body: string | Uint8Array, options: SendOptions): un
     // SQLite would store it as NULL.
     if (Number.isNaN(value)) throw new RangeError(`${name} must be a finite number`);
   }
+  for (const [name, value] of Object.entries({ key, group })) {
+    // SQLite would store the number 7 as "7.0".
+    if (typeof (value ?? "") !== "string") throw new TypeError(`${name} must be a string`);
+  }
   const encoded = attributes && JSON.stringify(attributes);
   return [queue, body, key, group, priority, encoded, delaySeconds, ttlSeconds].map((value) => value ?? null);
 }

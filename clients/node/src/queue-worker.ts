@@ -17,6 +17,7 @@ const GRACE_MS = 2000;
 /** How long a stopping worker waits for the server after its last handler has ended. */
 const STOP_MS = 5000;
 const TICK_MS = 100;
+const OUTBOX_WAIT_MS = 30_000;
 /** After the event loop has stalled this long, an extension gets as long before its lease counts as lost. */
 const STALL_MS = 500;
 const SETTINGS_AGE_MS_MAX = 10_000;
@@ -143,8 +144,8 @@ export class QueueWorker {
       if (!this.#inbox) await call();
       else if (!(await this.#inbox.apply(message, call, this.progressOf(job)))) outcome = { message, op: "release" };
     } catch (error) {
-      // A fenced database would fail every message until it is dead.
-      const stopped = this.#inbox?.stopped();
+      // A fenced or full database would fail every message until it is dead.
+      const stopped = this.#inbox?.stopped(error);
       if (stopped) {
         this.fail(stopped);
         this.releaseAll(stopped);
@@ -158,6 +159,7 @@ export class QueueWorker {
     return {
       cancelled: job.controller.signal,
       stopping: this.#stop.signal,
+      report: (error) => this.report(error),
       setWaiting: (waiting) => {
         job.waiting = waiting;
         job.timeoutAt = waiting ? Infinity : performance.now() + (this.options.timeoutSeconds ?? Infinity) * 1000;
@@ -213,6 +215,8 @@ export class QueueWorker {
 
   private async receiveLoop(): Promise<void> {
     const { signal } = this.#stop;
+    let receivedAt = performance.now();
+    let outboxWasEmpty = false;
     while (!signal.aborted) {
       const used = this.#slotsUsed;
       if (used >= this.#concurrency) {
@@ -221,10 +225,22 @@ export class QueueWorker {
       }
       try {
         const received = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
-        if (received > 0 || !this.options.untilEmpty) continue;
-        if (used === 0) return;
-        // Settling a job can make another message ready.
-        if (this.#slotsUsed === used) await Promise.race([this.slotFreed(), pause(TICK_MS)]);
+        if (received > 0 || !this.options.untilEmpty) {
+          receivedAt = performance.now();
+          outboxWasEmpty = false;
+        } else if (used > 0) {
+          // Settling a job can make another message ready.
+          if (this.#slotsUsed === used) await Promise.race([this.slotFreed(), pause(TICK_MS)]);
+        } else if (!this.#inbox || outboxWasEmpty) {
+          return;
+        } else if (!this.#inbox.hasUnsent()) {
+          // The last row may have arrived since the receive.
+          outboxWasEmpty = true;
+        } else if (performance.now() - receivedAt < OUTBOX_WAIT_MS) {
+          await pause(TICK_MS, signal);
+        } else {
+          throw new QueueError("unavailable", "the outbox holds messages for this queue; see the database's status", 0, false);
+        }
       } catch (error) {
         if (!(error instanceof QueueError && error.transient)) throw error;
         this.report(error);

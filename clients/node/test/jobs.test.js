@@ -110,6 +110,20 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     assert.deepEqual(kept.map(({ message }) => message), ["29"]);
   });
 
+  test(`${driver}: a full database ends the worker, and untilEmpty waits for the outbox`, async () => {
+    const { name, queue, db, restored, insert } = await create(driver, ["1"], { maxAttempts: 1 });
+    assert.throws(() => db.enqueue(name, "x", { group: 7 }), /group must be a string/);
+    const fills = () => db.exec("PRAGMA max_page_count = 1; INSERT INTO applied VALUES (zeroblob(100000))");
+    await assert.rejects(queue.work(fills, { inbox: db, untilEmpty: true }), { code: "full" });
+    db.exec("PRAGMA max_page_count = 1000");
+    const countUp = ({ body }) => {
+      insert(body);
+      if (body !== "5") db.enqueue(name, String(Number(body) + 1));
+    };
+    await queue.work(countUp, { inbox: db, untilEmpty: true });
+    assert.deepEqual(restored(), [..."12345"]);
+  });
+
   test(`${driver}: other code and cancelled handlers stay out of a transaction`, async () => {
     const { queue, db, restored, insert } = await create(driver, ["hangs", "commits", "next"], { maxAttempts: 1 });
     const [started, resume, late] = [Promise.withResolvers(), Promise.withResolvers(), Promise.withResolvers()];

@@ -55,6 +55,11 @@ def crash_after_commit() -> None:
     transaction.on_commit(lambda: os._exit(3))
 
 
+@task
+def callback_fails() -> None:
+    transaction.on_commit(lambda: 1 / 0)
+
+
 def enqueue_all() -> None:
     connection.cursor().execute("CREATE TABLE done (text)")
     with suppress(KeyError), transaction.atomic():

@@ -48,6 +48,7 @@ class Branches(Case):
             queue.work(lambda message, db: None, inbox=preview, until_empty=True)
 
         preview.enable_outbox()
+        self.assertEqual(preview.execute("SELECT body FROM highwater_outbox").fetchall(), [("preview",)])
         eventually(lambda: len(queue.browse()) > 1)
         self.assertEqual([message.body for message in queue.browse()], ["production", "preview"])
         queue.work(lambda message, db: None, inbox=preview, until_empty=True)

@@ -50,14 +50,16 @@ class Django(Case):
         queue.create(retry_delay=(0, 0))
 
         def done(copy: str) -> list[str]:
-            return [text for (text,) in self.open(copy).execute("SELECT text FROM done")]
+            return [text for (text,) in self.open(copy).execute("SELECT text FROM done WHERE text != 'held'")]
 
         self.manage("test", "tasks_under_test")
         migrate = "from django.core.management import call_command; call_command('migrate')"
         self.manage("shell", "-c", f"{migrate}; import tasks_under_test; tasks_under_test.enqueue_all()")
         self.assertEqual((queue.stats()["sent"], queue.stats()["delayed"]), (6, 1))
+        held = f"tasks_under_test.plain.using(queue_name='{self.name}-new').enqueue('held')"
+        self.manage("shell", "-c", f"import tasks_under_test; {held}")
         self.manage("highwater_worker", "--until-empty")
-        self.assertEqual(Queue(f"{self.name}-new", token=TOKEN).stats()["sent"], 0)
+        self.assertEqual(Queue(f"{self.name}-new", token=TOKEN).stats()["acked"], 1)
         self.manage("shell", "-c", "import tasks_under_test; tasks_under_test.crash_after_commit.enqueue()")
         queue.update(lease_seconds=1)
         self.manage("highwater_worker", "--until-empty", self.name, status=3)
@@ -68,3 +70,6 @@ class Django(Case):
         self.assertEqual(done("1.db")[:5], ordered)
         self.assertCountEqual(done("1.db")[5:], ["after attempt 3", "crash"])
         self.assertEqual((queue.stats()["sent"], queue.stats()["acked"]), (8, 7))
+        self.manage("shell", "-c", "import tasks_under_test; tasks_under_test.callback_fails.enqueue()")
+        self.manage("highwater_worker", "--until-empty")
+        self.assertIn("on_commit callback raised ZeroDivisionError", queue.browse("dead")[0].reason)

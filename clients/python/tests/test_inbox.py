@@ -15,8 +15,8 @@ from typing import Any
 from unittest import mock
 
 from fixture import SERVER, TOKEN, Case, eventually, highwater
-from highwater_db import AsyncQueue, Connection, Message, Queue
-from highwater_db._queue import worker
+from highwater_db import AsyncQueue, Connection, Error, Message, Queue
+from highwater_db._queue import inbox, worker
 from proxy import Proxy
 
 PATIENCE = 30
@@ -67,6 +67,39 @@ class Handlers(InboxCase):
             self.queue.send_batch(bodies[12:])
             asyncio.run(AsyncQueue(self.name, token=TOKEN).work(awaits, **options))
         self.assertEqual((self.restored(), len(logs.output)), (bodies, 24))
+
+    def test_until_empty_waits_for_the_outbox(self) -> None:
+        self.create("1")
+
+        def count_up(message: Message, db: Connection) -> None:
+            insert(message, db)
+            if message.body != "9":
+                db.enqueue(self.name, str(int(message.body) + 1))
+
+        self.queue.work(count_up, inbox=self.db, until_empty=True)
+        self.assertEqual(self.restored(), list("123456789"))
+
+    def test_a_full_database_ends_the_worker_and_spends_no_attempt(self) -> None:
+        self.create("large", max_attempts=1)
+
+        def fills(message: Message, db: Connection) -> None:
+            db.execute("PRAGMA max_page_count = 1")
+            db.execute("INSERT INTO applied VALUES (zeroblob(100000))")
+
+        with self.assertRaisesRegex(Error, "^full: "):
+            self.queue.work(fills, inbox=self.db, until_empty=True)
+        self.queue.work(insert, inbox=self.db, until_empty=True)
+        self.assertEqual(self.restored(), ["large"])
+
+    def test_a_long_wait_for_the_lock_is_logged(self) -> None:
+        self.create("waits")
+        self.db.execute("BEGIN IMMEDIATE")
+        stop = threading.Event()
+        with mock.patch.object(inbox, "_LOCK_WARNING_SECONDS", 0), mock.patch.object(inbox, "_log") as log:
+            log.warning.side_effect = lambda *_: stop.set()
+            self.queue.work(insert, inbox=self.db, stop=stop)
+        self.assertIn("write lock", log.warning.call_args.args[0])
+        self.db.rollback()
 
     def test_a_block_is_a_savepoint_and_a_commit_is_rejected(self) -> None:
         self.create("block", "commit", "SQL", "rollback", max_attempts=1)

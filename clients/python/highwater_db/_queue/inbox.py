@@ -7,6 +7,8 @@ is on the server. SQLite's write lock orders the handlers of all tasks, threads 
 import asyncio
 import contextlib
 import inspect
+import logging
+import math
 import sqlite3
 import threading
 import time
@@ -20,9 +22,12 @@ from .messages import Message, PermanentFailure
 from .runners import reject_awaitable
 from .worker import Job, Released, Worker
 
+_log = logging.getLogger("highwater_db")
+
 # Longer than the longest delay plus the longest retention of a queue, 14 days each.
 _MARKER_SECONDS = 30 * 24 * 3600
 _LOCK_POLL_SECONDS_MAX = 0.025
+_LOCK_WARNING_SECONDS = 5
 _SYNC_POLL_SECONDS = 0.1
 
 # The Node.js package uses the same table.
@@ -38,6 +43,8 @@ _PRUNE = (
     f"WHERE processed_at < min(unixepoch(), unixepoch(?)) - {_MARKER_SECONDS} LIMIT 16)"
 )
 _HAS_TABLE = "SELECT 1 FROM main.sqlite_schema WHERE name = 'highwater_inbox'"
+_HAS_OUTBOX = "SELECT 1 FROM main.sqlite_schema WHERE name = 'highwater_outbox'"
+_UNSENT = "SELECT 1 FROM main.highwater_outbox WHERE queue = ? AND NOT highwater_sent(id, queue, stamp) LIMIT 1"
 _IS_MARKED = "SELECT 1 FROM main.highwater_inbox WHERE queue = ? AND message = ?"
 
 
@@ -60,13 +67,22 @@ class Inbox:
         self._worker = worker
         self._database = database
         self._blocking = blocking
+        worker.has_unsent = self._has_unsent
+
+    def _has_unsent(self) -> bool:
+        with contextlib.closing(Connection(self._database.replicated.path)) as db:
+            return bool(db.execute(_HAS_OUTBOX).fetchall() and db.execute(_UNSENT, [self._worker.queue]).fetchall())
 
     async def apply(self, job: Job, handler: Callable[..., object]) -> None:
         """Calls `handler(message, db)` unless the message has a marker, commits, and waits for the server."""
         self._worker.mark_waiting(job)
         with self.stopping_with_database(), self._database.connect(job.message) as db:
             pause_seconds = 0.001
+            warn_at = time.monotonic() + _LOCK_WARNING_SECONDS
             while not await self._commit(job, db, handler):
+                if time.monotonic() > warn_at:
+                    _log.warning("message %s waits for the write lock; is a transaction still open?", job.message.id)
+                    warn_at = math.inf
                 await self._sleep(pause_seconds)
                 pause_seconds = min(2 * pause_seconds, _LOCK_POLL_SECONDS_MAX)
         # A duplicate waits too, because its marker may be only local.
@@ -85,13 +101,15 @@ class Inbox:
 
     @contextlib.contextmanager
     def stopping_with_database(self) -> Iterator[None]:
-        """A fenced database would fail every message until it is dead, so the worker ends and releases them."""
+        """A fenced or full database would fail every message until it is dead, so the worker ends and releases them."""
         try:
             yield
-        except Exception:
+        except Exception as error:
             ownership = self._database.replicated.status()["ownership"]
             if ownership["state"] == "stopped":
                 self._worker.abort(Error(f"{ownership['reason']}: {ownership['text']}"))
+            elif _sqlite_code(error) == sqlite3.SQLITE_FULL:
+                self._worker.abort(Error(f"full: the inbox cannot be written: {error}"))
             raise
 
     async def _sleep(self, seconds: float) -> None:

@@ -23,6 +23,8 @@ _log = logging.getLogger("highwater_db")
 
 # Bounds how long an idle worker takes to stop.
 _POLL_SECONDS = 2
+_OUTBOX_WAIT_SECONDS = 30
+_OUTBOX_POLL_SECONDS = 0.05
 # How long a cancelled handler has to end before its message is settled without it.
 _GRACE_SECONDS = 2
 # How long a stopping worker waits for the server after its last handler has ended.
@@ -98,6 +100,8 @@ class Worker:
         # Resolves when every job is settled, with the error that `work` must raise, if any.
         self.done: Future[BaseException | None] = Future()
         self.done.set_running_or_notify_cancel()
+        # Set by an inbox: whether its database has committed messages that the queue does not have yet.
+        self.has_unsent: Callable[[], bool] | None = None
         self._transport = transport
         self._settings: Json = {}
         self._settings_read_at = -math.inf
@@ -200,6 +204,8 @@ class Worker:
                 self.done.set_result(self._error)
 
     def _receive_loop(self) -> None:
+        received_at = time.monotonic()
+        outbox_was_empty = False
         while True:
             with self._lock:
                 self._slot_freed.wait_for(lambda: self._slots_used < self.options.concurrency)
@@ -214,13 +220,23 @@ class Worker:
                 _log.warning("cannot receive: %s", error)
                 time.sleep(min(error.retry_after, _POLL_SECONDS))
                 continue
-            if not received and self.options.until_empty:
-                if used == 0:
-                    return
+            if received or not self.options.until_empty:
+                received_at = time.monotonic()
+                outbox_was_empty = False
+            elif used > 0:
                 # Settling a job can make another message ready.
                 with self._lock:
                     if self._slots_used == used:
                         self._slot_freed.wait(_POLL_SECONDS)
+            elif self.has_unsent is None or outbox_was_empty:
+                return
+            elif not self.has_unsent():
+                # The last row may have arrived since the receive.
+                outbox_was_empty = True
+            elif time.monotonic() - received_at < _OUTBOX_WAIT_SECONDS:
+                time.sleep(_OUTBOX_POLL_SECONDS)
+            else:
+                raise QueueError("unavailable", f"the outbox holds messages for {self.queue}; see the database's status")
 
     def _receive(self, count: int) -> int:
         if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:

@@ -5,6 +5,7 @@ import logging
 import os
 import socket
 import sqlite3
+import threading
 import time
 import traceback
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ from django.utils import timezone
 
 from .._queue.client import Client
 from .._queue.inbox import Inbox, reject_branch
-from .._queue.messages import Message
+from .._queue.messages import Message, PermanentFailure
 from .._queue.network import BlockingNetwork, complete
 from .._queue.runners import ThreadRunner
 from .._queue.transport import QueueError, Transport
@@ -54,10 +55,18 @@ class _DjangoDatabase:
     @contextlib.contextmanager
     def transaction(self, db: sqlite3.Connection) -> Iterator[None]:
         connection = self._backend.connection
-        with transaction.atomic(connection.alias):
-            yield
-            # Otherwise the block would roll back silently, and the task would be acked.
-            connection.validate_no_broken_transaction()
+        committed = threading.Event()
+        try:
+            with transaction.atomic(connection.alias):
+                transaction.on_commit(committed.set, connection.alias)
+                yield
+                # Otherwise the block would roll back silently, and the task would be acked.
+                connection.validate_no_broken_transaction()
+        except Exception as error:
+            if not committed.is_set():
+                raise
+            # A retry would be acked as a duplicate, and hide the failure.
+            raise PermanentFailure(f"the task committed, but an on_commit callback raised {error!r}") from None
 
 
 class TaskWorker:

@@ -23,6 +23,8 @@ class Command(BaseCommand):
         parser.add_argument("--until-empty", action="store_true", help="Exit when no task is ready.")
 
     def handle(self, *_: object, **given: Any) -> None:
+        if given["backend"] not in framework.task_backends.settings:
+            raise CommandError(f"TASKS has no backend {given['backend']!r}.")
         backend = framework.task_backends[given["backend"]]
         if not isinstance(backend, OutboxBackend):
             raise CommandError(f"TASKS[{given['backend']!r}] does not use highwater_db.django.tasks.OutboxBackend.")

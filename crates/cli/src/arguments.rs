@@ -310,6 +310,9 @@ pub enum StreamCommand {
         source: String,
         /// URL or path of the copy; created if missing. The same API key is used for both
         destination: String,
+        /// Source offset at which the copy begins; defaults to 0, or for a new copy to the first retained byte
+        #[arg(long)]
+        offset: Option<u64>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

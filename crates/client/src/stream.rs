@@ -182,7 +182,14 @@ impl Stream {
     /// Appends, claims or closes. A keyed write returns a receipt, and any other the stream's new end.
     #[must_use]
     pub fn append(&self, append: &Append<'_>) -> (TokenId, Answer<Written>) {
+        self.append_in_order(append, None)
+    }
+
+    /// Like [`Self::append`]. The server rejects it unless `stream_seq` sorts after that of every earlier append.
+    #[must_use]
+    pub fn append_in_order(&self, append: &Append<'_>, stream_seq: Option<&str>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", append.content_type.to_owned())];
+        headers.extend(stream_seq.map(|seq| ("stream-seq", seq.to_owned())));
         headers.extend(append.incarnation.map(|token| ("stream-incarnation", token.to_string())));
         if append.close {
             headers.push(("stream-closed", "true".to_owned()));

@@ -36,7 +36,7 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
         if body.is_empty() && !close {
             break;
         }
-        appender.append(&body, batches.ended && close)?;
+        appender.append(&body, batches.ended && close, None)?;
     }
     let (appended, next) = (appender.appended_bytes, appender.next.0);
     if json {
@@ -68,11 +68,11 @@ impl<'a> Appender<'a> {
     }
 
     /// An error says how much was appended.
-    pub fn append(&mut self, body: &[u8], close: bool) -> Result<()> {
+    pub fn append(&mut self, body: &[u8], close: bool, stream_seq: Option<&str>) -> Result<()> {
         let incarnation = Some(self.incarnation);
         let append = Append { body, content_type: &self.content_type, incarnation, key: None, close };
-        let written =
-            repeat(self.stream, &append, &mut self.key, &mut self.sent).with_context(|| self.sent.report())?;
+        let written = repeat(self.stream, &append, stream_seq, &mut self.key, &mut self.sent)
+            .with_context(|| self.sent.report())?;
         if let Written::Receipt(receipt) = written
             && let Some((start, end)) = receipt.range
         {
@@ -113,13 +113,19 @@ impl Sent {
 }
 
 /// Sends one append until it has a definite answer.
-fn repeat(stream: &Stream, append: &Append<'_>, key: &mut Key, sent: &mut Sent) -> Result<Written> {
+fn repeat(
+    stream: &Stream,
+    append: &Append<'_>,
+    stream_seq: Option<&str>,
+    key: &mut Key,
+    sent: &mut Sent,
+) -> Result<Written> {
     let begun = Instant::now();
     let mut wait = Duration::from_millis(25);
     loop {
         let probing = key.seq == PROBE;
         let body = if probing { b"0" } else { append.body };
-        let (_, answer) = stream.append(&Append { body, key: Some(key.clone()), ..*append });
+        let (_, answer) = stream.append_in_order(&Append { body, key: Some(key.clone()), ..*append }, stream_seq);
         if sent.unknown == 0
             && begun.elapsed() <= REPEAT_FOR
             && let Some(next) = producer::correction(key, &answer.outcome)

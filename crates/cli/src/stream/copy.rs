@@ -7,14 +7,18 @@ use crate::output::{self, Progress};
 use anyhow::{Context as _, Result, ensure};
 use highwater_client::{Create, From, Head, Offset, Piece, Read, Stream};
 use serde_json::json;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// How long a read is retried, as during a failover.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+const BASE_HINT: &str = " (a copy that began after offset 0 needs --offset)";
+
 /// Copies what the source holds now. A destination that holds the start of it is continued.
-pub fn run(source: &Stream, destination: &Stream, json: bool) -> Result<()> {
+/// `base` is the source's offset of the copy's first byte.
+pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bool) -> Result<()> {
     let from = fetch_head(source)?;
     if from.retained > Offset(0) && from.content_type == highwater_sqlite::batch::CONTENT_TYPE {
         let text = "this database cannot be restored without its snapshot; use `highwater db restore` and `db bind`";
@@ -24,29 +28,41 @@ pub fn run(source: &Stream, destination: &Stream, json: bool) -> Result<()> {
         Err(error) if exit::is(&error, Status::NotFound) => create(destination, &from)?,
         found => found?,
     };
-    let start = Offset(from.retained.0 + to.next.0);
+    let base = base.unwrap_or(if to.next == Offset(0) { from.retained } else { Offset(0) });
+    let start = Offset(base.0.saturating_add(to.next.0));
+    let differs = |text: &str| exit::with(Status::Differs, format!("{} {text}; nothing was copied", destination.url()));
+    let hint = if from.retained > base { BASE_HINT } else { "" };
+    if start < from.retained {
+        let (end, retained) = (start.0, from.retained.0);
+        return Err(differs(&format!("ends at offset {end}, but the source retains data only from {retained}{hint}")));
+    }
+    let shared = from.retained.max(Offset(base.0.saturating_add(to.retained.0)));
     let is_prefix = to.content_type == from.content_type
-        && to.retained == Offset(0)
         && start <= from.next
-        && digest(destination, &to, to.next)? == digest(source, &from, start)?;
+        && digest(destination, &to, Offset(shared.since(base))..to.next)? == digest(source, &from, shared..start)?;
     if !is_prefix {
-        let text = format!("{} holds other data than the start of the source; nothing was copied", destination.url());
-        return Err(exit::with(Status::Differs, text));
+        return Err(differs(&format!("holds other data than the start of the source{hint}")));
     }
-    if from.retained > Offset(0) {
-        eprintln!("highwater: the source retains data from offset {}, which is offset 0 of the copy", from.retained.0);
+    if base > Offset(0) && to.next == Offset(0) {
+        eprintln!(
+            "highwater: the copy has no snapshot, and begins at offset {0}; continue it with --offset {0}",
+            base.0
+        );
     }
+    // Of two runs that append at the same position, the server rejects the second. It also rejects a lower base.
+    let stream_seq = |at: Offset| format!("{:020}:{:020}", base.0, at.0);
+    let incomplete = format!("the copy is incomplete; if no other copy is running, run the command again{hint}");
     let mut appender = Appender::new(destination, &to, from.content_type.clone());
     let mut progress = Progress::new("copying");
     let mut at = start;
     while at < from.next {
         let chunk = read(source, &from, at)?;
-        appender.append(&chunk.body, false).context("the copy is incomplete; run the command again to continue")?;
+        appender.append(&chunk.body, false, Some(&stream_seq(at))).with_context(|| incomplete.clone())?;
         at = chunk.next;
-        progress.set(at.since(from.retained), from.next.since(from.retained));
+        progress.set(at.since(base), from.next.since(base));
     }
     if from.closed && !to.closed {
-        appender.append(&[], true)?;
+        appender.append(&[], true, Some(&stream_seq(at)))?;
     }
     drop(progress);
     let (copied, next) = (appender.appended_bytes, appender.next.0);
@@ -81,11 +97,11 @@ fn read(stream: &Stream, head: &Head, at: Offset) -> Result<Piece> {
     }
 }
 
-/// A hash of the retained data before `end`, which does not depend on where responses are cut.
-fn digest(stream: &Stream, head: &Head, end: Offset) -> Result<blake3::Hash> {
+/// A hash of a range, which does not depend on where responses are cut.
+fn digest(stream: &Stream, head: &Head, Range { start, end }: Range<Offset>) -> Result<blake3::Hash> {
     let mut hasher = blake3::Hasher::new();
     let mut progress = Progress::new("comparing");
-    let mut at = head.retained;
+    let mut at = start;
     while at < end {
         let chunk = read(stream, head, at)?;
         let mut stored = chunk.body.to_vec();
@@ -98,7 +114,7 @@ fn digest(stream: &Stream, head: &Head, end: Offset) -> Result<blake3::Hash> {
         stored.truncate(usize::try_from(end.since(at)).unwrap_or(usize::MAX));
         hasher.update(&stored);
         at = chunk.next;
-        progress.set(at.since(head.retained), end.since(head.retained));
+        progress.set(at.since(start), end.since(start));
     }
     Ok(hasher.finalize())
 }

@@ -127,6 +127,48 @@ fn a_copy_keeps_arrays_and_continues_only_its_own_source() {
 }
 
 #[test]
+fn a_copy_follows_its_source_past_retention() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let read = |path: &str| at(&server, &format!("stream read {path}"), "").ok();
+    at(&server, "stream create log/a --content-type text/plain", "").ok();
+    at(&server, "stream append log/a", "up,").ok();
+    at(&server, "stream copy log/a log/behind", "").ok();
+    at(&server, "stream append log/a", "up,").ok();
+    at(&server, "stream copy log/a log/whole", "").ok();
+    at(&server, "stream append log/a", "up,up,up,").ok();
+    for part in ["snapshot/6", "retention/6"] {
+        ureq::put(&format!("{}/{part}", server.url("log/a"))).send("state").expect("accepted");
+    }
+    at(&server, "stream copy log/a log/whole", "").ok();
+    assert_eq!(read("log/whole"), "up,".repeat(5));
+    at(&server, "stream copy log/a log/behind", "").fails(4, &["retains data only from 6"]);
+
+    assert!(at(&server, "stream copy log/a log/late", "").stderr.contains("--offset 6"));
+    at(&server, "stream append log/a", "down").ok();
+    at(&server, "stream copy log/a log/late", "").fails(1, &["needs --offset"]);
+    at(&server, "stream copy log/a log/late --offset 6", "").ok();
+    assert_eq!(read("log/late"), "up,up,up,down");
+}
+
+#[test]
+fn overlapping_copies_append_nothing_twice() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    at(&server, "stream create log/a", "").ok();
+    at(&server, "stream append log/a", "once").ok();
+    for round in 0..5 {
+        let copy = || at(&server, &format!("stream copy log/a copies/{round}"), "");
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(copy);
+            }
+        });
+        assert_eq!(at(&server, &format!("stream read copies/{round}"), "").ok(), "once");
+    }
+}
+
+#[test]
 fn the_forks_that_keep_a_deleted_stream_can_be_found() {
     let folder = folder();
     let server = Server::start(folder.path());

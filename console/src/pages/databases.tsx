@@ -48,7 +48,7 @@ function List({ prefix }: { prefix: string }): VNode {
   return (
     <>
       {error && <p role="alert" class="bad">{error.message}</p>}
-      <Table head={["Path", "Owner", "Last commit", "Size", "Snapshot", "Can be restored", "Branches"]} rows={rows} empty={empty} />
+      <Table head={["Path", "Account", "Last commit", "Size", "Snapshot", "Can be restored", "Branches"]} rows={rows} empty={empty} />
       {pager(data?.cursor)}
     </>
   );
@@ -109,7 +109,7 @@ export function DatabasePage({ name }: { name: string }): VNode {
         {database?.error && <p role="alert" class="bad">{database.error}</p>}
         {database ? (
           <Facts of={{
-            Owner: database.owner ?? "no account",
+            Account: database.owner ?? "none",
             "Last commit": commit(database.last),
             Size: `${bytes(database.database_bytes)}; ${bytes(database.stored_bytes)} stored with its history`,
             Snapshot: commit(database.snapshot),

@@ -95,7 +95,7 @@ export function Messages({ name, path }: { name: string; path: string }): VNode 
 
 /** Lines of NAME=VALUE. */
 function parseAttributes(text: string): Record<string, string> {
-  const pairs = text.split(/[\r\n]+/).filter(Boolean).map((line) => /^([^=]+)=(.*)$/.exec(line)?.slice(1));
+  const pairs = text.split(/[\r\n]+/).filter(Boolean).map((line) => /^([^=]+)=(.*)$/.exec(line)?.slice(1).map((part) => part.trim()));
   if (pairs.includes(undefined)) throw new Error("Write each attribute as NAME=VALUE, on a line of its own.");
   return Object.fromEntries(pairs as string[][]);
 }

@@ -47,6 +47,9 @@ pub fn resolve(command: Command, server: &'static str) -> Command {
     values::map_commands(command, &|name, command| {
         let has_file = command.get_positionals().any(|arg| arg.get_id() == "file");
         command.mut_args(|arg| match arg.get_id().as_str() {
+            "url" if name == "db list" => {
+                arg.env(None).default_value(server).value_parser(move |text: &str| prefix(text, server))
+            }
             "url" if SERVER_COMMANDS.contains(&name) => arg.env(None).default_value(server),
             "file" if arg.is_positional() && is_stream_group(name) => {
                 arg.value_parser(PathBufValueParser::new().try_map(file))
@@ -87,6 +90,12 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, String>
     }
     let segments = Vec::from_iter(text.trim_matches('/').split('/').map(segment));
     Ok(format!("{server}{STREAM_ROOT}{}", segments.join("/")))
+}
+
+/// Like [`stream`], but a final slash limits the prefix to whole segments.
+fn prefix(text: &str, server: &str) -> Result<String, String> {
+    let url = stream(text, server, false)?;
+    Ok(if text.ends_with('/') && !url.ends_with('/') { url + "/" } else { url })
 }
 
 fn is_file_name(text: &str) -> bool {

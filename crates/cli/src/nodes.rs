@@ -19,7 +19,11 @@ pub struct WithNodes<C: Subcommand> {
 impl<C: Subcommand> WithNodes<C> {
     /// Runs the command with the nodes of the flag, or else those of the environment.
     pub fn run(self, run: impl FnOnce(C, &Nodes) -> Result<()>) -> Result<()> {
-        let nodes = self.nodes.map_or_else(Nodes::from_environment, Ok);
-        run(self.command, &nodes.map_err(|error| exit::with(Status::Wrong, format!("HIGHWATER_NODES: {error}")))?)
+        run(self.command, &or_from_environment(self.nodes)?)
     }
+}
+
+pub fn or_from_environment(flag: Option<Nodes>) -> Result<Nodes> {
+    let nodes = flag.map_or_else(Nodes::from_environment, Ok);
+    nodes.map_err(|error| exit::with(Status::Wrong, format!("HIGHWATER_NODES: {error}")))
 }

@@ -2,7 +2,7 @@
 
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{
-    BATCH_BYTES_MAX, Batch, Body, Boundary, Commit, Kind, MAGIC, Sink, Splitter, StreamReader, Until,
+    BATCH_BYTES_MAX, Batch, Body, Boundary, ClaimNote, Commit, Kind, MAGIC, Sink, Splitter, StreamReader, Until,
     encode_data_header,
 };
 use crate::engine::wall;
@@ -16,6 +16,9 @@ const CLOCK_SKEW_MS_MAX: u64 = 600_000;
 
 /// How much of the stream's end is searched for the last commit. The last size covers two whole batches.
 const TAIL_BYTES: [u64; 2] = [1 << 20, 2 * BATCH_BYTES_MAX + (64 << 10)];
+
+/// How far before that the last claim, which holds the window, is searched. The next snapshot records the window too.
+const CLAIM_SEARCH_BYTES: u64 = 16 << 20;
 
 /// Places in the tail that are tried as the start of a batch. Only a database that stores batches has false ones.
 const CANDIDATES_MAX: usize = 64;
@@ -204,7 +207,11 @@ impl Stored<'_> {
             }
             description.database_bytes = last.database_bytes.or(description.database_bytes);
             description.epoch = reader.epoch();
-            description.retention_ms = reader.retention_ms().unwrap_or(description.retention_ms);
+            if let Some(window) = reader.retention_ms() {
+                description.retention_ms = window;
+            } else if let Some(note) = self.last_claim_note(start.offset, first.offset)? {
+                description.retention_ms = note.retention_ms;
+            }
             return Ok(());
         }
         // The stream ends in a commit that is larger than the tail, or in claims.
@@ -221,6 +228,17 @@ impl Stored<'_> {
             description.epoch = header.epoch;
         }
         Ok(())
+    }
+
+    /// Searches the last part of a range of whole batches.
+    fn last_claim_note(&self, start: Offset, end: Offset) -> io::Result<Option<ClaimNote>> {
+        let from = Offset(end.0.saturating_sub(CLAIM_SEARCH_BYTES)).max(start);
+        let bytes = self.read_range(from, end)?;
+        let notes = batches(from, &bytes).filter_map(|(_, batch)| match batch.body {
+            Body::Claim(claim) => ClaimNote::read(&claim.nonce),
+            Body::Data(_) => None,
+        });
+        Ok(notes.last())
     }
 
     /// The batch at a boundary, up to that boundary.

@@ -5,8 +5,8 @@ use crate::sizes::source_files;
 use std::collections::BTreeSet;
 
 /// From the bottom up. Every module that is not listed is a service.
-const LAYERS: [&str; 11] =
-    ["names", "error", "core", "service", "auth", "context", SERVICES, "sqs", "router", "server", "lib"];
+const LAYERS: [&str; 12] =
+    ["names", "problems", "error", "core", "service", "auth", "context", SERVICES, "sqs", "router", "server", "lib"];
 const SERVICES: &str = "*";
 
 fn rank(module: &str) -> Option<usize> {

@@ -84,7 +84,7 @@ pub enum DbCommand {
     },
     /// List the databases on a server, with their branches, size, last commit and restore window
     List {
-        /// Server URL, or a stream URL that the listed ones begin with
+        /// Server URL, or a stream URL or path that the listed ones begin with
         #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
         url: String,
         /// Print the result as JSON

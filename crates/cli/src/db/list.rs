@@ -4,7 +4,7 @@ use super::times::show_window;
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
-use crate::{output, values};
+use crate::{nodes, output, values};
 use anyhow::Result;
 use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
@@ -18,14 +18,12 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
     error
 }
 
-pub fn run(url: &str, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     let url = values::url(url);
     let (server, prefix) = url.split_once("/v1/stream").unwrap_or((&url, ""));
     let prefix = percent_decode_str(prefix.trim_start_matches('/')).decode_utf8()?;
-    let mut server = Server::new(&Target { url: server.to_owned(), key: None, json })?;
-    if let Some(nodes) = nodes {
-        server = server.with_nodes(nodes);
-    }
+    let server = Server::new(&Target { url: server.to_owned(), key: None, json })?;
+    let server = server.with_nodes(&nodes::or_from_environment(nodes)?);
     let mut databases = Vec::new();
     let mut cursor = String::new();
     for pages in 1.. {

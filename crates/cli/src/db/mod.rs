@@ -51,7 +51,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);
             branch::run(&source, &url, point, client, json)
         }
-        DbCommand::List { url, json } => list::run(&url, client.nodes.as_ref(), json),
+        DbCommand::List { url, json } => list::run(&url, client.nodes, json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
         DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, client, json),
         DbCommand::Snapshot { file, json } => history::snapshot(&absolute(&file)?, client, json),

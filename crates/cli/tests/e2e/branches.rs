@@ -26,6 +26,7 @@ fn branch_copies_nothing_and_outlives_its_source() {
     let at_branch = rewrite(&mut production, file, "rowid = 1");
     assert_eq!(highwater(["db", "branch", "--json", url, preview]).json()["commit"], 3);
     highwater(["db", "branch", url, preview]).fails(1, &["exists"]);
+    highwater(["db", "branch", url, url]).fails(1, &["differs from its source"]);
 
     let branch = listed(preview);
     assert!(branch["stored_bytes"].as_u64() < Some(1_000) && branch["database_bytes"].as_u64() > Some(1_000_000));
@@ -33,6 +34,11 @@ fn branch_copies_nothing_and_outlives_its_source() {
     assert_eq!((&listed(url)["branches"], &listed(url)["retention_ms"]), (&json!(["previews/a b"]), &json!(0)));
     let table = highwater(["db", "list", &format!(":{}", server.port)]).ok();
     assert_eq!(table.lines().filter(|line| line.contains("apps/app")).count(), 2, "{table}");
+    let count = |prefix| {
+        let listed = highwater(["db", "list", "--json", prefix, "--url", &format!(":{}", server.port)]).json();
+        listed["databases"].as_array().expect("a list").len()
+    };
+    assert_eq!(["app", "app/", "apps/"].map(count), [1, 0, 1]);
 
     let copy = &folder.path().join("preview.db");
     highwater(["db", "restore", preview, text(copy)]).ok();
@@ -58,6 +64,7 @@ fn branch_copies_nothing_and_outlives_its_source() {
         highwater(["stream", "delete", "--yes", deleted]).ok();
         assert_eq!(restored(&server.url("previews/nested"), &[]), changed);
     }
+    highwater(["db", "bind", text(&folder.path().join("new.db")), url]).fails(3, &["reserved until its branches"]);
     highwater(["stream", "delete", "--yes", &server.url("previews/nested")]).ok();
     wait_for("the source's path to be free", || (highwater(["stream", "create", url]).status == 0).then_some(()));
 }
@@ -109,6 +116,19 @@ fn branch_starts_at_a_commit_or_a_time() {
         highwater(["db", "list", "--json", &server.url("")]).json()["databases"].as_array().map(Vec::len),
         Some(3)
     );
+}
+
+#[test]
+fn list_shows_a_window_that_was_set_before_a_large_commit() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let url = &server.url("apps/app");
+    let file = &bound(folder.path(), url);
+    let mut session = filled(file, 30);
+    highwater(["db", "retention", text(file), "30d"]).ok();
+    rewrite(&mut session, file, "rowid <= 15");
+    rewrite(&mut session, file, "rowid = 1");
+    assert_eq!(listed(url)["retention_ms"], 30 * 86_400_000_u64);
 }
 
 #[test]
@@ -207,4 +227,8 @@ fn chunks_and_branches_survive_the_loss_of_their_leader() {
     snapshot(file);
     assert_eq!((restored(url, &[]), restored(preview, &[])), (latest, expected));
     assert_eq!(listed(url)["branches"], json!(["previews/one"]));
+    let (nodes, _) = url.split_once("/v1/").expect("a stream URL");
+    let mut list = program(env!("CARGO_BIN_EXE_highwater"));
+    list.env("HIGHWATER_NODES", nodes).args(["db", "list", &lab.stream(leader, "apps/app")]);
+    assert!(Ran::of(&mut list, b"").ok().contains("apps/app"));
 }

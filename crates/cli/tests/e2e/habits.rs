@@ -93,7 +93,7 @@ fn units_short_addresses_and_unescaped_paths_are_accepted() {
         ("serve --config bad", "not valid TOML"),
         ("serve --listen 4437", "HOST:PORT"),
         ("serve --listen 127.0.0.1:0 --tls-certificate bad --tls-key bad", "no PEM"),
-        ("db bind a.db nowhere", "not a stream URL"),
+        ("db bind a.db ftp://nowhere/a", "not a stream URL"),
     ] {
         run(&server, line, "").fails(2, &[message]);
     }

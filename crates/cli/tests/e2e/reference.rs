@@ -63,7 +63,8 @@ fn documented() -> Documented {
     let written = fs::read_to_string(page()).expect("the page is there");
     let mut commands = Documented::new();
     let mut command = String::new();
-    for line in written.lines() {
+    let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
+    for line in by_hand.lines() {
         if let Some(heading) = line.strip_prefix("### `highwater ") {
             command = heading.split(" --json`").next().unwrap_or_default().to_owned();
         }

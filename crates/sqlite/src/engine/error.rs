@@ -17,7 +17,7 @@ pub enum OpenError {
     },
     /// Another process, or another part of this one, has it open.
     #[error(
-        "busy: {path} is open in the process {pid}; close it there first. Only connections of one extension release can share a database"
+        "busy: {path} is open in the process {pid}; close it there first. A database is shared only between connections, and only of one extension release"
     )]
     Busy {
         /// The database's path.

@@ -75,8 +75,14 @@ impl Remote {
 
     /// The stream's metadata. Creates the stream if it is missing.
     pub(crate) fn find_or_create(&self) -> Result<Found, StreamError> {
-        if let Some(found) = self.find()? {
-            return Ok(found);
+        match self.find() {
+            Ok(Some(found)) => return Ok(found),
+            Ok(None) => {}
+            Err(StreamError::NotFound { url }) => {
+                let found = "410: it was deleted, and its path is reserved until its branches are too".to_owned();
+                return Err(StreamError::Refused { code: "not_found", url, found });
+            }
+            Err(error) => return Err(error),
         }
         let answer = self.patiently(|| self.stream.create(CONTENT_TYPE, None, false).1)?;
         if !matches!(answer.outcome, Outcome::Done(_)) {

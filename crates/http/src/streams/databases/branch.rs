@@ -46,6 +46,9 @@ pub(super) async fn branch(
     let point = BranchPoint { commit: request.commit.map(NonZeroU64::get), time: request.time_ms.map(Millis) };
     let path = stream_path(&request.path)?;
     let source = stream_path(&request.source)?;
+    if path == source {
+        return Err(Error::new(Code::InvalidRequest, "a branch needs a path that differs from its source's"));
+    }
     let permissions = [authority.permit(&[Scope::Create], &path)?, authority.permit(&[Scope::Read], &source)?];
     let node = &app.service;
     if node.head(&path).await?.is_ok() {

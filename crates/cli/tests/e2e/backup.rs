@@ -1,7 +1,7 @@
 //! Tests backing up a server, and restoring it after its disk is lost.
 
-use crate::bed::{Server, folder, highwater, highwater_with, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Server, folder, highwater, highwater_with, text, wait_for};
 use crate::session::{Session, bound, published};
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -153,9 +153,9 @@ fn data_backup_and_restore_are_private_under_any_umask() {
     let (backup, restored) = (folder.path().join("backup"), folder.path().join("restored"));
     let binary = env!("CARGO_BIN_EXE_highwater");
     let run = |words: &str| {
-        let mut shell = crate::bed::program("/bin/sh");
+        let mut shell = crate::fixture::program("/bin/sh");
         shell.args(["-c", &format!("umask 000; {binary} {words}")]);
-        crate::bed::Ran::of(&mut shell, b"").ok()
+        crate::fixture::Ran::of(&mut shell, b"").ok()
     };
     run(&format!("key create --data {} --scopes admin", text(&data)));
     run(&format!("backup --data {} {}", text(&data), text(&backup)));

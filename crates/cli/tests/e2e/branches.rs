@@ -1,7 +1,7 @@
 //! `highwater db branch` and `highwater db list`.
 
-use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::chunks::{filled, listed, restored, rewrite, snapshot, summary};
+use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use crate::session::{Session, bound};
 use highwater_disk::OsDisk;

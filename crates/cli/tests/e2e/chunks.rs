@@ -1,7 +1,7 @@
 //! Incremental snapshots: what they upload, beside older ones, under load, when corrupt, and when a restore is cut off.
 
-use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::history::Background;
 use crate::readers::{proxy, slow_restore, without_chunks};
 use crate::session::{Session, bound};

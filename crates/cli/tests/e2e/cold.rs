@@ -1,6 +1,6 @@
 //! A server that offloads old data files to a directory, which disappears and returns.
 
-use crate::bed::{Server, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{Server, folder, highwater, highwater_with, text, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! What all client commands share: short paths, questions at a terminal, and errors that name the mistake.
 
-use crate::bed::{Ran, Server, folder, highwater, program, text};
+use crate::fixture::{Ran, Server, folder, highwater, program, text};
 use crate::pds::base;
 use crate::session::PYTHON;
 use std::process::Stdio;

@@ -1,7 +1,7 @@
 //! `highwater stream …` and `highwater db …`, as a person or a script calls them.
 
-use crate::bed::{Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::content::{assert_same, stock_write};
+use crate::fixture::{Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::session::{Session, bound};
 use std::fs;
 use std::io::Read as _;

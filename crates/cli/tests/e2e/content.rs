@@ -1,6 +1,6 @@
 //! Test helpers that read and compare databases with stock SQLite, without the extension.
 
-use crate::bed::{Ran, program, text};
+use crate::fixture::{Ran, program, text};
 use std::path::Path;
 
 /// Debian's shell.

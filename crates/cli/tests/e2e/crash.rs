@@ -1,7 +1,7 @@
 //! Repeatedly kills a database writer with SIGKILL, alone and together with its server.
 
-use crate::bed::{Server, extension, folder, highwater, program, script, signal, text, wait_for};
 use crate::content::{assert_same, stock};
+use crate::fixture::{Server, extension, folder, highwater, program, script, signal, text, wait_for};
 use crate::session::{PYTHON, Session, bound};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader};
@@ -41,7 +41,7 @@ impl Writer {
         thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
         let mut writer = Self { process, output_text, found: 0 };
         let first =
-            writer.output_text.recv_timeout(crate::bed::SOON).expect("the writer opens the database and checks it");
+            writer.output_text.recv_timeout(crate::fixture::SOON).expect("the writer opens the database and checks it");
         writer.found = number(&first, "found");
         writer
     }

@@ -1,7 +1,7 @@
 //! Tests a replicated database when its server or its owning process is killed or frozen.
 
-use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::{assert_same, stock, stock_write};
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::session::{Session, bound, published, uri};
 use serde_json::Value;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Tests restores, read-only copies, and how bind and restore handle existing files at their path.
 
-use crate::bed::{Server, folder, highwater, text};
 use crate::content::{stock, stock_write};
+use crate::fixture::{Server, folder, highwater, text};
 use crate::session::{Session, bound, uri};
 use highwater_disk::OsDisk;
 use highwater_sqlite::engine::{CommitShape, Engine, Layout, OpenOptions};
@@ -64,7 +64,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
     engine.sync_log().expect("synced");
     let replication =
         highwater_sqlite::replicator::Replication::start(engine.clone(), highwater_client::Options::default());
-    replication.expect("starts").synced(Some(crate::bed::SOON)).expect("sent");
+    replication.expect("starts").synced(Some(crate::fixture::SOON)).expect("sent");
     restore("--json").fails(1, &["last good commit is 4", &format!("db restore --commit 4 {url}")]);
     assert_eq!(rows("--commit=4"), "3,4\n");
 }

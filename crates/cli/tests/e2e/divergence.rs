@@ -1,7 +1,7 @@
 //! Acknowledged data that only one node still holds is served again or kept for export.
 
-use crate::bed::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::cluster::{corrupt, get, recover, send};
+use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -50,7 +50,7 @@ fn run_page(page: &str) {
     );
     let log = folder.path().join("page.log");
     let file = fs::File::create(&log).expect("the log can be written");
-    let mut child = crate::bed::program("bash")
+    let mut child = crate::fixture::program("bash")
         .args(["-c", &shell])
         .env("HIGHWATER_LISTEN", &address)
         .env("HIGHWATER_URL", format!("http://{address}"))

@@ -1,6 +1,6 @@
 //! Tests TLS, multiple listeners, logging and shutdown of the server.
 
-use crate::bed::{Ran, Server, folder, free_port, highwater, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};

@@ -1,7 +1,7 @@
 //! Tests binding databases that stock SQLite created.
 
-use crate::bed::{Server, folder, highwater, text};
 use crate::content::{assert_same, stock, stock_write};
+use crate::fixture::{Server, folder, highwater, text};
 use crate::session::Session;
 use std::path::Path;
 

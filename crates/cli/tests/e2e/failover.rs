@@ -1,7 +1,7 @@
 //! Tests failover to additional node addresses. One server that moves to another port simulates two nodes of a cluster.
 
-use crate::bed::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::pds::base;
 use crate::session::{Session, bound, uri};
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! Two owners of one stream: the later one continues, and the earlier one is fenced and keeps its files.
 
-use crate::bed::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::session::{Session, bound, published, uri};
 use std::path::{Path, PathBuf};
 

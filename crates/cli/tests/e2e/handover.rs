@@ -1,7 +1,7 @@
 //! A database moves between machines: standbys, catching up, and `db exec`.
 
-use crate::bed::{Ran, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
 use crate::content::{SHELL, assert_same, stock};
+use crate::fixture::{Ran, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader};

@@ -1,6 +1,6 @@
 //! What a server does and reports when its clock, its descriptors or its peers fail.
 
-use crate::bed::{SOON, Server, folder, highwater, text, wait_for};
+use crate::fixture::{SOON, Server, folder, highwater, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::{self, Injected};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Snapshots, retention, point-in-time restore and replicas.
 
-use crate::bed::{Ran, Server, folder, highwater, program, signal, text, wait_for};
 use crate::content::{SHELL, stock};
+use crate::fixture::{Ran, Server, folder, highwater, program, signal, text, wait_for};
 use crate::session::{Session, bound, published};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Runs the same database life cycle in each program that can load the extension.
 
-use crate::bed::{Ran, Server, extension, folder, highwater, program, text};
 use crate::content::{SHELL, assert_same, assert_sound, stock};
+use crate::fixture::{Ran, Server, extension, folder, highwater, program, text};
 use crate::session::{PYTHON, Session, bound, uri};
 use std::path::{Path, PathBuf};
 

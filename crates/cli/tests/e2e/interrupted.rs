@@ -1,6 +1,6 @@
 //! Commands that are cut short, and a server that runs out of file descriptors.
 
-use crate::bed::{SOON, Server, folder, highwater, highwater_with, program, wait_for};
+use crate::fixture::{SOON, Server, folder, highwater, highwater_with, program, wait_for};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;

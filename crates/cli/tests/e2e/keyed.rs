@@ -1,6 +1,6 @@
 //! Tests the command line and database replication against a server that requires API keys.
 
-use crate::bed::{Ran, Server, folder, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, program, text, wait_for};
 use crate::session::{PYTHON, Session, uri};
 use std::ffi::OsStr;
 use std::fs;

@@ -1,6 +1,6 @@
 //! The `Lab` fixture, and tests of `highwater lab` itself.
 
-use crate::bed::{Ran, folder, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{Ran, folder, highwater, highwater_with, program, text, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! A load generator: several writers append while the server is killed, and record which writes it acknowledged.
 
-use crate::bed::{Server, wait_for};
+use crate::fixture::{Server, wait_for};
 use highwater_client::{
     Append, Client, From, Key, Offset, Options, Outcome, Read, Receipt, Stream, StreamUrl, Written,
 };

@@ -2,7 +2,6 @@
 //! extension, including kills and network failures.
 
 mod backup;
-mod bed;
 mod branches;
 mod chaos;
 mod chunks;
@@ -20,7 +19,7 @@ mod edge;
 mod existing;
 mod failover;
 mod fencing;
-mod habits;
+mod fixture;
 mod handover;
 mod health;
 mod history;
@@ -47,3 +46,4 @@ mod switched;
 mod tenants;
 mod unreachable;
 mod upgrade;
+mod user_input;

@@ -1,7 +1,7 @@
 //! Changes to a cluster's addresses, zones, keys and secret.
 
-use crate::bed::{Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
 use crate::cluster::{get, recover, send};
+use crate::fixture::{Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use serde_json::{Value, json};
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Checks the systemd unit, the container file and their settings against the program.
 
-use crate::bed::{Ran, folder, highwater, program, text};
+use crate::fixture::{Ran, folder, highwater, program, text};
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -141,8 +141,8 @@ fn a_service_manager_hears_that_the_server_is_ready_lives_and_stops() {
 fn notifies(variable: &str, address: &SocketAddr) {
     let folder = folder();
     let socket = UnixDatagram::bind_addr(address).expect("a socket");
-    socket.set_read_timeout(Some(crate::bed::SOON)).expect("a timeout");
-    let mut command = crate::bed::Server::command(&folder.path().join("data"), crate::bed::free_port());
+    socket.set_read_timeout(Some(crate::fixture::SOON)).expect("a timeout");
+    let mut command = crate::fixture::Server::command(&folder.path().join("data"), crate::fixture::free_port());
     let mut process = command.env("NOTIFY_SOCKET", variable).env("WATCHDOG_USEC", "400000").spawn().expect("it runs");
     let wait_for = |wanted: &str| loop {
         let mut bytes = [0; 4_096];
@@ -154,7 +154,7 @@ fn notifies(variable: &str, address: &SocketAddr) {
     wait_for("READY=1");
     wait_for("WATCHDOG=1");
     wait_for("WATCHDOG=1");
-    crate::bed::signal(&process, rustix::process::Signal::TERM);
+    crate::fixture::signal(&process, rustix::process::Signal::TERM);
     wait_for("STOPPING=1");
     assert!(process.wait().expect("it ends").success());
 }

@@ -1,7 +1,7 @@
 //! Several processes on one database, and changes made without the extension.
 
-use crate::bed::{Ran, Server, extension, folder, free_port, highwater, program, script, text, wait_for};
 use crate::content::{assert_same, stock, stock_write};
+use crate::fixture::{Ran, Server, extension, folder, free_port, highwater, program, script, text, wait_for};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use std::path::Path;
 

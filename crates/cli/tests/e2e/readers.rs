@@ -1,7 +1,7 @@
 //! Slow restores, replicas through restarts and server restores, and retention with wrong clocks.
 
-use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::history::{Background, hide_chunks};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use serde_json::Value;

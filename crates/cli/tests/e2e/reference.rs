@@ -1,7 +1,7 @@
 //! Checks that the reference pages match the program's flags and JSON fields.
 
-use crate::bed::{Ran, Server, folder, highwater, highwater_with, program, text, wait_for};
 use crate::content::stock_write;
+use crate::fixture::{Ran, Server, folder, highwater, highwater_with, program, text, wait_for};
 use crate::session::{Session, published};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

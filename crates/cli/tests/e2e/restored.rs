@@ -1,7 +1,7 @@
 //! A server whose data directory was restored from an older copy.
 
-use crate::bed::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::session::{Session, bound, published};
 use serde_json::Value;
 use std::fs;

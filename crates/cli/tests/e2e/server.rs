@@ -1,6 +1,6 @@
 //! Tests server startup, and kills, shutdowns and restarts while several writers append.
 
-use crate::bed::{Ran, Server, folder, free_port, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, free_port, program, text, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Test helper: a Python process that loads Highwater's SQLite extension and runs SQL statements one at a time. A test
 //! can kill it between statements.
 
-use crate::bed::{extension, highwater, program, script, text};
+use crate::fixture::{extension, highwater, program, script, text};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,6 +1,6 @@
 //! Gives a real server a wrong clock or a hung disk, through the library in `shim.c`.
 
-use crate::bed::{Ran, program};
+use crate::fixture::{Ran, program};
 use std::path::{Path, PathBuf};
 
 /// Compiles the library into `folder`, and returns the value for `LD_PRELOAD`.

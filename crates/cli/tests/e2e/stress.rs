@@ -1,7 +1,7 @@
 //! Stress test: concurrent writers and checkpoints on many SQLite connections of one process.
 
-use crate::bed::{Ran, Server, extension, folder, highwater, program, script, text};
 use crate::content::assert_same;
+use crate::fixture::{Ran, Server, extension, folder, highwater, program, script, text};
 use crate::session::{PYTHON, bound};
 
 /// Concurrent writers and checkpoints. The WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.

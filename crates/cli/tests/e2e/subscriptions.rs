@@ -1,6 +1,6 @@
 //! Subscriptions and forks through the CLI, across a leader change.
 
-use crate::bed::{folder, highwater, highwater_with, wait_for};
+use crate::fixture::{folder, highwater, highwater_with, wait_for};
 use crate::lab::Lab;
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,7 +1,7 @@
 //! Tests a database whose URL now leads to a different server, a recreated stream or an older copy of its stream.
 
-use crate::bed::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::content::{assert_same, stock};
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
 use std::path::Path;
 

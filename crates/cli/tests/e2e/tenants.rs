@@ -1,6 +1,6 @@
 //! Tests plans, SQS credentials and the escaping of tenant-supplied text, through the command line.
 
-use crate::bed::{Server, folder, highwater, wait_for};
+use crate::fixture::{Server, folder, highwater, wait_for};
 use crate::lab::Lab;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests a database whose server is unreachable, or accepts connections and never responds.
 
-use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::assert_same;
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -191,7 +191,7 @@ fn slow_link(port: u16, to: u16) {
 fn a_slow_link_that_accepts_bytes_is_not_given_up() {
     let folder = folder();
     let server = Server::start(folder.path());
-    let port = crate::bed::free_port();
+    let port = crate::fixture::free_port();
     slow_link(port, server.port);
     let url = &format!("http://127.0.0.1:{port}/v1/stream/apps/slow");
     let file = &bound(folder.path(), url);

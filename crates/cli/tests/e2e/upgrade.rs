@@ -1,7 +1,7 @@
 //! Tests that data written by a released version opens intact. `fixtures/write.sh` created the archive.
 
-use crate::bed::{Ran, Server, folder, highwater, program, text};
 use crate::content::{assert_same, stock};
+use crate::fixture::{Ran, Server, folder, highwater, program, text};
 use crate::pds::{Account, NOTES, answer, base, get};
 use crate::session::Session;
 use serde_json::json;

@@ -6,11 +6,11 @@
 pub mod batches;
 pub mod control;
 pub mod history;
-mod kept;
 pub mod lifetime;
 pub mod paths;
 pub mod register;
 pub mod snapshots;
+mod usage;
 
 pub use batches::Batches;
 pub use history::History;

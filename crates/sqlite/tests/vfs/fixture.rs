@@ -58,8 +58,8 @@ impl Fixture {
     }
 
     pub fn with(disk: &SimDisk, options: OpenOptions) -> Self {
-        static BEDS: AtomicU64 = AtomicU64::new(0);
-        let name = CString::new(format!("bed-{}", BEDS.fetch_add(1, Ordering::Relaxed))).expect("a name");
+        static FIXTURES: AtomicU64 = AtomicU64::new(0);
+        let name = CString::new(format!("fixture-{}", FIXTURES.fetch_add(1, Ordering::Relaxed))).expect("a name");
         let counts = Arc::<Counts>::default();
         let watched = Arc::new(WatchedDisk::new(disk.clone(), counts.clone()));
         let registry = Arc::new(Registry::new(watched, options, Sending::Nowhere));

@@ -1,6 +1,6 @@
 //! HTTP requests without hidden retries, and what a response guarantees.
 
-use crate::bed::wait_for;
+use crate::fixture::wait_for;
 use highwater_base::Random as _;
 use highwater_disk::SystemRandom;
 use serde_json::Value;

@@ -2,8 +2,8 @@
 //! Two owners of three have a wrong clock. Forks, slow restores and retention run in between.
 
 use super::clients::{Clients, below};
-use crate::bed::{Ran, program, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Ran, program, text, wait_for};
 use crate::readers::{clock_shim, slow_restore};
 use crate::session::{PYTHON, Session, uri};
 use std::collections::BTreeSet;

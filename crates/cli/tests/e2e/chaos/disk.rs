@@ -1,6 +1,6 @@
 //! A file system that can be made full without root: a tmpfs in a user namespace, reached through `/proc/PID/root`.
 
-use crate::bed::{folder, program, text};
+use crate::fixture::{folder, program, text};
 use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -29,7 +29,7 @@ impl Disk {
     /// Shrinks the file system to what it holds and `free_bytes` more.
     pub fn fill(&mut self, free_bytes: u64) {
         // Shrinking fails if the node allocated more in the meantime.
-        crate::bed::wait_for("the disk to shrink", || {
+        crate::fixture::wait_for("the disk to shrink", || {
             let space = rustix::fs::statvfs(&self.path).expect("it is mounted");
             self.resize(&((space.f_blocks - space.f_bfree) * space.f_frsize + free_bytes).to_string())
         });

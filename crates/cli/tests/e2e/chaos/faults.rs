@@ -2,7 +2,7 @@
 
 use super::clients::{Clients, TEXT, below};
 use super::disk::Disk;
-use crate::bed::{Ran, highwater, program, text, wait_for};
+use crate::fixture::{Ran, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::Injected;
 use std::io::Write as _;

@@ -9,7 +9,7 @@ mod sqs;
 mod streams;
 mod upgrade;
 
-use crate::bed::folder;
+use crate::fixture::folder;
 use crate::lab::Lab;
 use crate::shim::Injected;
 use clients::{Clients, Outcome};

@@ -1,7 +1,7 @@
 //! Senders and workers on one queue, in a spool with three copies of which one is synchronous.
 
 use super::clients::{Clients, Outcome, Response, below, tally};
-use crate::bed::wait_for;
+use crate::fixture::wait_for;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

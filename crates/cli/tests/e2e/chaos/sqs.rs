@@ -1,7 +1,7 @@
 //! Senders and workers on one FIFO queue, through the SQS endpoint. Each sender has its own group.
 
 use super::clients::{Clients, Outcome, Response, below, tally};
-use crate::bed::wait_for;
+use crate::fixture::wait_for;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

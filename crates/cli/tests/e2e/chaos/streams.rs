@@ -85,7 +85,7 @@ fn read(clients: &Clients, client: usize, history: &Mutex<History>) {
 
 fn content(clients: &Clients, client: usize, stream: usize) -> String {
     let (mut content, end) = (String::new(), clients.insist(client, "HEAD", &path(stream), &[], "").next_offset);
-    crate::bed::wait_for("the end of the stream", || {
+    crate::fixture::wait_for("the end of the stream", || {
         content +=
             &clients.insist(client, "GET", &format!("{}?offset={:020}", path(stream), content.len()), &[], "").body;
         (content.len() >= end).then_some(())

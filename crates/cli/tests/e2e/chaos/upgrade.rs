@@ -2,7 +2,7 @@
 
 use super::check_during;
 use super::clients::Outcome;
-use crate::bed::{folder, wait_for};
+use crate::fixture::{folder, wait_for};
 use crate::lab::Lab;
 use std::path::Path;
 use std::thread::sleep;

@@ -1,7 +1,7 @@
 //! The PDS in a backup of the whole server, and its scrub.
 
 use super::{Account, base, create, newest, operate};
-use crate::bed::{Server, copy_folder, folder, highwater, text, wait_for};
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 

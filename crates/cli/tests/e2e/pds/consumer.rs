@@ -1,7 +1,7 @@
 //! A verifying firehose consumer that keeps its state across connections.
 
 use super::base;
-use crate::bed::{SOON, Server};
+use crate::fixture::{SOON, Server};
 use bytes::Bytes;
 use highwater_base::Millis;
 use highwater_client::websocket::{Message, WebSocket, WebSocketOptions};

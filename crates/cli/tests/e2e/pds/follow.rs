@@ -1,7 +1,7 @@
 //! `highwater pds follow` with unverifiable events or an unreachable server.
 
 use super::{Account, base};
-use crate::bed::{Ran, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};
 use serde_json::Value;
 
 /// Regression: commits whose DID documents were unavailable were skipped, and the exit status was 0.

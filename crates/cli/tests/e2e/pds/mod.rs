@@ -10,7 +10,7 @@ mod running;
 mod settings;
 mod status;
 
-use crate::bed::{Server, highwater};
+use crate::fixture::{Server, highwater};
 use serde_json::{Value, json};
 
 /// The collection used by these tests.

@@ -1,7 +1,7 @@
 //! Backups, key files, and a PDS that fails to open.
 
 use super::{base, create, get, operate};
-use crate::bed::{Server, folder, highwater, text};
+use crate::fixture::{Server, folder, highwater, text};
 use serde_json::json;
 use std::fs;
 

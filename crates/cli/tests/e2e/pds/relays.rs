@@ -1,7 +1,7 @@
 //! Crawl requests to relays.
 
 use super::{create, operate};
-use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};

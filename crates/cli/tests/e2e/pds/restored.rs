@@ -4,7 +4,7 @@
 
 use super::consumer::Consumer;
 use super::{Account, base, create, get, newest, operate};
-use crate::bed::{Server, copy_folder, folder, highwater, text};
+use crate::fixture::{Server, copy_folder, folder, highwater, text};
 use highwater_base::random::SplitMix;
 use highwater_consumer::follower::Output;
 use highwater_disk::{OsDisk, SystemClock};

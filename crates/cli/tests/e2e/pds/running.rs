@@ -2,7 +2,7 @@
 
 use super::consumer::Consumer;
 use super::{create, get, newest, operate};
-use crate::bed::{Server, folder, highwater, highwater_with};
+use crate::fixture::{Server, folder, highwater, highwater_with};
 use highwater_consumer::follower::Output;
 
 /// Announcing every account at each startup would use up the relay's event limit.

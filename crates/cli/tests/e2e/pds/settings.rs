@@ -1,7 +1,7 @@
 //! Invalid PDS settings are rejected before anything is created.
 
 use super::{base, create, operate};
-use crate::bed::{Ran, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};
 use std::fs;
 use std::process::Stdio;
 

@@ -2,7 +2,7 @@
 
 use super::consumer::Consumer;
 use super::{base, create, newest, operate};
-use crate::bed::{Ran, Server, folder, free_port, highwater, text, wait_for};
+use crate::fixture::{Ran, Server, folder, free_port, highwater, text, wait_for};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;

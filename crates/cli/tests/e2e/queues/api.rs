@@ -1,7 +1,7 @@
 //! The HTTP API on one node.
 
 use super::{Api, column, string};
-use crate::bed::{Server, folder, highwater, text, wait_for};
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use serde_json::json;
 
 #[test]

@@ -1,7 +1,7 @@
 //! `highwater queue`.
 
 use super::{Api, column, string};
-use crate::bed::{Ran, Server, folder, program, signal, wait_for};
+use crate::fixture::{Ran, Server, folder, program, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! Expiry, dead letters, pauses, schedules and live moves, through the API and the command line.
 
 use super::{Api, column, string};
-use crate::bed::{Server, folder, highwater};
+use crate::fixture::{Server, folder, highwater};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,7 +7,7 @@ mod outbox;
 mod replication;
 mod work;
 
-use crate::bed::{SOON, Server, wait_for};
+use crate::fixture::{SOON, Server, wait_for};
 use serde_json::{Value, json};
 use ureq::http::{HeaderMap, Request};
 

@@ -1,7 +1,7 @@
 //! The promises of `docs/queues/replication.md`, seen from outside. Each spool holds one queue of the same name.
 
 use super::{Api, Reply, column, string};
-use crate::bed::{folder, highwater, program, text, wait_for};
+use crate::fixture::{folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use highwater_client::queue::NewMessage;
 use highwater_client::{Client, Options, Queues};
@@ -216,7 +216,7 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
     api.retried("POST plans", json!({"name": "p"}));
     let mut client = Queues::new(Client::new(Options::default()).expect("a client"), lab.url(3));
     // The retries must outlast a slow restart.
-    client.retry_for = 2 * crate::bed::SOON;
+    client.retry_for = 2 * crate::fixture::SOON;
     let keyed = NewMessage { key: Some("k".to_owned()), ..NewMessage::new("keyed") };
     thread::scope(|scope| {
         scope.spawn(|| client.send(&safe.name, &[keyed]).expect("a retry succeeds"));

@@ -2,7 +2,7 @@
 
 use super::Api;
 use super::commands::queue;
-use crate::bed::{Ran, Server, folder, signal, wait_for};
+use crate::fixture::{Ran, Server, folder, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;

@@ -11,8 +11,8 @@
 //!   any of them -- fenced, history, recreated, expired, foreign_write --> stopped
 //! ```
 
-mod answers;
 mod claim;
+mod failures;
 pub(crate) mod gap;
 mod owner;
 mod pace;

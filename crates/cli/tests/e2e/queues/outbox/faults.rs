@@ -2,7 +2,7 @@
 
 use super::proxy::Link;
 use super::{Shop, create_tables, drained, held, jobs, matching_jobs, order, order_many, outbox_until};
-use crate::bed::{folder, highwater, text, wait_for};
+use crate::fixture::{folder, highwater, text, wait_for};
 use crate::lab::Lab;
 use crate::queues::{Api, string};
 use crate::session::{Session, bound};

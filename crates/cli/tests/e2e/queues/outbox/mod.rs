@@ -5,8 +5,8 @@ mod proxy;
 mod table;
 
 use super::{Api, column, string};
-use crate::bed::{Server, folder, highwater, text, wait_for};
 use crate::content::stock;
+use crate::fixture::{Server, folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
 use proxy::Proxy;
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 
 use super::proxy::Link;
 use super::{Shop, column, drained, held, jobs, messages, order, order_many, outbox_until};
-use crate::bed::{Ran, SOON, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
 use crate::content::{SHELL, assert_sound, stock};
+use crate::fixture::{Ran, SOON, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
 use crate::queues::Api;
 use crate::session::{PYTHON, Session, bound, uri};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! The command line in pipes and loops, with values and files as people type and save them.
 
-use crate::bed::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};

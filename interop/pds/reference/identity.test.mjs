@@ -1,6 +1,7 @@
 // did:plc accounts against the real directory server, email through SMTP, and moves to and from @atproto/pds.
 
 import assert from "node:assert/strict"
+import { mkdirSync } from "node:fs"
 import { after, test } from "node:test"
 import { Secp256k1Keypair } from "@atproto/crypto"
 import { verifyRepoCar } from "@atproto/repo"
@@ -46,12 +47,50 @@ test("emailed codes confirm an address, reset a password and delete an account",
   await dave.post("server.requestEmailConfirmation")
   await dave.post("server.confirmEmail", { email, token: await world.code(email) })
   assert.equal((await dave.get("server.getSession")).emailConfirmed, true)
+  world.smtpFailures = 1
   await dave.post("server.requestPasswordReset", { email })
   await dave.post("server.resetPassword", { password, token: await world.code(email) })
   const again = await Account.logIn(world.url, email, password)
   await again.post("server.requestAccountDelete")
   await again.post("server.deleteAccount", { did: dave.did, password, token: await world.code(email) })
   assert.equal((await world.cli(["account", "show", dave.did])).json.state, "erased")
+})
+
+test("a repeated import restores a lost account, and never replaces newer records", async () => {
+  const folder = `${world.folder}/erin`
+  mkdirSync(folder)
+  const from = await startReference(world.network, folder, "admin", { emailSmtpUrl: world.smtp, emailFromAddress: "old@owner.test", crawlers: [] })
+  const email = "erin@owner.test"
+  const old = new Account(from, await new Account(from).post("server.createAccount", { handle: "erin.test", email, password: PASSWORD }))
+  const { blob } = await old.raw("repo.uploadBlob", {}, "a file", "text/plain")
+  await old.post("repo.createRecord", { repo: old.did, collection: NOTE, record: { file: blob } })
+  const [command, expected] = [["account", "import", "erin.test", "--from", from.replace("127.0.0.1", "localhost")], await verifiedRecords(old)]
+  const [frank, grace] = [await world.signUp("frank"), await world.signUp("grace")]
+  assert.equal((await world.cli(["backup", `${folder}/backup`])).status, 0)
+  await old.post("server.updateEmail", { email: "frank@owner.test" })
+  assert.match((await world.cli(command)).stderr, /change the address at the old server/)
+  await old.post("server.updateEmail", { email })
+  assert.equal((await world.cli(command)).status, 5)
+  assert.match((await world.cli([...command, "--handle", "other"])).stderr, /already exists here as erin.localhost/)
+  assert.equal((await world.cli([...command, "--token", await world.code(email)])).status, 0)
+  await frank.post("identity.updateHandle", { handle: "francis.localhost" })
+  await grace.post("identity.updateHandle", { handle: "frank.localhost" })
+  await frank.post("identity.updateHandle", { handle: "grace.localhost" })
+
+  await world.restore(`${folder}/backup`)
+  assert.match(world.server.log, new RegExp(`handle_mismatch.*${frank.did}`))
+  const body = JSON.stringify({ did: old.did, from: "https://other.test", password: PASSWORD })
+  assert.match(await (await fetch(`${world.server.baseUrl}/v1/pds/reclaim`, { method: "POST", body })).text(), /moved here from/)
+  const again = await world.cli(command)
+  assert.deepEqual(again.json, { did: old.did, handle: "erin.localhost", records: 1, blobs: 1, missing_blobs: [] }, again.stderr)
+  const here = await Account.logIn(world.url, email)
+  assert.deepEqual(await verifiedRecords(here), expected)
+
+  await here.post("repo.createRecord", { repo: here.did, collection: NOTE, record: { newer: true } })
+  await here.post("server.deactivateAccount", {})
+  assert.match((await world.cli(command)).stderr, /nothing was copied/)
+  const { activated, indexedRecords } = await here.get("server.checkAccountStatus")
+  assert.deepEqual([activated, indexedRecords], [false, 2])
 })
 
 test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at each step, and back`, async () => {
@@ -119,4 +158,10 @@ test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at ea
   await old.post("repo.createRecord", { repo: old.did, collection: "com.example.zzz", record: {} })
   assert.deepEqual((await verifiedRecords(old)).slice(0, -1), returning)
   await assertBlobs(old, blobs)
+
+  // A second move in replaces the repository that was active here, and can resume after the DID has changed.
+  await old.post("identity.requestPlcOperationSignature")
+  await interrupt("deactivating the old account", 0, ["--token", await world.code(email)])
+  const back = await world.cli(command)
+  assert.equal(back.json.records, returning.length + 1, back.stderr)
 })

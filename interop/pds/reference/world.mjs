@@ -1,7 +1,7 @@
 // The real PLC directory server, a mail sink and Highwater, all on loopback.
 
 import assert from "node:assert/strict"
-import { spawn } from "node:child_process"
+import { execFileSync, spawn } from "node:child_process"
 import { randomBytes } from "node:crypto"
 import { once } from "node:events"
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs"
@@ -44,6 +44,8 @@ export class Account {
 
 export class World {
   mails = []
+  /** How many of the next SMTP connections get a temporary error. */
+  smtpFailures = 0
 
   static async start(flags = []) {
     const world = new World()
@@ -58,7 +60,8 @@ export class World {
         world.mails.push({ to: envelope.rcptTo[0].address, body: body.replaceAll("=\r\n", "") })
         done()
       })
-    const sink = new SMTPServer({ authOptional: true, disabledCommands: ["STARTTLS"], disableReverseLookup: true, onData }).listen(0, "127.0.0.1").unref()
+    const onConnect = (_, done) => done(world.smtpFailures-- > 0 ? Object.assign(new Error("try later"), { responseCode: 421 }) : null)
+    const sink = new SMTPServer({ authOptional: true, disabledCommands: ["STARTTLS"], disableReverseLookup: true, onConnect, onData }).listen(0, "127.0.0.1").unref()
     await once(sink, "listening")
     world.smtp = `smtp://127.0.0.1:${sink.address().port}`
     writeFileSync(`${world.folder}/smtp`, world.smtp)
@@ -81,6 +84,18 @@ export class World {
     })
     const [stdout, [status]] = await Promise.all([text(child.stdout), once(child, "close")])
     return { status, stderr, json: status === 0 && JSON.parse(stdout) }
+  }
+
+  /** Replaces the PDS data by a backup, and waits until its accounts are announced. */
+  async restore(backup) {
+    await this.server.end()
+    rmSync(`${this.server.data}/pds`, { recursive: true })
+    execFileSync(HIGHWATER, ["pds", "restore", backup, "--data", this.server.data], { stdio: "pipe" })
+    await this.server.restart()
+    for (let tries = 0; (await this.cli(["status"])).json.accounts.unannounced > 0; tries++) {
+      assert.ok(tries < 300, "accounts still wait for the directory")
+      await sleep(100)
+    }
   }
 
   async signUp(name) {

@@ -29,6 +29,8 @@ pub(crate) const GENESIS: &str = "plc.genesis";
 const NEXT_KEY: &str = "plc.key";
 /// The handle that is being published.
 const NEXT_HANDLE: &str = "plc.handle";
+/// Set from an import until the next activation.
+const IMPORTED: &str = "repo.imported";
 const PENDING: [&str; 4] = [GENESIS, NEXT_KEY, NEXT_HANDLE, RESTORED];
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -43,6 +45,20 @@ struct NextKey {
 /// Whether the account waits for the directory.
 pub(crate) fn is_pending(state: &highwater_pds::State, id: AccountId) -> bool {
     PENDING.iter().any(|name| !state.private.get(id, name).is_empty())
+}
+
+/// Whether the repository is only a copy of another server's, so that replacing it loses no write made here.
+pub(crate) fn is_copy(context: &Context, row: &Account) -> bool {
+    row.standing.deactivated && (row.announced.is_none() || context.private_text(row.id, IMPORTED).is_some())
+}
+
+/// Records that an import has replaced the repository.
+pub(crate) async fn mark_imported(context: &Context, id: AccountId) -> Result<()> {
+    let _exclusive = context.lock_account(id).await;
+    if !context.account(id)?.standing.deactivated {
+        return Ok(());
+    }
+    context.store_private(id.into(), vec![(IMPORTED, "yes".into())]).await
 }
 
 async fn apply(context: &Context, caller: Caller, update: Update) -> Result<()> {
@@ -95,9 +111,22 @@ async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
         if let Some(handle) = current.document.handle().filter(is_free) {
             update.handle = allowed_handle(context, handle.as_str(), Some(did)).await.ok();
         }
+        let handle = update.handle.as_ref().unwrap_or(&row.handle);
+        if let Some(published) = current.document.handle().filter(|published| published != handle) {
+            tracing::warn!(
+                event = "handle_mismatch",
+                did,
+                handle = handle.as_str(),
+                published = published.as_str(),
+                "the DID document names a handle that is taken or unverified; run `highwater pds account set-handle`"
+            );
+        }
     }
     if genesis.is_some() || restored.is_some() {
         update.deactivated = Some(!is_ours || restored.is_some_and(|before| before != WAS_ACTIVE));
+        if update.deactivated == Some(false) {
+            update.private.extend(cleared(&[IMPORTED]));
+        }
         if !is_ours {
             tracing::warn!(event = "account_left", did, "deactivated the account: its DID names another server or key");
         }
@@ -121,8 +150,10 @@ async fn publish_key(context: &Context, row: &Account, current: &Current) -> Res
     }
     // A missing key file is the operator's mistake, and is retried. A removed rotation key is the owner's choice.
     plc::rotation_key(services)?;
-    if current.document.signer(services).is_err() {
-        return Ok(None);
+    if let Err(error) = current.document.signer(services) {
+        // After a restore the file may hold the wrong key, and the account has no other way to sign.
+        let is_stranded = published != Some(&row.key.public) && context.private_text(row.id, RESTORED).is_some();
+        return if is_stranded { Err(error) } else { Ok(None) };
     }
     plc::amend(services, row.did.as_str(), current, |document| document.set_key(&key.public)).await?;
     Ok(Some(key))
@@ -225,7 +256,8 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
     }
     settle_locked(context, caller.account).await?;
     check_document(context, &context.account(caller.account)?).await?;
-    apply(context, caller, Update { deactivated: Some(false), ..Update::default() }).await
+    apply(context, caller, Update { deactivated: Some(false), private: cleared(&[IMPORTED]), ..Update::default() })
+        .await
 }
 
 /// Settles every account that waits for the directory, until the server stops.

@@ -137,7 +137,7 @@ pub async fn import_repo(mut call: Call) -> Result {
     call.check_uncompressed()?;
     let mut body = call.take_body(IMPORT_BYTES_MAX, Duration::MAX)?;
     let permit = call.context.imports.take(call.party(), 1)?;
-    let host = call.context.host.clone();
+    let (host, id) = (call.context.host.clone(), caller.account);
     let mut import = call::blocking(move || host.begin_import(caller)).await??;
     let mut chunk = BytesMut::new();
     while let Some(data) = body.chunk().await? {
@@ -152,5 +152,6 @@ pub async fn import_repo(mut call: Call) -> Result {
         import.finish()
     });
     finishing.await??;
+    directory::mark_imported(&call.context, id).await?;
     Ok(nothing())
 }

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod identity;
+mod import;
 mod status;
 
 pub use status::status;
@@ -61,11 +62,13 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts/{account}/{what}", only("POST", post(accounts::change)))
         .route("/v1/pds/accounts/{account}/document", only("GET", get(identity::document)))
         .route("/v1/pds/accounts/{account}/handle", only("POST", post(identity::handle)))
+        .route("/v1/pds/accounts/{account}/import", only("GET", get(import::state)))
         .route("/v1/pds/accounts/{account}/revoke", only("POST", post(identity::revoke)))
         .route("/v1/pds/accounts/{account}/rotate-key", only("POST", post(identity::rotate_key)))
         .route("/v1/pds/accounts/{account}/sessions", only("GET", get(identity::list_sessions)))
         .route("/v1/pds/accounts/{account}/token", only("POST", post(identity::token)))
         .route("/v1/pds/invites", only("POST", post(identity::invite)))
+        .route("/v1/pds/reclaim", only("POST", post(import::reclaim)))
         .route("/v1/pds/status", only("GET", get(status::status_page)))
         .route("/v1/pds/announce", only("POST", post(status::announce)))
         .route("/v1/pds/backup", only("POST", post(status::backup)))

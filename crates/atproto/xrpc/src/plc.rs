@@ -110,6 +110,10 @@ impl Document {
         pds.is_some_and(|pds| pds.r#type == PDS_TYPE && pds.endpoint.trim_end_matches('/') == url)
     }
 
+    pub fn endpoint(&self) -> Option<&str> {
+        Some(self.services.get(PDS)?.endpoint.trim_end_matches('/'))
+    }
+
     /// The server's rotation key that this document lists.
     /// # Errors
     /// It lists none, or the operator has not enabled `did:plc`.
@@ -205,6 +209,17 @@ pub(crate) async fn find(services: &Services, did: &str) -> Result<Option<Curren
 /// As [`find`], for a DID that must exist.
 pub(crate) async fn current(services: &Services, did: &str) -> Result<Current> {
     find(services, did).await?.ok_or_else(|| Error::invalid(format!("the PLC directory does not know {did}")))
+}
+
+/// The server that hosted a DID before the one at `url`.
+pub(crate) async fn previous_host(services: &Services, did: &str, url: &str) -> Result<Option<String>> {
+    let (status, body) = send(services, &format!("{did}/log"), None).await?;
+    if status != StatusCode::OK {
+        return Err(unreachable(format!("status {status}")));
+    }
+    let log: Vec<Value> = serde_json::from_slice(&body).map_err(unreachable)?;
+    let previous = log.iter().rev().filter_map(Document::of).find(|document| !document.is_hosted_at(url));
+    Ok(previous.and_then(|document| document.endpoint().map(str::to_owned)))
 }
 
 /// Publishes an operation. Succeeds if it is the latest already, as after a lost response.

@@ -9,8 +9,11 @@ use highwater_pds::values::SINGLE_USE;
 use highwater_pds::{AccountId, Caller, Fact};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) const TOKEN_MINUTES: u64 = 15;
+/// The pauses between attempts to send a password reset, which end well before its token expires.
+const RETRY_SECONDS: [u64; 8] = [1, 2, 5, 10, 30, 60, 120, 240];
 
 /// What a token permits. An account has at most one token of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +83,24 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
         row.handle,
         purpose.action()
     );
-    deliver(mailer, &email, &format!("Your code for @{}", row.handle), &text).await
+    let subject = format!("Your code for @{}", row.handle);
+    let mut outcome = deliver(mailer, &email, &subject, &text).await;
+    // Every other request reports a failure to the person, who can repeat it.
+    if purpose != Purpose::ResetPassword {
+        return outcome;
+    }
+    for seconds in RETRY_SECONDS {
+        if outcome.is_ok() {
+            break;
+        }
+        tokio::select! {
+            () = context.closing() => break,
+            () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
+        }
+        check(context, row.id, purpose, &token)?;
+        outcome = deliver(mailer, &email, &subject, &text).await;
+    }
+    outcome
 }
 
 pub(crate) async fn deliver(mailer: &crate::mail::Mailer, to: &str, subject: &str, text: &str) -> Result<()> {

@@ -48,15 +48,25 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     if new.get("server.describeServer", &[])?["did"] == old.get("server.describeServer", &[])?["did"] {
         return Err(exit::with(Status::Wrong, "--from names this server"));
     }
-    let arrived = match new.post("server.createSession", &json!({ "identifier": did, "password": password })) {
+    let (login, handle) = (json!({ "identifier": did, "password": password }), arguments.handle.as_deref());
+    let arrived = match new.post("server.createSession", &login) {
         Err(error) if rejection(&error).is_some_and(|rejected| rejected.name == "AuthenticationRequired") => {
-            create_account(&server, (&old, &new), &session, arguments.handle.as_deref(), password)?
+            if reclaim(&server, &old, &session, handle, password)? {
+                new.post("server.createSession", &login)?
+            } else {
+                create_account(&server, (&old, &new), &session, handle, password)?
+            }
         }
         other => other?,
     };
+    check_handle(handle, &text(&arrived["handle"]))?;
     new.token = arrived["accessJwt"].as_str().map(str::to_owned);
     let mut moving = Move { server, old, new, did, copied: Value::Null, lost: BTreeSet::new() };
-    moving.run(arguments).context("the move is not finished; run the same command again to resume it")?;
+    let status = moving.status()?;
+    if status["activated"] != true || status["validDid"] != true {
+        moving.check_replaceable()?;
+        moving.run(arguments, &status).context("the move is not finished; run the same command again to resume it")?;
+    }
     let status = moving.status()?;
     if arguments.target.json {
         let (records, blobs) = (&status["indexedRecords"], &status["importedBlobs"]);
@@ -72,6 +82,38 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
 
 fn rejection(error: &anyhow::Error) -> Option<&Rejected> {
     error.downcast_ref()
+}
+
+/// Refuses a `--handle` that differs from the one with which an earlier run created the account.
+fn check_handle(wanted: Option<&str>, actual: &str) -> Result<()> {
+    let Some(wanted) = wanted.map(|wanted| wanted.trim().trim_start_matches('@').to_ascii_lowercase()) else {
+        return Ok(());
+    };
+    if actual == wanted || actual.split('.').next() == Some(wanted.as_str()) {
+        return Ok(());
+    }
+    let advice = "omit --handle, and run `highwater pds account set-handle` after the move";
+    Err(exit::with(Status::Wrong, format!("the account already exists here as {actual}; {advice}")))
+}
+
+/// Whether the DID document names this server and its key.
+fn hosts_did(remote: &Remote) -> Result<bool> {
+    Ok(remote.get("server.checkAccountStatus", &[])?["validDid"] == true)
+}
+
+/// Creates the account again if it has moved here before and a restore lost it. Returns whether that was the case.
+fn reclaim(server: &Server, old: &Remote, session: &Value, handle: Option<&str>, password: &str) -> Result<bool> {
+    if hosts_did(old)? {
+        return Ok(false);
+    }
+    let lost = json!({ "did": session["did"], "from": old.url, "handle": handle, "email": session["email"], "password": password });
+    let reclaimed = server.change(Verb::Post, "/v1/pds/reclaim", &lost)?["reclaimed"] == true;
+    if reclaimed {
+        eprintln!(
+            "the DID already names this server, which lost the account; writes made here since the move are lost"
+        );
+    }
+    Ok(reclaimed)
 }
 
 fn create_account(
@@ -93,14 +135,20 @@ fn create_account(
     };
     eprintln!("creating the account {handle}");
     let query = [("aud", here["did"].as_str().unwrap_or_default()), ("lxm", "com.atproto.server.createAccount")];
-    let token = old.get("server.getServiceAuth", &query)?["token"].as_str().map(str::to_owned);
+    let granted = old.get("server.getServiceAuth", &query);
+    let granted = granted.context("a move needs an active account and its own password, not an app password")?;
+    let token = granted["token"].as_str().map(str::to_owned);
     let invite = server.change(Verb::Post, "/v1/pds/invites", &json!({}))?;
     let account = json!({ "did": session["did"], "handle": handle, "email": session["email"], "password": password, "inviteCode": invite["code"] });
     let mut as_mover = new.clone();
     as_mover.token = token;
-    as_mover
-        .post("server.createAccount", &account)
-        .context("cannot create the account; --handle chooses another handle")
+    as_mover.post("server.createAccount", &account).map_err(|error| {
+        let advice = match rejection(&error) {
+            Some(rejected) if rejected.message.contains("email address") => "; change the address at the old server",
+            _ => "; --handle chooses another handle",
+        };
+        error.context(format!("cannot create the account{advice}"))
+    })
 }
 
 impl Move {
@@ -108,11 +156,18 @@ impl Move {
         self.new.get("server.checkAccountStatus", &[])
     }
 
-    fn run(&mut self, arguments: &ImportArguments) -> Result<()> {
-        let status = self.status()?;
-        if status["activated"] == true && status["validDid"] == true {
+    /// A repository that has been active here gives way only to that of the DID's current host.
+    fn check_replaceable(&self) -> Result<()> {
+        let state = self.server.get(&format!("/v1/pds/accounts/{}/import", segment(&self.did)))?;
+        if state["is_copy"] == true || hosts_did(&self.old)? {
             return Ok(());
         }
+        let (did, url) = (&self.did, &self.old.url);
+        let why = format!("{did} has been active here, and {url} does not confirm that it hosts the DID now");
+        Err(exit::with(Status::Wrong, format!("nothing was copied, because newer records could be lost: {why}")))
+    }
+
+    fn run(&mut self, arguments: &ImportArguments, status: &Value) -> Result<()> {
         if status["activated"] == true {
             // It moved away earlier without being deactivated here.
             self.new.post("server.deactivateAccount", &json!({}))?;
@@ -217,7 +272,8 @@ impl Move {
         wanted["token"] = token.trim().into();
         let signed = self.old.post("identity.signPlcOperation", &wanted);
         let signed = signed.context("the old server did not sign; omit --token to have it send a new one")?;
-        self.new.post("identity.submitPlcOperation", &signed).map(drop)
+        let submitted = self.new.post("identity.submitPlcOperation", &signed);
+        submitted.map(drop).context("the code is spent; omit --token to have the old server send a new one")
     }
 
     fn ask_for_token(&self) -> Result<String> {

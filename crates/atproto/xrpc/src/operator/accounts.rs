@@ -42,7 +42,7 @@ fn position(position: Option<Position>) -> Value {
 }
 
 /// The JSON description of an account.
-pub(super) fn describe(account: &Account) -> Value {
+fn describe(account: &Account) -> Value {
     json!({
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
@@ -56,7 +56,7 @@ pub(super) fn describe(account: &Account) -> Value {
 }
 
 /// As [`describe`], and shows whether the account is deactivated only until the PLC directory responds.
-fn describe_in(state: &highwater_pds::State, account: &Account) -> Value {
+pub(super) fn describe_in(state: &highwater_pds::State, account: &Account) -> Value {
     let mut description = describe(account);
     if description["state"] == "deactivated" && crate::directory::is_pending(state, account.id) {
         description["state"] = "waiting for the PLC directory".into();

@@ -34,9 +34,11 @@ pub(super) async fn token(
         purpose: Purpose,
     }
     let Input { purpose } = read(body).await?;
-    let id = find(&context.host, &name)?;
+    // A person who has forgotten the password gives an email address.
+    let id = context.identified(&name).map_or_else(|| find(&context.host, &name), |row| Ok(row.id))?;
     let token = tokens::issue(&context, id.into(), purpose).await?;
-    tracing::info!(event = "token_issued", account = name, ?purpose, "the operator issued a token");
+    let did = context.account(id)?.did;
+    tracing::info!(event = "token_issued", account = did.as_str(), ?purpose, "the operator issued a token");
     Ok(json_response(&json!({ "token": token, "expires_in_s": tokens::TOKEN_MINUTES * 60 })))
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, json_response, read};
 use crate::context::Context;
+use crate::directory;
 use axum::body::Body;
 use axum::extract::State;
 use highwater_host::{Host, Refused, Subscriber};
@@ -21,8 +22,14 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let host = &context.host;
     let status = host.status();
     let (gaps, events, unannounced, due) = host.state(|state| {
-        let due: Vec<AccountId> = boot::due(state).map(|account| account.id).collect();
-        let listed = due.iter().take(LISTED_MAX).filter_map(|id| state.accounts.get(id)).map(accounts::describe);
+        let silent = state.by_did_order().filter(|account| account.position().is_none());
+        let waiting = silent.filter(|account| directory::is_pending(state, account.id));
+        let due: Vec<AccountId> = boot::due(state).chain(waiting).map(|account| account.id).collect();
+        let listed = due
+            .iter()
+            .take(LISTED_MAX)
+            .filter_map(|id| state.accounts.get(id))
+            .map(|account| accounts::describe_in(state, account));
         let oldest = state.events.oldest().map_or(state.events.count, |point| point.ordinal);
         let gaps: Vec<[u64; 2]> = state.sequence.gaps().map(|(below, end)| [below, end]).collect();
         (gaps, state.events.count - oldest, listed.collect::<Vec<_>>(), due.len())

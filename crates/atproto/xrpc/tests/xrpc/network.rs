@@ -172,6 +172,10 @@ impl AuthServer {
         )
     }
 
+    pub fn unannounced(&self) -> Value {
+        operator::status(&self.server.context, &NoRelays)["accounts"]["unannounced"].clone()
+    }
+
     pub fn token(&self, did: &str, purpose: &str) -> String {
         text(&self.operate(did, "token", &json!({ "purpose": purpose })).ok()["token"])
     }

@@ -33,7 +33,7 @@ fn restore_voids_invites_tokens_codes_and_oauth_sessions() {
     let network = Network::start();
     let home = network.server();
     let alice = home.sign_up("alice");
-    let (invite, reset) = (home.invite(), home.token(&alice.did, "reset-password"));
+    let (invite, reset) = (home.invite(), home.token("alice@mail.test", "reset-password"));
     let client = Client::local(&home, "atproto");
     let (tokens, code, (pushed, _)) = (client.log_in(), client.code(&Value::Null), client.push(&Value::Null));
     let (home, backup) = back_up(&network, home);
@@ -68,6 +68,7 @@ fn restore_follows_the_directory_before_announcing() {
     network.contents().is_down = true;
     let restored = network.server_in(backup);
     assert_eq!(restored.events(&same.did).len(), 3, "nothing is announced yet");
+    assert_eq!(restored.unannounced(), 4);
     assert_eq!(restored.ask(&same, "server.activateAccount", json!({})).refused(), refused(502, "UpstreamFailure"));
     assert_ne!(restored.post(&restored.row(&same.did), &same.token).status, 200);
 
@@ -83,7 +84,23 @@ fn restore_follows_the_directory_before_announcing() {
         assert_eq!(restored.events(&person.did)[3..], ["#identity", "#account", "#sync"]);
         assert!(is_signed_by_published_key(&network, &restored, &person.did));
     }
+    assert_eq!(restored.unannounced(), 0);
     assert_eq!(restored.row(&changed.did).handle.as_str(), "renamed.pds.test");
     assert_eq!(restored.events(&left.did)[3..], ["#account"]);
     assert!([left, resting].iter().all(|person| restored.row(&person.did).standing.deactivated));
+}
+
+#[test]
+fn restore_with_the_wrong_rotation_key_waits_for_the_right_one() {
+    let network = Network::start();
+    let home = network.server();
+    let alice = home.sign_up("alice");
+    let (home, backup) = back_up(&network, home);
+    home.operate(&alice.did, "rotate-key", &json!({})).ok();
+    let restored = AuthServer::placed(backup, "https://pds.test", network.services(&[2]));
+    assert_eq!(restored.ask(&alice, "server.activateAccount", json!({})).status, 400);
+    assert_eq!(restored.unannounced(), 1);
+    let restored = network.server_in(restored.server.stop());
+    restored.ask(&alice, "server.activateAccount", json!({})).ok_empty();
+    assert!(is_signed_by_published_key(&network, &restored, &alice.did));
 }

@@ -22,7 +22,7 @@ pub struct Rejected {
     url: String,
     pub status: u16,
     pub name: String,
-    message: String,
+    pub message: String,
 }
 
 #[derive(Clone)]

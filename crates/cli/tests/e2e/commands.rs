@@ -137,7 +137,7 @@ fn unreachable_server_is_a_retryable_error() {
     let folder = folder();
     let url = &format!("http://127.0.0.1:{}/v1/stream/nobody/home", free_port());
     highwater(["stream", "head", url]).fails(5, &["no response", "is the server running?"]);
-    highwater(["stream", "head", "nonsense"]).fails(2, &["nonsense is not a stream URL"]);
+    highwater(["stream", "head", "ftp://a/b"]).fails(2, &["ftp://a/b is not a stream URL"]);
     let file = folder.path().join("app.db");
     highwater(["db", "bind", text(&file), url]).fails(5, &["unreachable"]);
     highwater(["db", "restore", url, text(&file)]).fails(5, &["unreachable"]);

@@ -236,7 +236,7 @@ class Worker:
             elif time.monotonic() - received_at < _OUTBOX_WAIT_SECONDS:
                 time.sleep(_OUTBOX_POLL_SECONDS)
             else:
-                raise QueueError("unavailable", f"the outbox holds messages for {self.queue}; see the database's status")
+                raise QueueError("unavailable", f"the outbox holds messages for {self.queue}; see its status")
 
     def _receive(self, count: int) -> int:
         if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:

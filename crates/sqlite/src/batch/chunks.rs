@@ -16,7 +16,7 @@ pub const INDEX_ENTRIES: usize = 4_096;
 /// and the second stays below nginx's default body limit.
 const SIZES: [(u64, u64); 3] = [(192 << 10, 8_192), (960 << 10, 32_768), (3_840 << 10, 32_768)];
 
-/// Bytes of pages in a chunk of a database that is too large for [`SIZES`].
+/// Bytes of pages in a chunk of a database that is too large for the usual chunk sizes.
 pub const CHUNK_BYTES_MAX: u64 = 15 << 20;
 
 const COMPRESSION_LEVEL: i32 = 1;

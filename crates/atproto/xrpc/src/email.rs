@@ -3,7 +3,6 @@
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::limits::Whom;
 use crate::mail::is_address;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response::{self, nothing};
@@ -106,7 +105,7 @@ pub async fn request_password_reset(mut call: Call) -> Result {
         email: String,
     }
     let Input { email } = call.json().await?;
-    call.context.limits.session(call.peer, Whom::Nobody(String::new()), call.context.clock.wall())?;
+    call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     if let Some(row) = call.context.identified(&email).filter(|_| email.contains('@')) {
         // In the background, so that neither the time taken nor a failure shows that the address is known.
         let context = Arc::clone(&call.context);
@@ -123,7 +122,7 @@ pub async fn reset_password(mut call: Call) -> Result {
         password: String,
     }
     let Input { token, password } = call.json().await?;
-    call.context.limits.session(call.peer, Whom::Nobody(String::new()), call.context.clock.wall())?;
+    call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     let id = tokens::owner(&call.context, Purpose::ResetPassword, &token)?;
     let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await?;
     let facts = vec![Fact::Credentials(id, credentials::Change::Password(hash))];

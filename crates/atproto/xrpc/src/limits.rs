@@ -134,7 +134,7 @@ impl Whom {
 /// An address may attempt this many times the per-account login limit in total. More bots than that must reuse their
 /// sessions.
 const LOGIN_NAMES: u64 = 10;
-/// Emails per account and hour, so that nobody can flood an address through this server.
+/// Emails per account and hour, so that the server cannot be used to flood an address.
 const EMAILS_PER_HOUR: u64 = 10;
 
 impl Limits {
@@ -189,6 +189,13 @@ impl Limits {
         let rate = self.sessions.spend(key.clone(), 1, now)?;
         self.logins.spend(key.0, 1, now).inspect_err(|_| self.sessions.refund(key, 1, now))?;
         Ok(Some(rate))
+    }
+
+    /// Counts a request without a login, such as a sign-up, like a login attempt.
+    /// # Errors
+    /// As [`Self::session`].
+    pub fn anonymous(&self, address: IpAddr, now: Millis) -> Result<Option<Rate>> {
+        self.session(address, Whom::Nobody(String::new()), now)
     }
 }
 

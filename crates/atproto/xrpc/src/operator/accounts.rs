@@ -153,7 +153,7 @@ fn yes() -> bool {
 }
 
 /// Parses a full handle, or completes its first label.
-fn handle(host: &Host, text: &str) -> Outcome<Handle> {
+pub(super) fn handle(host: &Host, text: &str) -> Outcome<Handle> {
     let text = text.trim().trim_start_matches('@').trim_end_matches('.').to_ascii_lowercase();
     let whole = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
     let zone = host.zone();

@@ -54,9 +54,9 @@ pub(super) async fn handle(
         handle: String,
     }
     let Input { handle } = read(body).await?;
-    let handle = if handle.contains('.') { handle } else { format!("{handle}.{}", context.host.zone().host()) };
+    let handle = super::accounts::handle(&context.host, &handle)?;
     let id = find(&context.host, &name)?;
-    directory::change_handle(&context, id.into(), &handle).await?;
+    directory::change_handle(&context, id.into(), handle.as_str()).await?;
     Ok(json_response(&row(&context.host, id)?))
 }
 

@@ -54,8 +54,8 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
         None => return Err(invalid(format!("{did} has never been on another server"))),
     }
     let handle = lost.handle.or_else(|| current.document.handle().map(|handle| handle.to_string())).unwrap_or_default();
-    let handle = if handle.contains('.') { handle } else { format!("{handle}.{}", context.host.zone().host()) };
-    let handle = directory::allowed_handle(&context, &handle, Some(lost.did.as_str())).await?;
+    let handle = super::accounts::handle(&context.host, &handle)?;
+    let handle = directory::allowed_handle(&context, handle.as_str(), Some(lost.did.as_str())).await?;
     context.host.check_handle(&handle)?;
     let password_hash =
         context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;

@@ -4,7 +4,6 @@ use super::session::session_response;
 use crate::call::{Call, Received};
 use crate::error::{Error, Name, Result};
 use crate::jose::{ServiceExpected, parse_service};
-use crate::limits::Whom;
 use crate::plc::{self, Document};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::sessions::bearer;
@@ -41,7 +40,7 @@ pub async fn create_account(mut call: Call) -> Result {
         if new.invite_code.is_none() {
             return Err(Error::new(Name::Forbidden, "sign-up needs an invite code; ask the operator for one"));
         }
-        call.context.limits.session(call.peer, Whom::Nobody(String::new()), call.context.clock.wall())?;
+        call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     }
     let received = call.received();
     let id = match unfinished(&received, &new).await {

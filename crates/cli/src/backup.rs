@@ -140,13 +140,23 @@ impl backup::pds::Files for PdsFiles {
     }
 }
 
-/// Includes the PDS in the node's backups: the running one, or else whatever the data directory holds.
-pub fn include_pds(handle: &Handle, data: &Path, running: Option<Host>) {
-    let directory = data.join(backup::pds::PREFIX);
+/// Includes the PDS in the node's backups: that of the `running` host, or else the leader's or the data directory's.
+pub fn include_pds(handle: &Handle, data: &Path, running: impl Fn() -> Option<Host> + Send + Sync + 'static) {
+    let data = data.to_owned();
+    // The node owns the provider, so a link would keep it alive for ever.
+    let node = handle.downgrade();
     handle.back_up_pds_with(Box::new(move || {
-        let snapshot = match &running {
-            Some(host) => Snapshot::of_running(host),
-            None => Snapshot::of_stopped(Arc::new(OsDisk::new()), &directory),
+        let handle = node().ok_or("the server is shutting down")?;
+        let link = handle.pds();
+        if !link.is_replicated()
+            && let Some(why) = crate::serve::data::pds_absent(&data, link.node()).map_err(|error| error.to_string())?
+        {
+            return Err(why);
+        }
+        let now = highwater_pds::Micros(handle.wall().0.saturating_mul(1_000));
+        let snapshot = match running() {
+            Some(host) => Snapshot::of_running(&host),
+            None => Snapshot::of_node(&link, Arc::new(OsDisk::new()), &data.join(backup::pds::PREFIX), now),
         };
         Ok(snapshot.map_err(|error| error.to_string())?.map(|snapshot| Box::new(PdsFiles(snapshot)) as _))
     }));
@@ -206,7 +216,7 @@ fn of_directory(
     })?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let handle = node.handle();
-    include_pds(&handle, data, None);
+    include_pds(&handle, data, || None);
     let copied =
         runtime.block_on(handle.begin_backup(except_damaged)).context("no backup was taken").and_then(|plan| {
             let copied = copy(&plan, &Local { handle: &handle, id: &plan.id }, to, since);

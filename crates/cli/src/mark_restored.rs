@@ -69,7 +69,9 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
             report.data
         );
     }
-    if report.pds.is_some() {
+    if report.pds.is_some() && !report.history_pending {
+        println!("A replicated PDS is rebuilt too, and announces nothing.");
+    } else if report.pds.is_some() {
         println!(
             "The PDS is also marked and will announce every account again. After starting, run: highwater pds \
              announce"

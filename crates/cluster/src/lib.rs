@@ -51,7 +51,7 @@ pub mod upkeep;
 pub mod version;
 pub mod zones;
 
-pub use partition::PartitionId;
+pub use partition::{Lineage, PartitionId};
 pub use peers::Peers;
 pub use rejection::Rejection;
 pub use report::{NodeReport, ReplicaId, ReplicaReport};

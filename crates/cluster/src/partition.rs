@@ -1,9 +1,13 @@
 //! The identity of a partition.
 //!
 //! Packets, reports and errors name a partition by a number: stream groups come first, then the control group, then the
-//! spools. Only this module knows that order.
+//! spools. The PDS has a fixed number above them all. Only this module knows that order.
 
 use highwater_base::{GroupId, OwnerId};
+use serde::{Deserialize, Serialize};
+
+/// The number of the PDS. Between nodes, its lower 31 bits hold the replica's lineage.
+const PDS: u32 = 1 << 31;
 
 /// A replicated log with its store and its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,6 +18,8 @@ pub enum PartitionId {
     Control,
     /// A spool, by its number, which starts at 1.
     Spool(u32),
+    /// The Raft group of the PDS.
+    Pds,
 }
 
 impl PartitionId {
@@ -21,6 +27,7 @@ impl PartitionId {
     #[must_use]
     pub fn from_number(number: u32, groups: u32) -> Self {
         match number.checked_sub(groups) {
+            _ if number == PDS => Self::Pds,
             None => Self::Streams(number),
             Some(0) => Self::Control,
             Some(spool) => Self::Spool(spool),
@@ -34,6 +41,7 @@ impl PartitionId {
             Self::Streams(group) => group,
             Self::Control => groups,
             Self::Spool(spool) => groups.saturating_add(spool),
+            Self::Pds => PDS,
         }
     }
 
@@ -48,6 +56,9 @@ impl PartitionId {
         if owner == OwnerId::CONTROL {
             return Some(Self::Control);
         }
+        if owner == OwnerId::PDS {
+            return Some(Self::Pds);
+        }
         let streams = owner.as_group().map(|group| Self::Streams(group.0));
         streams.or(owner.as_spool().map(Self::Spool))
     }
@@ -59,6 +70,7 @@ impl PartitionId {
             Self::Streams(group) => OwnerId::group(GroupId(group)),
             Self::Control => OwnerId::CONTROL,
             Self::Spool(spool) => OwnerId::spool(spool),
+            Self::Pds => OwnerId::PDS,
         }
     }
 
@@ -68,6 +80,7 @@ impl PartitionId {
         let id = match name.split_at_checked(1)? {
             ("g", group) => Self::Streams(group.parse().ok()?),
             ("s", spool) => Self::Spool(spool.parse().ok()?),
+            ("p", _) => Self::Pds,
             _ => Self::Control,
         };
         (id.owner().to_string() == name).then_some(id)
@@ -92,9 +105,48 @@ impl PartitionId {
     }
 }
 
+/// One continuous history of the PDS. A restore begins another, whose replicas must never talk to those of the last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage(u32);
+
+impl Lineage {
+    /// That of a PDS which has not served yet, and of a cluster that does not replicate its PDS.
+    pub const NONE: Self = Self(0);
+
+    /// A new lineage, from random bits.
+    #[must_use]
+    pub fn new(random: u64) -> Self {
+        Self(1 + (random % u64::from(PDS - 2)) as u32)
+    }
+
+    /// The number by which nodes name the PDS partition of this lineage to each other.
+    #[must_use]
+    pub fn wire_number(self) -> u32 {
+        PDS | self.0
+    }
+
+    /// The local number for one that a peer sent. `None` for the PDS of another lineage.
+    #[must_use]
+    pub fn local_number(self, wire_number: u32) -> Option<u32> {
+        if wire_number < PDS {
+            return Some(wire_number);
+        }
+        (self != Self::NONE && wire_number == self.wire_number()).then_some(PDS)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_pds_of_the_same_lineage_is_heard() {
+        let (own, other) = (Lineage::new(1), Lineage::new(u64::MAX));
+        assert_eq!(own.local_number(own.wire_number()), Some(PartitionId::Pds.number(16)));
+        assert_eq!(own.local_number(other.wire_number()), None);
+        assert_eq!(Lineage::NONE.local_number(Lineage::NONE.wire_number()), None);
+        assert_eq!(own.local_number(17), Some(17));
+    }
 
     /// Numbers are on the wire and names are on disk, so neither may change.
     #[test]
@@ -104,6 +156,7 @@ mod tests {
             (PartitionId::Streams(15), 15, "g15"),
             (PartitionId::Control, 16, "control"),
             (PartitionId::Spool(1), 17, "s1"),
+            (PartitionId::Pds, 1 << 31, "pds"),
         ];
         for (id, number, name) in known {
             assert_eq!(id.number(16), number);

@@ -1,12 +1,12 @@
 //! The nodes of a cluster and the placement of its groups: a state machine of the control group.
 
-use crate::partition::PartitionId;
+use crate::partition::{Lineage, PartitionId};
 use crate::peers::Peers;
 use crate::placement::{REPLICAS, rebalance};
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::spool::{SpoolChange, Spools};
-use crate::version::{NEWEST, OLDEST, V3, V4};
+use crate::version::{NEWEST, OLDEST, V3, V4, V6};
 use crate::zones::{self, Zones};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -21,6 +21,9 @@ pub const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
 
 /// The tag of a stored topology that includes [`TopologyV3`].
 const TAG_V3: [u8; 2] = 0x8002_u16.to_le_bytes();
+
+/// The tag of one that also has the lineage of the PDS.
+const TAG_V6: [u8; 2] = 0x8003_u16.to_le_bytes();
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +110,13 @@ pub enum Change {
         /// Its new `numSync`.
         sync: usize,
     },
+    /// Makes the cluster replicate the PDS of a lineage. Replicas of any other are given up.
+    SetPds {
+        /// The lineage.
+        lineage: Lineage,
+        /// The one that the cluster must have had, so that the change is not repeated after a later one.
+        replaces: Lineage,
+    },
 }
 
 impl Change {
@@ -121,6 +131,7 @@ impl Change {
             | Self::Drained(_)
             | Self::Spool(_) => OLDEST,
             Self::SpoolWithin(..) | Self::GrowSpool { .. } | Self::RaiseSync { .. } => V4,
+            Self::SetPds { .. } => V6,
             _ => V3,
         }
     }
@@ -155,13 +166,16 @@ pub struct Topology {
     pub nodes: BTreeMap<u64, Node>,
     /// The nodes of each stream group.
     pub groups: Vec<Vec<u64>>,
-    /// The node that runs the PDS, which is not replicated.
+    /// The node that creates the PDS, and holds its only replica until [`Self::pds`] is set.
     pub pds_node: u64,
     /// Spools and their queues.
     pub spools: Spools,
     /// Fields of protocol version 3.
     #[serde(skip)]
     pub v3: TopologyV3,
+    /// The lineage of the replicated PDS. Since protocol version 6.
+    #[serde(skip)]
+    pub pds: Lineage,
 }
 
 /// What protocol version 3 adds to the [`Topology`]. It stays at its default until every node supports that version.
@@ -201,7 +215,9 @@ impl Topology {
     /// The stored form, in the oldest format that holds it.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        if self.v3 == TopologyV3::default() {
+        if self.pds != Lineage::NONE {
+            wire::encode(&TAG_V6, &(self, &self.v3, self.pds))
+        } else if self.v3 == TopologyV3::default() {
             wire::encode(&TAG, self)
         } else {
             wire::encode(&TAG_V3, &(self, &self.v3))
@@ -212,6 +228,10 @@ impl Topology {
     /// # Errors
     /// As [`decode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        if let Some(rest) = bytes.strip_prefix(&TAG_V6) {
+            let (topology, v3, pds): (Self, TopologyV3, Lineage) = wire::decode(rest)?;
+            return Ok(Self { v3, pds, ..topology });
+        }
         let Some(rest) = bytes.strip_prefix(&TAG_V3) else { return decode(bytes) };
         let (topology, v3): (Self, TopologyV3) = wire::decode(rest)?;
         Ok(Self { v3, ..topology })
@@ -268,6 +288,13 @@ impl Topology {
             Change::RaiseSync { number, epoch, sync } => {
                 self.raise_sync(number, epoch, sync)?;
                 return Ok(number.into());
+            }
+            Change::SetPds { lineage, replaces } => {
+                if self.pds != replaces {
+                    return Err(Rejection::Conflict("the cluster has another PDS by now".to_owned()));
+                }
+                self.pds = lineage;
+                return Ok(0);
             }
             Change::AcceptSingleCopy => return self.accept_single_copy(),
             Change::SetReplaceAfter(milliseconds) => {
@@ -394,7 +421,14 @@ impl Topology {
 
     /// The partitions that exist, in a cluster of `groups` stream groups. A spool exists once it has copies.
     pub fn partitions(&self, groups: u32) -> impl Iterator<Item = PartitionId> {
-        PartitionId::permanent(groups).chain(self.spools.active().map(|(spool, _)| PartitionId::Spool(spool)))
+        let spools = self.spools.active().map(|(spool, _)| PartitionId::Spool(spool));
+        PartitionId::permanent(groups).chain(spools).chain(self.replicates_pds().then_some(PartitionId::Pds))
+    }
+
+    /// Whether the PDS has replicas on several nodes, as far as there are nodes.
+    #[must_use]
+    pub fn replicates_pds(&self) -> bool {
+        self.pds != Lineage::NONE
     }
 
     /// The nodes that should hold a partition of a cluster.
@@ -403,6 +437,9 @@ impl Topology {
         let voters = match id {
             PartitionId::Streams(group) => self.groups.get(group as usize),
             PartitionId::Control => return self.control_placement(),
+            // With the first stream group, which is already spread over zones and follows drains.
+            PartitionId::Pds if self.replicates_pds() => self.groups.first(),
+            PartitionId::Pds => return Placement { voters: vec![self.pds_node], learners: Vec::new() },
             PartitionId::Spool(spool) => self.spools.by_number.get(&spool).map(|spool| &spool.nodes),
         };
         Placement { voters: voters.cloned().unwrap_or_default(), learners: Vec::new() }
@@ -513,6 +550,18 @@ mod tests {
             wire::decode(include_bytes!("../golden/topology-2.bin")).expect("readable");
         assert_eq!(golden, (changes, topology.encode()));
         assert_eq!(Topology::decode(&golden.1), Ok(topology));
+    }
+
+    #[test]
+    fn the_pds_lineage_keeps_its_bytes_and_is_replaced_once() {
+        let change = Change::SetPds { lineage: Lineage::new(6), replaces: Lineage::NONE };
+        assert_eq!(wire::encode(&[], &change), b"\x0f\x07\x00");
+        let mut topology = Topology::default();
+        assert_eq!(topology.apply(change.clone()), Ok(0));
+        assert!(matches!(topology.apply(change), Err(Rejection::Conflict(_))));
+        let stored = topology.encode();
+        assert!(stored.starts_with(&TAG_V6) && stored.ends_with(&[7]));
+        assert_eq!(Topology::decode(&stored), Ok(topology));
     }
 
     #[test]

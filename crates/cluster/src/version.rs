@@ -12,8 +12,11 @@ pub const V3: u16 = 3;
 /// Adds version 2 of queue records and requests, and the account limits and spool changes that go with them.
 pub const V4: u16 = 4;
 
-/// Adds chunked snapshots of streams and the replicated PDS.
+/// Adds chunked snapshots of streams.
 pub const V5: u16 = 5;
 
+/// Adds the replicated PDS.
+pub const V6: u16 = 6;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V5;
+pub const NEWEST: u16 = V6;

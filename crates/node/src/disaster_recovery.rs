@@ -13,12 +13,13 @@ use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Opener, Replay};
 use crate::runtime::stores::{DIVERGENT, Stores, divergent_name};
 use crate::services::control::ControlState;
+use crate::services::pds::machine::PdsState;
 use crate::shard::{Recovery, open_group, replay};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{NodeId, Random};
 use highwater_cluster::history::History;
 use highwater_cluster::spool::Spools;
-use highwater_cluster::{Change, PartitionId, ReplicaId, SpoolChange};
+use highwater_cluster::{Change, Lineage, PartitionId, ReplicaId, SpoolChange};
 use highwater_consensus::Base;
 use highwater_disk::{Disk, File};
 use highwater_queue::{Handled, Machine, Request, Response};
@@ -128,6 +129,9 @@ struct Survivor {
     replicas: BTreeMap<u32, Result<Replica, String>>,
     /// The spools that its control replica knows.
     spools: Spools,
+    /// The lineage of the PDS that its control replica knows, and that of its own PDS replica.
+    cluster_lineage: Lineage,
+    own_lineage: Lineage,
     _held: (Log, Arc<dyn File>),
 }
 
@@ -172,6 +176,8 @@ impl Survivor {
         replay(&recovered, &mut replays);
         let mut replicas = BTreeMap::new();
         let mut spools = Spools::default();
+        let mut cluster_lineage = Lineage::NONE;
+        let mut own_lineage = Lineage::NONE;
         for number in numbers {
             let Some(found) = replays.remove(&stores.owner(number)).and_then(Result::transpose) else { continue };
             let replica = found.and_then(|mut replay| {
@@ -186,12 +192,30 @@ impl Survivor {
                 }
                 if let Some(control) = (&*replay.machine as &dyn Any).downcast_ref::<ControlState>() {
                     spools = control.topology.spools.clone();
+                    cluster_lineage = control.topology.pds;
+                }
+                if stores.id(number) == PartitionId::Pds {
+                    replay.apply_all()?;
+                }
+                if let Some(pds) = (&*replay.machine as &dyn Any).downcast_ref::<PdsState>() {
+                    own_lineage = pds.group.lineage;
                 }
                 Ok(replica)
             });
             replicas.insert(number, replica);
         }
-        Ok(Self { data: data.to_owned(), cluster, member, opener, recovered, replicas, spools, _held: (log, lock) })
+        Ok(Self {
+            data: data.to_owned(),
+            cluster,
+            member,
+            opener,
+            recovered,
+            replicas,
+            spools,
+            cluster_lineage,
+            own_lineage,
+            _held: (log, lock),
+        })
     }
 
     fn replica(&self, number: u32) -> Option<&Replica> {
@@ -386,9 +410,17 @@ impl Plan {
                 "no survivor has an intact control group, which holds the keys. Restore a backup".into(),
             )
         })?;
+        let pds = PartitionId::Pds.number(groups);
+        let lineage = survivors[control].cluster_lineage;
+        for survivor in survivors.iter_mut().filter(|one| lineage != Lineage::NONE && one.own_lineage != lineage) {
+            if let Some(replica @ Ok(_)) = survivor.replicas.get_mut(&pds) {
+                *replica = Err("it is from before a restore of the PDS".to_owned());
+            }
+        }
+        let has_pds = best(&survivors, pds).is_some();
         let spools = &survivors[control].spools;
         let listed = PartitionId::permanent(groups).chain(spools.active().map(|(spool, _)| PartitionId::Spool(spool)));
-        let listed = BTreeSet::from_iter(listed.map(|id| id.number(groups)));
+        let listed = BTreeSet::from_iter(listed.chain(has_pds.then_some(PartitionId::Pds)).map(|id| id.number(groups)));
         let deleted = |spool: u32| spool <= spools.last_number && !spools.by_number.contains_key(&spool);
         let held = survivors.iter().flat_map(|one| one.replicas.keys().copied());
         let unlisted = held
@@ -411,11 +443,13 @@ impl Plan {
         self.steps.iter().map(|step| &step.choice)
     }
 
-    /// The node that ran the PDS, unless it is the one being recovered.
+    /// The node that created the PDS, if no survivor has a replica and it is not the one being recovered.
     #[must_use]
     pub fn pds_elsewhere(&self) -> Option<u64> {
         let own = &self.survivors[0];
-        Some(own.member.pds_node).filter(|node| *node != own.cluster.node.0)
+        let has_replica = self.steps.iter().any(|step| own.opener.stores.id(step.number) == PartitionId::Pds);
+        let was_replicated = self.survivors.iter().any(|one| one.cluster_lineage != Lineage::NONE);
+        Some(own.member.pds_node).filter(|node| !has_replica && (was_replicated || *node != own.cluster.node.0))
     }
 
     /// Recovers. `progress` gets the bytes copied and the total, for one partition after the other.

@@ -23,6 +23,7 @@
 //! - [`handle`]: what front ends call: streams, snapshots, queues, cluster administration, forwarding
 //! - [`backup`]: taking, verifying and restoring backups
 //! - [`node`]: a running node; [`threadless`]: a node that a simulator drives step by step
+//! - [`pds`]: what the PDS's writer calls
 //!
 //! # Invariants
 //! An answer to a write leaves after its entry is durable on the voters that it counts. Memory is bounded: bodies in
@@ -46,6 +47,7 @@ mod network;
 pub mod node;
 pub mod offload;
 pub mod open;
+pub mod pds;
 pub mod read_budget;
 mod replication;
 mod runtime;

@@ -63,6 +63,7 @@ impl Node {
         let listener =
             member.as_ref().map(|member| peering::bind(&member.listen)).transpose().map_err(OpenError::Settings)?;
         let readers = (0..).map(GroupId).zip(readers).filter_map(|(id, reader)| Some((id, Arc::new(reader?))));
+        let readers = readers.chain(core.pds_reader().map(|reader| (GroupId(core.pds_number()), Arc::new(reader))));
         let log_reader = log.reader();
         let writer = Writer::spawn(log);
         let shared = Arc::new(Shared {
@@ -106,6 +107,7 @@ impl Node {
             cold: config.cold.as_ref().zip(cold.as_ref()).map(|(options, cold)| {
                 Arc::new(OffloadStatus::new(options.store.0.place(), cold.life, options.local_bytes_max))
             }),
+            pds_peer: Default::default(),
             cold_reads: Semaphore::new(config.cold_reads_max),
             disk,
             data: config.data.clone(),

@@ -7,16 +7,17 @@ use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, Mark, Place};
-use crate::data_dir::rotation;
+use crate::data_dir::{pds_run, rotation};
 use crate::offload::{self, Cold};
 use crate::runtime::stores::Stores;
 use crate::shard::{self, Recovery, ShardCore, ShardOptions};
 use highwater_base::{NodeId, Random};
+use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, File, OpenMode};
 use highwater_store::{ColdStore, StoreReader};
 use highwater_wal::{LastRun, Log, Recovered, Rollback};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// An opened directory, before anything runs.
@@ -150,7 +151,26 @@ pub fn open<T: shard::Token>(
     let (mut core, readers) =
         ShardCore::recover_member(shard_options(config), &recovery, addresses, &log.reader(), random);
     core.set_health_inputs(jump, config.spool_copies_max);
+    renew_pds_run(&core, &stores, random);
+    if member.is_some() && disk.exists(&stores.pds_directory().join(pds_run::NAME_REPLACE)).unwrap_or(false) {
+        core.hold_pds_for_replacement();
+    }
     Ok(Opened { cluster, lock, log, core, readers, looks_restored, cold, member })
+}
+
+/// Makes every earlier copy of the PDS directory recognizable as one.
+pub(crate) fn renew_pds_run<T: shard::Token>(core: &ShardCore<T>, stores: &Stores, random: &mut dyn Random) {
+    if core.pds_replica().is_none() {
+        return;
+    }
+    let run = random.next_u64();
+    let renew = |store: PathBuf| pds_run::renew(&*stores.disk, &store, stores.home(), run);
+    // On a full disk the last run ID stays valid.
+    if let Err(error) =
+        stores.current(PartitionId::Pds.number(stores.groups)).and_then(|store| store.map_or(Ok(()), renew))
+    {
+        tracing::warn!(event = "pds_run_not_written", %error, "cannot record this start in the PDS directory");
+    }
 }
 
 /// Finishes snapshot installations that a crash interrupted. Returns whether the WAL changed.
@@ -170,7 +190,9 @@ pub(crate) fn settle_stores(stores: &Stores, log: &mut Log, retire: bool) -> io:
             }
             stores.remove_others(number, current.as_deref())?;
         }
-        if retire {
+        let is_foreign_pds = stores.id(number) == PartitionId::Pds
+            && !stores.is_own_pds(&stores.path(number, generation)).unwrap_or(false);
+        if retire && !is_foreign_pds {
             stores.retire(number)?;
         }
     }
@@ -244,7 +266,7 @@ pub(crate) fn log_options(config: &Config, random: &mut dyn Random) -> highwater
     }
 }
 
-fn shard_options(config: &Config) -> ShardOptions {
+pub(crate) fn shard_options(config: &Config) -> ShardOptions {
     ShardOptions {
         wal_segment_bytes: config.wal_segment_bytes,
         wal_bytes_max: config.wal_bytes_max,

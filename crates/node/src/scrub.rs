@@ -4,6 +4,7 @@ use crate::api::{ScrubPass, ScrubStatus, StorageFault};
 use crate::shard::{ShardCore, Token};
 use highwater_base::GroupId;
 use highwater_store::{Fault, IndexSlice, ScrubCursor, ScrubSlice, StoreReader};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Limit on listed faults; further ones are only counted. A missing file is one fault per stream in it.
@@ -14,6 +15,8 @@ struct Known {
     /// For each listed fault, the last pass that found it.
     last_seen: Vec<u64>,
     pass: u64,
+    /// The last complete scrub of each group.
+    groups: BTreeMap<u32, ScrubPass>,
 }
 
 /// The node's known corruption, shared between the threads that find it and the status page.
@@ -36,7 +39,7 @@ impl Known {
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
-        Self(Mutex::new(Known { status, last_seen: Vec::new(), pass: 0 }))
+        Self(Mutex::new(Known { status, last_seen: Vec::new(), pass: 0, groups: BTreeMap::new() }))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -70,6 +73,17 @@ impl Faults {
         if let Some(running) = &mut known.status.running {
             running.bytes += bytes;
         }
+    }
+
+    pub fn group_ended(&self, group: u32, pass: ScrubPass) {
+        self.known().groups.insert(group, pass);
+    }
+
+    /// The last complete scrub of a group, and its known corruption.
+    pub fn of_group(&self, group: u32) -> (Option<ScrubPass>, Vec<StorageFault>) {
+        let known = self.known();
+        let faults = known.status.faults.iter().filter(|fault| fault.group == group);
+        (known.groups.get(&group).copied(), faults.cloned().collect())
     }
 
     /// Finishes a pass. Faults that it did not find again were deleted or repaired, and are dropped.
@@ -144,31 +158,35 @@ impl<T: Token> ScrubSource for ShardCore<T> {
     }
 }
 
-/// Scrubs one group: its index, then every block. `pace` throttles and returns whether to continue. Returns `None` if
-/// interrupted.
+/// Scrubs one group: its index, then every block. `pace` throttles and returns whether to continue. Returns the bytes
+/// read, or `None` if interrupted.
 pub(crate) fn scrub_group(
     id: GroupId,
     reader: &StoreReader,
     source: &dyn ScrubSource,
     pace: &mut dyn FnMut(u64) -> bool,
     known: &Faults,
-) -> Option<()> {
+) -> Option<u64> {
     let mut found = Vec::new();
+    let mut bytes = 0;
     if let Some(index) = source.index(id)? {
-        known.read(reader.scrub_index(&index, pace, &mut found));
+        bytes = reader.scrub_index(&index, pace, &mut found);
+        known.read(bytes);
     }
     let mut cursor = Some(ScrubCursor::default());
     while let Some(from) = cursor {
         let Some(slice) = source.slice(id, from)? else { break };
         let scrubbed = reader.scrub(&slice, pace, &mut found);
         cursor = scrubbed.next;
+        bytes += scrubbed.bytes;
         known.read(scrubbed.bytes);
         report(id, source, known, &mut found)?;
         if !pace(0) {
             return None;
         }
     }
-    report(id, source, known, &mut found)
+    report(id, source, known, &mut found)?;
+    Some(bytes)
 }
 
 /// Records faults together with the names of their streams.

@@ -43,7 +43,7 @@ pub struct Solo<T> {
     wall: Millis,
     disk: Arc<dyn Disk>,
     data: PathBuf,
-    _lock: Arc<dyn File>,
+    _lock: Option<Arc<dyn File>>,
 }
 
 impl<T: Token> Solo<T> {
@@ -64,8 +64,22 @@ impl<T: Token> Solo<T> {
         wall: Millis,
     ) -> Result<Self, OpenError> {
         let Opened { cluster, lock, log, core, readers, .. } = open(config, disk, random)?;
+        let mut solo = Self::start(core, log, (Arc::clone(disk), config.data.clone()), wall, readers);
+        solo.cluster_id = cluster.cluster_id;
+        solo._lock = Some(lock);
+        Ok(solo)
+    }
+
+    /// Starts a recovered core.
+    pub(crate) fn start(
+        core: ShardCore<T>,
+        log: Log,
+        (disk, data): (Arc<dyn Disk>, PathBuf),
+        wall: Millis,
+        readers: Vec<Option<StoreReader>>,
+    ) -> Self {
         let mut solo = Self {
-            cluster_id: cluster.cluster_id,
+            cluster_id: String::new(),
             core,
             log,
             readers,
@@ -81,14 +95,14 @@ impl<T: Token> Solo<T> {
             failed: None,
             monotonic: 0,
             wall,
-            disk: Arc::clone(disk),
-            data: config.data.clone(),
-            _lock: lock,
+            disk,
+            data,
+            _lock: None,
         };
         let mut out = Vec::new();
         solo.core.start(solo.now(), &mut out);
         solo.take(out);
-        Ok(solo)
+        solo
     }
 
     /// The cluster's identity.
@@ -220,6 +234,15 @@ impl<T: Token> Solo<T> {
         succeeded
     }
 
+    /// The next checkpoint, for a caller that runs it elsewhere.
+    pub(crate) fn take_checkpoint(&mut self) -> Option<(GroupId, Checkpoint)> {
+        self.checkpoints.pop_front()
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.log
+    }
+
     /// Fork cleanup steps that became due since the last call.
     pub fn cleanups(&mut self) -> Vec<Cleanup> {
         std::mem::take(&mut self.cleanups)
@@ -339,6 +362,7 @@ impl<T: Token> Solo<T> {
                 Output::Routes(_) => {}
                 Output::ClockJump(jump) => ClockJump::store(jump, self.disk.as_ref(), &self.data),
                 Output::Unpublish => self.control = None,
+                Output::Reader(GroupId(number), _) if number == self.core.pds_number() => {}
                 Output::Reader(GroupId(number), reader) => {
                     self.readers.resize(self.readers.len().max(number as usize + 1), None);
                     self.readers[number as usize] = reader;

@@ -1,9 +1,10 @@
-//! Blob operations that keep a blob's file and its metadata row consistent.
+//! Blob operations that keep a blob's bytes and its metadata row consistent.
 
 use crate::blobs::{BlobError, BlobReader, KeepError, Kept, Stored, Upload};
 use crate::error::Refused;
 use crate::host::Host;
 use crate::transaction::{Built, Submission, Transaction, run_transaction};
+use highwater_node::pds::PdsState;
 use highwater_pds::blob::{Blobs, Change, LIST_BYTES_MAX, TEMPORARY_MAX, media_type};
 use highwater_pds::{AccountId, Caller, Draft, Fact, Micros};
 use highwater_repo::Cid;
@@ -31,7 +32,7 @@ impl Host {
         Ok(self.blob_files().begin(account, bytes_max)?.asked_by(caller.authority))
     }
 
-    /// Finishes an upload and blocks until its file and row are durable. `said` is the media type that the client
+    /// Finishes an upload and blocks until its bytes and row are durable. `said` is the media type that the client
     /// declared.
     /// # Errors
     /// [`KeepError`]. Nothing is stored.
@@ -46,6 +47,9 @@ impl Host {
         let authority = upload.authority().clone();
         let stored = self.blob_files().store(upload)?;
         let Stored { account, cid, bytes, .. } = stored;
+        let logged = self.shared.log_blob_file(account, cid, bytes);
+        let removed = self.blob_files().finish_upload(&stored, || self.shared.needs_blob_file(account, &cid));
+        let upload = logged?;
         let row =
             run_transaction(&self.shared, &Caller { account, authority }, Refused::NoAccount, |open_transaction| {
                 if open_transaction.row().standing.erased {
@@ -66,8 +70,9 @@ impl Host {
         let row = row.wait();
         // A blob that records already refer to keeps the media type they name.
         let kept = self.state(|state| state.blobs.get(&account)?.0.get(&cid).map(|blob| blob.media_type.clone()));
-        self.blob_files().finish_upload(&stored, || self.shared.holds_blob(account, &cid))?;
+        self.shared.end_upload(upload);
         row??;
+        removed?;
         let media_type = kept.unwrap_or_else(|| media_type(&stored.head, said));
         Ok(Kept { cid, bytes, media_type })
     }
@@ -87,7 +92,7 @@ impl Host {
             })
         };
         let Some((bytes, media_type)) = public() else { return Ok(None) };
-        match self.blob_files().open(account, *cid, bytes) {
+        match self.shared.open_blob(account, *cid, bytes) {
             Ok(reader) => Ok(Some((reader, bytes, media_type))),
             // The last referring record may just have been deleted. The file is lost only if its row still exists.
             Err(BlobError::Missing) if public().is_none() => Ok(None),
@@ -109,6 +114,10 @@ impl Host {
         let public = |blobs: &highwater_pds::blob::Blobs| blobs.list(after, None).copied().collect::<BTreeSet<Cid>>();
         let before = self.state(|state| state.blobs.get(&account).map(public)).unwrap_or_default();
         let files = self.blob_files().names_of(account)?;
+        let unstored = |machine: &PdsState, _: &highwater_store::Store| {
+            Vec::from_iter(before.iter().copied().filter(|cid| machine.blob_object(account, cid).is_none()))
+        };
+        let before = self.shared.storage.inspect(unstored).unwrap_or_default();
         // Report only blobs that had a row both before and after the directory listing, to exclude concurrent uploads
         // and deletions.
         Ok(self.state(|state| {

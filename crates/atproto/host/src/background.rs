@@ -1,45 +1,47 @@
 //! Background jobs of the writer, and the threads that run them.
 
-use crate::compaction;
 use crate::files;
 use crate::layout::encode_floor;
-use crate::queue::Message;
+use crate::queue::CheckpointCallback;
 use crate::shared::Shared;
+use crate::{blob_import, compaction};
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
-use highwater_store::{Checkpoint, Reclaim};
-use highwater_wal::LogReader;
-use highwater_wal::log::SpareJob;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 /// A background job.
 pub(crate) enum Job {
-    Spare(SpareJob),
-    /// A checkpoint, the WAL reader it needs, and the sequence floor to write afterwards.
-    Checkpoint(Box<Checkpoint>, LogReader, u64),
-    Reclaim(Reclaim),
+    /// Take a checkpoint and report the outcome.
+    Checkpoint(CheckpointCallback),
+    /// Write the sequence floor file and the witness files.
+    WriteMarks,
+    /// Run an embedded node's timers and checkpoints, and clear the flag.
+    Maintain(Arc<AtomicBool>),
+    /// Move the blob files of layout 1 into the store, and clear the flag.
+    ImportBlobs(Arc<AtomicBool>),
     /// Compact an account's blocks.
     Compact(AccountId),
-    /// Remove a blob's file unless it has a row.
-    RemoveBlob(AccountId, Cid),
+    /// Remove the file of a blob that was never imported, unless it has a row.
+    RemoveBlobFile(AccountId, Cid),
 }
 
-/// Stops the PDS if a background thread panics. Otherwise checkpoints would stop and the WAL would fill up.
+/// Stops the PDS if a background thread panics. Otherwise its jobs would silently stop.
 struct PanicGuard(Arc<Shared>);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let why = "the PDS checkpoint thread panicked";
+            let why = "a PDS background thread panicked";
             self.0.queue.end(why);
             self.0.ring.close(why);
         }
     }
 }
 
-/// The background threads. Compaction needs its own, because it waits for transactions, which may wait for a checkpoint
-/// to free WAL space.
+/// The background threads. Compactions and imports need their own, because they wait for writes, which may wait for a
+/// checkpoint to free WAL space.
 pub(crate) struct Background {
     senders: Option<[mpsc::Sender<Job>; 2]>,
     threads: Vec<JoinHandle<()>>,
@@ -54,7 +56,7 @@ impl Background {
 
     pub fn dispatch(&self, job: Job) {
         let Some([jobs, compactions]) = &self.senders else { return };
-        let sender = if matches!(job, Job::Compact(_)) { compactions } else { jobs };
+        let sender = if matches!(job, Job::Compact(_) | Job::ImportBlobs(_)) { compactions } else { jobs };
         drop(sender.send(job));
     }
 
@@ -75,9 +77,7 @@ fn spawn_thread(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Send
     let run = move || {
         let _guard = PanicGuard(Arc::clone(&shared));
         while let Ok(job) = queue.recv() {
-            if let Some(messages) = run(&shared, job, true) {
-                shared.queue.send(messages);
-            }
+            run(&shared, job, true);
         }
     };
     Ok((jobs, std::thread::Builder::new().name(name.into()).spawn(run)?))
@@ -94,33 +94,42 @@ impl Drop for Background {
     }
 }
 
-/// Runs a job and returns the message for the writer, if any.
-pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Message> {
+/// Runs a job.
+pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) {
     match job {
-        Job::Spare(job) => Some(Message::Spare(job.run())),
-        Job::Checkpoint(checkpoint, log, floor) => {
-            let result = checkpoint.run(&log);
-            if result.is_ok() {
-                write_floor(shared, floor);
-                shared.write_witnesses();
+        Job::Checkpoint(done) => done(checkpoint(shared)),
+        Job::WriteMarks => write_marks(shared),
+        Job::Maintain(queued) => {
+            queued.store(false, Ordering::Release);
+            if let Some(link) = shared.storage.link() {
+                link.maintain(shared.clock.monotonic());
             }
-            Some(Message::Checkpointed(result))
         }
-        Job::Reclaim(reclaim) => {
-            drop(reclaim);
-            None
+        Job::ImportBlobs(running) => {
+            blob_import::run(shared);
+            running.store(false, Ordering::Release);
         }
-        Job::Compact(account) => {
-            compaction::compact(shared, account, may_wait);
-            None
-        }
-        Job::RemoveBlob(account, cid) => {
+        Job::Compact(account) => compaction::compact(shared, account, may_wait),
+        Job::RemoveBlobFile(account, cid) => {
             if let Err(error) = shared.blob_files.remove_if_unused(account, cid, || shared.holds_blob(account, &cid)) {
                 tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");
             }
-            None
         }
     }
+}
+
+/// Has the node take a checkpoint of the PDS.
+pub(crate) fn checkpoint(shared: &Shared) -> Result<(), String> {
+    let link = shared.storage.link().ok_or("the PDS is not running")?;
+    link.pin().map_err(|why| why.to_string())?;
+    write_marks(shared);
+    Ok(())
+}
+
+fn write_marks(shared: &Shared) {
+    let floor = shared.state().sequence.ceiling();
+    write_floor(shared, floor);
+    shared.write_witnesses();
 }
 
 /// A failure is not fatal, because the WAL and the checkpoint also hold the floor.

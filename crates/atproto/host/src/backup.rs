@@ -58,7 +58,7 @@ pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, 
     decode_note(&bytes).map(Some).map_err(damaged(path))
 }
 
-/// Gives a newly opened backup a WAL, then removes its note. The first record carries the backup's time, because the
+/// Marks a newly opened backup as restored, then removes its note. The first record carries the backup's time, because the
 /// restore raises the sequence floor according to the backup's age.
 pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();

@@ -1,8 +1,7 @@
-//! Blob storage: one file per blob, named by its CID, in one directory per account.
+//! Blob files: uploads until their bytes are in the log, and the blobs of layout 1 until they are imported.
 //!
-//! A blob's file is durable before its metadata row is written, and is deleted only after the row. A file is never
-//! deleted while the same blob is being uploaded; the row decides once the upload ends. A row therefore always has a
-//! file, and startup removes any orphan files left by a crash.
+//! Each is named by its CID, in one directory per account. A file is never deleted while the same blob is being uploaded
+//! or a backup runs. Startup removes any orphan files left by a crash.
 
 mod reader;
 mod sweep;
@@ -49,7 +48,7 @@ pub enum BlobError {
     #[error("the file for blob {0} is missing; restore it from a backup")]
     Lost(Cid),
     /// The file does not match the blob's CID or length.
-    #[error("the file for blob {0} is corrupt; restore it from a backup")]
+    #[error("blob {0} is corrupt; upload it again or restore a backup")]
     Damaged(Cid),
     /// An I/O error.
     #[error("blob file I/O failed: {0}")]
@@ -245,7 +244,7 @@ impl BlobFiles {
     /// # Errors
     /// `Missing`, `Damaged` if the size differs, or an I/O error.
     pub fn open(&self, account: AccountId, cid: Cid, bytes: u64) -> Result<BlobReader, BlobError> {
-        BlobReader::new(Arc::clone(&self.disk), self.path(account, &cid), cid, bytes)
+        BlobReader::of_file(Arc::clone(&self.disk), self.path(account, &cid), cid, bytes)
     }
 
     /// The root of the blob directory.

@@ -3,13 +3,17 @@
 mod restore;
 
 use crate::blocks::AccountBlocks;
+use crate::directory::{exists, remove};
 use crate::error::{CommitError, OpenError};
 use crate::layout::read_floor;
+use crate::shared::Shared;
 use crate::worker::{STARTUP_BATCH_MAX, Worker};
 use bytes::Bytes;
+use highwater_node::pds::Group;
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::{Account, Draft, Fact};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 /// A restore that this startup began or resumed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,11 +48,12 @@ pub struct Boot {
     pub blobs_removed: u64,
 }
 
-/// Runs the startup sequence.
-pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError> {
+/// Runs the startup sequence of a session.
+pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Result<Boot, OpenError> {
     let shared = worker.shared.clone();
     let before = shared.state().events.count;
-    let mut boot = Boot { replayed, ..Boot::default() };
+    let mut boot = Boot::default();
+    settle_marker(worker, group, is_replicated)?;
     let floor = read_floor(&*shared.disk, &shared.paths)?;
     // Reuse the latest record's timestamp, so that a backup does not appear younger than it is.
     let missed = {
@@ -59,22 +64,20 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
         worker.settle(vec![draft])?;
     }
     crate::backup::begin_log(worker)?;
-    warn(worker, &mut boot)?;
+    // The files of one node say nothing about what the other leaders did.
+    if !is_replicated {
+        warn(worker, &mut boot)?;
+    }
     boot.restored = restore::run(worker, &mut boot)?;
     // A restore completed in this run leaves nothing to announce, but one completed in an earlier run may.
     boot.announced += announce_unless_full(worker, &mut boot)?;
-    let swept = shared.blob_files.sweep(&shared.state().blobs);
-    let swept = swept.map_err(|error| OpenError::Blobs(error.to_string()))?;
-    boot.blobs_removed = swept.removed;
-    if let Some((account, cid)) = swept.missing.first() {
-        boot.warnings.push(format!(
-            "{} blob files are missing, starting with {cid} of account {}; restore the `blobs` directory from a \
-             backup",
-            swept.missing.len(),
-            account.0
-        ));
-    }
+    let has_blob_files = sweep_blobs(&shared, &mut boot)?;
     record_startup(worker)?;
+    remove(&*shared.disk, &shared.paths.replace())?;
+    // On a full disk, the background job tries again.
+    let is_ready = !has_blob_files && shared.record_ready().is_ok();
+    shared.queue.end_error().map_or(Ok(()), Err)?;
+    shared.is_ready.store(is_ready, Ordering::Release);
     let state = shared.state();
     boot.frames = state.events.count - before;
     boot.relay_poke_pending = state.poke_pending;
@@ -89,6 +92,39 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
     drop(state);
     log(&boot);
     Ok(boot)
+}
+
+/// Makes the restore marker say whether the group as a whole has lost writes.
+fn settle_marker(worker: &Worker, group: &Group, is_replicated: bool) -> Result<(), OpenError> {
+    let (disk, paths) = (&*worker.shared.disk, &worker.shared.paths);
+    if is_replicated && group.is_ready {
+        // Only this node's files were restored, and its replica has been rebuilt from the others since.
+        remove(disk, &paths.note())?;
+        remove(disk, &paths.marker())?;
+    } else if group.needs_restore && !exists(disk, &paths.marker())? {
+        crate::files::replace(disk, &paths.marker(), b"").map_err(OpenError::io(&paths.marker()))?;
+    }
+    Ok(())
+}
+
+/// Ends the uploads of earlier sessions, and removes the files that no blob needs. Returns whether files of layout 1 remain.
+fn sweep_blobs(shared: &Shared, boot: &mut Boot) -> Result<bool, OpenError> {
+    let uploads = shared.storage.inspect(|machine, _| Vec::from_iter(machine.uploads()));
+    for upload in uploads.ok_or(CommitError::NotLeader)? {
+        shared.end_upload(upload);
+    }
+    let rows = shared.blobs_in_files().ok_or(CommitError::NotLeader)?;
+    let swept = shared.blob_files.sweep(&rows).map_err(|error| OpenError::Blobs(error.to_string()))?;
+    boot.blobs_removed = swept.removed;
+    if let Some((account, cid)) = swept.missing.first() {
+        boot.warnings.push(format!(
+            "{} blob files are missing, starting with {cid} of account {}; restore the `blobs` directory from a \
+             backup",
+            swept.missing.len(),
+            account.0
+        ));
+    }
+    Ok(rows.values().map(|blobs| blobs.0.len()).sum::<usize>() > swept.missing.len())
 }
 
 fn log(boot: &Boot) {
@@ -109,13 +145,7 @@ fn log(boot: &Boot) {
     if boot.relay_poke_pending {
         tracing::info!(event = "relay_poke_pending", "a crawl request is pending: run `highwater pds announce`");
     }
-    tracing::info!(
-        event = "pds_opened",
-        replayed = boot.replayed,
-        frames = boot.frames,
-        announced = boot.announced,
-        "PDS opened"
-    );
+    tracing::info!(event = "pds_opened", frames = boot.frames, announced = boot.announced, "PDS opened");
 }
 
 /// Like [`announce`], but a full disk only causes a warning. The account's next change or the next startup sends the

@@ -25,6 +25,9 @@ pub enum CommitError {
     /// The write queue is full.
     #[error("the write queue is full: try again later")]
     Busy,
+    /// This node no longer leads the PDS. Nothing was written.
+    #[error("the PDS is moving to another node: try again")]
+    NotLeader,
     /// The server stopped or its disk failed. The outcome is unknown until the next startup.
     #[error("the PDS has stopped accepting writes: {0}")]
     Stopped(String),
@@ -204,6 +207,19 @@ pub enum OpenError {
         /// What the witness file shows.
         what: String,
     },
+    /// The directory is not the one that this server last ran on.
+    #[error(
+    "{} is an older copy, another server's, or was copied while its server ran; nothing was changed. Put the right \
+     directory back, or run `highwater pds mark-restored` to continue from this one",
+    .0.display()
+)]
+    Foreign(PathBuf),
+    /// The PDS's replica on this node failed its checks or stopped.
+    #[error("the PDS cannot run on this node: {0}. Restore a backup")]
+    Replica(String),
+    /// The cluster did not accept a restored PDS.
+    #[error("cannot replace the cluster's PDS yet: {0}")]
+    Cluster(String),
     /// The existing accounts belong to a different zone.
     #[error(
         "{} has {accounts} accounts in the zone {theirs}, which cannot change to {zone} because their DIDs contain \

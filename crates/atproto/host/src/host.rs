@@ -5,7 +5,9 @@ use crate::layout::Paths;
 use crate::options::Options;
 use crate::pending::{Pending, pending};
 use crate::shared::Shared;
+use crate::storage::Storage;
 use crate::subscription::Subscription;
+use highwater_node::pds::Lineage;
 use highwater_pds::names::Zone;
 use highwater_pds::{Draft, Fact, Micros, State};
 use std::sync::Arc;
@@ -43,6 +45,12 @@ impl Host {
         self.shared.now()
     }
 
+    /// The clock of [`Self::now`]. In a cluster, it follows the majority of the nodes.
+    #[must_use]
+    pub fn clock(&self) -> Arc<dyn highwater_base::Clock> {
+        Arc::clone(&self.shared.clock)
+    }
+
     /// The configuration.
     #[must_use]
     pub fn options(&self) -> &Options {
@@ -67,7 +75,7 @@ impl Host {
         &self.shared.disk
     }
 
-    /// The blob store.
+    /// The files of uploads in progress.
     #[must_use]
     pub fn blob_files(&self) -> &Arc<crate::blobs::BlobFiles> {
         &self.shared.blob_files
@@ -113,6 +121,37 @@ impl Host {
     #[must_use]
     pub fn hourly_events(&self) -> (u64, Option<(highwater_pds::AccountId, u64)>) {
         crate::slot::lock(&self.shared.stats).hourly.summary(self.shared.clock.monotonic())
+    }
+
+    /// Whether this host's session goes on. If it is over, the host ends.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        if self.shared.storage.inspect(|_, _| ()).is_none() {
+            self.shared.step_down();
+        }
+        self.ended().is_none()
+    }
+
+    /// Whether this host has every write that was acknowledged before the call. In a cluster, this asks a majority.
+    pub async fn confirm(&self) -> bool {
+        let Storage::Attached(link, session) = &self.shared.storage else { return false };
+        self.ended().is_none() && link.confirm(*session).await
+    }
+
+    /// Has the node's cluster replicate the PDS, if it can and does not yet. Blocks.
+    /// # Errors
+    /// The checkpoint or the change of the topology failed. The call can be repeated.
+    pub fn replicate(&self) -> Result<(), String> {
+        let Some(link) = self.shared.storage.link().filter(|link| link.may_replicate() && !link.is_replicated()) else {
+            return Ok(());
+        };
+        let ready = self.shared.storage.inspect(|machine, _| machine.group.is_ready.then_some(machine.group.lineage));
+        let Some(lineage) = ready.flatten() else { return Ok(()) };
+        // After a restart the replica must know its lineage at once, or the node would give it up.
+        link.pin().map_err(|why| why.to_string())?;
+        link.set_lineage(lineage, Lineage::NONE)?;
+        tracing::info!(event = "pds_replicated", "the cluster now replicates the PDS");
+        Ok(())
     }
 
     /// The reason why the PDS stopped accepting writes, if it has.

@@ -10,8 +10,10 @@ use highwater_repo::Cid;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directory layout version. No other version can be read.
-pub const LAYOUT: u16 = 1;
+/// The directory layout version.
+pub const LAYOUT: u16 = 2;
+/// The layout in which the PDS had a WAL format of its own. It is migrated.
+pub(crate) const LAYOUT_LEGACY: u16 = 1;
 /// The format version of the sequence floor file.
 pub const FLOOR_VERSION: u16 = 1;
 
@@ -22,6 +24,7 @@ const NAME_LAYOUT: &str = "pds.layout";
 const NAME_FLOOR: &str = "pds.sequence";
 const NAME_MARKER: &str = highwater_pds::restore::MARKER_NAME;
 const NAME_NOTE: &str = "pds.backup";
+const NAME_CLOSED: &str = "pds.closed";
 const NAME_LOG: &str = "log";
 const NAME_STORE: &str = "store";
 const NAME_BLOBS: &str = "blobs";
@@ -68,7 +71,19 @@ impl Paths {
         self.name(NAME_NOTE)
     }
 
-    /// The WAL directory.
+    /// An empty file: the server shut down cleanly, so the store needs no WAL.
+    #[must_use]
+    pub fn closed(&self) -> PathBuf {
+        self.name(NAME_CLOSED)
+    }
+
+    /// An empty file: this directory replaces the PDS of its node's cluster.
+    #[must_use]
+    pub fn replace(&self) -> PathBuf {
+        self.name(highwater_node::pds::NAME_REPLACE)
+    }
+
+    /// The WAL directory of a PDS that runs by itself.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.name(NAME_LOG)
@@ -80,7 +95,7 @@ impl Paths {
         self.name(NAME_STORE)
     }
 
-    /// The blob directory, with one subdirectory per account.
+    /// The directory of uploads in progress and of layout 1's blob files, with one subdirectory per account.
     #[must_use]
     pub fn blobs(&self) -> PathBuf {
         self.name(NAME_BLOBS)
@@ -148,10 +163,15 @@ pub fn encode_layout(key: Option<u64>) -> Vec<u8> {
 /// # Errors
 /// The file is corrupt or has an unknown version.
 pub fn decode_layout(bytes: &Bytes) -> Result<Option<u64>, DecodeError> {
-    let mut input = decode_framed(bytes, LAYOUT_MAGIC, LAYOUT)?;
+    let mut input = decode_framed(bytes, LAYOUT_MAGIC, if is_legacy(bytes) { LAYOUT_LEGACY } else { LAYOUT })?;
     let key = input.option(Reader::u64)?;
     input.finish()?;
     Ok(key)
+}
+
+/// Whether a layout file is of [`LAYOUT_LEGACY`].
+pub(crate) fn is_legacy(bytes: &[u8]) -> bool {
+    bytes.get(8..10) == Some(&LAYOUT_LEGACY.to_le_bytes())
 }
 
 /// Encodes the sequence floor file.
@@ -228,7 +248,10 @@ fn create(
         names => names.map_err(OpenError::io(directory))?,
     };
     // Ignore temporary files left by a crash during creation.
-    let harmless = |name: &String| [NAME_MARKER, "lost+found"].contains(&name.as_str()) || name.ends_with(".new");
+    let harmless = |name: &String| {
+        [NAME_MARKER, highwater_node::pds::NAME_REPLACE, "lost+found"].contains(&name.as_str())
+            || name.ends_with(".new")
+    };
     if let Some(name) = names.iter().find(|name| !harmless(name)) {
         return Err(OpenError::NoLayout { path: directory.clone(), name: name.clone() });
     }
@@ -270,8 +293,8 @@ mod tests {
         }
         assert_eq!(decode_layout(&encode_layout(Some(7)).into()), Ok(Some(7)));
         assert_eq!(decode_floor(&encode_floor(9).into()), Ok(9));
-        let later = Bytes::from(encode_framed(LAYOUT_MAGIC, 2, |_| ()));
-        assert_eq!(decode_layout(&later), Err(DecodeError::Version(2)));
+        let later = Bytes::from(encode_framed(LAYOUT_MAGIC, 3, |_| ()));
+        assert_eq!(decode_layout(&later), Err(DecodeError::Version(3)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The runtime of the Personal Data Server (PDS): its WAL, store, reads and firehose.
+//! The runtime of the Personal Data Server (PDS): its transactions, reads and firehose, on a partition of a node.
 //!
 //! # Purpose
-//! Accepts per-account transactions from any thread and commits them in batches. Callers, readers and firehose
+//! Accepts per-account transactions from any thread and proposes them to the PDS group in batches. Callers, readers and firehose
 //! subscribers see a transaction only once it is durable. At startup, sends relays any events they have missed.
 //! `docs/formats/pds-directory.md` describes the files.
 //!
@@ -13,11 +13,12 @@
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
 //! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage
-//! - `checkpoint`, `background`: background work and its threads
-//! - [`open`], [`boot`]: recovery, startup announcements and restores
+//! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the partition and its time
+//! - `directory`, `legacy`, `blob_import`: what the PDS directory holds, and its migration from layout 1
+//! - [`open`], [`boot`]: sessions, startup announcements and restores
 //! - [`witness`]: high-water marks stored outside the directory; [`restore_marker`]: declaring a restore
 //! - [`backup`], [`snapshot`]: backups; [`mod@verify`], [`scrub`]: offline and online verification
-//! - [`blobs`], `account_blobs`: blob files and their metadata; [`key_file`]: encryption of secrets
+//! - [`blobs`], `blob_store`, `account_blobs`: uploads, blobs and their metadata; [`key_file`]: encryption of secrets
 //! - [`files`], [`layout`]: metadata files; [`status`]: statistics
 //!
 //! # Invariants
@@ -25,22 +26,25 @@
 //! which they were built. A rejected transaction changes nothing. After a failed write or sync, nothing more becomes
 //! visible.
 //!
-//! A blob file is durable before its row and is deleted after it, and never during an upload of the same blob. Backups
+//! A host belongs to one session of the group's leader, and ends with it. A blob's bytes are logged before its row. Backups
 //! are verified through `disk::overlay`, so verification changes nothing.
 //!
 //! # Must not depend on
-//! An async runtime; `node` and the crates above it; HTTP crates.
+//! HTTP crates.
 
 mod account_blobs;
 mod background;
 pub mod backup;
+mod blob_import;
+mod blob_store;
 pub mod blobs;
 mod blocks;
 pub mod boot;
 pub mod change;
-mod checkpoint;
+mod clock;
 mod compaction;
 mod compat;
+mod directory;
 pub mod error;
 pub mod export;
 mod export_registry;
@@ -53,6 +57,8 @@ mod index;
 mod key_cache;
 pub mod key_file;
 pub mod layout;
+mod legacy;
+mod maintenance;
 pub mod open;
 pub mod options;
 pub mod pending;
@@ -66,6 +72,7 @@ mod shared;
 mod slot;
 pub mod snapshot;
 pub mod status;
+mod storage;
 pub mod subscription;
 mod transaction;
 pub mod types;
@@ -80,6 +87,7 @@ pub use boot::{Boot, Restored};
 pub use compat::*;
 pub use error::{CommitError, CursorRefused, OpenError, ReadError, Refused, WriteRefused};
 pub use export::Export;
+pub use highwater_node::pds as partition;
 pub use highwater_pds::lifecycle::{Announce, Change};
 pub use highwater_pds::{AccessError, Authority, Caller, Unserved};
 pub use host::Host;

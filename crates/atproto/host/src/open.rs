@@ -1,113 +1,244 @@
-//! Opens and recovers a PDS directory. Either every acknowledged write is recovered, or opening fails and changes
-//! nothing.
+//! Begins a session on the PDS partition. Either every acknowledged write is there, or opening fails.
 
-use crate::background::Background;
 use crate::blobs::BlobFiles;
 use crate::boot::{self, Boot};
+use crate::clock::ClusterClock;
 use crate::compaction::needs_compaction;
+use crate::directory::{self, exists, is_restored, remove};
 use crate::error::OpenError;
 use crate::host::Host;
 use crate::layout::{self, Paths};
 use crate::options::{Dependencies, Options};
 use crate::ring::Ring;
-use crate::shared::{EVENTS, ReservedNames, Shared, row_object, with_object, zone};
-use crate::slot::{Slots, lock};
+use crate::shared::{ReservedNames, Shared, zone};
+use crate::slot::Slots;
+use crate::storage::Storage;
 use crate::witness::Witnesses;
-use crate::worker::{RECORD, ShutdownGuard, Worker};
-use highwater_base::OwnerId;
-use highwater_disk::Disk;
-
-use highwater_pds::state::Effect;
-use highwater_pds::{AccountId, Record, State};
-use highwater_store::{Keep, Opening, Store, StoreReader, Visited};
-use highwater_wal::{Log, Recovered, ReplayError, ReplayedFrame, Rollback, Verdict};
+use crate::worker::{ShutdownGuard, Worker};
+use crate::{files, legacy};
+use highwater_node::Config;
+use highwater_node::pds::{Lineage, Link, NAME_BESIDE, PdsRequest, Phase, store_directory};
+use highwater_pds::State;
+use highwater_store::StoreReader;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
-/// The recovered and validated contents of a directory.
-pub(crate) struct Loaded {
-    pub log: Log,
-    pub state: State,
-    pub store: Store,
-    /// The last WAL record.
-    pub lsn: u64,
-    /// The last record that the checkpoint covers.
-    pub applied: u64,
-    /// The number of WAL records replayed.
-    pub replayed: u64,
-}
+/// How often, and after what pause, a new replica is checked for its first election.
+const ELECTION_POLLS: u32 = 1_000;
+const POLL_PAUSE: Duration = Duration::from_millis(10);
+
+type Opened = (Host, Worker, Boot);
 
 impl Host {
-    /// Opens or creates a PDS directory. Before returning, completes any restore and logs the events that relays have
-    /// missed. Those are delivered when a relay subscribes.
+    /// Opens or creates a PDS directory, and runs it on a node of its own. Before returning, completes any restore and logs
+    /// the events that relays have missed. Those are delivered when a relay subscribes.
     /// # Errors
     /// [`OpenError`].
-    pub fn open(options: Options, dependencies: Dependencies) -> Result<(Self, Worker, Boot), OpenError> {
+    pub fn open(options: Options, mut dependencies: Dependencies) -> Result<(Self, Worker, Boot), OpenError> {
         let paths = Paths::new(&options.directory);
-        let Dependencies { disk, clock, mut random, sealer } = dependencies;
-        let witnesses = Witnesses::read(&*disk, &options);
-        layout::enter(&*disk, &paths, sealer.as_ref().map(|sealer| sealer.id()), || {
-            witnesses.reject_if_lost(&paths.directory)
-        })?;
-        let identity = options.log.identity_new.unwrap_or_else(|| random.next_u64());
-        let loaded = load(&disk, &paths, &options, identity)?;
-        let Loaded { log, state, store, lsn, applied, replayed } = loaded;
-        let marked = disk.exists(&paths.marker()).map_err(OpenError::io(&paths.marker()))?;
-        if state.accounts.is_empty() && !marked {
-            witnesses.reject_if_lost(&paths.directory)?;
-        }
-        same_zone(&options, &paths, &state)?;
-        let reader = store.reader(log.reader());
-        let sequence = state.sequence.clone();
-        let compaction_candidates =
-            state.accounts.values().filter(|account| needs_compaction(&account.blocks)).map(|account| account.id);
-        let compaction_candidates = compaction_candidates.collect();
-        let monotonic = clock.monotonic();
-        let dependencies = Dependencies { disk, clock, random, sealer };
-        let shared = build_shared(options, dependencies, (state, store, reader), witnesses)?;
-        let mut worker = Worker {
-            shared: Arc::clone(&shared),
-            log,
-            sequence,
-            lsn,
-            helper: None::<Background>,
-            making_spare: false,
-            checkpointed: (applied, monotonic),
-            trimmed: monotonic,
-            next_checkpoint_waiters: Vec::new(),
-            checkpoint_waiters: Vec::new(),
-            checkpoint_failed: false,
-            compaction_candidates,
-            _end: ShutdownGuard(Arc::clone(&shared)),
+        let disk = Arc::clone(&dependencies.disk);
+        let is_own = directory::continues(&disk, &paths, &paths.directory)?;
+        let log = if is_own {
+            enter(&options, &dependencies, &paths.directory)?;
+            directory::reopen_log(&disk, &paths, &options)?
+        } else {
+            prepare_adoption(&options, &dependencies, &paths.directory)?;
+            let identity = options.log.identity_new.unwrap_or_else(|| dependencies.random.next_u64());
+            directory::open_log(&disk, &paths, &options, identity)?
         };
-        {
-            let mut stats = lock(&shared.stats);
-            (stats.lsn, stats.log) = (worker.lsn, worker.log.metrics());
+        let config = Config {
+            wal_segment_bytes: options.log.segment_bytes,
+            wal_bytes_max: options.log.log_bytes_max,
+            checkpoint_bytes: options.checkpoint_bytes,
+            store: options.store.clone(),
+            ..Config::new(&paths.directory)
+        };
+        let link = Link::embed(&config, &disk, log, dependencies.random.as_mut());
+        if !is_own {
+            link.adopt(Lineage::NONE);
         }
-        let boot = boot::run(&mut worker, replayed)?;
-        Ok((Self { shared, owner: false }, worker, boot))
+        if let Phase::Failed(reason) = link.phase() {
+            return Err(OpenError::Replica(reason));
+        }
+        attach(&link, options, dependencies)?.ok_or(OpenError::Unsettled(crate::CommitError::Full))
+    }
+
+    /// As [`Self::open`], on the node whose data directory holds the PDS directory. Returns `None` while that node does not
+    /// lead the PDS. The host ends with the node's term, and this can then be called again.
+    /// # Errors
+    /// [`OpenError`].
+    pub fn join(
+        link: &Link,
+        options: Options,
+        mut dependencies: Dependencies,
+    ) -> Result<Option<(Self, Worker, Boot)>, OpenError> {
+        dependencies.clock = Arc::new(ClusterClock { link: link.clone(), system: dependencies.clock });
+        let membership = link.membership();
+        if membership.is_some_and(|membership| !membership.is_current) {
+            return Ok(None);
+        }
+        let paths = Paths::new(&options.directory);
+        let home = paths.directory.parent().unwrap_or(&paths.directory);
+        let replicated = membership.map_or(Lineage::NONE, |membership| membership.lineage);
+        if replicated == Lineage::NONE {
+            let is_home = membership.is_none_or(|membership| membership.home == link.node());
+            if is_home && matches!(link.phase(), Phase::Absent | Phase::Retired) {
+                prepare_adoption(&options, &dependencies, home)?;
+                adopt(link, Lineage::NONE);
+            }
+        } else if exists(&*dependencies.disk, &paths.replace())? && is_restored(&*dependencies.disk, &paths)? {
+            let group = link.inspect(|replica| replica.machine.group.clone());
+            let has_begun = group.is_some_and(|group| group.lineage == replicated && !group.is_ready);
+            if !has_begun {
+                prepare_adoption(&options, &dependencies, home)?;
+                let lineage = Lineage::new(dependencies.random.next_u64());
+                link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
+                // With an older topology, the node would give the new replica up at once.
+                if !poll(|| link.membership().is_some_and(|membership| membership.lineage == lineage)) {
+                    return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));
+                }
+                adopt(link, lineage);
+                // The caller may take its settings from the restored data.
+                return Ok(None);
+            }
+        }
+        match link.phase() {
+            Phase::Leading => attach(link, options, dependencies),
+            Phase::Following => check_settings(link, &options, &dependencies).map(|()| None),
+            // A replicated one is rebuilt from the others.
+            Phase::Failed(reason) if replicated == Lineage::NONE => Err(OpenError::Replica(reason)),
+            _ => Ok(None),
+        }
     }
 }
 
-/// Rejects a zone in which the existing accounts would not resolve. The first `did:web` account's zone is authoritative.
-fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
-    let zone = zone(options)?;
-    match state.accounts.values().find(|row| !row.is_plc()).and_then(|first| zone.conflict_with(&first.did)) {
-        Some(theirs) => Err(OpenError::ZoneOther {
-            directory: paths.directory.clone(),
-            accounts: state.accounts.len() as u64,
-            theirs,
-            zone: zone.to_string(),
-        }),
-        None => Ok(()),
+/// Finds out before a failover whether this node could serve its replica.
+fn check_settings(link: &Link, options: &Options, dependencies: &Dependencies) -> Result<(), OpenError> {
+    let checked = link.inspect(|replica| {
+        let Some(identity) = &replica.machine.group.identity else { return Ok(()) };
+        layout::check_key(identity.key, key_id(dependencies))?;
+        directory::check_zone(options, &Paths::new(&options.directory), &replica.machine.state)
+    });
+    checked.unwrap_or(Ok(()))
+}
+
+fn poll(is_done: impl Fn() -> bool) -> bool {
+    for _ in 0..ELECTION_POLLS {
+        if is_done() {
+            return true;
+        }
+        std::thread::sleep(POLL_PAUSE);
+    }
+    false
+}
+
+fn adopt(link: &Link, lineage: Lineage) {
+    link.adopt(lineage);
+    while link.phase() == Phase::Changing {
+        std::thread::sleep(POLL_PAUSE);
+    }
+    poll(|| link.phase() != Phase::Following);
+}
+
+fn key_id(dependencies: &Dependencies) -> Option<u64> {
+    dependencies.sealer.as_ref().map(|sealer| sealer.id())
+}
+
+/// Checks the directory's layout and key, or creates the directory. `home` holds the WAL.
+fn enter(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
+    let disk = &*dependencies.disk;
+    let paths = Paths::new(&options.directory);
+    let may_create = || {
+        Witnesses::read(disk, options).reject_if_lost(&paths.directory)?;
+        remove(disk, &home.join(NAME_BESIDE))
+    };
+    layout::enter(disk, &paths, key_id(dependencies), may_create).map(drop)
+}
+
+/// Leaves the directory with a store that needs no WAL, for the node whose WAL is in `home`.
+fn prepare_adoption(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
+    let disk = &dependencies.disk;
+    let paths = Paths::new(&options.directory);
+    enter(options, dependencies, home)?;
+    let is_legacy = legacy::is_legacy(&**disk, &paths)?;
+    let has_store = store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?.is_some();
+    if !has_store && !is_legacy && !is_restored(&**disk, &paths)? {
+        Witnesses::read(&**disk, options).reject_if_lost(&paths.directory)?;
+    }
+    directory::absorb_log(disk, &paths, options, home)?;
+    directory::check_adoptable(disk, &paths, home)?;
+    if is_legacy {
+        legacy::migrate(disk, &paths, options, key_id(dependencies))?;
+    }
+    remove(&**disk, &paths.directory.join(NAME_BESIDE))?;
+    directory::remove_log(&**disk, &paths)
+}
+
+/// Begins a session and runs the startup work. `None` if the node does not lead after all.
+fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<Option<Opened>, OpenError> {
+    let Ok(session) = link.call(PdsRequest::Attach) else { return Ok(None) };
+    let current = link.inspect(|replica| {
+        let machine = replica.machine;
+        (replica.session == Some(session)).then(|| (machine.state.clone(), machine.group.clone(), machine.replayed))
+    });
+    let (Some((state, group, replayed)), Some(reader)) = (current.flatten(), link.reader()) else { return Ok(None) };
+    let paths = Paths::new(&options.directory);
+    let disk = &*dependencies.disk;
+    let key = key_id(&dependencies);
+    if let Some(identity) = &group.identity {
+        layout::check_key(identity.key, key)?;
+        // A replica that was built from a snapshot has no layout file yet.
+        if !exists(disk, &paths.layout())? || legacy::is_legacy(disk, &paths)? {
+            files::replace(disk, &paths.layout(), &layout::encode_layout(key))
+                .map_err(OpenError::io(&paths.layout()))?;
+        }
+    }
+    let is_replicated = link.is_replicated();
+    if !is_replicated {
+        layout::enter(disk, &paths, key, || Ok(()))?;
+    }
+    let witnesses = Witnesses::read(disk, &options);
+    if state.accounts.is_empty() && !is_replicated && !group.needs_restore && !is_restored(disk, &paths)? {
+        witnesses.reject_if_lost(&paths.directory)?;
+    }
+    directory::check_zone(&options, &paths, &state)?;
+    remove(disk, &paths.closed())?;
+
+    let sequence = state.sequence.clone();
+    let accounts = state.accounts.values().filter(|account| needs_compaction(&account.blocks));
+    let compaction_candidates = accounts.map(|account| account.id).collect();
+    let monotonic = dependencies.clock.monotonic();
+    let storage = Storage::Attached(link.clone(), session);
+    let shared = build_shared(options, dependencies, (state, storage, reader), witnesses)?;
+    let mut worker = Worker {
+        shared: Arc::clone(&shared),
+        sequence,
+        helper: None,
+        maintaining: Arc::default(),
+        importing: Arc::default(),
+        import_at_ms: 0,
+        has_changes: false,
+        checkpointed_ms: monotonic,
+        checkpoints_seen: 0,
+        trimmed: monotonic,
+        compaction_candidates,
+        _end: ShutdownGuard(Arc::clone(&shared)),
+    };
+    match boot::run(&mut worker, &group, is_replicated) {
+        Ok(boot) => Ok(Some((Host { shared, owner: false }, worker, Boot { replayed, ..boot }))),
+        // The next leader does the same work.
+        Err(_) if is_replicated && shared.queue.ended().is_some() => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
-/// Builds the shared state from a loaded directory.
+/// Builds the state that a host's threads share.
 pub(crate) fn build_shared(
     options: Options,
     dependencies: Dependencies,
-    (state, store, reader): (State, Store, StoreReader),
+    (state, storage, reader): (State, Storage, StoreReader),
     witnesses: Witnesses,
 ) -> Result<Arc<Shared>, OpenError> {
     let Dependencies { disk, clock, mut random, sealer } = dependencies;
@@ -124,7 +255,9 @@ pub(crate) fn build_shared(
         witnesses,
         ring: Ring::new(state.events.count),
         state: RwLock::new(state),
-        store: Mutex::new(store),
+        storage,
+        committing: AtomicU64::new(0),
+        is_ready: AtomicBool::new(false),
         reader,
         slots: Slots::default(),
         queue: Default::default(),
@@ -136,126 +269,4 @@ pub(crate) fn build_shared(
         instant: AtomicU64::new(0),
         options,
     }))
-}
-
-/// Loads the checkpoint, replays the WAL and checks that nothing is missing. The only writes are crash cleanup.
-pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, identity: u64) -> Result<Loaded, OpenError> {
-    let backup = crate::backup::read_note(&**disk, paths)?;
-    let exists = |path: &std::path::Path| disk.exists(path).map_err(OpenError::io(path));
-    let has_log = Log::exists(disk, &paths.log()).map_err(OpenError::io(&paths.log()))?;
-    if backup.is_none() && exists(&paths.store())? && !has_log {
-        return Err(OpenError::LogMissing(paths.log()));
-    }
-    let log_options = highwater_wal::Options { identity_new: Some(identity), ..options.log.clone() };
-    // Beside the witness, the anchor also reveals a rollback of the whole directory. The witness reports one that is gone.
-    let anchor = options.witness_beside_path.clone().unwrap_or_else(|| paths.log()).with_extension("anchor");
-    let replaced = backup.is_some() || exists(&paths.marker())? || !has_log;
-    let rollback = if replaced { Rollback::Accept } else { Rollback::Reject };
-    let (log, recovered) = Log::open_anchored(Arc::clone(disk), &paths.log(), log_options, &anchor, rollback)?;
-    check_wal(&recovered)?;
-    let (opening, mut state) = begin_store(disk, paths, options)?;
-    let applied = opening.applied();
-    // An online backup has no WAL. Its data ends with the checkpoint.
-    let known = recovered.owners().get(&OwnerId::PDS);
-    let released = known.map_or(0, |owner| owner.first_needed).saturating_sub(1);
-    let log_end = recovered.positions(OwnerId::PDS).max().unwrap_or(0).max(released);
-    if log_end < applied && !(backup.is_some() && log_end == 0) {
-        return Err(OpenError::CopiedLive { applied, log_end });
-    }
-    // Check before the store cleans up. It treats an unreadable latest checkpoint as incomplete, and would delete the
-    // files that only that checkpoint uses.
-    let next = recovered.positions(OwnerId::PDS).filter(|position| *position > applied).min();
-    let next = next.or_else(|| (released > applied).then_some(released + 1));
-    if let Some(log_begin) = next.filter(|next| *next > applied + 1) {
-        return Err(OpenError::Gap { applied, log_begin });
-    }
-    let mut store = opening.load(&mut |visited| load_object(&mut state, visited))?;
-    let mut lsn = applied;
-    let mut replayed = 0;
-    let read = recovered.replay(
-        |owner| owner == OwnerId::PDS,
-        |frame| {
-            if frame.position <= applied {
-                return Ok(());
-            }
-            if frame.position != lsn + 1 || frame.kind != RECORD {
-                return Err(OpenError::Gap { applied: lsn, log_begin: frame.position });
-            }
-            lsn = frame.position;
-            replayed += 1;
-            replay(&mut state, &mut store, frame)
-        },
-    );
-    read.map_err(|error| match error {
-        ReplayError::Read(error) => OpenError::Record { lsn: lsn + 1, what: error.to_string() },
-        ReplayError::Given(error) => error,
-    })?;
-    Ok(Loaded { log, state, store, lsn, applied, replayed })
-}
-
-/// Starts opening the store, and decodes the state held in the checkpoint's metadata.
-pub(crate) fn begin_store(
-    disk: &Arc<dyn Disk>,
-    paths: &Paths,
-    options: &Options,
-) -> Result<(Opening, State), OpenError> {
-    let opening = Store::opening(Arc::clone(disk), &paths.store(), OwnerId::PDS, options.store.clone())?;
-    let state = match opening.meta() {
-        meta if meta.is_empty() && opening.applied() == 0 => State::default(),
-        meta => State::decode_rest(meta.clone()).map_err(layout::damaged(paths.store()))?,
-    };
-    Ok((opening, state))
-}
-
-/// Checks that the WAL has every record it acknowledged.
-fn check_wal(recovered: &Recovered) -> Result<(), OpenError> {
-    let verdict = recovered.verdict(OwnerId::PDS);
-    match verdict {
-        _ if verdict.is_state_lost() => Err(OpenError::LogStateLost),
-        Verdict::Whole => Ok(()),
-        Verdict::Recovering { segment, offset } | Verdict::Damaged { segment, offset } => {
-            Err(OpenError::LogDamaged { segment, offset })
-        }
-    }
-}
-
-pub(crate) fn load_object(state: &mut State, visited: Visited) -> Result<Keep, String> {
-    let Visited { key, state: bytes, .. } = visited;
-    // Copy the bytes, because keeping a slice would pin the whole index block in memory.
-    let bytes = bytes::Bytes::copy_from_slice(&bytes);
-    let loaded = match key & 3 {
-        _ if key == EVENTS => Ok(()),
-        2 => match state.load_row(bytes) {
-            Ok(account) if account.0 << 2 | 2 == key => Ok(()),
-            Ok(account) => return Err(format!("it contains the data of account {}", account.0)),
-            Err(error) => Err(error),
-        },
-        0 => state.private.load(AccountId(key >> 2), bytes),
-        3 => state.load_blobs(AccountId(key >> 2), bytes),
-        _ => return Err("unknown PDS object key".into()),
-    };
-    loaded.map(|()| Keep::Resident).map_err(|error| error.to_string())
-}
-
-/// Applies a record that the checkpoint does not cover.
-fn replay(state: &mut State, store: &mut Store, frame: ReplayedFrame) -> Result<(), OpenError> {
-    let ReplayedFrame { position: lsn, location, payload, .. } = frame;
-    let wrong = |what: String| OpenError::Record { lsn, what };
-    let record = Record::decode(payload).map_err(|error| wrong(error.to_string()))?;
-    for effect in state.apply(&record).map_err(|error| wrong(error.to_string()))? {
-        match effect {
-            Effect::EventKept { offset, place } => with_object(store, EVENTS).append(EVENTS, offset, location, place),
-            Effect::BlocksKept { account, offset, place } => {
-                let object = row_object(account);
-                with_object(store, object).append(object, offset, location, place);
-            }
-            Effect::BlocksReleased { account, front } => {
-                let object = row_object(account);
-                with_object(store, object).release_front(object, front);
-            }
-            // The startup sweep removes the file.
-            Effect::BlobRemoved(..) => {}
-        }
-    }
-    Ok(())
 }

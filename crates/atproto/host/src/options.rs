@@ -42,7 +42,7 @@ pub struct Options {
     /// The same record, kept in the data directory next to the PDS directory. It detects the loss or rollback of the
     /// PDS directory alone.
     pub witness_beside_path: Option<PathBuf>,
-    /// WAL options.
+    /// The WAL of [`crate::Host::open`]. For [`crate::Host::join`], set its sizes to those of the node.
     pub log: highwater_wal::Options,
     /// Store options.
     pub store: highwater_store::Options,

@@ -4,8 +4,6 @@ use crate::error::CommitError;
 use crate::slot::{Slot, lock};
 use highwater_pds::Draft;
 use highwater_repo::Tree;
-use highwater_store::{CheckpointDone, CheckpointError};
-use highwater_wal::log::SpareDone;
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -48,8 +46,6 @@ impl QueuedTransaction {
 
 /// A control message for the writer.
 pub(crate) enum Message {
-    Spare(SpareDone),
-    Checkpointed(Result<CheckpointDone, CheckpointError>),
     /// Take a checkpoint now and report the outcome.
     Checkpoint(CheckpointCallback),
 }
@@ -60,7 +56,7 @@ struct Inner {
     bytes: usize,
     messages: Vec<Message>,
     stopping: bool,
-    ended: Option<String>,
+    ended: Option<CommitError>,
 }
 
 /// The writer's input queue.
@@ -88,7 +84,7 @@ impl Queue {
     pub fn offer(&self, transaction: QueuedTransaction) -> Result<(), Box<(QueuedTransaction, CommitError)>> {
         let mut inner = lock(&self.inner);
         let why = match &inner.ended {
-            Some(why) => Some(CommitError::Stopped(why.clone())),
+            Some(why) => Some(why.clone()),
             None if inner.stopping => Some(CommitError::Stopped("the server is shutting down".into())),
             // Restrictions are small and must not be rejected because of other accounts' large writes.
             None if inner.bytes > QUEUED_BYTES_MAX && !transaction.urgent => Some(CommitError::Busy),
@@ -133,7 +129,9 @@ impl Queue {
     /// Waits for work, for at most `longest`.
     pub fn wait(&self, longest: Duration) {
         let inner = lock(&self.inner);
-        let idle = |inner: &mut Inner| inner.transactions.is_empty() && inner.messages.is_empty() && !inner.stopping;
+        let idle = |inner: &mut Inner| {
+            inner.transactions.is_empty() && inner.messages.is_empty() && !inner.stopping && inner.ended.is_none()
+        };
         drop(self.work.wait_timeout_while(inner, longest, idle).unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -145,23 +143,37 @@ impl Queue {
 
     /// The reason why the writer stopped, if it has.
     pub fn ended(&self) -> Option<String> {
+        self.end_error().map(|error| if let CommitError::Stopped(why) = error { why } else { error.to_string() })
+    }
+
+    /// Whether the writer has stopped or is about to.
+    pub fn is_closing(&self) -> bool {
+        let inner = lock(&self.inner);
+        inner.stopping || inner.ended.is_some()
+    }
+
+    /// The error of every transaction since the writer stopped.
+    pub fn end_error(&self) -> Option<CommitError> {
         lock(&self.inner).ended.clone()
     }
 
     /// Closes the queue and fails everything in it with `why`.
     pub fn end(&self, why: &str) {
+        self.end_with(CommitError::Stopped(why.to_owned()));
+    }
+
+    pub fn end_with(&self, why: CommitError) {
         let mut inner = lock(&self.inner);
-        let why = inner.ended.get_or_insert_with(|| why.to_owned()).clone();
+        let why = inner.ended.get_or_insert(why).clone();
         let transactions = std::mem::take(&mut inner.transactions);
         let messages = std::mem::take(&mut inner.messages);
         drop(inner);
+        self.work.notify_all();
         for transaction in transactions {
-            (transaction.done)(Err(CommitError::Stopped(why.clone())));
+            (transaction.done)(Err(why.clone()));
         }
-        for messages in messages {
-            if let Message::Checkpoint(done) = messages {
-                done(Err(why.clone()));
-            }
+        for Message::Checkpoint(done) in messages {
+            done(Err(why.to_string()));
         }
     }
 }

@@ -68,7 +68,9 @@ pub fn forget(
         Err(error) => return Err(OpenError::io(directory)(error).into()),
         Ok(names) => {
             let marker = paths.marker();
-            if let Some(name) = names.into_iter().find(|name| directory.join(name) != marker) {
+            if let Some(name) =
+                names.into_iter().find(|name| ![&marker, &paths.replace()].contains(&&directory.join(name)))
+            {
                 return Err(MarkError::Held { directory: directory.to_path_buf(), name });
             }
         }

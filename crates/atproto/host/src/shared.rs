@@ -1,55 +1,42 @@
 //! The state shared by PDS handles, the writer and subscribers.
 
 use crate::blobs::BlobFiles;
-use crate::error::{OpenError, ReadError};
+use crate::error::{CommitError, OpenError, ReadError};
 use crate::export_registry::Exports;
 use crate::layout::Paths;
 use crate::options::{Options, SecretCipher};
 use crate::queue::Queue;
 use crate::ring::Ring;
 use crate::slot::{Slots, lock};
+use crate::storage::{ProposeError, Storage};
 use crate::witness::Witnesses;
 use bytes::{Bytes, BytesMut};
 use highwater_base::{Clock, Random};
 use highwater_disk::Disk;
+use highwater_node::pds::Space;
+pub(crate) use highwater_node::pds::{EVENTS, row_object};
 use highwater_pds::names::Zone;
-use highwater_pds::{AccountId, Micros, State};
+use highwater_pds::{AccountId, Micros, State, Witness};
 use highwater_repo::Cid;
-use highwater_store::{Store, StoreReader};
+use highwater_store::StoreReader;
+use highwater_store::residence::Residence;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
-/// The key of the store object that holds all firehose events.
-pub(crate) const EVENTS: u64 = 1;
 /// Attempts to read data that is being relocated. A checkpoint moves it only once and takes longer than a read.
 const READ_ATTEMPTS: usize = 16;
 
-// An object key is the account ID shifted left by two bits.
-const _: () = assert!(AccountId::MAX <= u64::MAX >> 2);
+/// How long a read that finds its data released waits for the writer's state to show where it went.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(1);
+const CATCH_UP_PAUSES_MAX: u32 = 1_000;
 
-/// The key of the object that holds an account's row and blocks.
-pub(crate) fn row_object(account: AccountId) -> u64 {
-    account.0 << 2 | 2
-}
-
-/// The key of an account's blob list.
-pub(crate) fn blobs_object(account: AccountId) -> u64 {
-    account.0 << 2 | 3
-}
-
-/// The key of an account's private values.
-pub(crate) fn private_object(account: AccountId) -> u64 {
-    account.0 << 2
-}
-
-/// Prepares the store for an operation on `object`. PDS objects are always resident, so one that is not resident does
-/// not exist, and any match in the index's table belongs to another object.
-pub(crate) fn with_object(store: &mut Store, object: u64) -> &mut Store {
-    store.note_absent(object);
-    store
-}
+/// WAL space used by one account lock. Every batch takes at least one page.
+const LOCK_BYTES: u64 = 4 << 10;
+/// The minimum reserve, in locks, including the ends of two batches.
+const RESERVED_LOCKS_MIN: u64 = 18;
 
 /// IDs and names reserved for accounts that are not durable yet.
 #[derive(Debug, Default)]
@@ -63,13 +50,9 @@ pub(crate) struct ReservedNames {
 /// Statistics from the writer and the background jobs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WriterStats {
-    pub log: highwater_wal::Metrics,
-    pub lsn: u64,
     pub turns_refused: u64,
     pub scrub: Option<crate::types::Scrub>,
     pub hourly: highwater_pds::relay::HourlyEvents,
-    pub checkpoints: u64,
-    pub checkpoint_error: Option<String>,
     pub memory_bytes: u64,
     pub compactions: u64,
     pub blobs_expired: u64,
@@ -87,10 +70,13 @@ pub(crate) struct Shared {
     pub witnesses: Witnesses,
     /// The 10-bit clock ID of TIDs generated in this run.
     pub clock_id: u16,
-    /// The durable state.
+    /// The committed state. The replica has its own, so that no reader here can block the node.
     pub state: RwLock<State>,
-    /// Lock order: `state`, then `store`.
-    pub store: Mutex<Store>,
+    pub storage: Storage,
+    /// Odd from the proposal of a batch until `state` has it. The store may be ahead of `state` meanwhile.
+    pub committing: AtomicU64,
+    /// Whether the group has recorded that it is ready for replicas.
+    pub is_ready: AtomicBool,
     pub reader: StoreReader,
     pub slots: Slots,
     pub queue: Queue,
@@ -134,12 +120,66 @@ impl Shared {
     }
 
     pub fn write_witnesses(&self) {
-        self.witnesses.write(&*self.disk, || self.state());
+        self.witnesses.write(&*self.disk, |before| Some(Witness::of(&self.state(), before)));
     }
 
     /// Whether the account has a row for this blob.
     pub fn holds_blob(&self, account: AccountId, cid: &Cid) -> bool {
         self.state().blobs.get(&account).is_some_and(|blobs| blobs.0.contains_key(cid))
+    }
+
+    /// The store object that holds a blob's bytes.
+    pub fn blob_object(&self, account: AccountId, cid: &Cid) -> Option<u64> {
+        self.storage.inspect(|machine, _| machine.blob_object(account, cid)).flatten()
+    }
+
+    /// Whether a blob's file is its only copy, because it was not imported yet. Also true if that is unknown.
+    pub fn needs_blob_file(&self, account: AccountId, cid: &Cid) -> bool {
+        self.holds_blob(account, cid) && self.blob_object(account, cid).is_none()
+    }
+
+    /// What an ordinary write must leave of a nearly full WAL: one lock per account, up to a quarter of a segment.
+    pub fn ordinary_space(&self) -> Space {
+        let most = (self.options.log.segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
+        Space::Leaving(((self.state().accounts.len() as u64 + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(most))
+    }
+
+    /// Commits entries. If the session cannot go on, the host ends and nothing more becomes visible.
+    pub fn propose(&self, entries: impl Fn() -> Vec<Vec<u8>>, space: Space) -> Result<(), CommitError> {
+        let Err(error) = self.storage.propose(entries, space) else { return Ok(()) };
+        match &error {
+            ProposeError::Rejected(_) => {}
+            ProposeError::NotLeader => self.step_down(),
+            ProposeError::Unknown(why) => self.fail(why),
+        }
+        Err(error.commit_error())
+    }
+
+    /// Ends the host because its session is over.
+    pub fn step_down(&self) {
+        self.queue.end_with(CommitError::NotLeader);
+        self.ring.close("this node no longer leads the PDS");
+    }
+
+    /// Ends the host after a failure.
+    pub fn fail(&self, why: &str) {
+        tracing::warn!(
+            event = "pds_stopped",
+            why,
+            "the PDS has stopped accepting writes on this node; acknowledged data is in the WAL"
+        );
+        self.queue.end(why);
+        self.ring.close(why);
+    }
+
+    fn wait_for_commit(&self) {
+        let batch = self.committing.load(Ordering::Acquire);
+        for _ in 0..CATCH_UP_PAUSES_MAX {
+            if batch.is_multiple_of(2) || self.committing.load(Ordering::Acquire) != batch {
+                return;
+            }
+            std::thread::sleep(CATCH_UP_PAUSE);
+        }
     }
 
     pub fn now(&self) -> Micros {
@@ -182,10 +222,15 @@ impl Shared {
     /// Reads up to `bytes_max` bytes of an object. The result is empty if there is no data at `from`.
     pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, Fault> {
         for _ in 0..READ_ATTEMPTS {
-            let plan = with_object(&mut lock(&self.store), object).plan_read(object, from, bytes_max);
-            if plan.is_empty() {
+            // PDS objects are always resident, so any other match in the index's table belongs to another object.
+            let plan = self.storage.inspect(|_, store| {
+                (store.residence(object) != Residence::Stored).then(|| store.plan_read(object, from, bytes_max))
+            });
+            let plan = plan.ok_or_else(|| Fault::Damaged("this node no longer serves the PDS".into()))?;
+            let Some(plan) = plan.filter(|plan| !plan.is_empty()) else {
+                self.wait_for_commit();
                 return Ok(Bytes::new());
-            }
+            };
             match self.reader.read(&plan) {
                 Err(highwater_store::ReadError::Moved) => {}
                 other => return other.map_err(|error| Fault::Damaged(error.to_string())),

@@ -3,29 +3,28 @@
 use crate::backup::{BackupError, Note, encode_note, failed};
 use crate::files;
 use crate::host::Host;
-use crate::layout::{Paths, encode_floor, encode_layout};
-use crate::open::load;
+use crate::layout::{Paths, decode_layout, encode_floor, encode_layout};
 use crate::options::Options;
 use crate::shared::Shared;
-use crate::slot::lock;
+use crate::{directory, legacy};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, OverlayDisk};
-use highwater_pds::State;
+use highwater_node::pds::{Link, NAME_BESIDE, NAME_INSIDE, Phase, store_directory};
+use highwater_node::shard::Export;
 use highwater_pds::restore::{MARKER_NAME, Marker};
+use highwater_pds::{Micros, State};
 use highwater_repo::Cid;
-use highwater_store::Pin;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Attempts to pin the store between two checkpoints.
-const PIN_ATTEMPTS: usize = 16;
-
 enum Content {
     /// This many bytes of the file on disk.
     Stored(u64),
     Generated(Bytes),
+    /// This many bytes of the checkpoint's file with this name.
+    Exported(String, u64),
 }
 
 /// The files of a PDS backup, by their paths in the PDS directory.
@@ -36,7 +35,7 @@ pub struct Snapshot {
     pub(crate) applied: u64,
     /// A running PDS, which deletes no blob while this exists.
     running: Option<Arc<Shared>>,
-    _pin: Option<Pin>,
+    export: Option<Box<dyn Export>>,
 }
 
 /// Whether a PDS has accounts or has issued sequence numbers.
@@ -53,28 +52,17 @@ impl Host {
         snapshot.running = Some(Arc::clone(shared));
         // Read before the checkpoint: a floor above the backup's own numbers would look like a lost log.
         let floor = self.state(|state| state.sequence.ceiling());
-        let pin = (0..PIN_ATTEMPTS).find_map(|_| self.checkpoint().map(|()| lock(&shared.store).pin()).transpose());
-        let pin = pin.unwrap_or_else(|| Err("new checkpoints interrupted every attempt; retry the backup".into()));
-        let pin = pin.map_err(BackupError::Checkpoint)?;
-        for file in pin.files() {
-            snapshot.add(&names.store().join(&file.name), Content::Stored(file.bytes));
-        }
+        let link = shared.storage.link().ok_or_else(|| BackupError::Checkpoint("the PDS is not running".into()))?;
+        snapshot.add_checkpoint(link, shared.sealer.as_ref().map(|sealer| sealer.id()), self.now())?;
         snapshot.add_blobs()?;
-        for (path, bytes) in [
-            (names.floor(), encode_floor(floor)),
-            (names.layout(), encode_layout(shared.sealer.as_ref().map(|sealer| sealer.id()))),
-            (names.note(), encode_note(&Note { applied: pin.applied(), at: self.now().0 })),
-        ] {
-            snapshot.add(&path, Content::Generated(bytes.into()));
-        }
-        (snapshot.applied, snapshot._pin) = (pin.applied(), Some(pin));
+        snapshot.add(&names.floor(), Content::Generated(encode_floor(floor).into()));
         Ok(snapshot)
     }
 }
 
 impl Snapshot {
     fn new(disk: Arc<dyn Disk>, directory: &Path) -> Self {
-        Self { disk, directory: directory.to_owned(), files: BTreeMap::new(), applied: 0, running: None, _pin: None }
+        Self { disk, directory: directory.to_owned(), files: BTreeMap::new(), applied: 0, running: None, export: None }
     }
 
     /// A checkpoint of a running PDS, with a restore marker. `None` if the PDS was never used.
@@ -84,20 +72,80 @@ impl Snapshot {
         host.state(is_used).then(|| host.snapshot()?.marked()).transpose()
     }
 
+    /// A checkpoint from the leader, for a node on which no host runs, with a restore marker. `None` if the PDS was never used.
+    /// # Errors
+    /// [`BackupError`].
+    pub fn of_node(
+        link: &Link,
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        now: Micros,
+    ) -> Result<Option<Self>, BackupError> {
+        let is_replicated = link.is_replicated();
+        let replica = link.inspect(|replica| (is_used(&replica.machine.state), replica.machine.group.identity.clone()));
+        let (used, identity) = match (link.phase(), replica) {
+            (Phase::Leading | Phase::Following, Some(replica)) => replica,
+            _ if is_replicated => return Err(BackupError::Checkpoint(
+                "this node has no replica of the PDS; back up from one that `highwater cluster status` lists for it"
+                    .into(),
+            )),
+            (Phase::Failed(reason), _) => return Err(BackupError::Checkpoint(reason)),
+            _ => return Self::of_stopped(disk, directory),
+        };
+        // A follower may not have heard of the first account yet.
+        if !used && !is_replicated {
+            return Ok(None);
+        }
+        let layout = Paths::new(directory).layout();
+        let stored_key =
+            files::read(&*disk, &layout).map_err(failed(&layout))?.and_then(|bytes| decode_layout(&bytes).ok());
+        let mut snapshot = Self::new(disk, directory);
+        snapshot.add_checkpoint(link, identity.map_or(stored_key.flatten(), |identity| identity.key), now)?;
+        if !is_replicated {
+            snapshot.add_blobs()?;
+        }
+        snapshot.marked().map(Some)
+    }
+
+    fn add_checkpoint(&mut self, link: &Link, key: Option<u64>, now: Micros) -> Result<(), BackupError> {
+        let names = Paths::new(Path::new(""));
+        self.applied = link.inspect(|replica| replica.applied).unwrap_or(0);
+        let export = link.export().map_err(BackupError::Checkpoint)?;
+        for (name, bytes) in export.list() {
+            self.add(&names.store().join(&name), Content::Exported(name, bytes));
+        }
+        self.export = Some(export);
+        self.add(&names.layout(), Content::Generated(encode_layout(key).into()));
+        self.add(&names.note(), Content::Generated(encode_note(&Note { applied: self.applied, at: now.0 }).into()));
+        Ok(())
+    }
+
     /// The files of a PDS that nothing writes to, including its log, with a restore marker. `None` if it was never used.
     /// # Errors
     /// [`BackupError`].
     pub fn of_stopped(disk: Arc<dyn Disk>, directory: &Path) -> Result<Option<Self>, BackupError> {
         let overlay: Arc<dyn Disk> = Arc::new(OverlayDisk::new(Arc::clone(&disk)));
         let (mut snapshot, names) = (Self::new(disk, directory), Paths::new(Path::new("")));
-        let top = [names.layout(), names.floor(), names.note()];
+        let top = [names.layout(), names.floor(), names.note(), NAME_BESIDE.into()];
         snapshot.add_folder(&names.directory, |name| top.iter().any(|path| path == Path::new(name)))?;
-        snapshot.add_folder(&names.store(), |name| name.starts_with("index-") || name.starts_with("data-"))?;
+        let store = store_directory(&snapshot.disk, directory).map_err(failed(directory))?;
+        if store.is_some_and(|store| !store.ends_with(names.store())) {
+            return Err(BackupError::Checkpoint(
+                "the PDS directory holds a cluster's replica that is not running".into(),
+            ));
+        }
+        snapshot.add_folder(&names.store(), |name| {
+            name.starts_with("index-") || name.starts_with("data-") || name == NAME_INSIDE
+        })?;
         snapshot.add_folder(&names.log(), |name| name == "state" || name.ends_with(".segment"))?;
         snapshot.add_blobs()?;
         // A directory that does not load is copied too; verifying the backup reports the fault.
-        let loaded = || load(&overlay, &Paths::new(directory), &Options::new(directory, "localhost"), 0);
-        let unused = snapshot.files.is_empty() || loaded().is_ok_and(|loaded| !is_used(&loaded.state));
+        let (paths, options) = (Paths::new(directory), Options::new(directory, "localhost"));
+        let loaded = || match legacy::is_legacy(&*overlay, &paths)? {
+            true => legacy::load(&overlay, &paths, &options).map(|(stopped, _)| stopped),
+            false => directory::load(&overlay, &paths, &options).map(|(stopped, _)| stopped),
+        };
+        let unused = snapshot.files.is_empty() || loaded().is_ok_and(|loaded| !is_used(&loaded.machine.state));
         (!unused).then(|| snapshot.marked()).transpose()
     }
 
@@ -155,6 +203,9 @@ impl Snapshot {
         if let Content::Generated(bytes) = content {
             return Ok(bytes.slice(offset as usize..offset as usize + length));
         }
+        if let (Content::Exported(name, _), Some(export)) = (content, &self.export) {
+            return export.read(name, offset, length as u64);
+        }
         let mut bytes = vec![0; length];
         self.disk.open(&self.directory.join(path), OpenMode::Read)?.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
@@ -164,7 +215,7 @@ impl Snapshot {
 impl Content {
     fn length(&self) -> u64 {
         match self {
-            Self::Stored(length) => *length,
+            Self::Stored(length) | Self::Exported(_, length) => *length,
             Self::Generated(bytes) => bytes.len() as u64,
         }
     }
@@ -173,7 +224,7 @@ impl Content {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         if let Some(shared) = &self.running
-            && let Err(error) = shared.blob_files.end_backup(|account, cid| shared.holds_blob(account, cid))
+            && let Err(error) = shared.blob_files.end_backup(|account, cid| shared.needs_blob_file(account, cid))
         {
             tracing::warn!(event = "blobs_not_removed", %error, "cannot remove unused blob files; the next start will retry");
         }

@@ -125,7 +125,15 @@ impl Host {
             status.relay_poke_pending = state.poke_pending;
             status.unannounced = boot::due(&state).count() as u64;
             status.newest = state.newest;
-            status.store = lock(&shared.store).status();
+        }
+        if let Some(link) = shared.storage.link() {
+            status.log = link.metrics();
+            link.inspect(|replica| {
+                status.store = replica.store.status();
+                status.lsn = replica.applied;
+                status.checkpoints = replica.checkpoints;
+                status.checkpoint_error = replica.checkpoint_error.map(str::to_owned);
+            });
         }
         (status.ring, status.frames_sent) = shared.ring.stats();
         let subscribers = shared.ring.subscribers().into_iter();
@@ -133,8 +141,6 @@ impl Host {
             .map(|(id, reached, behind)| Subscriber { id, at: reached.seq, behind, live: reached.live })
             .collect();
         let stats = lock(&shared.stats).clone();
-        (status.lsn, status.log) = (stats.lsn, stats.log);
-        (status.checkpoints, status.checkpoint_error) = (stats.checkpoints, stats.checkpoint_error);
         (status.compactions, status.blobs_expired) = (stats.compactions, stats.blobs_expired);
         (status.turns_refused, status.memory_bytes) = (stats.turns_refused, stats.memory_bytes);
         (status.witness, status.witness_error) = (shared.options.witness_path.clone(), shared.witnesses.failed());

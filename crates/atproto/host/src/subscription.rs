@@ -119,6 +119,12 @@ impl Subscription {
         self.id
     }
 
+    /// The cursor with which another subscription continues this one.
+    #[must_use]
+    pub fn cursor(&self) -> u64 {
+        self.seq.max(self.behind)
+    }
+
     /// The number of live frames not yet taken.
     #[must_use]
     pub fn lag(&self) -> u64 {

@@ -1,28 +1,29 @@
 //! Offline verification of a PDS directory, including every record and signature.
 
-use crate::backup;
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{OpenError, ReadError};
 use crate::files;
 use crate::layout::{Paths, check_key, damaged, decode_layout, read_floor};
-use crate::open::{begin_store, build_shared, load, load_object};
+use crate::open::build_shared;
 use crate::options::{Dependencies, Options};
 use crate::read_cache::ReadCache;
 use crate::shared::{EVENTS, Fault, Shared};
+use crate::storage::Storage;
 use crate::transaction::key;
 use crate::witness::Witnesses;
-use bytes::{Bytes, BytesMut};
+use crate::{directory, legacy};
+use bytes::BytesMut;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::{Disk, OverlayDisk};
+use highwater_node::pds::Stopped;
 use highwater_pds::record::decode_event;
 use highwater_pds::{Account, Head};
 use highwater_repo::key::PublicKey;
 use highwater_repo::mst::{Step, TreeError, Walk};
 use highwater_repo::{Blocks as _, Commit, data};
-use highwater_store::{LogError, LogSource};
 use highwater_wal::Log;
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The result of a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -55,15 +56,6 @@ pub enum Secrets {
     Unchecked,
     /// This many were read successfully, each signing key matching its DID document. The others are reported as faults.
     Opened(u64),
-}
-
-/// The log source for a backup, which has no WAL.
-struct NoLog;
-
-impl LogSource for NoLog {
-    fn read(&self, _location: highwater_wal::Location) -> Result<Bytes, LogError> {
-        Err(LogError::Failed("the backup has no WAL".into()))
-    }
 }
 
 /// Verifies a backup or a stopped server's directory. Nothing is modified, so the disk may be read-only. Encrypted
@@ -116,18 +108,17 @@ fn read(
     disk: &Arc<dyn Disk>,
     paths: &Paths,
 ) -> Result<(Arc<Shared>, u64, Option<Log>), OpenError> {
-    let copied = backup::read_note(&**disk, paths)?.is_some();
-    if copied && !disk.exists(&paths.log()).map_err(OpenError::io(&paths.log()))? {
-        let (opening, mut state) = begin_store(disk, paths, &options)?;
-        let applied = opening.applied();
-        let store = opening.load(&mut |visited| load_object(&mut state, visited))?;
-        let reader = store.reader(NoLog);
-        return Ok((build_shared(options, dependencies, (state, store, reader), Witnesses::default())?, applied, None));
-    }
-    let loaded = load(disk, paths, &options, 0)?;
-    let reader = loaded.store.reader(loaded.log.reader());
-    let shared = build_shared(options, dependencies, (loaded.state, loaded.store, reader), Witnesses::default())?;
-    Ok((shared, loaded.lsn, Some(loaded.log)))
+    let is_backup = crate::backup::read_note(&**disk, paths)?.is_some() && !directory::exists(&**disk, &paths.log())?;
+    let (stopped, log) = if legacy::is_legacy(&**disk, paths)? && !is_backup {
+        let (stopped, log) = legacy::load(disk, paths, &options)?;
+        (stopped, Some(log))
+    } else {
+        directory::load(disk, paths, &options)?
+    };
+    let Stopped { machine, store, reader, applied } = stopped;
+    let state = machine.state.clone();
+    let storage = Storage::Stopped(Box::new(Mutex::new((machine, store))));
+    Ok((build_shared(options, dependencies, (state, storage, reader), Witnesses::default())?, applied, log))
 }
 
 /// Decrypts every secret. Intact records are useless if their signing keys are lost.
@@ -226,12 +217,12 @@ fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mu
     Ok(())
 }
 
-fn blobs(shared: &Shared, verified: &mut Verified) {
+fn blobs(shared: &Arc<Shared>, verified: &mut Verified) {
     let all = shared.state().blobs.clone();
     for (account, blobs) in all {
         for (cid, blob) in blobs.0.into_iter().filter(|(_, blob)| !blob.is_awaited()) {
             verified.blobs += 1;
-            let read = shared.blob_files.open(account, cid, blob.bytes).and_then(|mut file| {
+            let read = shared.open_blob(account, cid, blob.bytes).and_then(|mut file| {
                 while file.read()?.is_some() {}
                 Ok(())
             });

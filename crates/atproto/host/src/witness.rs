@@ -13,11 +13,12 @@ use crate::slot::lock;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::Disk;
-use highwater_pds::{State, Witness};
+use highwater_node::pds::Link;
+use highwater_pds::Witness;
 use highwater_repo::Tid;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, RwLockReadGuard};
 
 /// The version of a witness file.
 pub const WITNESS_VERSION: u16 = 2;
@@ -159,21 +160,26 @@ impl Witnesses {
         found.map_or(Ok(()), |what| Err(OpenError::AccountsGone { directory: directory.to_path_buf(), what }))
     }
 
-    /// Records the first account before its creation is acknowledged.
-    pub fn write_first<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
-        if self.is_new.load(Ordering::Relaxed) && !state().accounts.is_empty() {
-            self.write(disk, state);
-        }
+    /// Whether there were no accounts at the last write.
+    pub fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Relaxed)
     }
 
-    /// Records the durable state's high-water marks.
-    pub fn write<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
-        self.is_new.store(state().accounts.is_empty(), Ordering::Relaxed);
+    /// Writes to each file what `merge` makes of its contents, if it returns something.
+    pub fn write(&self, disk: &dyn Disk, merge: impl Fn(Option<Witness>) -> Option<Witness>) {
+        self.is_new.store(merge(None).is_some_and(|witness| witness.account == 0), Ordering::Relaxed);
         for (file, is_beside) in [(&self.outside, false), (&self.beside, true)] {
             let Some(file) = file else { continue };
             let mut file = lock(file);
-            let witness = Witness::of(&state(), file.witness());
-            file.write(disk, witness, is_beside);
+            if let Some(witness) = merge(file.witness()) {
+                file.write(disk, witness, is_beside);
+            }
         }
     }
+}
+
+/// Records the high-water marks of a replica that does not lead, so that the PDS can be restored on its node too.
+pub fn record_replica(link: &Link, disk: &dyn Disk, options: &Options) {
+    let merge = |before| link.inspect(|replica| Witness::of(&replica.machine.state, before));
+    Witnesses::read(disk, options).write(disk, merge);
 }

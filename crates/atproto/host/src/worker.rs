@@ -1,96 +1,81 @@
-//! The WAL writer. It commits queued transactions in batches, then applies them in order.
+//! The writer. It numbers queued transactions, proposes them in batches, and publishes them once they are committed.
 
 use crate::background::{Background, Job};
 use crate::compaction::needs_compaction;
 use crate::error::CommitError;
-use crate::queue::{CheckpointCallback, Message, QueuedTransaction};
+use crate::queue::QueuedTransaction;
 use crate::ring::Sent;
-use crate::shared::{EVENTS, Shared, row_object, with_object};
+use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use bytes::Bytes;
-use highwater_base::OwnerId;
+use highwater_node::pds::{Command, Space};
 use highwater_pds::state::Effect;
 use highwater_pds::{AccountId, Draft, Entry, Record, Sequence};
-use highwater_wal::{AppendError, Frame, Location, Log, Poisoned};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The only WAL frame kind that the PDS uses.
-pub(crate) const RECORD: u8 = 1;
 /// Startup transactions per sync: enough that signing takes longer than the disk.
 pub(crate) const STARTUP_BATCH_MAX: usize = 256;
 /// The interval of time-based maintenance while idle.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// WAL space used by one account lock. Every batch takes at least one page.
-const LOCK_BYTES: u64 = 4 << 10;
-/// The minimum reserve, in locks, including the ends of two batches.
-const RESERVED_LOCKS_MIN: u64 = 18;
-
-/// WAL space reserved for urgent transactions when the disk or the WAL is full.
-///
-/// It holds one lock per account, up to a quarter of a segment (4,000 locks in 64 MiB). By the time less than that is
-/// left of a segment, it is known whether another can be allocated. Only the operator can use up the reserve.
-fn reserved_bytes(accounts: u64, segment_bytes: u64) -> u64 {
-    let most = (segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
-    ((accounts + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(most)
-}
-
-/// The single WAL writer. Production runs it with [`Worker::spawn`], and the simulator calls [`Worker::run_once`].
+/// The single writer of a session. Production runs it with [`Worker::spawn`], and the simulator calls [`Worker::run_once`].
 pub struct Worker {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) log: Log,
     pub(crate) sequence: Sequence,
-    /// The last record applied.
-    pub(crate) lsn: u64,
     pub(crate) helper: Option<Background>,
-    pub(crate) making_spare: bool,
-    /// The last record that the latest checkpoint covers, and the checkpoint's monotonic time in milliseconds.
-    pub(crate) checkpointed: (u64, u64),
+    /// Set while a job that maintains an embedded node is queued.
+    pub(crate) maintaining: Arc<AtomicBool>,
+    /// Set while blob files are imported, and the monotonic time of the next attempt.
+    pub(crate) importing: Arc<AtomicBool>,
+    pub(crate) import_at_ms: u64,
+    /// Whether anything was committed since the last timed checkpoint, and that checkpoint's monotonic time.
+    pub(crate) has_changes: bool,
+    pub(crate) checkpointed_ms: u64,
+    /// The replica's number of checkpoints when the high-water marks were last written.
+    pub(crate) checkpoints_seen: u64,
     /// The monotonic time of the last cache trim, in milliseconds.
     pub(crate) trimmed: u64,
-    /// Callbacks waiting for the next checkpoint.
-    pub(crate) next_checkpoint_waiters: Vec<CheckpointCallback>,
-    /// Callbacks waiting for the running checkpoint.
-    pub(crate) checkpoint_waiters: Vec<CheckpointCallback>,
-    pub(crate) checkpoint_failed: bool,
     /// Accounts that may need compaction.
     pub(crate) compaction_candidates: BTreeSet<AccountId>,
     /// Dropped with the writer.
     pub(crate) _end: ShutdownGuard,
 }
 
-/// A transaction that has been appended to the WAL.
-struct Appended {
+/// A transaction that the group has committed.
+struct Committed {
     transaction: QueuedTransaction,
     payload: Bytes,
-    location: Location,
     /// Whether the fallback draft was used for lack of space.
     fell_back: bool,
 }
 
-/// A transaction and its encoded record, which is `None` if sequence numbers are exhausted.
-type Numbered = (QueuedTransaction, Option<Bytes>);
-
 /// The outcome of each transaction in the batch being committed.
 #[derive(Default)]
 struct BatchOutcome {
-    placed: Vec<Appended>,
+    placed: Vec<Committed>,
     /// Barriers, which only wait for the others.
     waiting: Vec<QueuedTransaction>,
     refused: Vec<(QueuedTransaction, CommitError)>,
 }
 
+impl BatchOutcome {
+    fn reject(&mut self, transaction: QueuedTransaction, why: CommitError) {
+        reject_dependents(&transaction);
+        self.refused.push((transaction, why));
+    }
+}
+
 impl Worker {
-    /// Processes the available work, waiting only for the disk. Returns whether there was any.
+    /// Processes the available work, waiting only for its commit. Returns whether there was any.
     pub fn run_once(&mut self) -> bool {
         let batch = self.shared.queue.take();
         let busy = !batch.transactions.is_empty() || !batch.messages.is_empty();
-        self.handle_messages(batch.messages);
         self.commit(batch.transactions);
+        self.handle_messages(batch.messages);
         self.run_maintenance();
         busy
     }
@@ -100,10 +85,9 @@ impl Worker {
         loop {
             self.shared.queue.wait(IDLE);
             let batch = self.shared.queue.take();
-            let last = batch.last;
-            self.handle_messages(batch.messages);
             self.commit(batch.transactions);
-            if last {
+            self.handle_messages(batch.messages);
+            if batch.last {
                 return self.stop();
             }
             self.run_maintenance();
@@ -123,246 +107,142 @@ impl Worker {
         Ok(Running { shared, thread })
     }
 
-    pub(crate) fn handle_messages(&mut self, messages: Vec<Message>) {
-        for messages in messages {
-            match messages {
-                Message::Spare(done) => self.take_spare(done),
-                Message::Checkpointed(result) => self.end_checkpoint(result),
-                Message::Checkpoint(done) => self.next_checkpoint_waiters.push(done),
-            }
-        }
-    }
-
-    /// Stops the PDS after a disk failure or an inconsistent state. Nothing more becomes visible.
-    pub(crate) fn fail(&self, why: &str) {
-        tracing::error!(
-            event = "pds_stopped",
-            why,
-            "the PDS has stopped accepting writes; acknowledged data is in the WAL. Restart the server to recover"
-        );
-        self.shared.queue.end(why);
-        self.shared.ring.close(why);
-    }
-
-    /// Makes transactions durable, then applies them in order.
+    /// Commits transactions, then applies them in order.
     pub(crate) fn commit(&mut self, transactions: Vec<QueuedTransaction>) {
         if transactions.is_empty() {
             return;
         }
-        if let Some(why) = self.shared.queue.ended() {
-            transactions.into_iter().for_each(|transaction| (transaction.done)(Err(CommitError::Stopped(why.clone()))));
-            return;
-        }
         let mut outcome = BatchOutcome::default();
-        let placed = self.append_batch(transactions, &mut outcome);
-        if let Err(poisoned) = placed.and_then(|()| self.log.sync()) {
-            self.fail(&poisoned.reason);
-            let stopped = || Err(CommitError::Stopped(poisoned.reason.clone()));
-            outcome.placed.into_iter().for_each(|placed| (placed.transaction.done)(stopped()));
-            outcome.waiting.into_iter().for_each(|transaction| (transaction.done)(stopped()));
-            outcome.refused.into_iter().for_each(|(transaction, why)| (transaction.done)(Err(why)));
-            return;
-        }
-        self.publish(outcome);
-    }
-
-    /// Appends transactions in order: as one batch, or individually if the batch does not fit.
-    fn append_batch(
-        &mut self,
-        transactions: Vec<QueuedTransaction>,
-        outcome: &mut BatchOutcome,
-    ) -> Result<(), Poisoned> {
-        // If space is short, check each transaction against the space that the previous ones left.
-        if self.would_use_reserve(transactions.iter().map(|transaction| transaction.bytes() as u64 + LOCK_BYTES).sum())
-        {
-            return transactions.into_iter().try_for_each(|transaction| match self.number(transaction, outcome) {
-                Some((transaction, payload)) => self.append_alone(transaction, payload, outcome),
-                None => Ok(()),
-            });
-        }
-        let numbered = transactions.into_iter().filter_map(|transaction| self.number(transaction, outcome)).collect();
-        if let Some(numbered) = self.append_together(numbered, outcome)? {
-            for (transaction, payload) in numbered {
-                self.append_alone(transaction, payload, outcome)?;
+        let mut writes = Vec::new();
+        for transaction in transactions {
+            if depends_on_rejected(&transaction) {
+                outcome.refused.push((transaction, CommitError::Overtaken));
+            } else if transaction.draft.parts.is_empty() {
+                outcome.waiting.push(transaction);
+            } else {
+                writes.push(transaction);
             }
         }
-        Ok(())
-    }
-
-    /// Assigns sequence numbers to a transaction's events. Returns `None` if it is rejected or is only a barrier.
-    fn number(&mut self, transaction: QueuedTransaction, outcome: &mut BatchOutcome) -> Option<Numbered> {
-        if depends_on_rejected(&transaction) {
-            outcome.refused.push((transaction, CommitError::Overtaken));
-        } else if transaction.draft.parts.is_empty() {
-            outcome.waiting.push(transaction);
-        } else if self.needs_reserve(&transaction) {
-            reject_dependents(&transaction);
-            outcome.refused.push((transaction, CommitError::Full));
-        } else {
-            // Once numbers are exhausted, no later transaction gets any, so this leaves no gap.
-            let payload = transaction.draft.number(&mut self.sequence).map_err(|exhausted| {
-                tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
-            });
-            return Some((transaction, payload.ok()));
-        }
-        None
-    }
-
-    /// Appends all transactions at once. Returns them if they must be tried individually, so that one that does not fit
-    /// cannot fail the others.
-    fn append_together(
-        &mut self,
-        numbered: Vec<Numbered>,
-        outcome: &mut BatchOutcome,
-    ) -> Result<Option<Vec<Numbered>>, Poisoned> {
-        let payloads: Option<Vec<&Bytes>> = numbered.iter().map(|(_, payload)| payload.as_ref()).collect();
-        let Some(payloads) = payloads else { return Ok(Some(numbered)) };
-        let frames = payloads.into_iter().enumerate().map(|(ahead, payload)| self.frame(payload.clone(), ahead));
-        let frames: Vec<Frame> = frames.collect();
-        match self.log.append(&frames) {
-            Ok(locations) => {
-                self.lsn += frames.len() as u64;
-                let placed = numbered.into_iter().zip(locations).filter_map(|((transaction, payload), location)| {
-                    Some(Appended { transaction, payload: payload?, location, fell_back: false })
-                });
-                outcome.placed.extend(placed);
-                Ok(None)
+        self.shared.committing.fetch_add(1, Ordering::AcqRel);
+        self.commit_writes(writes, &mut outcome);
+        let applied = outcome.placed.iter().try_for_each(|committed| self.apply(committed));
+        self.shared.committing.fetch_add(1, Ordering::AcqRel);
+        if let Err(why) = applied {
+            self.shared.fail(&why);
+            for Committed { transaction, .. } in std::mem::take(&mut outcome.placed) {
+                outcome.reject(transaction, CommitError::Stopped(why.clone()));
             }
-            Err(AppendError::Poisoned(poisoned)) => {
-                let stopped = |(transaction, _)| (transaction, CommitError::Stopped(poisoned.reason.clone()));
-                outcome.refused.extend(numbered.into_iter().map(stopped));
-                Err(poisoned)
-            }
-            Err(AppendError::Full { .. } | AppendError::TooLarge { .. }) => Ok(Some(numbered)),
         }
+        self.respond(outcome);
     }
 
-    /// Whether a transaction that is not urgent would use the reserve.
-    fn needs_reserve(&self, transaction: &QueuedTransaction) -> bool {
-        !transaction.urgent && self.would_use_reserve(transaction.bytes() as u64)
-    }
-
-    /// Whether writing `bytes` would use the reserve.
-    fn would_use_reserve(&self, bytes: u64) -> bool {
-        let reserved = || {
-            let accounts = self.shared.state().accounts.len() as u64;
-            reserved_bytes(accounts, self.shared.options.log.segment_bytes)
-        };
-        // Allow for page headers.
-        let taken = bytes + bytes / 64 + LOCK_BYTES;
-        self.log.room_unreleased().is_some_and(|room| room < taken + reserved())
-    }
-
-    fn frame(&self, payload: Bytes, ahead: usize) -> Frame {
-        Frame { owner: OwnerId::PDS, kind: RECORD, position: self.lsn + 1 + ahead as u64, payload }
-    }
-
-    fn append_alone(
-        &mut self,
-        transaction: QueuedTransaction,
-        payload: Option<Bytes>,
-        outcome: &mut BatchOutcome,
-    ) -> Result<(), Poisoned> {
-        if depends_on_rejected(&transaction) {
-            outcome.refused.push((transaction, CommitError::Overtaken));
-            return Ok(());
-        }
-        if self.needs_reserve(&transaction) {
-            reject_dependents(&transaction);
-            outcome.refused.push((transaction, CommitError::Full));
-            return Ok(());
-        }
-        let fallback = transaction.fallback.as_ref().and_then(|fallback| fallback.number(&mut self.sequence).ok());
-        let why = if payload.is_none() { CommitError::Numbers } else { CommitError::Full };
-        for (payload, fell_back) in [(payload, false), (fallback, true)] {
-            let Some(payload) = payload else { continue };
-            match self.log.append(&[self.frame(payload.clone(), 0)]) {
-                Ok(locations) => {
-                    self.lsn += 1;
-                    if fell_back {
-                        reject_dependents(&transaction);
+    /// Commits transactions as one batch, or else one by one, so that one that does not fit cannot fail the others.
+    fn commit_writes(&mut self, writes: Vec<QueuedTransaction>, outcome: &mut BatchOutcome) {
+        if writes.len() > 1 {
+            let drafts = Vec::from_iter(writes.iter().map(|transaction| &transaction.draft));
+            match self.commit_drafts(&drafts, false) {
+                Ok(payloads) => {
+                    for (transaction, payload) in writes.into_iter().zip(payloads) {
+                        outcome.placed.push(Committed { transaction, payload, fell_back: false });
                     }
-                    if let Some(location) = locations.first().copied() {
-                        outcome.placed.push(Appended { transaction, payload, location, fell_back });
+                    return;
+                }
+                Err(CommitError::Full | CommitError::Numbers) => {}
+                Err(why) => {
+                    for transaction in writes {
+                        outcome.reject(transaction, why.clone());
                     }
-                    return Ok(());
+                    return;
                 }
-                Err(AppendError::Poisoned(poisoned)) => {
-                    outcome.refused.push((transaction, CommitError::Stopped(poisoned.reason.clone())));
-                    return Err(poisoned);
-                }
-                Err(AppendError::Full { .. } | AppendError::TooLarge { .. }) => {}
             }
         }
-        reject_dependents(&transaction);
-        outcome.refused.push((transaction, why));
-        Ok(())
+        for transaction in writes {
+            self.commit_alone(transaction, outcome);
+        }
     }
 
-    /// Applies the durable transactions, then delivers their results.
-    fn publish(&mut self, outcome: BatchOutcome) {
-        let first = self.lsn + 1 - outcome.placed.len() as u64;
+    fn commit_alone(&mut self, transaction: QueuedTransaction, outcome: &mut BatchOutcome) {
+        if depends_on_rejected(&transaction) {
+            return outcome.refused.push((transaction, CommitError::Overtaken));
+        }
+        let mut committed = self.commit_drafts(&[&transaction.draft], transaction.urgent);
+        let mut fell_back = false;
+        if let (Err(CommitError::Full | CommitError::Numbers), Some(fallback)) = (&committed, &transaction.fallback) {
+            committed = self.commit_drafts(&[fallback], transaction.urgent);
+            fell_back = true;
+        }
+        match committed {
+            Ok(mut payloads) => {
+                if fell_back {
+                    reject_dependents(&transaction);
+                }
+                outcome.placed.push(Committed { transaction, payload: payloads.swap_remove(0), fell_back });
+            }
+            Err(why) => outcome.reject(transaction, why),
+        }
+    }
+
+    /// Numbers drafts and commits their records, which it returns. A rejection uses no sequence number.
+    fn commit_drafts(&mut self, drafts: &[&Draft], urgent: bool) -> Result<Vec<Bytes>, CommitError> {
+        if let Some(why) = self.shared.queue.end_error() {
+            return Err(why);
+        }
+        let mut sequence = self.sequence.clone();
+        let payloads: Result<Vec<Bytes>, _> = drafts.iter().map(|draft| draft.number(&mut sequence)).collect();
+        let payloads = payloads.map_err(|exhausted| {
+            tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
+            CommitError::Numbers
+        })?;
+        let space = if urgent { Space::Urgent } else { self.shared.ordinary_space() };
+        self.shared.propose(|| payloads.iter().map(|payload| Command::Record.entry(payload)).collect(), space)?;
+        self.sequence = sequence;
+        self.has_changes = true;
+        Ok(payloads)
+    }
+
+    /// Delivers the results of a batch that is applied.
+    fn respond(&self, outcome: BatchOutcome) {
         let mut raised: Vec<Arc<Slot>> =
             outcome.refused.iter().filter_map(|(transaction, _)| slot_of(transaction)).collect();
-        let mut placed = (first..).zip(outcome.placed);
-        while let Some((lsn, Appended { transaction, payload, location, fell_back })) = placed.next() {
-            if let Err(why) = self.apply(&transaction, &payload, location, fell_back) {
-                let why = format!("WAL record {lsn}: {why}");
-                self.fail(&why);
-                (transaction.done)(Err(CommitError::Stopped(why.clone())));
-                placed.for_each(|(_, placed)| (placed.transaction.done)(Err(CommitError::Stopped(why.clone()))));
-                return;
-            }
+        // The first account is recorded before its creation is acknowledged.
+        if self.shared.witnesses.is_new() && !self.shared.state().accounts.is_empty() {
+            self.shared.write_witnesses();
+        }
+        for Committed { transaction, fell_back, .. } in outcome.placed {
             if fell_back {
                 raised.extend(slot_of(&transaction));
             }
-            self.shared.witnesses.write_first(&*self.shared.disk, || self.shared.state());
             settled(&transaction);
             (transaction.done)(Ok(()));
         }
+        let ended = self.shared.queue.end_error();
         for transaction in outcome.waiting {
             settled(&transaction);
             // A transaction that it depends on may have been rejected in this batch.
-            let judged = if depends_on_rejected(&transaction) { Err(CommitError::Overtaken) } else { Ok(()) };
-            (transaction.done)(judged);
+            let rejection = ended.clone().or(depends_on_rejected(&transaction).then_some(CommitError::Overtaken));
+            (transaction.done)(rejection.map_or(Ok(()), Err));
         }
         // New transactions now start again from the durable state.
         for slot in raised {
             slot.generation.store(slot.refused_below.load(Ordering::Relaxed), Ordering::Release);
         }
-        let refused = outcome.refused.len() as u64;
+        lock(&self.shared.stats).turns_refused += outcome.refused.len() as u64;
         for (transaction, why) in outcome.refused {
             settled(&transaction);
             (transaction.done)(Err(why));
         }
-        let mut stats = lock(&self.shared.stats);
-        stats.turns_refused += refused;
-        (stats.lsn, stats.log) = (self.lsn, self.log.metrics());
     }
 
-    /// Applies a record to the state, the store, the account's caches and the ring, in that order.
-    fn apply(
-        &mut self,
-        transaction: &QueuedTransaction,
-        payload: &Bytes,
-        location: Location,
-        fell_back: bool,
-    ) -> Result<(), String> {
+    /// Applies a record to the state, the account's caches and the ring, in that order.
+    fn apply(&mut self, Committed { transaction, payload, fell_back }: &Committed) -> Result<(), String> {
         let record = Record::decode(payload.clone()).map_err(|error| error.to_string())?;
-        let mut removed = Vec::new();
         let mut sections = Vec::new();
+        let mut removed = Vec::new();
         {
             let mut state = self.shared.state_mut();
-            let effects = state.apply(&record).map_err(|error| error.to_string())?;
-            let mut store = lock(&self.shared.store);
-            for effect in effects {
+            for effect in state.apply(&record).map_err(|error| error.to_string())? {
                 match effect {
-                    Effect::EventKept { offset, place } => {
-                        with_object(&mut store, EVENTS).append(EVENTS, offset, location, place)
-                    }
                     Effect::BlocksKept { account, offset, place } => {
-                        let object = row_object(account);
-                        with_object(&mut store, object).append(object, offset, location, place.clone());
                         sections.push((account, offset, payload.slice(place.start as usize..place.end as usize)));
                         let written = transaction.chain.is_none();
                         let row = state.accounts.get(&account);
@@ -370,11 +250,8 @@ impl Worker {
                             self.compaction_candidates.insert(account);
                         }
                     }
-                    Effect::BlocksReleased { account, front } => {
-                        let object = row_object(account);
-                        with_object(&mut store, object).release_front(object, front);
-                    }
                     Effect::BlobRemoved(account, cid) => removed.push((account, cid)),
+                    Effect::EventKept { .. } | Effect::BlocksReleased { .. } => {}
                 }
             }
             if let (Some((slot, _)), Some(tree), false) = (&transaction.slot, &transaction.tree, fell_back) {
@@ -384,15 +261,16 @@ impl Worker {
         for (account, offset, sections) in sections {
             self.shared.slots.note_blocks(account, offset, &sections);
         }
-        let sent = record.entries.into_iter().filter_map(|entry| match entry {
-            Entry::Event(event) => {
-                Some(Sent { seq: event.seq, account: event.account, kind: event.kind, frame: event.frame })
+        let mut sent = Vec::new();
+        for entry in record.entries {
+            if let Entry::Event(event) = entry {
+                self.count_event(event.account);
+                sent.push(Sent { seq: event.seq, account: event.account, kind: event.kind, frame: event.frame });
             }
-            _ => None,
-        });
-        self.shared.ring.push(sent.inspect(|sent| self.count_event(sent.account)).collect());
+        }
+        self.shared.ring.push(sent);
         for (account, cid) in removed {
-            self.dispatch(Job::RemoveBlob(account, cid));
+            self.dispatch(Job::RemoveBlobFile(account, cid));
         }
         Ok(())
     }
@@ -409,7 +287,7 @@ impl Worker {
                 events,
                 budget,
                 "one account has used half of the events that a relay reads from this host per hour; beyond that \
-             limit all accounts are delayed. Batch its writes or lower pds.points_per_hour"
+                 limit all accounts are delayed. Batch its writes or lower pds.points_per_hour"
             );
         }
     }
@@ -467,6 +345,9 @@ impl Drop for ShutdownGuard {
         let why = "the PDS writer has stopped";
         self.0.queue.end(why);
         self.0.ring.close(why);
+        if let Some(link) = self.0.storage.link() {
+            drop(link.close(false));
+        }
     }
 }
 
@@ -477,7 +358,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Commits queued transactions, takes a checkpoint and closes the WAL.
+    /// Commits queued transactions, takes a checkpoint, and closes an embedded node.
     /// # Errors
     /// The shutdown was not clean. Acknowledged writes are safe.
     pub fn stop(self) -> Result<(), String> {

@@ -2,11 +2,11 @@
 //!
 //! tungstenite parses what clients send. Sending bypasses its write buffer, which would copy each message for each subscriber.
 
-mod handshake;
+pub(crate) mod handshake;
 mod message;
 mod outgoing;
 mod permits;
-mod socket;
+pub(crate) mod socket;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -16,6 +16,7 @@ pub use permits::Permits;
 pub use subscribers::SubscriberAddresses;
 
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse;
@@ -24,8 +25,10 @@ use highwater_host::subscription::{Delivery, Subscription};
 use highwater_host::{CursorRefused, Host};
 use highwater_pds::{cursor, frame};
 use hyper_util::rt::TokioIo;
-use permits::Full;
+use permits::{Full, Permit};
 use socket::{Ended, Frames, Next, POLICY};
+use std::net::IpAddr;
+use subscribers::AddressGuard;
 use tokio::task::JoinHandle;
 
 /// `Retry-After` when the subscriber limit is reached, in seconds.
@@ -37,15 +40,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let cursor = cursor.map_err(|error| Error::invalid(error.to_string()))?;
     let (upgrade, answer) = handshake::accept(&mut call.head)?;
     let (context, peer) = (call.context, call.peer);
-    let place = context.permits.take(peer).map_err(|full| {
-        let error = match full {
-            Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
-            Full::All => Error::new(Name::NotEnoughResources, "the firehose has reached its subscriber limit"),
-        };
-        error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
-    })?;
-    let frames = SubscriptionFrames::begin(&context.host, cursor)?;
-    let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
+    let Subscriber { frames, place, follower } = Subscriber::begin(&context, peer, cursor)?;
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         tracing::info!(event = "subscriber_joined", %peer, ?cursor, "firehose subscriber connected");
@@ -68,6 +63,41 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
         drop((place, follower));
     });
     Ok(answer.into_response())
+}
+
+/// A subscription, with what counts it against the limits.
+pub(crate) struct Subscriber {
+    frames: SubscriptionFrames,
+    place: Permit,
+    follower: Option<AddressGuard>,
+}
+
+impl Subscriber {
+    pub fn begin(context: &Context, peer: IpAddr, cursor: Option<u64>) -> Result<Self> {
+        let place = context.permits.take(peer).map_err(|full| {
+            let error = match full {
+                Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
+                Full::All => Error::new(Name::NotEnoughResources, "the firehose has reached its subscriber limit"),
+            };
+            error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
+        })?;
+        let frames = SubscriptionFrames::begin(&context.host, cursor)?;
+        let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
+        Ok(Self { frames, place, follower })
+    }
+
+    /// The cursor that continues after what [`Self::next`] has returned. `None` during a read and after the end.
+    pub fn cursor(&self) -> Option<u64> {
+        if let SubscriptionFrames::Here(subscription) = &self.frames { Some(subscription.cursor()) } else { None }
+    }
+
+    /// What to send next. Cancelling it loses nothing.
+    pub async fn next(&mut self) -> Next {
+        tokio::select! {
+            next = self.frames.next() => next,
+            () = self.place.lost() => Next::End(None, POLICY, "evicted to admit another subscriber"),
+        }
+    }
 }
 
 /// Adapts a subscription to a socket, moving disk reads to a blocking thread.

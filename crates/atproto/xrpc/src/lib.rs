@@ -16,7 +16,7 @@
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
 //! - `oauth`, `scope`, `dpop`: the authorization server, its scopes and proofs of possession
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
-//! - `firehose`: the `subscribeRepos` WebSocket
+//! - `firehose`: the `subscribeRepos` WebSocket; [`gateway`]: forwarding to the node that leads the PDS
 //! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings
 //! - [`lexicons`]: built-in and operator-supplied schemas
 //! - `names`, `pages`: DID documents, handle resolution and plain pages
@@ -42,6 +42,7 @@ mod email;
 pub mod error;
 mod firehose;
 pub mod fuzz;
+pub mod gateway;
 mod identity;
 mod invites;
 pub mod jose;

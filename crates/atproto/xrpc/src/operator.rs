@@ -135,7 +135,7 @@ impl From<CommitError> for Failure {
     fn from(why: CommitError) -> Self {
         let code = match why {
             CommitError::Full => "WAL_DISK_PRESSURE",
-            CommitError::Overtaken | CommitError::Busy => "PDS_BUSY",
+            CommitError::Overtaken | CommitError::Busy | CommitError::NotLeader => "PDS_BUSY",
             CommitError::Stopped(_) | CommitError::Numbers => "PDS_UNAVAILABLE",
         };
         Self::new(code, why.to_string())

@@ -105,7 +105,9 @@ impl From<ReadError> for Error {
 impl From<CommitError> for Error {
     fn from(unsettled: CommitError) -> Self {
         match unsettled {
-            CommitError::Full | CommitError::Overtaken | CommitError::Busy => busy(unsettled.to_string()),
+            CommitError::Full | CommitError::Overtaken | CommitError::Busy | CommitError::NotLeader => {
+                busy(unsettled.to_string())
+            }
             // The reason names files on the server.
             CommitError::Stopped(_) => internal(&unsettled),
             CommitError::Numbers => Self::new(Name::InternalServerError, unsettled.to_string()),

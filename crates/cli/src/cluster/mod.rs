@@ -96,7 +96,9 @@ impl Joined {
     fn print(&self, json: bool) -> Result<()> {
         let Self { cluster_id, node_id, pds_node, data } = self;
         if node_id == pds_node {
-            eprintln!("Node {node_id} ran the PDS, which is not replicated. Restore it with `highwater pds restore`.");
+            eprintln!(
+                "Node {node_id} created the PDS. If `highwater cluster status` says that it is not replicated, restore it with `highwater pds restore`."
+            );
         }
         if json {
             return output::json(self);

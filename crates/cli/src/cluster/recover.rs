@@ -60,7 +60,9 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
         eprintln!("Queue {queue}{owner} is in spool {spool}, where no survivor lists it. Recovery lists it again.");
     }
     if let Some(node) = pds_elsewhere {
-        eprintln!("The PDS ran on node {node} and is not included. Restore it with `highwater pds restore`.");
+        eprintln!(
+            "No survivor has the PDS, which node {node} created. If it had accounts, restore it with `highwater pds restore`."
+        );
     }
     if !accept_loss {
         return Err(exit::with(Status::Wrong, WARNING));

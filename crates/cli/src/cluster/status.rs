@@ -83,7 +83,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
             }),
         ),
         ("spools", status.spools.len().to_string()),
-        ("PDS", format!("on node {} only; not replicated", status.pds_node)),
+        ("PDS", describe_pds(status)),
     ])?;
     let row = |node: &NodeStatus| {
         vec![
@@ -122,4 +122,16 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn describe_pds(status: &ClusterStatus) -> String {
+    let Some(pds) = &status.pds else {
+        return format!("on node {} only, if it is enabled there; not replicated yet", status.pds_node);
+    };
+    let nodes = Vec::from_iter(pds.voters.iter().map(u64::to_string)).join(", ");
+    match pds.leader {
+        Some(leader) if pds.healthy => format!("on nodes {nodes}; node {leader} leads"),
+        Some(leader) => format!("on nodes {nodes}; node {leader} leads; NOT fully replicated"),
+        None => "NO LEADER".to_owned(),
+    }
 }

@@ -78,6 +78,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         );
         return Err(exit::with(Status::Differs, words));
     }
+    restored::replace_in_cluster(data)?;
     let id = format!("{id:016x}");
     if json {
         return output::json(&json!({

@@ -80,6 +80,21 @@ pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
     Ok((id, replaced))
 }
 
+/// On a cluster member, makes the directory replace the cluster's PDS at the next start.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn replace_in_cluster(data: &Path) -> Result<()> {
+    if !crate::serve::data::is_member(data) {
+        return Ok(());
+    }
+    let path = Paths::new(&data.join(crate::serve::pds::DIRECTORY)).replace();
+    highwater_host::files::replace(&OsDisk::private_in(data), &path, b"")
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    eprintln!("highwater: when this node starts, this PDS replaces the cluster's on every node");
+    Ok(())
+}
+
 /// Checks that no server has the directory open.
 ///
 /// # Errors
@@ -138,6 +153,7 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
         MarkError::Held { .. } => exit::with(Status::Failed, error.to_string()),
         other => other.into(),
     })?;
+    replace_in_cluster(data)?;
     let id = format!("{id:016x}");
     if json {
         return output::json(&json!({ "directory": directory, "id": id, "min_seq": min_seq }));

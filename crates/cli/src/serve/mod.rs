@@ -127,11 +127,9 @@ async fn serve(settings: &Settings) -> Result<()> {
         return Err(refused);
     }
     // Open the PDS before the first request, so that its startup events are durable when relays connect.
-    let accounts = pds::open(settings, &data, local, handle.identity().node_id).await?;
-    match data::pds_absent(&data, handle.identity().node_id)?.filter(|_| accounts.is_some()) {
-        Some(why) => handle.back_up_pds_with(Box::new(move || Err(why.clone()))),
-        None => crate::backup::include_pds(&handle, &data, accounts.as_ref().and_then(pds::Accounts::host)),
-    }
+    let mut accounts = pds::open(settings, &config, local, &handle).await?;
+    let host = accounts.as_ref().map(pds::Accounts::host);
+    crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -148,9 +146,8 @@ async fn serve(settings: &Settings) -> Result<()> {
     let server = tokio::spawn(server.serve_boxed(listeners, shutdown));
     tokio::spawn(handle.clone().run_moves());
     tokio::spawn(handle.clone().count_queue_bytes());
-    if let Some(accounts) = &accounts {
+    if let Some(accounts) = &mut accounts {
         accounts.begin();
-        accounts.scrub(&config);
     }
     let failure = until_ended(&handle, &certificates).await?;
     supervisor::stopping();

@@ -76,7 +76,6 @@ fn keys_and_quotas_hold_on_every_node() {
     lab.run(5, &["key", "revoke", &key[3..15]]).ok();
     (1..=5).for_each(|node| assert_eq!(status("GET", node, &key, ""), 401));
 
-    lab.run(2, &["cluster", "drain", "1"]).fails(1, &["CLUSTER_CONFLICT", "runs the PDS"]);
     lab.run(2, &["cluster", "drain", "9"]).fails(3, &["NODE_NOT_FOUND"]);
     assert_eq!(lab.run(4, &["cluster", "drain", "4", "--json"]).json()["nodes"][3]["state"], "removed");
 }
@@ -108,7 +107,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
 
     let shown = lab.run(2, &["cluster", "status"]).ok();
     assert!(
-        ["node 1 is down", "on node 1 only", "cannot connect to node 1"].iter().all(|part| shown.contains(part)),
+        ["node 1 is down", "NOT fully replicated", "cannot connect to node 1"].iter().all(|part| shown.contains(part)),
         "{shown}"
     );
     lab.run(2, &["cluster", "status", "--wait", "0"]).fails(5, &["node 1 is down"]);
@@ -123,7 +122,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
     let (backup, mut single) = (folder.path().join("backup"), Server::new(folder.path()));
     highwater(["backup", "--data", text(&lab.data(1)), text(&backup)]).fails(2, &["cluster member"]);
     highwater(["key", "create", "--scopes", "read", "--data", text(&lab.data(1))]).fails(2, &["cluster member"]);
-    highwater(["backup", lab.url(3), text(&backup)]).fails(6, &["the PDS runs on node 1"]);
+    highwater(["backup", lab.url(3), text(&backup)]).ok();
     highwater(["restore", text(&backup), "--data", text(&single.data)]).ok();
     single.restart();
     assert_eq!(send("POST", &single.url(&path), "", "!").headers()["highwater-durability"], "synced=1, of=1");
@@ -146,10 +145,9 @@ fn a_wiped_or_copied_member_starts_only_after_the_operator_says_what_happened() 
     serve(id).fails(2, &["holds no data", "cluster replace"]);
     lab.act("start", 1);
     lab.healthy();
-    lab.run(1, &["pds", "account", "create"]).fails(5, &["pds restore"]);
+    lab.run(1, &["pds", "account", "create"]).ok();
 
     lab.act("stop", 1);
-    highwater(["pds", "forget", "--yes", "--data", text(&data)]).ok();
     copy_folder(&data, &copy);
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).expect("the copy takes its place");
     append_to_all(&lab, 2, "new");

@@ -36,7 +36,8 @@ impl Lab {
     pub fn with_shim(folder: &Path) -> Self {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.env("LD_PRELOAD", crate::shim::build(folder));
-        Self::launch(command, folder, &[], &[])
+        // A long run writes more records than an account may in an hour.
+        Self::launch(command, folder, &[], &["--pds-rate-limits", "false"])
     }
 
     fn launch(mut command: Command, folder: &Path, up: &[&str], serve: &[&str]) -> Self {

@@ -191,7 +191,7 @@ fn rejected(error: ClusterError) -> Error {
 
 pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
     let nodes = || status.nodes.iter().filter(|node| node.info.state != NodeState::Removed);
-    let groups = || status.groups.iter().chain([&status.control]);
+    let groups = || status.groups.iter().chain([&status.control]).chain(&status.pds);
     let led_by = |leader| groups().filter(|group| group.leader == leader).count();
     let unhealthy = groups().filter(|group| !group.healthy).count();
     for (name, help, value) in [

@@ -3,7 +3,7 @@
 use crate::admin::state::Admin;
 use crate::auth::Authority;
 use crate::core::metrics::{self, family, label, number};
-use crate::core::mount::{Number, StatusSource};
+use crate::core::mount::{Mounted, Number, StatusSource};
 use crate::core::policy::Arrival;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
@@ -60,10 +60,12 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
 /// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
 /// just adds a message.
 fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
-    let Some(Err(why)) = app.mounted.as_deref().map(|mounted| &mounted.routers) else {
+    let unavailable =
+        |mounted: &Mounted| mounted.routers.as_ref().err().cloned().or_else(|| mounted.told.unavailable());
+    let Some(why) = app.mounted.as_deref().and_then(unavailable) else {
         return Ok("ready\n".to_owned());
     };
-    let (services, why) = (arrival.front.services, reason(arrival, why));
+    let (services, why) = (arrival.front.services, reason(arrival, &why));
     if services.xrpc && !services.streams && !services.admin {
         return Err(format!("{why}\n"));
     }

@@ -42,6 +42,11 @@ pub trait StatusSource: Send + Sync {
 
     /// Its metrics; may block for a moment.
     fn numbers(&self) -> Vec<Number>;
+
+    /// Why it takes no requests at the moment, if it does not. Must not block.
+    fn unavailable(&self) -> Option<String> {
+        None
+    }
 }
 
 /// The routers of a running service.
@@ -51,6 +56,28 @@ pub struct Routers {
     pub xrpc: Router,
     /// `/v1/pds`.
     pub operator: Router,
+}
+
+impl Routers {
+    /// Passes a request to the router of its path.
+    pub async fn respond(&self, request: Request) -> Response {
+        let router = if is_xrpc(request.uri().path()) { &self.xrpc } else { &self.operator };
+        match router.clone().oneshot(request).await {
+            Ok(response) => response,
+            Err(never) => match never {},
+        }
+    }
+}
+
+/// The response to a request for `path` while the service is unavailable.
+#[must_use]
+pub fn unavailable(path: &str, why: &str) -> Response {
+    if is_xrpc(path) {
+        // The reason names files and commands, and XRPC callers are anonymous.
+        refusal(&Error::new(Code::PdsUnavailable, "the PDS is unavailable"))
+    } else {
+        Error::new(Code::PdsUnavailable, why.to_owned()).into_response()
+    }
 }
 
 /// A service mounted next to the node.
@@ -78,20 +105,11 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
     };
     let routers = match &mounted.routers {
         Ok(routers) => routers,
-        Err(why) => {
-            // The reason names files and commands, and XRPC callers are anonymous.
-            let error =
-                Error::new(Code::PdsUnavailable, if xrpc { "the PDS is unavailable".to_owned() } else { why.clone() });
-            return if xrpc { refusal(&error) } else { error.into_response() };
-        }
+        Err(why) => return unavailable(request.uri().path(), why),
     };
     let client = SocketAddr::new(arrival.client, arrival.peer.port());
     request.extensions_mut().insert(ConnectInfo(client));
-    let router = if xrpc { &routers.xrpc } else { &routers.operator };
-    match router.clone().oneshot(request.map(Body::new)).await {
-        Ok(response) => response,
-        Err(never) => match never {},
-    }
+    routers.respond(request.map(Body::new)).await
 }
 
 /// Renders an error of this crate as an XRPC error response.

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 pub fn logs(status: &ClusterStatus) -> impl Iterator<Item = (String, u64, &[ReplicaStatus])> {
     let groups = status.groups.iter().chain([&status.control]);
     let groups = groups.map(|group| (format!("group {}", group.id), group.commit, &group.replicas[..]));
-    groups.chain(status.spools.iter().map(|spool| (spool_name(spool), spool.commit, &spool.replicas[..])))
+    let pds = status.pds.iter().map(|pds| ("the PDS".to_owned(), pds.commit, &pds.replicas[..]));
+    let spools = status.spools.iter().map(|spool| (spool_name(spool), spool.commit, &spool.replicas[..]));
+    groups.chain(pds).chain(spools)
 }
 
 /// A spool's name, with its account.
@@ -36,7 +38,7 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
     if status.healthy {
         return Vec::new();
     }
-    let groups = || status.groups.iter().chain([&status.control]);
+    let groups = || status.groups.iter().chain([&status.control]).chain(&status.pds);
     let counts = [
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),

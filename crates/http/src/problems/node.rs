@@ -69,6 +69,9 @@ pub fn problems(status: &Value) -> Vec<String> {
     if pds["serving"] == false && !["the PDS runs on node", NO_ZONE].iter().any(|why| reason.contains(why)) {
         problems.push(format!("the PDS is unavailable: {reason}"));
     }
+    if let Some(why) = pds["cannot_lead"].as_str() {
+        problems.push(format!("this node could not take over the PDS: {why}"));
+    }
     problems
 }
 

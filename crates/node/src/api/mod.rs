@@ -5,6 +5,7 @@ pub mod config;
 mod health;
 pub mod json;
 mod offload;
+pub(crate) mod pds;
 pub(crate) mod queue;
 pub mod route;
 mod scrub;
@@ -66,7 +67,7 @@ pub struct ControlAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Unavailable {
     /// This node does not lead the stream's group, or cannot confirm that it does.
-    #[error("group {group} has no reachable leader; try again, or check `highwater cluster status`")]
+    #[error("{} has no reachable leader; try again, or check `highwater cluster status`", group_name(*group))]
     NoLeader {
         /// The stream's group.
         group: u32,
@@ -342,4 +343,12 @@ pub struct Status {
     /// Its disk, links, clock and descriptors.
     #[serde(flatten)]
     pub health: NodeHealth,
+}
+
+fn group_name(number: u32) -> String {
+    if number == highwater_cluster::PartitionId::Pds.number(0) {
+        "the PDS".to_owned()
+    } else {
+        format!("group {number}")
+    }
 }

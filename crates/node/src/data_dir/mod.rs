@@ -4,6 +4,7 @@ pub mod clock_jump;
 pub mod cluster_file;
 mod error;
 pub mod member;
+pub(crate) mod pds_run;
 pub mod pending_keys;
 pub mod restore_marker;
 pub mod rotation;

@@ -72,6 +72,8 @@ pub(crate) enum Request {
     Queue(u32, String, highwater_queue::Request),
     /// Since version 4: the number of streams of these buckets in one group.
     StreamCount(u32, Vec<String>),
+    /// Since version 6: for the PDS's front end on the leader.
+    Pds(Chunk),
 }
 
 /// A byte string in a response.
@@ -243,7 +245,7 @@ impl Drop for RemoteExport {
     }
 }
 
-fn block_on<R: Send + 'static>(
+pub(crate) fn block_on<R: Send + 'static>(
     network: &Network,
     node: u64,
     call: impl Future<Output = Result<Result<R, Unavailable>, CallError>> + Send + 'static,

@@ -51,6 +51,12 @@ impl Handle {
         &self.shared
     }
 
+    /// Returns this handle for as long as the node exists, without keeping it alive.
+    pub fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let (shared, shard) = (Arc::downgrade(&self.shared), Arc::downgrade(&self.shard));
+        move || Some(Self::new(shared.upgrade()?, shard.upgrade()?))
+    }
+
     /// The server's identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {

@@ -27,8 +27,8 @@ pub(crate) struct CheckpointState {
     segment_oldest_next: Option<u64>,
     /// Monotonic milliseconds before which no checkpoint begins.
     not_before: u64,
-    /// Whether the last checkpoint failed, so that a run of failures is logged once.
-    failing: bool,
+    /// Why the last checkpoint failed, if it did. A run of failures is logged once.
+    pub failure: Option<String>,
     /// Corruption that the latest checkpoints hit, and that a retry will hit again.
     corruption: Option<Corruption>,
 }
@@ -70,7 +70,7 @@ impl CheckpointState {
 
     /// The checkpoint is durable. Returns where replay begins, and the WAL bytes that it covered.
     pub fn succeeded(&mut self) -> Option<(u64, u64)> {
-        self.failing = false;
+        self.failure = None;
         self.corruption = None;
         self.segment_oldest = self.segment_oldest_next.take();
         self.running.take().map(|running| (running.position, running.logged_bytes))
@@ -86,7 +86,7 @@ impl CheckpointState {
         });
         self.pause_until(monotonic.saturating_add(RETRY_MS));
         self.segment_oldest = self.segment_oldest.or(self.segment_oldest_next.take());
-        !std::mem::replace(&mut self.failing, true)
+        self.failure.replace(error.to_string()).is_none()
     }
 
     pub fn pause_until(&mut self, monotonic: u64) {

@@ -9,6 +9,8 @@ use highwater_store::{LookupError, OpenError};
 pub(crate) enum PartitionError {
     #[error("cannot open its store: {0}")]
     OpenStore(#[from] OpenError),
+    #[error("{0}")]
+    Load(String),
     #[error("its checkpoint is corrupt: {0}")]
     CorruptCheckpoint(DecodeError),
     #[error("cannot read its index: {0}")]
@@ -21,6 +23,8 @@ pub(crate) enum PartitionError {
     InvalidCommand { index: u64, source: DecodeError },
     #[error("entry {index} is not a valid record: {source}")]
     InvalidRecord { index: u64, source: DecodeError },
+    #[error("entry {index} cannot be applied: {reason}")]
+    Inconsistent { index: u64, reason: String },
     #[error(transparent)]
     InvalidMembership(#[from] MembershipError),
 }

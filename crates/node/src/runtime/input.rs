@@ -3,6 +3,7 @@
 use super::job::{Job, JobDone};
 use super::load::Load;
 use crate::api::json;
+use crate::api::pds::{PdsRequest, Session};
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use crate::data_dir::clock_jump::ClockJump;
@@ -12,7 +13,7 @@ use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
 use highwater_cluster::PartitionId;
 use highwater_cluster::version::{V3, V4};
-use highwater_cluster::{Change, NodeReport, Rejection, ReplicaId, Topology, topology};
+use highwater_cluster::{Change, Lineage, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
     Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Pin, ReadError, ReadPlan, Reclaim, StoreReader,
@@ -312,6 +313,17 @@ pub enum Input<T> {
     AcceptClock,
     /// The number of replicas in `divergent/` has changed.
     DivergentCopies(u32),
+    /// A request to the PDS. The reply is [`Answer::Pds`].
+    Pds {
+        /// The reply handle.
+        token: T,
+        /// The request.
+        request: PdsRequest,
+    },
+    /// Make the contents of the PDS directory the only replica of a new group, which has this lineage.
+    AdoptPds(Lineage),
+    /// Whether this node has what it takes to serve the PDS. If not, it lets another replica lead.
+    HostsPds(bool),
 }
 
 impl<T> Input<T> {
@@ -319,6 +331,7 @@ impl<T> Input<T> {
     pub(crate) fn is_write(&self) -> bool {
         match self {
             Self::Queue { request, .. } => request.is_write(),
+            Self::Pds { request, .. } => matches!(request, PdsRequest::Commit { .. }),
             other => matches!(other, Self::Write { .. }),
         }
     }
@@ -385,6 +398,8 @@ pub enum Answer {
     Queue(Result<crate::api::queue::QueueLocated, Unavailable>),
     /// To a change of the topology.
     Topology(Result<Result<u64, Rejection>, Unavailable>),
+    /// To a request to the PDS.
+    Pds(Result<Session, Unavailable>),
 }
 
 /// A read whose bytes are located and not yet fetched.

@@ -3,9 +3,11 @@
 use super::meta::Meta;
 use super::replay::{Opener, Replay};
 use super::stores::divergent_name;
+use crate::data_dir::pds_run;
 use bytes::Bytes;
-use highwater_base::{GroupId, OwnerId};
-use highwater_cluster::Spool;
+use highwater_base::{GroupId, NodeId, OwnerId};
+use highwater_cluster::{Lineage, PartitionId, ReplicaId, Spool};
+use highwater_consensus::{Base, ConfState, HardState};
 use highwater_disk::OpenMode;
 use highwater_store::Pin;
 use std::collections::BTreeMap;
@@ -60,6 +62,12 @@ pub(crate) enum Task {
         generation: u64,
         meta: Box<Meta>,
         keep: Keep,
+    },
+    /// Make the store in the PDS directory, or an empty one, the only replica of a new group.
+    Adopt {
+        replica: ReplicaId,
+        lineage: Lineage,
+        run: u64,
     },
     /// Delete a fetched directory that is not needed after all.
     Discard,
@@ -128,6 +136,7 @@ impl Job {
             }
             Task::Install { generation, meta, keep } => {
                 self.keep(keep)?;
+                self.keep_foreign_pds(*generation)?;
                 let path = stores.path(number, *generation);
                 let replay =
                     self.opener.open(number, path.clone(), Some(Meta::clone(meta)), true).map_err(io::Error::other)?;
@@ -138,6 +147,11 @@ impl Job {
                 drop(tidy());
                 return Ok(Outcome::Installed(Box::new(replay)));
             }
+            Task::Adopt { replica, lineage, run } => {
+                // First, because the frames may be of another store.
+                forget()?;
+                return self.adopt(*replica, *lineage, *run).map(|replay| Outcome::Installed(Box::new(replay)));
+            }
             Task::Discard => tidy()?,
             Task::Retire { keep } => {
                 self.keep(keep)?;
@@ -145,6 +159,7 @@ impl Job {
             }
             Task::Remove { keep } => {
                 self.keep(keep)?;
+                self.keep_foreign_pds(0)?;
                 tidy()?;
                 stores.retire(number)?;
                 forget()?;
@@ -152,6 +167,40 @@ impl Job {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn adopt(&self, replica: ReplicaId, lineage: Lineage, run: u64) -> io::Result<Replay> {
+        let stores = &self.opener.stores;
+        let path = stores.current(self.number)?.unwrap_or_else(|| stores.path(self.number, 0));
+        highwater_disk::create_directory_durably(&*stores.disk, &path)?;
+        let stored = self.opener.pds_meta(&path).map_err(io::Error::other)?;
+        let (index, term) = (stored.base.index.max(1), stored.base.term);
+        let hard_state = HardState { term, vote: 0, commit: index };
+        let base = Base { index, term, hard_state, conf_state: ConfState::lone(NodeId(replica.0)) };
+        let meta = Meta { machine: stored.machine, ..Meta::new(base, replica) };
+        let mut replay = self.opener.open(self.number, path.clone(), Some(meta), false).map_err(io::Error::other)?;
+        replay.machine.adopt(lineage);
+        replay.write_checkpoint(&self.opener.log).map_err(io::Error::other)?;
+        pds_run::renew(&*stores.disk, &path, stores.home(), run)?;
+        if stores.is_retired(&path)? {
+            stores.reinstate(&path)?;
+        }
+        Ok(replay)
+    }
+
+    /// Keeps a store that someone put into the PDS directory, before the cluster's PDS replaces it.
+    fn keep_foreign_pds(&self, generation: u64) -> io::Result<()> {
+        let stores = &self.opener.stores;
+        if stores.id(self.number) != PartitionId::Pds {
+            return Ok(());
+        }
+        let Some(path) = stores.current(self.number)? else { return Ok(()) };
+        if stores.is_own_pds(&path).unwrap_or(false) {
+            return Ok(());
+        }
+        let kept = stores.pds_directory().join(format!("replaced-{generation}"));
+        tracing::warn!(event = "pds_store_replaced", kept = %kept.display(), "the PDS directory held data that is not the cluster's PDS");
+        stores.copy(&path, &kept, &mut |_, _| {})
     }
 
     fn keep(&self, keep: &Keep) -> io::Result<()> {
@@ -194,6 +243,9 @@ impl Job {
     fn fetch(&self, path: &Path, open: &mut dyn FnMut() -> io::Result<Box<dyn Export>>) -> io::Result<Meta> {
         let disk = &self.opener.stores.disk;
         let owner = self.opener.stores.owner(self.number);
+        if self.opener.stores.id(self.number) == PartitionId::Pds {
+            highwater_disk::create_directory_durably(&**disk, &self.opener.stores.pds_directory())?;
+        }
         disk.create_directory(path)?;
         let mut have = BTreeMap::new();
         let mut export = open()?;

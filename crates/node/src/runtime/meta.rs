@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
-use highwater_base::wire;
+use highwater_base::{NodeId, wire};
 use highwater_cluster::ReplicaId;
 use highwater_cluster::history::History;
 use highwater_consensus::{Base, HardState};
@@ -53,6 +53,16 @@ impl Meta {
         reader.finish().map(|()| meta)
     }
 
+    /// Reads the metadata of a PDS's checkpoint at entry `applied`. In directory layout 1 it holds only the machine's bytes.
+    pub fn decode_pds(bytes: Bytes, applied: u64) -> Result<Self, DecodeError> {
+        // Those start with their version, where a `Meta` starts with a length of at least 16.
+        if !matches!(bytes[..], [] | [1..16, 0, ..]) {
+            return Self::decode(bytes);
+        }
+        let base = Base { index: applied, ..Base::bootstrap(NodeId(1)) };
+        Ok(Self { machine: bytes, ..Self::new(base, ReplicaId(1)) })
+    }
+
     /// The stored history, or one that knows only the last entry.
     pub fn history(&self) -> History {
         self.history.clone().unwrap_or_else(|| History::new(self.base.index, self.base.term))
@@ -62,7 +72,6 @@ impl Meta {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use highwater_base::NodeId;
 
     #[test]
     fn a_checkpoint_with_a_history_keeps_its_bytes() {

@@ -8,12 +8,12 @@ use super::stores::Stores;
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_base::codec::Reader;
-use highwater_cluster::{PartitionId, ReplicaId};
+use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
 use highwater_store::{Opening, Store};
 use highwater_wal::{Location, LogReader, ReplayedFrame};
 use std::any::Any;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A machine's own bytes, and the objects that changed since its last checkpoint (`None` if deleted).
@@ -30,6 +30,9 @@ pub(crate) trait StateMachine: Any + Send {
     fn names_replicas(&self) -> bool {
         false
     }
+
+    /// Makes a PDS that was moved or restored here begin this lineage.
+    fn adopt(&mut self, _lineage: Lineage) {}
 
     /// Forgets the cluster that this state came from.
     fn detach(&mut self, _node: NodeId) {}
@@ -69,13 +72,31 @@ pub(crate) struct Replay {
 }
 
 impl Opener {
+    fn options(&self, number: u32) -> highwater_store::Options {
+        // The PDS directory must stay complete by itself.
+        let cold = self.options.cold.clone().filter(|_| self.stores.id(number) != PartitionId::Pds);
+        highwater_store::Options { cold, ..self.options.clone() }
+    }
+
+    /// Reads the metadata of a PDS's latest intact checkpoint, without cleaning up its directory.
+    pub fn pds_meta(&self, directory: &Path) -> Result<Meta, PartitionError> {
+        let options = self.options(PartitionId::Pds.number(self.stores.groups));
+        let opening = Store::opening(Arc::clone(&self.stores.disk), directory, PartitionId::Pds.owner(), options)?;
+        Meta::decode_pds(opening.meta().clone(), opening.applied()).map_err(PartitionError::CorruptCheckpoint)
+    }
+
     /// Opens the store in `directory`, or creates an empty one. With `adopt`, first records it as that replica's.
     pub fn open(&self, number: u32, directory: PathBuf, adopt: Option<Meta>, retains: bool) -> Result<Replay, String> {
         let owner = self.stores.owner(number);
-        let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options.clone())
+        let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options(number))
             .map_err(PartitionError::OpenStore)?;
         let stored = if opening.meta().is_empty() {
             None
+        } else if self.stores.id(number) == PartitionId::Pds {
+            Some(
+                Meta::decode_pds(opening.meta().clone(), opening.applied())
+                    .map_err(PartitionError::CorruptCheckpoint)?,
+            )
         } else {
             Some(Meta::decode(opening.meta().clone()).map_err(PartitionError::CorruptCheckpoint)?)
         };

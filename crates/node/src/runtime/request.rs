@@ -3,6 +3,7 @@
 use super::input::{Answer, Proposal};
 use super::partition::Failure;
 use crate::api::ReadRequest;
+use crate::api::pds::PdsRequest;
 use crate::api::route::group_of;
 use crate::api::snapshot::SnapshotQuestion;
 use highwater_base::{Incarnation, Millis};
@@ -16,6 +17,7 @@ pub(crate) enum Request {
     Query(Query),
     Locate { path: String, object: u64, range: Range<u64> },
     Queue { spool: u32, queue: String, request: highwater_queue::Request },
+    Pds(PdsRequest),
 }
 
 impl Request {
@@ -26,6 +28,7 @@ impl Request {
             Self::Query(query) => PartitionId::Streams(group_of(query.path(), groups).0),
             Self::Locate { path, .. } => PartitionId::Streams(group_of(path, groups).0),
             Self::Queue { spool, .. } => PartitionId::Spool(*spool),
+            Self::Pds(_) => PartitionId::Pds,
         }
     }
 
@@ -36,6 +39,7 @@ impl Request {
             Self::Query(query) => query.failure(),
             Self::Locate { .. } => |why| Answer::Located(Err(why)),
             Self::Queue { .. } => |why| Answer::Queue(Err(why)),
+            Self::Pds(_) => |why| Answer::Pds(Err(why)),
         }
     }
 }

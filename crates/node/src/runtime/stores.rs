@@ -3,6 +3,7 @@
 //! A snapshot is written to a new directory, `g3.1` after `g3`, so that no reader or backup of the old store can touch
 //! its files. An empty marker file says which directory counts.
 
+use crate::data_dir::pds_run;
 use highwater_base::OwnerId;
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
@@ -16,6 +17,9 @@ const STAGED: &str = "staged";
 const ACTIVE: &str = "active";
 /// The replica must never vote again.
 const RETIRED: &str = "retired";
+
+/// The name of the PDS's store, which is in the PDS directory.
+const PDS_STORE: &str = "store";
 
 /// The directory, next to the stores, of replicas that held writes which their partition lost.
 pub(crate) const DIVERGENT: &str = "divergent";
@@ -37,6 +41,7 @@ fn is_marker(name: &str) -> bool {
 pub(crate) struct Stores {
     pub disk: Arc<dyn Disk>,
     pub root: PathBuf,
+    /// 0 if the node runs nothing but a PDS. `root` is then the PDS directory, which holds the WAL too.
     pub groups: u32,
 }
 
@@ -49,9 +54,34 @@ impl Stores {
         self.id(number).owner()
     }
 
+    /// The directory that holds the WAL.
+    pub fn home(&self) -> &Path {
+        self.root.parent().filter(|_| self.groups > 0).unwrap_or(&self.root)
+    }
+
+    pub fn pds_directory(&self) -> PathBuf {
+        if self.groups == 0 { self.root.clone() } else { self.home().join("pds") }
+    }
+
+    /// The directory that holds a partition's stores.
+    pub fn parent(&self, number: u32) -> PathBuf {
+        if self.id(number) == PartitionId::Pds { self.pds_directory() } else { self.root.clone() }
+    }
+
     pub fn path(&self, number: u32, generation: u64) -> PathBuf {
-        let owner = self.owner(number);
-        self.root.join(if generation == 0 { owner.to_string() } else { format!("{owner}.{generation}") })
+        let name = match self.id(number) {
+            PartitionId::Pds => PDS_STORE.to_owned(),
+            id => id.owner().to_string(),
+        };
+        self.parent(number).join(if generation == 0 { name } else { format!("{name}.{generation}") })
+    }
+
+    /// Whether this node's WAL continues a store of the PDS. One that a snapshot has just installed has no run ID yet.
+    pub fn is_own_pds(&self, path: &Path) -> io::Result<bool> {
+        let names = self.disk.list(path)?;
+        let is_installed =
+            names.iter().any(|name| is_marker(name)) && !names.iter().any(|name| name == pds_run::NAME_INSIDE);
+        Ok(is_installed && self.groups > 0 || pds_run::matches(&*self.disk, path, self.home())?)
     }
 
     /// Where a diverged replica is kept.
@@ -63,7 +93,9 @@ impl Stores {
     pub fn copy(&self, from: &Path, to: &Path, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
         const CHUNK_BYTES: u64 = 2 << 20;
         let disk = &*self.disk;
-        let names = Vec::from_iter(disk.list(from)?.into_iter().filter(|name| !is_marker(name)));
+        let names = Vec::from_iter(
+            disk.list(from)?.into_iter().filter(|name| !is_marker(name) && name != pds_run::NAME_INSIDE),
+        );
         let open = |name| disk.open(&from.join(name), OpenMode::Read);
         let mut copied = 0;
         let total = names.iter().map(|name| open(name)?.length()).sum::<io::Result<u64>>()?;
@@ -86,13 +118,23 @@ impl Stores {
 
     /// The partition and generation of every directory.
     pub fn list(&self) -> io::Result<BTreeSet<(u32, u64)>> {
-        let parse = |name: &String| {
+        let parse = |directory: &Path, name: &str| {
             let (owner, generation) = name.split_once('.').unwrap_or((name, "0"));
-            let number = PartitionId::from_name(owner)?.number(self.groups);
+            let id = if owner == PDS_STORE { PartitionId::Pds } else { PartitionId::from_name(owner)? };
+            let number = id.number(self.groups);
             let generation = generation.parse().ok()?;
-            self.path(number, generation).ends_with(name).then_some((number, generation))
+            (self.path(number, generation) == directory.join(name)).then_some((number, generation))
         };
-        Ok(self.disk.list(&self.root)?.iter().filter_map(parse).collect())
+        let mut found =
+            BTreeSet::from_iter(self.disk.list(&self.root)?.iter().filter_map(|name| parse(&self.root, name)));
+        let pds = self.pds_directory();
+        match self.disk.list(&pds) {
+            Ok(names) => found.extend(names.iter().filter_map(|name| parse(&pds, name))),
+            // The PDS reports it when it opens the directory. The other services must not depend on it.
+            Err(error) if self.groups > 0 || error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(found)
     }
 
     /// A partition's directories, oldest first.
@@ -131,7 +173,7 @@ impl Stores {
 
     /// Makes a complete store the partition's. The WAL must forget the partition before [`Self::activate`].
     pub fn stage(&self, path: &Path) -> io::Result<()> {
-        self.disk.sync_directory(&self.root)?;
+        self.disk.sync_directory(path.parent().unwrap_or(&self.root))?;
         self.mark(path, STAGED)
     }
 
@@ -163,7 +205,7 @@ impl Stores {
                 self.disk.sync_directory(&path)?;
             }
             self.disk.remove_directory(&path)?;
-            self.disk.sync_directory(&self.root)?;
+            self.disk.sync_directory(&self.parent(number))?;
         }
         Ok(())
     }

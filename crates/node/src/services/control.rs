@@ -148,7 +148,7 @@ impl<T> Control<T> {
             let elsewhere = |ids: &[ReplicaId]| ids.iter().all(|id| id.node() != node);
             let has_left =
                 |id: PartitionId| peers.leader(id.number(groups)).is_some_and(|leader| elsewhere(&leader.voters));
-            PartitionId::permanent(groups).all(has_left)
+            PartitionId::permanent(groups).chain(topology.replicates_pds().then_some(PartitionId::Pds)).all(has_left)
                 && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
         };
         let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));

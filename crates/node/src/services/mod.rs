@@ -1,6 +1,7 @@
 //! The services that partitions run, and which replication each uses.
 
 pub(crate) mod control;
+pub(crate) mod pds;
 pub(crate) mod queues;
 pub(crate) mod streams;
 
@@ -21,6 +22,8 @@ use highwater_cluster::PartitionId;
 use highwater_consensus::Group;
 use highwater_replica::SpoolCopy;
 use highwater_store::{Opening, Store};
+use pds::Pds;
+use pds::machine::PdsState;
 use std::any::Any;
 use streams::{StreamState, Streams};
 
@@ -29,6 +32,7 @@ pub(crate) enum Slot<T> {
     Streams(Box<Streams<T>>),
     Control(Box<Control<T>>),
     Queues(Box<queues::Queues<T>>),
+    Pds(Box<Pds<T>>),
     /// Not open. Its files are kept until a snapshot replaces them.
     Down(GroupState),
 }
@@ -47,6 +51,7 @@ pub(crate) fn load(
         PartitionId::Streams(_) => StreamState::load(meta, opening, hot_bytes_max).map(boxed),
         PartitionId::Control => ControlState::load(&meta, opening).map(boxed),
         PartitionId::Spool(_) => queues::load(&meta, opening).map(boxed),
+        PartitionId::Pds => PdsState::load(&meta, opening).map(boxed).map_err(PartitionError::Load),
     }
 }
 
@@ -100,6 +105,7 @@ impl<T> Slot<T> {
         Ok(match id {
             PartitionId::Streams(_) => Self::Streams(Box::new(Streams::new(partition, state(machine), mark))),
             PartitionId::Control => Self::Control(Box::new(Control::new(partition, state(machine)))),
+            PartitionId::Pds => Self::Pds(Box::new(Pds::new(partition, state(machine)))),
             PartitionId::Spool(_) => {
                 let key = std::array::from_fn(|_| random.next_u64() as u8);
                 Self::Queues(Box::new(queues::Queues::new(partition, state(machine), key)))
@@ -115,6 +121,7 @@ impl<T: Token> Slot<T> {
             Self::Streams(service) => Some(&**service),
             Self::Control(service) => Some(&**service),
             Self::Queues(service) => Some(&**service),
+            Self::Pds(service) => Some(&**service),
             Self::Down(_) => None,
         }
     }
@@ -124,6 +131,7 @@ impl<T: Token> Slot<T> {
             Self::Streams(service) => Some(&mut **service),
             Self::Control(service) => Some(&mut **service),
             Self::Queues(service) => Some(&mut **service),
+            Self::Pds(service) => Some(&mut **service),
             Self::Down(_) => None,
         }
     }

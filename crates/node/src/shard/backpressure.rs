@@ -3,6 +3,7 @@
 use super::{ShardCore, Token};
 use crate::api::Unavailable;
 use crate::api::config::frame_bytes_max;
+use crate::api::pds::Space;
 use highwater_queue::Request;
 
 /// An upper bound on the file space for a batch with `bytes` of records, including headers and page padding.
@@ -53,6 +54,16 @@ impl<T: Token> ShardCore<T> {
             }
             _ => self.pressure(1_024, true),
         }
+    }
+
+    /// As [`Self::pressure`], for entries of the PDS.
+    pub(super) fn pds_pressure(&self, entries: &[Vec<u8>], space: Space) -> Option<Unavailable> {
+        let bytes: u64 = entries.iter().map(|entry| entry.len() as u64 + 64).sum();
+        let Space::Leaving(reserve) = space else { return self.pressure(bytes, true) };
+        if self.wal_lacks_space(bytes + reserve, true) {
+            return Some(Unavailable::WalDiskPressure);
+        }
+        self.pressure(bytes, false)
     }
 
     /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.

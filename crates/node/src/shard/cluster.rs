@@ -4,7 +4,9 @@ use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::Surroundings;
 use crate::runtime::input::Envelope;
 use highwater_cluster::report::{Grants, NodeReportV3};
-use highwater_cluster::{NodeReport, NodeState, PartitionId, Peers, Placement, Spool, Topology, lease, version};
+use highwater_cluster::{
+    Lineage, NodeReport, NodeState, PartitionId, Peers, Placement, Spool, Topology, lease, version,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,6 +72,11 @@ impl Cluster {
         !self.addresses.is_empty() || self.current_at.is_some()
     }
 
+    /// Whether the control replica was caught up with its leader within the last minute.
+    pub fn has_current_control(&self) -> bool {
+        self.current_at.is_some()
+    }
+
     /// The other members.
     pub fn others(&self) -> impl Iterator<Item = u64> {
         self.addresses.keys().copied()
@@ -86,10 +93,11 @@ impl Cluster {
         self.reconcile_due |= self.address.is_some() || ticks.is_multiple_of(10);
     }
 
-    /// Takes a partition's outgoing messages.
-    pub fn collect<T>(&mut self, partition: &mut Partition<T>) {
+    /// Takes a partition's outgoing messages. Without a number for the wire, they are dropped.
+    pub fn collect<T>(&mut self, partition: &mut Partition<T>, wire_number: Option<u32>) {
         for (to, message) in partition.replication.take_messages() {
-            let envelope = Envelope { partition: partition.id.0, from: partition.replica, to, message: message.into() };
+            let Some(number) = wire_number else { continue };
+            let envelope = Envelope { partition: number, from: partition.replica, to, message: message.into() };
             self.outbox.entry(to.node()).or_default().push(envelope);
         }
     }
@@ -174,6 +182,11 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
+    /// The number by which peers know this node's replica of a partition, if they may know it.
+    pub(super) fn wire_number(&self, number: u32) -> Option<u32> {
+        if number == self.pds_number() { self.shared_pds().map(Lineage::wire_number) } else { Some(number) }
+    }
+
     /// The record of the spool that a partition is, if it is one.
     pub(super) fn spool_of(&self, number: u32) -> Option<&Spool> {
         self.cluster.spool(self.id_of(number).as_spool()?)
@@ -189,7 +202,10 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn receive(&mut self, from: u64, packet: Packet, now: Now, out: &mut Vec<Output<T>>) {
-        let Packet { process, report, messages } = packet;
+        let Packet { process, mut report, messages } = packet;
+        if let Some(report) = &mut report {
+            self.localize_report(report);
+        }
         let cluster = &mut self.cluster;
         if from == cluster.node || cluster.address.is_none() {
             return;
@@ -212,7 +228,9 @@ impl<T: Token> ShardCore<T> {
         if reported {
             self.compare_histories(from);
         }
-        for Envelope { partition: number, from: sender, to, message } in messages {
+        let lineage = self.shared_pds().unwrap_or(Lineage::NONE);
+        for Envelope { partition, from: sender, to, message } in messages {
+            let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
             let has_room = self.follower_has_room(message.len() as u64);
@@ -246,6 +264,9 @@ impl<T: Token> ShardCore<T> {
         self.publish_report(now);
         self.publish_routes(out);
         let current = self.check_control(now, out);
+        if current {
+            self.retire_replaced_pds(out);
+        }
         self.reconcile_partitions(current, now, out);
         self.plan_rebuilds(current, now, out);
         let number = self.control_number();
@@ -283,10 +304,10 @@ impl<T: Token> ShardCore<T> {
                 divergent_copies: self.cluster.divergent_copies,
             },
         };
-        let cluster = &mut self.cluster;
-        if cluster.report_due && !cluster.addresses.is_empty() {
-            cluster.report = Some(Box::new(report.clone()));
+        if self.cluster.report_due && !self.cluster.addresses.is_empty() {
+            self.cluster.report = Some(Box::new(self.report_for_peers(&report)));
         }
+        let cluster = &mut self.cluster;
         cluster.report_due = false;
         cluster.peers.admit(cluster.node, cluster.process, Some(report), now.monotonic);
     }
@@ -299,7 +320,11 @@ impl<T: Token> ShardCore<T> {
         for number in Vec::from_iter(self.running_partitions().map(|partition| partition.id.0)) {
             self.release(number, out);
             // An old topology must not undo a newer placement.
-            let placement = if current { self.placement(number) } else { Placement::default() };
+            let mut placement = if current { self.placement(number) } else { Placement::default() };
+            let is_pds = number == self.pds_number();
+            if is_pds {
+                placement = self.pds_goal(placement);
+            }
             let spool_number = self.id_of(number).as_spool();
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
 
@@ -311,7 +336,7 @@ impl<T: Token> ShardCore<T> {
                 partition: number,
                 placement: &placement,
                 peers: &self.cluster.peers,
-                yielding,
+                yielding: yielding || is_pds && !self.pds.hosts,
                 now: now.monotonic,
             });
             if partition.replication.has_ready() || partition.replication.current_term() != partition.serving {

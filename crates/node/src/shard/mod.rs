@@ -14,6 +14,7 @@ mod compaction;
 mod divergence;
 mod health;
 mod history;
+pub(crate) mod pds;
 mod rebuild;
 mod recover;
 mod requests;
@@ -28,7 +29,7 @@ pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, checkpoint_spools, open_group, replay};
+pub(crate) use recover::{begin_group, check_follows, checkpoint_spools, open_group, replay};
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
@@ -80,6 +81,7 @@ pub struct ShardCore<T> {
     cluster: cluster::Cluster,
     rebuilds: rebuild::Rebuilds,
     vitals: health::Vitals,
+    pds: pds::PdsSeat,
     /// Partitions with an index lookup in flight.
     loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
@@ -160,6 +162,9 @@ impl<T: Token> ShardCore<T> {
             Input::Queue { token, spool, queue, request } => {
                 self.request(token, Request::Queue { spool, queue, request }, now, out)
             }
+            Input::Pds { token, request } => self.request(token, Request::Pds(request), now, out),
+            Input::AdoptPds(lineage) => self.adopt_pds(lineage, out),
+            Input::HostsPds(hosts) => self.pds.hosts = hosts,
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
@@ -248,6 +253,7 @@ impl<T: Token> ShardCore<T> {
         let may_free = self.may_free_space();
         let is_member = self.is_member();
         let protocol = self.routes().topology.version();
+        let wire_number = self.wire_number(number);
         let control = self.id_of(number) == PartitionId::Control;
         let service = self.slots.get_mut(&number).and_then(Slot::service_mut);
         let Some(service) = service.filter(|service| service.partition().is_running()) else { return Ok(()) };
@@ -271,7 +277,7 @@ impl<T: Token> ShardCore<T> {
         if changed || applied(partition) != applied_before {
             self.cluster.changed();
         }
-        self.cluster.collect(partition);
+        self.cluster.collect(partition, wire_number);
         if partition.replication.has_ready() {
             self.dirty.insert(number);
         }

@@ -9,7 +9,7 @@ use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use highwater_base::random::SplitMix;
 use highwater_base::{GroupId, NodeId, Random as _};
-use highwater_cluster::{PartitionId, ReplicaId};
+use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +51,10 @@ impl Rebuilds {
             generation,
             random: SplitMix::new(seed),
         }
+    }
+
+    pub fn is_busy_with(&self, number: u32) -> bool {
+        self.queued.contains_key(&number) || self.running.contains_key(&number)
     }
 
     fn pause(&mut self, number: u32, pause_ms: u64, now: Now) {
@@ -107,7 +111,7 @@ impl<T: Token> ShardCore<T> {
             let in_use = self.checkpoint_running == Some(number)
                 || self.loading.contains(&number)
                 || submitted.any(|(of, _)| *of == number);
-            if !in_use || !matches!(task, Task::Install { .. } | Task::Remove { .. }) {
+            if !in_use || !matches!(task, Task::Install { .. } | Task::Adopt { .. } | Task::Remove { .. }) {
                 self.rebuilds.queued.remove(&number);
                 self.rebuilds.running.insert(number, task.clone());
                 out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
@@ -119,7 +123,7 @@ impl<T: Token> ShardCore<T> {
         if self.running(number).is_some_and(|partition| partition.leaving.is_some()) {
             return self.continue_leaving(number, out);
         }
-        if self.lacks_descriptors_for(number) {
+        if self.lacks_descriptors_for(number) || number == self.pds_number() && self.pds.replaces {
             return;
         }
         let node = self.cluster.node;
@@ -159,10 +163,19 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
+    /// The ID of a replica that begins a group.
+    fn first_replica_id(&mut self) -> ReplicaId {
+        let node = self.cluster.node;
+        if self.is_member() { ReplicaId::new(node, self.rebuilds.random.next_u64()) } else { ReplicaId(node) }
+    }
+
+    pub(super) fn adoption(&mut self, lineage: Lineage) -> Task {
+        Task::Adopt { replica: self.first_replica_id(), lineage, run: self.rebuilds.random.next_u64() }
+    }
+
     /// Creates an empty copy of a new spool.
     fn create_copy(&mut self, number: u32, out: &mut Vec<Output<T>>) {
-        let node = self.cluster.node;
-        let id = if self.is_member() { ReplicaId::new(node, self.rebuilds.random.next_u64()) } else { ReplicaId(node) };
+        let id = self.first_replica_id();
         self.rebuilds.generation += 1;
         let generation = self.rebuilds.generation;
         let meta = Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id));
@@ -220,7 +233,12 @@ impl<T: Token> ShardCore<T> {
             (Task::Fetch { generation, .. }, Ok(Outcome::Fetched(meta))) => {
                 self.fetched(number, generation, *meta, now, out)
             }
+            (Task::Adopt { .. }, Err(error)) => self.pds.adoption_error = Some(error.to_string()),
             (_, Ok(Outcome::Installed(mut replay))) => {
+                if number == self.pds_number() {
+                    self.pds.replaces = false;
+                    self.pds.adoption_error = None;
+                }
                 replay.journal.retains = self.is_member();
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
                 out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));

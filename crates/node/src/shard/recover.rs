@@ -94,7 +94,7 @@ impl<T> ShardCore<T> {
     /// Recovers the groups of a single node. A group that fails its checks rejects requests and gives the reason in the
     /// status; the others serve. Time and memory depend on the WAL after the checkpoints, not on what is stored.
     ///
-    /// Returns a reader for each partition number; none where the partition is not open.
+    /// Returns a reader for each partition number below that of the PDS; none where the partition is not open.
     pub fn recover(
         options: ShardOptions,
         recovery: &Recovery<'_>,
@@ -119,7 +119,8 @@ impl<T> ShardCore<T> {
         let stored = opener.stores.list().unwrap_or_default();
         let logged = recovery.recovered.owners().iter().filter(|(_, found)| found.frames > 0);
         let logged = logged.filter_map(|(owner, _)| PartitionId::from_owner(*owner));
-        let required = PartitionId::permanent(groups).filter(|id| !member || *id == PartitionId::Control);
+        let required =
+            PartitionId::permanent(groups).filter(|id| groups > 0 && (!member || *id == PartitionId::Control));
         let mut numbers = BTreeSet::from_iter(required.chain(logged).map(|id| id.number(groups)));
         numbers.extend(stored.iter().map(|(number, _)| *number));
         let open = |number: &u32| (opener.stores.owner(*number), open_group(recovery, &opener, *number, member));
@@ -143,8 +144,10 @@ impl<T> ShardCore<T> {
                 (Slot::Down(GroupState::Damaged(reason)), None)
             });
             slots.insert(number, slot);
-            readers.resize(number as usize, None);
-            readers.push(reader);
+            if id != PartitionId::Pds {
+                readers.resize(number as usize, None);
+                readers.push(reader);
+            }
         }
         let next =
             if member { "are rebuilt from other nodes" } else { "reject requests. See docs/operations/corruption.md" };
@@ -168,6 +171,7 @@ impl<T> ShardCore<T> {
             send_room: u64::MAX,
             bulk: Default::default(),
             vitals: Default::default(),
+            pds: Default::default(),
             reclaim_due: false,
             segment_newest,
             checkpoint_running: None,
@@ -209,31 +213,46 @@ pub(crate) fn open_group(
         }
     }
     let unreadable = |error| format!("cannot read {}: {error}", stores.root.display());
+    let is_pds = stores.id(number) == PartitionId::Pds;
     let directory = match stores.current(number).map_err(unreadable)? {
+        // The PDS decides whether to adopt it.
+        Some(directory) if is_pds && !stores.is_own_pds(&directory).map_err(unreadable)? => return Ok(None),
         Some(directory) => directory,
-        None if member || stores.id(number).is_spool() => return Ok(None),
+        None if member || is_pds || stores.id(number).is_spool() => return Ok(None),
         None => stores.path(number, 0),
     };
     if recovery.mark.is_none() && stores.is_retired(&directory).map_err(unreadable)? {
         return Err(super::rebuild::ROLLED_BACK.to_owned());
     }
+    let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
+    if is_pds {
+        // Opening deletes the files that only an unreadable checkpoint uses, and an operator may still want them.
+        check_follows(opener.pds_meta(&directory)?.position, released)?;
+    }
     let mut replay = opener.open(number, directory, None, member)?;
     replay.begun |= recovery.first_start;
-    // The WAL releases only what a checkpoint covered, so an older checkpoint has lost its successor.
-    let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
-    if released > if replay.begun { replay.start } else { 1 } {
-        return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", replay.start - 1));
-    }
+    check_follows(if replay.begun { replay.start } else { 1 }, released)?;
     Ok(Some(replay))
 }
 
-/// Moves the WAL records of a restored member's spools into their stores, before the copies are retired. One of them may be
-/// its spool's last copy.
+/// The WAL releases only what a checkpoint covered, so a checkpoint that ends earlier has lost its successor.
+pub(crate) fn check_follows(start: u64, released: u64) -> Result<(), String> {
+    if released > start {
+        return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", start - 1));
+    }
+    Ok(())
+}
+
+/// Moves the WAL records of a restored member's spools and PDS into their stores, before they are retired. One of them
+/// may be the last copy.
 pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
     let opener = recovery.opener(log);
     let stored = opener.stores.list().unwrap_or_default();
     let spools = BTreeSet::from_iter(
-        stored.iter().map(|(number, _)| *number).filter(|number| opener.stores.id(*number).is_spool()),
+        stored
+            .iter()
+            .map(|(number, _)| *number)
+            .filter(|number| matches!(opener.stores.id(*number), PartitionId::Spool(_) | PartitionId::Pds)),
     );
     let open = |number: u32| (opener.stores.owner(number), open_group(recovery, &opener, number, true));
     let mut replays = spools.into_iter().map(open).collect();

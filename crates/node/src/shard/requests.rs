@@ -1,6 +1,7 @@
 //! Routes each request to the service of its partition.
 
 use super::{Now, Output, ShardCore, Slot, Token};
+use crate::api::pds::PdsRequest;
 use crate::api::{GroupState, Unavailable};
 use crate::runtime::request::Request;
 use crate::runtime::service::Context;
@@ -80,7 +81,10 @@ impl<T: Token> ShardCore<T> {
         let refusal = self.refusal(number).filter(|_| !self.takes_without_majority(number, request));
         match request {
             Request::Write(proposal) => self.pressure(proposal.record.len() as u64, proposal.makes_room).or(refusal),
-            Request::Query(_) | Request::Locate { .. } => refusal,
+            Request::Pds(PdsRequest::Commit { entries, space, .. }) => {
+                refusal.or_else(|| self.pds_pressure(entries, *space))
+            }
+            Request::Query(_) | Request::Locate { .. } | Request::Pds(_) => refusal,
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {

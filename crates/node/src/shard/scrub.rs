@@ -28,7 +28,7 @@ impl<T: Token> ShardCore<T> {
     /// Which of the group's files can be offloaded or recalled.
     #[must_use]
     pub fn cold_plan(&self, id: GroupId) -> Option<ColdPlan> {
-        self.group(id).map(|group| group.store.plan_cold())
+        self.group(id).filter(|_| id.0 != self.pds_number()).map(|group| group.store.plan_cold())
     }
 
     /// The stream whose bytes an object of the group holds, and whether they are its snapshot's.

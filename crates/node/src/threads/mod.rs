@@ -33,6 +33,7 @@ use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
 use backups::Backups;
+use bytes::Bytes;
 use highwater_base::{Clock, GroupId, Random};
 use highwater_control::View;
 use highwater_disk::Disk;
@@ -41,12 +42,16 @@ use highwater_stream::fork::Cleanup;
 use highwater_wal::WriterHandle;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, broadcast, watch};
 
 /// A read-only query of the core.
 pub(crate) type CoreQuery = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
+
+/// Takes a forwarded PDS request and returns the response. The node interprets neither.
+pub type PeerHandler = Arc<dyn Fn(Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> + Send + Sync>;
 
 /// A message to the shard.
 pub(crate) enum ShardMessage {
@@ -128,6 +133,8 @@ pub(crate) struct Shared {
     pub cold: Option<Arc<OffloadStatus>>,
     /// Permits for reads from the object store.
     pub cold_reads: Semaphore,
+    /// Serves the PDS requests that other nodes forward.
+    pub pds_peer: Mutex<Option<PeerHandler>>,
     pub disk: Arc<dyn Disk>,
     pub data: PathBuf,
 }

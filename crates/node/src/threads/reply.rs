@@ -27,6 +27,8 @@ pub(crate) enum Reply {
     Pin(Sender<Result<Pin, Unavailable>>),
     Snapshot(Sender<Result<Result<SnapshotAnswer, Refusal>, Unavailable>>),
     Located(Sender<Result<ObjectLocated, Unavailable>>),
+    /// For callers that may be threads or tasks.
+    Callback(Box<dyn FnOnce(Answer) + Send>),
 }
 
 impl Reply {
@@ -53,6 +55,7 @@ impl Reply {
             (Self::Pin(sender), Answer::Pin(answer)) => sender.send(answer).is_err(),
             (Self::Snapshot(sender), Answer::Snapshot(answer)) => sender.send(answer).is_err(),
             (Self::Located(sender), Answer::Located(answer)) => sender.send(answer).is_err(),
+            (Self::Callback(callback), answer) => return callback(answer),
             // The core always replies with the kind that matches the request.
             _ => unreachable!("an answer of another kind than its question"),
         };
@@ -66,7 +69,7 @@ impl Token for Reply {
     fn abandoned(&self) -> bool {
         match self {
             Self::Write(sender, _) => sender.is_closed(),
-            Self::Forwarded(..) | Self::ForwardedVersion1(..) => false,
+            Self::Forwarded(..) | Self::ForwardedVersion1(..) | Self::Callback(_) => false,
             Self::Queue(sender) => sender.is_closed(),
             Self::Topology(sender) => sender.is_closed(),
             Self::Control(sender) => sender.is_closed(),

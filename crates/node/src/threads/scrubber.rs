@@ -1,6 +1,7 @@
 //! The thread that slowly reads all stored data, to find corruption before a client needs the bytes.
 
 use super::{PanicGuard, Reply, Shard, ShardMessage, Shared};
+use crate::api::ScrubPass;
 use crate::scrub::{ScrubSource, scrub_group};
 use crate::shard::ShardCore;
 use highwater_base::GroupId;
@@ -80,12 +81,14 @@ impl Scrub {
             let Some(reader) = shared.reader(id) else { continue };
             let source = Mailbox(Arc::clone(&self.shard));
             let replaced = || shared.reader(id).is_none_or(|now| !Arc::ptr_eq(&now, &reader));
+            let began_ms = wall_ms();
             let completed = scrub_group(id, &reader, &source, &mut |bytes| !replaced() && self.pace(bytes), known);
             if replaced() {
                 known.forget(id.0);
-            } else if completed.is_none() {
-                return false;
+                continue;
             }
+            let Some(bytes) = completed else { return false };
+            known.group_ended(id.0, ScrubPass { began_ms, ended_ms: Some(wall_ms()), bytes, faults: 0 });
         }
         if let Some(pass) = known.ended(wall_ms()) {
             tracing::info!(event = "scrub_ended", bytes = pass.bytes, faults = pass.faults, "a scrub ended");

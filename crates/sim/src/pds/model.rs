@@ -174,7 +174,11 @@ impl Waiting {
     fn take(&mut self) -> Option<Answer> {
         let unsettled = |why: &CommitError| match why {
             CommitError::Stopped(_) => Answer::Unknown,
-            CommitError::Full | CommitError::Overtaken | CommitError::Busy | CommitError::Numbers => Answer::Undone,
+            CommitError::Full
+            | CommitError::Overtaken
+            | CommitError::Busy
+            | CommitError::Numbers
+            | CommitError::NotLeader => Answer::Undone,
         };
         let refused = |refused: Refused| match &refused {
             Refused::Unsettled(why) => unsettled(why),

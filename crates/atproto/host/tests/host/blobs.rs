@@ -13,7 +13,7 @@ use highwater_repo::{Cid, Codec};
 const LIFETIME: u64 = 6 * 3_600;
 
 /// Uploads on another thread while this one drives the writer.
-fn upload(server: &mut Server, account: AccountId, bytes: &[u8]) -> Result<Kept, KeepError> {
+pub fn upload(server: &mut Server, account: AccountId, bytes: &[u8]) -> Result<Kept, KeepError> {
     let (host, bytes) = (server.host.clone(), bytes.to_vec());
     let thread = std::thread::spawn(move || {
         let mut upload = host.begin_blob(account, 1 << 20)?;
@@ -27,7 +27,7 @@ fn upload(server: &mut Server, account: AccountId, bytes: &[u8]) -> Result<Kept,
     thread.join().expect("no panic")
 }
 
-fn referring(rkey: &str, blob: &[u8]) -> RecordWrite {
+pub fn referring(rkey: &str, blob: &[u8]) -> RecordWrite {
     let text = |text: &str| Value::Text(text.to_owned());
     let reference = [
         ("$type", text("blob")),
@@ -41,7 +41,7 @@ fn referring(rkey: &str, blob: &[u8]) -> RecordWrite {
     write_of(Action::Put, rkey, Some(encode(&Value::Map(record)).into()))
 }
 
-fn read(server: &Server, account: AccountId, blob: &[u8]) -> Result<Option<Vec<u8>>, BlobError> {
+pub fn read(server: &Server, account: AccountId, blob: &[u8]) -> Result<Option<Vec<u8>>, BlobError> {
     let Some((mut reader, ..)) = server.host.open_blob(account, &Cid::of(Codec::Raw, blob))? else { return Ok(None) };
     let mut all = Vec::new();
     while let Some(piece) = reader.read()? {
@@ -50,11 +50,14 @@ fn read(server: &Server, account: AccountId, blob: &[u8]) -> Result<Option<Vec<u
     Ok(Some(all))
 }
 
-/// Lists all blob files on disk.
-fn files(server: &Server) -> Vec<String> {
+/// The size of the blobs' bytes in the store. No upload may have left a file.
+fn stored_blob_bytes(server: &Server) -> u64 {
     let files = server.disk.files();
-    let blobs = files.iter().filter(|(path, _)| path.components().any(|part| part.as_os_str() == "blobs"));
-    blobs.map(|(path, _)| path.file_name().expect("a name").to_string_lossy().into_owned()).collect()
+    assert!(files.iter().all(|(path, _)| path.components().all(|part| part.as_os_str() != "blobs")));
+    let status = server.host.status();
+    let blocks: u64 =
+        server.host.state(|state| state.accounts.values().map(|row| row.blocks.end - row.blocks.front).sum());
+    status.store.stored_bytes + status.store.unmoved_bytes - status.events_bytes - blocks
 }
 
 #[test]
@@ -73,7 +76,7 @@ fn blob_lives_from_first_reference_to_last() {
     server.write(account, vec![write_of(Action::Delete, "b", None)]);
     assert_eq!(read(&server, account, b"picture").expect("read"), None);
     let server = server.restart();
-    assert_eq!(files(&server), [""; 0]);
+    assert_eq!(stored_blob_bytes(&server), 0);
 }
 
 #[test]
@@ -112,7 +115,7 @@ fn only_unreferenced_blobs_expire() {
     assert_eq!(expire(&mut server), 1);
     assert_eq!(server.host.status().blobs_expired, 1);
     let server = server.restart();
-    assert_eq!(files(&server), [Cid::of(Codec::Raw, b"one").to_string()]);
+    assert_eq!(stored_blob_bytes(&server), 3);
     assert!(read(&server, account, b"one").expect("read").is_some());
 }
 
@@ -148,7 +151,7 @@ fn erasure_removes_blobs() {
     assert_eq!(read(&server, account, b"picture").expect("read"), None);
     assert!(upload(&mut server, account, b"another").is_err(), "nothing is uploaded to it any more");
     let server = server.restart();
-    assert_eq!(files(&server), [""; 0]);
+    assert_eq!(stored_blob_bytes(&server), 0);
 }
 
 /// Cuts power during uploads, references and deletions. Afterwards every referenced blob is intact, every acknowledged
@@ -177,7 +180,7 @@ fn referenced_blobs_survive_power_loss() {
         for blob in acknowledged {
             assert!(referred.contains(&Cid::of(Codec::Raw, &blob)), "stopped at {stop}");
         }
-        assert_eq!(files(&server).len(), rows, "stopped at {stop}");
+        assert_eq!(stored_blob_bytes(&server.restart()), 300 * rows as u64, "stopped at {stop}");
     }
     assert!(crashes > 20 && whole > 0, "{crashes} crashes, {whole} runs to the end");
 }

@@ -1,6 +1,6 @@
 //! A corrupt latest checkpoint is reported, and no file is deleted.
 
-use crate::support::{DATA, Server, SetClock, put, try_open};
+use crate::support::{DATA, Server, SetClock, try_open};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options};
@@ -43,7 +43,7 @@ fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
     };
     let before = files();
     let why = try_open(disk, clock, kept, 1).err().expect("it is refused");
-    assert!(matches!(why, OpenError::Gap { .. }), "{why}");
+    assert!(matches!(&why, OpenError::Replica(reason) if reason.contains("its WAL begins at")), "{why}");
     assert_eq!((files(), index(disk).1), (before, end), "every file is there, to its last byte");
 }
 
@@ -53,10 +53,10 @@ fn corrupt_checkpoint_is_rejected_before_cleanup() {
     let account = server.account();
     server.put(account, "first", "text");
     checkpoint(&mut server);
-    let delta = index(&server.disk).1.next_multiple_of(4096);
     for n in 0..400 {
         server.put(account, &format!("k{n}"), &"z".repeat(3_000));
     }
+    let delta = index(&server.disk).1.next_multiple_of(4096);
     checkpoint(&mut server);
     server.put(account, "last", "text");
     let (disk, clock, kept) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
@@ -65,30 +65,17 @@ fn corrupt_checkpoint_is_rejected_before_cleanup() {
     refused(&disk, &clock, kept, delta);
 }
 
-/// Regression: with the WAL fully reclaimed nothing showed the loss, and the server silently served older state.
+/// Regression: with no record after the checkpoint nothing showed the loss, and the server silently served older state.
 #[test]
-fn corrupt_checkpoint_is_rejected_with_an_empty_wal() {
-    for stop in 1..200 {
-        let mut server = Server::new(stop);
-        let account = server.account();
-        server.put(account, "first", "text");
-        checkpoint(&mut server);
-        server.put(account, "between", "text");
-        // A torn batch ends the segment.
-        server.disk.stop_at(server.disk.operations() + stop % 7 + 1);
-        drop(server.try_write(account, vec![put("torn", &"z".repeat(30_000))]));
-        let mut server = server.crash();
-        server.disk.clear_faults();
-        let delta = index(&server.disk).1.next_multiple_of(4096);
-        server.clock.advance(400_000);
-        checkpoint(&mut server);
-        if log_segments(&server.disk) > 0 || index(&server.disk).1 <= delta {
-            continue;
-        }
-        let (disk, clock, kept) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
-        server.worker.stop().expect("stopped");
-        drop(server.host);
-        return refused(&disk, &clock, kept, delta);
-    }
-    panic!("the log is given back whole at some time");
+fn corrupt_checkpoint_is_rejected_after_a_clean_shutdown() {
+    let mut server = Server::new(32);
+    let account = server.account();
+    server.put(account, "first", "text");
+    checkpoint(&mut server);
+    server.put(account, "last", "text");
+    let delta = index(&server.disk).1.next_multiple_of(4096);
+    let (disk, clock, kept) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
+    server.worker.stop().expect("stopped");
+    drop(server.host);
+    refused(&disk, &clock, kept, delta);
 }

@@ -28,8 +28,13 @@ fn golden_files_of_every_version_decode() {
     let note = Note { applied: 77, at: 1_796_000_000_000_000 };
     let rev = Some(Tid::new(1_796_000_000_000_000, 3));
     let witness = Witness { nonce: 0x0123_4567_89ab_cdef, seq: 9_001, rev, account: 12 };
-    assert_eq!(decode_layout(&golden("layout-1.bin", &encode_layout(None))), Ok(None));
-    assert_eq!(decode_layout(&golden("layout-key-1.bin", &encode_layout(Some(7)))), Ok(Some(7)));
+    let legacy = |name: &str| {
+        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)).expect("it is there")
+    };
+    assert_eq!(decode_layout(&legacy("layout-1.bin").into()), Ok(None));
+    assert_eq!(decode_layout(&legacy("layout-key-1.bin").into()), Ok(Some(7)));
+    assert_eq!(decode_layout(&golden("layout-2.bin", &encode_layout(None))), Ok(None));
+    assert_eq!(decode_layout(&golden("layout-key-2.bin", &encode_layout(Some(7)))), Ok(Some(7)));
     assert_eq!(decode_floor(&golden("sequence-1.bin", &encode_floor(1 << 40))), Ok(1 << 40));
     assert_eq!(decode_note(&golden("backup-1.bin", &encode_note(&note))), Ok(note));
     assert_eq!(decode_witness(&golden("witness-2.bin", &encode_witness(&witness))), Ok(witness));
@@ -48,7 +53,7 @@ fn newer_file_versions_are_rejected() {
     let refused = Err(DecodeError::Version(2));
     let old = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/witness-1.bin")).expect("it is there");
     assert_eq!(decode_witness(&old.into()), Err(DecodeError::Version(1)), "nothing was released with it");
-    assert_eq!(decode_layout(&later(encode_layout(None))).map(drop), refused);
+    assert_eq!(decode_layout(&later(encode_layout(None))), Err(DecodeError::Version(3)));
     assert_eq!(decode_floor(&later(encode_floor(1))).map(drop), refused);
     assert_eq!(decode_note(&later(encode_note(&Note { applied: 1, at: 1 }))).map(drop), refused);
     let witness = Witness { seq: 1, ..Witness::default() };

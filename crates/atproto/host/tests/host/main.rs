@@ -8,6 +8,7 @@ mod corruption;
 mod floors;
 mod formats;
 mod locks;
+mod migration;
 mod power_loss;
 mod private;
 mod rejections;

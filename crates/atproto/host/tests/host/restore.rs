@@ -175,9 +175,10 @@ fn startup_without_marker_signs_and_sends_nothing() {
     let (head, frames) = (server.host.head(account), server.frames());
     for _ in 0..3 {
         server.clock.advance(1_000);
-        let lsn = server.host.status().lsn;
+        let state = |server: &Server| server.host.state(|state| state.encode_rest());
+        let before = state(&server);
         server = server.restart();
-        assert_eq!(server.host.status().lsn, lsn, "nothing was appended");
+        assert_eq!(state(&server), before, "no transaction was logged");
         assert_eq!((server.boot.frames, server.boot.announced), (0, 0));
         assert_eq!((server.host.head(account), server.frames()), (head, frames.clone()));
     }

@@ -471,8 +471,8 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
     }
     let before = mixed.files();
     let refused = try_open(&mixed, &SetClock::new(), options(), 1).err().expect("it is refused");
-    assert!(matches!(refused, OpenError::CopiedLive { applied, log_end } if applied > log_end), "{refused}");
-    assert!(refused.to_string().contains("highwater pds backup"));
+    assert!(matches!(refused, OpenError::Foreign(_)), "{refused}");
+    assert!(refused.to_string().contains("copied while its server ran"));
     let store = |files: Vec<(std::path::PathBuf, Vec<u8>)>| -> Vec<_> {
         files.into_iter().filter(|(path, _)| path.starts_with(paths.store())).collect()
     };
@@ -544,14 +544,14 @@ fn rejected_compaction_chunk_aborts_the_rest() {
         server.put(account, &format!("a{n:02}"), &format!("{n}{}", "s".repeat(2_000)));
     }
     for n in 0..20 {
-        server.put(account, &format!("l{n:02}"), &format!("{n}{}", "l".repeat(215_000)));
-        server.put(account, &format!("l{n:02}"), &format!("{n}{}", "m".repeat(215_000)));
+        server.put(account, &format!("l{n:02}"), &format!("{n}{}", "l".repeat(170_000)));
+        server.put(account, &format!("l{n:02}"), &format!("{n}{}", "m".repeat(170_000)));
         server.worker.run_once();
     }
     let refused = server.host.status().turns_refused;
     assert!(refused > 0);
     for n in 0..20 {
-        assert_eq!(server.text(account, &format!("l{n:02}")), Some(record(&format!("{n}{}", "m".repeat(215_000)))));
+        assert_eq!(server.text(account, &format!("l{n:02}")), Some(record(&format!("{n}{}", "m".repeat(170_000)))));
     }
     server.put(account, "after", "all");
     assert_eq!(exported(&server.crash().host, account).0.values().filter(|block| block.len() > 1_900).count(), 40);

@@ -281,7 +281,7 @@ pub(crate) async fn reading<T: Send + 'static>(
 }
 
 /// The client's address.
-fn peer(head: &Parts) -> IpAddr {
+pub(crate) fn peer(head: &Parts) -> IpAddr {
     let told = head.extensions.get::<Peer>().map(|peer| peer.0);
     let socket = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0.ip());
     told.or_else(socket).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)).to_canonical()

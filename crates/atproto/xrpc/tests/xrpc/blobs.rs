@@ -3,9 +3,11 @@
 use crate::auth_server::{AuthServer, CHEAP, PASSWORD, refused};
 use crate::server::COLLECTION;
 use crate::wire::{self, Response};
-use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
+use highwater_pds::{Account, Fact, blob};
+use highwater_repo::{Cid, Codec};
 use serde_json::{Value, json};
+use std::os::unix::fs::FileExt;
 
 const PNG: &[u8] = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR and so on";
 
@@ -20,6 +22,15 @@ impl Uploader {
         let account = home.account();
         let token = home.login(account.handle.as_str(), PASSWORD).access;
         Self { home, account, token }
+    }
+
+    /// Adds a blob as a backup without its file leaves it.
+    fn row_without_bytes(&self, bytes: &[u8]) -> Value {
+        let (host, id, cid) = (&self.home.server.host, self.account.id, Cid::of(Codec::Raw, bytes));
+        let row =
+            blob::Change::Uploaded { cid, bytes: bytes.len() as u64, media_type: "text/plain".into(), at: host.now() };
+        host.fact(id, Fact::Blob(id, row)).wait().expect("a row");
+        json!({ "$type": "blob", "ref": { "$link": cid.to_string() }, "mimeType": "text/plain", "size": bytes.len() })
     }
 
     fn send(&self, kind: &str, bytes: &[u8]) -> Response {
@@ -163,7 +174,7 @@ fn oversized_upload_is_rejected_and_removed() {
     let rows = uploader.home.server.host.state(|state| state.blobs[&id].0.len());
     assert_eq!(rows, 1);
     let files = uploader.home.server.host.paths().blobs_of(id);
-    assert_eq!(std::fs::read_dir(files).expect("a folder").count(), 1);
+    assert_eq!(std::fs::read_dir(files).expect("a folder").count(), 0);
     let none = wire::ask(uploader.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
     assert_eq!(none.refused(), refused(401, "AuthMissing"));
 }
@@ -295,22 +306,22 @@ fn corrupt_blob_is_never_served_completely() {
     let uploader = Uploader::new(AuthServer::new());
     let blob = uploader.upload("text/plain", &vec![1; 200_000]);
     uploader.put("one", &[&blob]).ok();
-    let cid = blob["ref"]["$link"].as_str().expect("a CID").parse().expect("a CID");
-    let path = uploader.home.server.host.paths().blob(uploader.account.id, &cid);
-    let mut bytes = std::fs::read(&path).expect("its file");
-    bytes[100] ^= 1;
-    std::fs::write(&path, &bytes).expect("damaged");
+    let mut damaged = 0;
+    for file in std::fs::read_dir(uploader.home.server.host.paths().log()).expect("a folder") {
+        let path = file.expect("a file").path();
+        let bytes = std::fs::read(&path).expect("read");
+        if let Some(start) = bytes.windows(64).position(|window| window == [1; 64]) {
+            let file = std::fs::File::options().write(true).open(path).expect("opened");
+            file.write_all_at(&[0], start as u64 + 100).expect("damaged");
+            damaged += 1;
+        }
+    }
+    assert_eq!(damaged, 1);
     let answer = uploader.get(&blob);
-    assert_eq!(answer.header("content-length"), Some("200000"));
     assert!(answer.body.len() < 200_000, "it broke off at {}", answer.body.len());
-    std::fs::write(&path, &bytes[..100]).expect("cut");
-    assert_eq!(uploader.get(&blob).refused(), refused(500, "InternalServerError"));
-    std::fs::remove_file(&path).expect("removed");
-    assert_eq!(
-        uploader.get(&blob).refused(),
-        refused(500, "InternalServerError"),
-        "a row names it: nobody asked wrongly"
-    );
+    let lost = uploader.row_without_bytes(b"lost");
+    uploader.put("two", &[&lost]).ok();
+    assert_eq!(uploader.get(&lost).refused(), refused(500, "InternalServerError"), "a row names it");
 }
 
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.
@@ -318,7 +329,7 @@ fn corrupt_blob_is_never_served_completely() {
 fn missing_blobs_are_listed_until_uploaded_again() {
     let uploader = Uploader::new(AuthServer::new());
     let text = |number: usize| format!("blob {number}");
-    let blobs: Vec<Value> = (0..5).map(|number| uploader.upload("text/plain", text(number).as_bytes())).collect();
+    let blobs: Vec<Value> = (0..5).map(|number| uploader.row_without_bytes(text(number).as_bytes())).collect();
     for (number, blob) in blobs.iter().enumerate() {
         uploader.put(&format!("key{number}"), &[blob]).ok();
     }
@@ -331,9 +342,6 @@ fn missing_blobs_are_listed_until_uploaded_again() {
         let told = uploader.home.call("com.atproto.server.checkAccountStatus", &uploader.token, None).ok();
         (told["expectedBlobs"].clone(), told["importedBlobs"].clone())
     };
-    assert_eq!((missing("")["blobs"].clone(), status()), (json!([]), (json!(5), json!(5))));
-    let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
-    std::fs::remove_dir_all(&folder).expect("lost");
     assert_eq!((missing("")["blobs"].as_array().map(Vec::len), status()), (Some(5), (json!(5), json!(0))));
     let (mut paged, mut cursor) = (Vec::new(), String::new());
     for _ in 0..4 {
@@ -404,8 +412,7 @@ fn concurrent_uploads_respect_the_quota() {
     });
     let rejected = responses.iter().filter(|response| response.status != 200).map(Response::refused);
     assert_eq!(rejected.collect::<Vec<_>>(), vec![refused(413, "BlobQuotaExceeded"); 4]);
-    let folder = uploader.home.server.host.blob_files().directory().join(uploader.account.id.0.to_string());
-    assert_eq!(std::fs::read_dir(folder).expect("a folder").count(), 3);
+    assert_eq!(uploader.home.server.host.state(|state| state.blobs[&uploader.account.id].0.len()), 3);
     uploader.delete("a");
     assert_eq!([7, 7, 8].map(|byte| uploader.send("text/plain", &[byte; 10]).status), [200, 200, 413]);
 }

@@ -1,27 +1,32 @@
 //! Opens, serves and closes the PDS within the server process.
 //!
 //! If the PDS fails to open, the other services still run. Its routes return 503, and the status and the log give the
-//! reason.
+//! reason. In a cluster, each term in which this node leads has a host and routers of its own.
 
 mod relays;
-mod scrub;
 mod status;
 
 use crate::config::{PdsSettings, Settings, sealer};
 use crate::exit;
 use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_host::{Boot, Dependencies, Host, Running};
+use highwater_host::partition::{Link, Phase};
+use highwater_host::{Boot, Dependencies, Host, Running, witness};
 use highwater_http::mount::{Mounted, Routers};
 use highwater_http::problems::node::NO_ZONE;
+use highwater_node::{Config, Handle};
 use highwater_pds::lifecycle::Announce;
 use highwater_pds::names::Zone;
+use highwater_xrpc::gateway::Gateway;
 use highwater_xrpc::{Auth, AuthOptions, Context, operator};
 use relays::Relays;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// The PDS directory's name within the data directory.
 pub const DIRECTORY: &str = "pds";
@@ -31,13 +36,37 @@ const HIGH_WATER_MARK_FILE: &str = "pds.known";
 /// The overall timeout for closing firehose sockets. Each socket also has its own.
 const CLOSING_WITHIN: Duration = Duration::from_secs(8);
 
-/// The running PDS.
+/// How often the node's role is checked.
+const POLL: Duration = Duration::from_millis(20);
+/// The interval of a leader's periodic work.
+const UPKEEP: Duration = Duration::from_millis(500);
+/// The interval of attempts after a member has failed to serve.
+const RETRY: Duration = Duration::from_secs(5);
+/// How often a follower writes its witness files.
+const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The PDS of this node.
 pub struct Accounts {
     /// What the listeners serve.
     pub mounted: Mounted,
-    open: Option<Open>,
+    node: Arc<PdsNode>,
+    /// The session that began before the listeners opened.
+    first: Option<Open>,
+    stopping: watch::Sender<bool>,
+    supervisor: Option<JoinHandle<Result<()>>>,
 }
 
+/// What outlives a session.
+struct PdsNode {
+    settings: PdsSettings,
+    config: Config,
+    local: Option<SocketAddr>,
+    link: Link,
+    gateway: Arc<Gateway>,
+    page: watch::Sender<Option<Arc<status::Page>>>,
+}
+
+/// A session in which this node leads.
 struct Open {
     context: Arc<Context>,
     running: Running,
@@ -46,7 +75,11 @@ struct Open {
 }
 
 /// Builds the runtime's options.
-fn host_options(settings: &PdsSettings, data: &Path, zone: &Zone) -> highwater_host::Options {
+fn host_options(settings: &PdsSettings, config: &Config, zone: &Zone) -> highwater_host::Options {
+    let data = &config.data;
+    let mut options = highwater_host::Options::new(data.join(DIRECTORY), zone.to_string());
+    options.log.segment_bytes = config.wal_segment_bytes;
+    options.log.log_bytes_max = config.wal_bytes_max;
     highwater_host::Options {
         announce: if settings.on_first_write { Announce::OnFirstWrite } else { Announce::OnActivation },
         retention_seconds: settings.events_seconds,
@@ -54,7 +87,7 @@ fn host_options(settings: &PdsSettings, data: &Path, zone: &Zone) -> highwater_h
         account_limit: settings.account_limit,
         witness_path: settings.witness_path.clone(),
         witness_beside_path: Some(data.join(HIGH_WATER_MARK_FILE)),
-        ..highwater_host::Options::new(data.join(DIRECTORY), zone.to_string())
+        ..options
     }
 }
 
@@ -82,61 +115,208 @@ fn xrpc_options(settings: &PdsSettings, zone: &Zone) -> highwater_xrpc::Options 
 ///
 /// # Errors
 /// The settings are invalid. A PDS that fails to open is not an error here.
-pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, node: u64) -> Result<Option<Accounts>> {
+pub async fn open(
+    settings: &Settings,
+    config: &Config,
+    local: Option<SocketAddr>,
+    handle: &Handle,
+) -> Result<Option<Accounts>> {
     let Some(pds) = settings.pds().map_err(exit::wrong)? else { return Ok(None) };
-    if let Some(why) = super::data::pds_absent(data, node)? {
-        tracing::info!(event = "pds_absent", "{why}");
-        return Ok(Some(Accounts { mounted: status::refused(why), open: None }));
-    }
     pds.check_files().map_err(exit::wrong)?;
-    for note in pds.notes(data) {
+    for note in pds.notes(&config.data) {
         tracing::warn!(event = "pds_settings", "{note}");
     }
-    let Some(zone) = pds.zone_at(local) else {
-        return Ok(Some(Accounts { mounted: status::refused(NO_ZONE.to_owned()), open: None }));
-    };
-    let (opening, data) = (pds.clone(), data.to_path_buf());
-    let opened = tokio::task::spawn_blocking(move || start(&opening, &data, &zone)).await?;
-    Ok(Some(opened.unwrap_or_else(|error| {
-        let why = format!("{error:#}");
-        tracing::error!(
-            event = "pds_not_opened",
-            why,
-            "cannot open the PDS; its files are unchanged and streams are still served. See \
-             docs/operations/corruption.md"
-        );
-        Accounts { mounted: status::refused(why), open: None }
-    })))
+    let link = handle.pds();
+    let gateway = Gateway::start(link.clone());
+    let node = Arc::new(PdsNode {
+        settings: pds,
+        config: config.clone(),
+        local,
+        link,
+        gateway,
+        page: watch::Sender::new(None),
+    });
+    let first = node.try_to_lead().await?;
+    let told = Arc::new(status::Source { gateway: Arc::clone(&node.gateway), page: node.page.subscribe() });
+    let mounted = Mounted { routers: Ok(node.gateway.routers()), told };
+    Ok(Some(Accounts { mounted, node, first, stopping: watch::Sender::new(false), supervisor: None }))
 }
 
-/// Opens the PDS and runs its startup sequence. This blocks.
-fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
-    let sealer = settings.encryption_file.as_deref().map(sealer).transpose()?;
-    let dependencies = Dependencies {
-        disk: Arc::new(OsDisk::private_in(&data.join(DIRECTORY))),
-        clock: Arc::new(SystemClock::new()),
-        random: Box::new(SystemRandom),
-        sealer,
-    };
-    let (host, worker, boot) = Host::open(host_options(settings, data, zone), dependencies)?;
-    let running = worker.spawn().context("cannot start the PDS threads")?;
-    let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
-    let auth = Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() })?;
-    let relays = Arc::new(Relays::new(settings, host.clone(), xrpc_options(settings, zone).public_url));
-    let dependencies = highwater_xrpc::Dependencies {
-        clock: Arc::new(SystemClock::new()),
-        random: Box::new(SystemRandom),
-        gatekeeper: Arc::new(auth),
-    };
-    let context = Arc::new(
-        Context::new(host.clone(), xrpc_options(settings, zone), dependencies).with_services(settings.services.clone()),
-    );
-    let routers = Routers {
-        xrpc: highwater_xrpc::router(context.clone()),
-        operator: operator::router(context.clone(), relays.clone()),
-    };
-    let mounted = Mounted { routers: Ok(routers), told: Arc::new(status::Page(host, context.clone(), relays.clone())) };
-    Ok(Accounts { mounted, open: Some(Open { context, running, relays, boot }) })
+impl PdsNode {
+    /// The zone in which this node would serve, or why it cannot.
+    fn zone(&self) -> Result<Zone, String> {
+        if !self.link.is_replicated()
+            && let Some(why) =
+                super::data::pds_absent(&self.config.data, self.link.node()).map_err(|error| error.to_string())?
+        {
+            return Err(why);
+        }
+        let shared = self.link.inspect(|replica| replica.machine.group.identity.clone()).flatten();
+        let shared =
+            shared.filter(|_| self.link.is_replicated()).and_then(|identity| identity.zone.parse::<Zone>().ok());
+        match (&self.settings.zone, shared) {
+            // Sessions name the zone, so every node of a local cluster must use the same port in it.
+            (None, Some(zone)) if zone.host() == "localhost" && self.local.is_some() => Ok(zone),
+            (None, Some(_)) => Err(NO_ZONE.to_owned()),
+            _ => self.settings.zone_at(self.local).ok_or_else(|| NO_ZONE.to_owned()),
+        }
+    }
+
+    /// Begins a session if this node leads, and otherwise records whether it could.
+    async fn try_to_lead(self: &Arc<Self>) -> Result<Option<Open>> {
+        let node = Arc::clone(self);
+        Ok(tokio::task::spawn_blocking(move || node.lead_or_follow()).await?)
+    }
+
+    fn lead_or_follow(&self) -> Option<Open> {
+        let started = self.zone().and_then(|zone| {
+            // Before the startup work, during which the replica must not hand over.
+            self.link.set_hosting(self.gateway.problem().is_none());
+            self.start(&zone).map_err(|error| self.report_failure(&error))
+        });
+        self.link.set_hosting(started.is_ok());
+        match started {
+            Ok(Some(open)) => return Some(open),
+            Ok(None) => self.gateway.follow(None),
+            Err(why) => self.gateway.follow(Some(why)),
+        }
+        None
+    }
+
+    /// A leader's host writes its own witness files.
+    async fn record_witnesses(self: &Arc<Self>) -> Result<()> {
+        let node = Arc::clone(self);
+        let record = move || {
+            let Some(zone) = node.zone().ok().filter(|_| node.link.is_replicated()) else { return };
+            let disk = OsDisk::private_in(&node.config.data.join(DIRECTORY));
+            witness::record_replica(&node.link, &disk, &host_options(&node.settings, &node.config, &zone));
+        };
+        Ok(tokio::task::spawn_blocking(record).await?)
+    }
+
+    fn report_failure(&self, error: &anyhow::Error) -> String {
+        let why = format!("{error:#}");
+        if self.gateway.problem().as_ref() != Some(&why) {
+            tracing::error!(
+                event = "pds_not_opened",
+                why,
+                "cannot open the PDS; streams are still served. See docs/operations/corruption.md"
+            );
+        }
+        why
+    }
+
+    /// Runs the startup sequence of a session, if this node leads. This blocks.
+    fn start(&self, zone: &Zone) -> Result<Option<Open>> {
+        let settings = &self.settings;
+        let sealer = settings.encryption_file.as_deref().map(sealer).transpose()?;
+        let dependencies = Dependencies {
+            disk: Arc::new(OsDisk::private_in(&self.config.data.join(DIRECTORY))),
+            clock: Arc::new(SystemClock::new()),
+            random: Box::new(SystemRandom),
+            sealer,
+        };
+        let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
+        let Some((host, worker, boot)) =
+            Host::join(&self.link, host_options(settings, &self.config, zone), dependencies)?
+        else {
+            return Ok(None);
+        };
+        let running = worker.spawn().context("cannot start the PDS threads")?;
+        let auth = match Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() }) {
+            Ok(auth) => auth,
+            Err(_) if self.link.is_replicated() && !host.is_current() => return Ok(None),
+            Err(error) => {
+                drop(running.stop());
+                return Err(error.into());
+            }
+        };
+        let relays = Arc::new(Relays::new(settings, host.clone(), xrpc_options(settings, zone).public_url));
+        let dependencies = highwater_xrpc::Dependencies {
+            clock: host.clock(),
+            random: Box::new(SystemRandom),
+            gatekeeper: Arc::new(auth),
+        };
+        let context = Arc::new(
+            Context::new(host.clone(), xrpc_options(settings, zone), dependencies)
+                .with_services(settings.services.clone()),
+        );
+        let routers = Routers {
+            xrpc: highwater_xrpc::router(context.clone()),
+            operator: operator::router(context.clone(), relays.clone()),
+        };
+        self.page.send_replace(Some(Arc::new(status::Page(host, context.clone(), relays.clone()))));
+        self.gateway.lead(context.clone(), routers);
+        Ok(Some(Open { context, running, relays, boot }))
+    }
+
+    /// Serves whenever this node leads, until `stopping` is set.
+    async fn supervise(self: Arc<Self>, mut open: Option<Open>, stopping: watch::Receiver<bool>) -> Result<()> {
+        let mut attempted = Instant::now();
+        let mut witnessed = Instant::now();
+        let mut was_replicated = false;
+        loop {
+            if let Some(open) = open.take() {
+                let stopped = self.serve(open, &stopping).await;
+                if *stopping.borrow() {
+                    return stopped;
+                }
+            }
+            tokio::time::sleep(POLL).await;
+            if *stopping.borrow() {
+                return self.record_witnesses().await;
+            }
+            if witnessed.elapsed() >= WITNESS_INTERVAL {
+                self.record_witnesses().await?;
+                witnessed = Instant::now();
+            }
+            let is_due = match self.gateway.problem() {
+                // On a single node only the operator can change anything.
+                Some(_) if self.link.membership().is_none() => false,
+                // What kept this node from serving a PDS with one replica need not keep it from serving the cluster's.
+                Some(_) => attempted.elapsed() >= RETRY || self.link.is_replicated() != was_replicated,
+                None => self.link.phase() == Phase::Leading || attempted.elapsed() >= UPKEEP,
+            };
+            if is_due {
+                was_replicated = self.link.is_replicated();
+                open = self.try_to_lead().await?;
+                attempted = Instant::now();
+            }
+        }
+    }
+
+    /// Runs one session's background work until it ends or the server stops.
+    async fn serve(&self, open: Open, stopping: &watch::Receiver<bool>) -> Result<()> {
+        let Open { context, running, relays, boot } = open;
+        tokio::spawn(highwater_xrpc::upkeep(context.clone()));
+        if !relays.check_on_boot && boot.relay_poke_pending {
+            tracing::warn!(
+                event = "relay_poke_pending",
+                "relays may be out of sync with this server; run `highwater pds announce`"
+            );
+        }
+        relays.watch(&context);
+        let mut upkeep_at = Instant::now();
+        while !*stopping.borrow() && context.host.is_current() {
+            if Instant::now() >= upkeep_at {
+                self.gateway.expire_transfers();
+                let host = context.host.clone();
+                if let Err(why) = tokio::task::spawn_blocking(move || host.replicate()).await? {
+                    tracing::warn!(event = "pds_not_replicated", why, "cannot begin to replicate the PDS; retrying");
+                }
+                upkeep_at = Instant::now() + UPKEEP;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        self.gateway.follow(None);
+        self.page.send_replace(None);
+        let is_deposed = self.link.is_replicated() && !context.host.is_current();
+        tokio::spawn(async move { context.close().await });
+        let stopped = tokio::task::spawn_blocking(move || running.stop()).await?;
+        stopped
+            .or_else(|why| if is_deposed { Ok(()) } else { Err(anyhow::Error::msg(why)) })
+            .context("the PDS did not close cleanly")
+    }
 }
 
 /// Reads the first line of the admin password file.
@@ -148,39 +328,23 @@ fn read_password(path: &Path) -> Result<String> {
 }
 
 impl Accounts {
-    /// Starts relay monitoring and blob expiry. Call this once the listeners are open.
-    pub fn begin(&self) {
-        let Some(open) = &self.open else { return };
-        tokio::spawn(highwater_xrpc::upkeep(open.context.clone()));
-        if !open.relays.check_on_boot && open.boot.relay_poke_pending {
-            tracing::warn!(
-                event = "relay_poke_pending",
-                "relays may be out of sync with this server; run `highwater pds announce`"
-            );
-        }
-        open.relays.watch(&open.context);
+    /// Starts the background work, and follows the leadership from now on. Call this once the listeners are open.
+    pub fn begin(&mut self) {
+        let supervisor = Arc::clone(&self.node).supervise(self.first.take(), self.stopping.subscribe());
+        self.supervisor = Some(tokio::spawn(supervisor));
     }
 
-    /// Starts the background scrub, at the same rate and interval as the node's.
-    pub fn scrub(&self, config: &highwater_node::Config) {
-        if let Some(open) = &self.open {
-            scrub::spawn(
-                open.context.clone(),
-                config.scrub_bytes_per_second,
-                Duration::from_millis(config.scrub_interval_ms),
-            );
-        }
-    }
-
-    /// The running PDS, if it opened.
-    pub fn host(&self) -> Option<Host> {
-        self.open.as_ref().map(|open| open.context.host.clone())
+    /// Returns the host of the current session, whenever it is called.
+    pub fn host(&self) -> impl Fn() -> Option<Host> + Send + Sync + use<> {
+        let page = self.node.page.subscribe();
+        move || page.borrow().as_ref().map(|page| page.0.clone())
     }
 
     /// Disconnects the firehose subscribers. Writes continue.
     pub async fn part(&self) {
-        let Some(open) = &self.open else { return };
-        if tokio::time::timeout(CLOSING_WITHIN, open.context.close()).await.is_err() {
+        self.node.gateway.close();
+        let Some(page) = self.node.page.borrow().clone() else { return };
+        if tokio::time::timeout(CLOSING_WITHIN, page.1.close()).await.is_err() {
             tracing::warn!(event = "sockets_cut", "firehose subscribers were disconnected at shutdown");
         }
     }
@@ -188,10 +352,11 @@ impl Accounts {
     /// Shuts the PDS down, after requests have stopped.
     ///
     /// # Errors
-    /// Its WAL did not close cleanly.
+    /// Its last checkpoint failed.
     pub async fn stop(self) -> Result<()> {
-        let Some(open) = self.open else { return Ok(()) };
-        let stopped = tokio::task::spawn_blocking(move || open.running.stop()).await?;
-        stopped.map_err(anyhow::Error::msg).context("the PDS did not close cleanly")
+        self.node.gateway.drain().await;
+        self.stopping.send_replace(true);
+        let Some(supervisor) = self.supervisor else { return Ok(()) };
+        supervisor.await?
     }
 }

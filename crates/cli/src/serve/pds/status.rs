@@ -2,10 +2,12 @@
 
 use super::relays::Relays;
 use highwater_host::Host;
-use highwater_http::mount::{Mounted, Number, StatusSource};
+use highwater_http::mount::{Number, StatusSource};
+use highwater_xrpc::gateway::Gateway;
 use highwater_xrpc::{Context, operator};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The status of a running PDS.
 pub struct Page(pub Host, pub Arc<Context>, pub Arc<Relays>);
@@ -37,22 +39,34 @@ impl StatusSource for Page {
     }
 }
 
-/// The status of a PDS that failed to open.
-struct Refused(String);
+/// The status of this node's PDS, whether it leads or not.
+pub struct Source {
+    pub gateway: Arc<Gateway>,
+    /// Set while it leads.
+    pub page: watch::Receiver<Option<Arc<Page>>>,
+}
 
-impl StatusSource for Refused {
+impl StatusSource for Source {
     fn status(&self) -> Value {
-        json!({ "serving": false, "reason": self.0 })
+        let page = self.page.borrow().clone();
+        if let Some(page) = page {
+            return page.status();
+        }
+        let leader = self.gateway.remote_leader();
+        let reason = leader.map(|node| format!("the PDS runs on node {node}, to which this node forwards requests"));
+        let reason = reason.or_else(|| self.gateway.unavailable());
+        let cannot_lead = leader.and_then(|_| self.gateway.problem());
+        json!({ "serving": false, "reason": reason, "leader": leader, "cannot_lead": cannot_lead })
     }
 
     fn numbers(&self) -> Vec<Number> {
-        vec![serving(0)]
+        let page = self.page.borrow().clone();
+        page.map_or_else(|| vec![serving(u64::from(self.gateway.unavailable().is_none()))], |page| page.numbers())
     }
-}
 
-/// The mount for a PDS that failed to open.
-pub fn refused(why: String) -> Mounted {
-    Mounted { told: Arc::new(Refused(why.clone())), routers: Err(why) }
+    fn unavailable(&self) -> Option<String> {
+        self.gateway.unavailable()
+    }
 }
 
 fn serving(value: u64) -> Number {

@@ -3,15 +3,17 @@
 use super::{Account, base, create, newest, operate};
 use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// An account with a record and a blob, and the blob's path in a data directory.
-fn populate(server: &Server) -> (Account, PathBuf) {
+/// An account with a record and a blob.
+fn populate(server: &Server) -> Account {
     let account = create(server, &[]);
     account.write(server, "kept", "kept");
-    let (_, uploaded) = account.call(server, "com.atproto.repo.uploadBlob", &"blob".into());
-    (account, Path::new("pds/blobs/1").join(uploaded["blob"]["ref"]["$link"].as_str().expect("a CID")))
+    assert_eq!(account.call(server, "com.atproto.repo.uploadBlob", &"blob".into()).0, 200);
+    account
 }
+
+const DATA_FILE: &str = "pds/store/data-00000001";
 
 fn corrupt(path: &Path) {
     let bytes = fs::read(path).expect("exists");
@@ -23,7 +25,7 @@ fn every_restore_method_raises_sequence_numbers() {
     let folder = folder();
     let [online, offline, separate] = ["online", "offline", "separate"].map(|name| folder.path().join(name));
     let mut server = Server::start(folder.path());
-    let (account, blob) = populate(&server);
+    let account = populate(&server);
     assert_eq!(highwater(["backup", &base(&server), text(&online), "--json"]).json()["pds_included"], 1);
     account.write(&server, "kept", "separate");
     operate(&server, &["backup", text(&separate)]);
@@ -54,24 +56,26 @@ fn every_restore_method_raises_sequence_numbers() {
         }
         server.restart();
         assert_eq!(account.note(&server, "kept").as_deref(), Some(expected), "{then}");
-        assert!(newest(&server) > lost + 1_000_000 && server.data.join(&blob).is_file(), "{then}");
+        assert!(newest(&server) > lost + 1_000_000, "{then}");
+        server.kill();
+        assert_eq!(highwater(["pds", "verify", text(&server.data), "--json"]).json()["blobs"], 1, "{then}");
+        server.restart();
     }
-    corrupt(&online.join(&blob));
-    highwater(["backup", "verify", text(&online)]).fails(4, &[text(&blob)]);
+    corrupt(&online.join(DATA_FILE));
+    highwater(["backup", "verify", text(&online)]).fails(4, &[DATA_FILE]);
 }
 
 #[test]
 fn scrub_and_backup_report_corruption() {
     let folder = folder();
     let mut server = Server::start(folder.path());
-    let (_, blob) = populate(&server);
+    populate(&server);
     operate(&server, &["backup", text(&folder.path().join("checkpoint"))]);
     server.terminate();
-    let files = [blob, "pds/store/data-00000001".into()];
-    files.iter().for_each(|file| corrupt(&server.data.join(file)));
+    corrupt(&server.data.join(DATA_FILE));
     server.restart();
-    wait_for("a scrub", || server.log().contains("pds_scrub_ended").then_some(()));
+    wait_for("a scrub", || server.log().contains("scrub_ended").then_some(()));
     let listed = operate(&server, &["status"])["scrub"]["listed"].to_string();
-    assert!(files.iter().all(|file| listed.contains(text(file))), "{listed}");
+    assert!(listed.contains(DATA_FILE), "{listed}");
     highwater(["backup", &base(&server), text(&folder.path().join("backup"))]).fails(4, &["pds: blob"]);
 }

@@ -23,7 +23,7 @@ pub struct Consumer {
 }
 
 /// The server, for keys and repositories.
-struct Fetcher(String);
+pub struct Fetcher(pub String);
 
 impl Fetcher {
     fn get(&self, path: &str, host: Option<&str>) -> Option<Bytes> {

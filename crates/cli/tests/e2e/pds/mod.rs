@@ -1,7 +1,8 @@
 //! End-to-end tests of the PDS, with clients, operators, consumers and relays.
 
 mod backup;
-mod consumer;
+pub mod cluster;
+pub mod consumer;
 mod follow;
 mod operator;
 mod relays;

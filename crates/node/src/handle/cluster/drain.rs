@@ -7,10 +7,14 @@ use highwater_cluster::health::Impairment;
 impl<T: Token> ShardCore<T> {
     /// The first thing that keeps a draining node's replicas from moving; `None` while they move.
     pub(super) fn drain_obstacle(&self, node: u64, groups: u32) -> Option<String> {
-        for id in PartitionId::permanent(groups).rev() {
+        let pds = self.routes().topology.replicates_pds().then_some(PartitionId::Pds);
+        for id in PartitionId::permanent(groups).rev().chain(pds) {
             let number = self.number_of(id);
-            let name =
-                if id == PartitionId::Control { "the control group".to_owned() } else { format!("group {number}") };
+            let name = match id {
+                PartitionId::Control => "the control group".to_owned(),
+                PartitionId::Pds => "the PDS".to_owned(),
+                _ => format!("group {number}"),
+            };
             let status = self.partition_status(number);
             if status.leader.is_none() {
                 return Some(format!("{name} has no leader"));

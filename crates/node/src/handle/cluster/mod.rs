@@ -202,12 +202,13 @@ impl Handle {
 
     /// Begins to move every replica off a node, up or down. Its state becomes `removed` when that is done.
     /// # Errors
-    /// [`ClusterError`]. Without `force`, also if too few nodes would remain, or if the node runs the PDS.
+    /// [`ClusterError`]. Without `force`, also if too few nodes would remain, or if the node has the only replica of the PDS.
     pub async fn drain(&self, id: u64, force: bool) -> Result<(), ClusterError> {
         self.shared.network.get().ok_or(Rejection::NotInitialized)?;
-        if !force && self.routes().topology.pds_node == id {
+        let topology = Arc::clone(&self.routes().topology);
+        if !force && topology.pds_node == id && !topology.replicates_pds() {
             return conflict(format!(
-                "node {id} runs the PDS, which is not replicated. Back it up and use `highwater cluster replace`, or pass --force"
+                "node {id} runs the PDS, which is not replicated yet. Back it up and use `highwater cluster replace`, or pass --force"
             ));
         }
         Ok(self.change_topology(Change::Drain { id, force }).await?.map(drop)?)

@@ -20,7 +20,7 @@ use highwater_queue::format::Version1;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, Weak, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -258,6 +258,14 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
         Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),
         Request::Rotate(step) => network.respond(call, &tokio::task::block_in_place(|| handle.rotate_here(step))),
+        Request::Pds(Chunk(request)) => {
+            let handler = handle.shared.pds_peer.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let response = match handler {
+                Some(handler) => Ok(Chunk(handler(request).await)),
+                None => Err(Unavailable::GroupRestarting),
+            };
+            network.respond(call, &response);
+        }
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => {
             network.respond(call, &handle.read_here(request, bytes, ClientId::UNMETERED).await)

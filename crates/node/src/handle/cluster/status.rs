@@ -4,6 +4,7 @@ use crate::api::{Impairment, Unavailable};
 use crate::handle::Handle;
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::PartitionId;
+use highwater_cluster::version::V6;
 use highwater_cluster::{Node, NodeState, ReplicaId, Spool};
 use highwater_peer::LinkStatus;
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,11 @@ pub struct ClusterStatus {
     pub clustered: bool,
     /// Whether every group and spool is healthy, and no node is impaired.
     pub healthy: bool,
-    /// The node that runs the PDS, which is not replicated.
+    /// The node that serves the PDS, or else the one that created it.
     pub pds_node: u64,
+    /// The PDS group, once the cluster replicates it.
+    #[serde(default)]
+    pub pds: Option<PartitionStatus>,
     /// The peer protocol version that every node supports.
     #[serde(default = "oldest_protocol")]
     pub protocol: u16,
@@ -68,9 +72,9 @@ pub struct SpoolSummary {
 }
 
 impl ClusterStatus {
-    /// A node's replicas of the stream groups and the control group.
+    /// A node's replicas of the stream groups, the control group and the PDS.
     pub fn replicas(&self, node: u64) -> impl Iterator<Item = &ReplicaStatus> {
-        let replicas = self.groups.iter().chain([&self.control]).flat_map(|group| &group.replicas);
+        let replicas = self.groups.iter().chain([&self.control]).chain(&self.pds).flat_map(|group| &group.replicas);
         replicas.filter(move |replica| replica.node == node)
     }
 
@@ -272,17 +276,24 @@ impl Handle {
                 spools.map(|(number, spool)| core.spool_summary(core.number_of(PartitionId::Spool(*number)), spool)),
             );
             let impaired = nodes.iter().any(|node| node.info.state != NodeState::Removed && node.impairment.is_some());
+            let pds = routes.topology.replicates_pds().then(|| core.partition_status(core.pds_number()));
+            // A lone replica that is about to be replicated is not safe yet.
+            let is_pds_pending = clustered && pds.is_none() && core.is_hosting_pds() && routes.topology.supports(V6);
             let healthy = !impaired
+                && !is_pds_pending
+                && pds.as_ref().is_none_or(|pds| pds.healthy)
                 && control.healthy
                 && groups.iter().all(|group| group.healthy)
                 && spools.iter().all(|spool| spool.healthy);
-            let pds_node = if clustered { routes.topology.pds_node } else { node_id };
+            let home = if clustered { routes.topology.pds_node } else { node_id };
+            let pds_node = pds.as_ref().and_then(|pds| pds.leader).unwrap_or(home);
             ClusterStatus {
                 cluster_id: identity.cluster_id,
                 node_id,
                 clustered,
                 healthy,
                 pds_node,
+                pds,
                 replace_after_s: routes.topology.v3.replace_after_ms.map(|delay| delay / 1_000),
                 protocol: routes.topology.version(),
                 nodes,

@@ -1,0 +1,78 @@
+//! Access to the PDS partition: proposing entries and reading its store.
+
+use crate::error::CommitError;
+use crate::slot::lock;
+use highwater_node::Unavailable;
+use highwater_node::pds::{Link, PdsRequest, PdsState, Session, Space};
+use highwater_store::Store;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// How often, and after what pause, a write is proposed again while the node has too much uncommitted data.
+const BUSY_ATTEMPTS: usize = 250;
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+pub(crate) enum Storage {
+    /// A replica that leads.
+    Attached(Link, Session),
+    /// The files of a stopped PDS, for verification.
+    Stopped(Box<Mutex<(PdsState, Store)>>),
+}
+
+/// Why entries were not committed.
+#[derive(Debug, Clone)]
+pub(crate) enum ProposeError {
+    /// Nothing was proposed, and the session goes on.
+    Rejected(CommitError),
+    /// Nothing was proposed, and the session is over.
+    NotLeader,
+    /// They may be committed later. The session cannot go on.
+    Unknown(String),
+}
+
+impl ProposeError {
+    pub fn commit_error(&self) -> CommitError {
+        match self {
+            Self::Rejected(why) => why.clone(),
+            Self::NotLeader => CommitError::NotLeader,
+            Self::Unknown(why) => CommitError::Stopped(why.clone()),
+        }
+    }
+}
+
+impl Storage {
+    pub fn link(&self) -> Option<&Link> {
+        if let Self::Attached(link, _) = self { Some(link) } else { None }
+    }
+
+    /// Calls `look` with the replica. `None` once the session is over, because its store may have been replaced.
+    pub fn inspect<R>(&self, look: impl FnOnce(&PdsState, &Store) -> R) -> Option<R> {
+        match self {
+            Self::Attached(link, session) => link
+                .inspect(|replica| (replica.session == Some(*session)).then(|| look(replica.machine, replica.store)))
+                .flatten(),
+            Self::Stopped(stopped) => {
+                let (machine, store) = &*lock(stopped);
+                Some(look(machine, store))
+            }
+        }
+    }
+
+    /// Commits the entries that `entries` builds, and waits until this node's replica has applied them.
+    pub fn propose(&self, entries: impl Fn() -> Vec<Vec<u8>>, space: Space) -> Result<(), ProposeError> {
+        let Self::Attached(link, session) = self else { return Err(ProposeError::NotLeader) };
+        for _ in 0..BUSY_ATTEMPTS {
+            return match link.call(PdsRequest::Commit { session: *session, entries: entries(), space }) {
+                Ok(_) => Ok(()),
+                Err(Unavailable::RaftUncommittedBackpressure) => {
+                    std::thread::sleep(BUSY_PAUSE);
+                    continue;
+                }
+                Err(Unavailable::WalDiskPressure) => Err(ProposeError::Rejected(CommitError::Full)),
+                Err(Unavailable::NoLeader { .. } | Unavailable::GroupRestarting) => Err(ProposeError::NotLeader),
+                Err(why) => Err(ProposeError::Unknown(why.to_string())),
+            };
+        }
+        Err(ProposeError::Rejected(CommitError::Busy))
+    }
+}

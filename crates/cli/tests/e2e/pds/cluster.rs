@@ -1,0 +1,138 @@
+//! The PDS on three nodes.
+
+use super::consumer::Consumer;
+use super::{Account, base, create, newest, operate};
+use crate::fixture::{Server, folder, highwater, text, wait_for};
+use crate::lab::Lab;
+use highwater_consumer::follower::Output;
+use serde_json::json;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+/// A node of the lab, for the helpers that take a server.
+pub fn node(lab: &Lab, node: u64) -> Server {
+    let mut server = Server::new(&lab.dir);
+    server.port = lab.url(node).rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    server
+}
+
+/// Waits until every node has a replica, and returns the leader.
+pub fn replicated(lab: &Lab, through: u64) -> u64 {
+    wait_for("three replicas of the PDS", || {
+        let pds = lab.run(through, &["cluster", "status", "--json"]).json()["pds"].clone();
+        pds["leader"].as_u64().filter(|_| pds["healthy"] == true && pds["voters"] == json!([1, 2, 3]))
+    })
+}
+
+/// Uploads a blob of several parts, refers to it, and returns the path that serves it.
+pub fn publish_blob(server: &Server, account: &Account, bytes: &[u8]) -> String {
+    let upload = ureq::post(format!("{}/xrpc/com.atproto.repo.uploadBlob", base(server)));
+    let (_, uploaded) = super::answer(upload.header("authorization", format!("Bearer {}", account.access)).send(bytes));
+    let record = json!({ "repo": account.did, "collection": super::NOTES, "rkey": "blob", "record": { "file": uploaded["blob"] } });
+    assert_eq!(account.call(server, "com.atproto.repo.putRecord", &record).0, 200);
+    format!(
+        "/xrpc/com.atproto.sync.getBlob?did={}&cid={}",
+        account.query(),
+        uploaded["blob"]["ref"]["$link"].as_str().expect("a CID")
+    )
+}
+
+pub fn download(server: &Server, path: &str) -> Vec<u8> {
+    ureq::get(format!("{}{path}", base(server))).call().expect("served").body_mut().read_to_vec().expect("complete")
+}
+
+#[test]
+fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    let leader = replicated(&lab, 1);
+    let entry_id = leader % 3 + 1;
+    let entry = node(&lab, entry_id);
+    let account = create(&entry, &[]);
+    let blob = Vec::from_iter((0..1_500_000u32).map(|n| (n % 251) as u8));
+    let blob_path = publish_blob(&entry, &account, &blob);
+    let mut consumer = Consumer::new(&entry);
+    consumer.connect();
+    consumer.read_to(newest(&entry));
+    let (events_before, seq_before) = (consumer.found.len(), consumer.cursor());
+
+    let (count, done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut acknowledged = Vec::new();
+            for number in (0..5_000).take_while(|_| !done.load(Ordering::Relaxed)) {
+                if account.try_write(&entry, &format!("k{number}"), "text").0 == 200 {
+                    acknowledged.push(number);
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+            acknowledged
+        });
+        let more_writes = || {
+            let goal = count.load(Ordering::Relaxed) + 10;
+            wait_for("more writes", || (count.load(Ordering::Relaxed) >= goal).then_some(()));
+        };
+        more_writes();
+        lab.act("wipe", leader);
+        more_writes();
+        done.store(true, Ordering::Relaxed);
+        writer.join().expect("no panic")
+    });
+
+    // On the socket that it opened before the failover.
+    let last = newest(&entry);
+    consumer.read_to(last);
+    let held = consumer.holds(&account.did).0;
+    assert!(acknowledged.iter().all(|number| held.contains_key(&format!("{}/k{number}", super::NOTES))));
+    assert_eq!(held.len() as u64 - 1, last - seq_before, "each event is one new record");
+    let is_reset = |found: &Output| matches!(found, Output::Desynchronized { .. } | Output::Outdated);
+    assert!(!consumer.found[events_before..].iter().any(is_reset));
+
+    lab.act("start", leader);
+    let second = replicated(&lab, entry_id);
+    lab.act("kill", second);
+    let rebuilt = node(&lab, if second == leader { entry_id } else { leader });
+    wait_for("a write", || (account.try_write(&rebuilt, "last", "text").0 == 200).then_some(()));
+    assert!(download(&rebuilt, &blob_path) == blob);
+    assert_eq!(newest(&rebuilt), last + 1);
+
+    // What the rebuilt replica holds by itself.
+    lab.act("kill", leader);
+    let alone = crate::cluster::recover(&lab.data(leader), &[]);
+    assert!(download(&alone, &blob_path) == blob);
+    assert!(operate(&alone, &["status"])["restore"]["done"] == true && newest(&alone) > last + 1_000_000);
+}
+
+#[test]
+fn only_a_restore_of_the_pds_is_announced() {
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    let leader = replicated(&lab, 1);
+    let follower_id = leader % 3 + 1;
+    let follower = node(&lab, follower_id);
+    let account = create(&follower, &[]);
+    account.write(&follower, "kept", "kept");
+    let backup = folder.path().join("backup");
+    assert_eq!(highwater(["backup", lab.url(follower_id), text(&backup), "--json"]).json()["pds_included"], 1);
+    account.write(&follower, "lost", "lost");
+    let seq = newest(&follower);
+
+    lab.act("stop", leader);
+    highwater(["mark-restored", "--data", text(&lab.data(leader))]).ok();
+    lab.act("start", leader);
+    replicated(&lab, follower_id);
+    assert_eq!(newest(&follower), seq);
+
+    lab.act("stop", follower_id);
+    let data = lab.data(follower_id);
+    std::fs::rename(data.join("pds"), folder.path().join("aside")).expect("moved");
+    highwater(["pds", "restore", text(&backup.join("pds")), "--data", text(&data)]).ok();
+    lab.act("start", follower_id);
+    let other = node(&lab, leader);
+    let restore = || highwater(["pds", "status", "--json", "--url", &base(&other)]);
+    wait_for("the restore", || Some(restore()).filter(|ran| ran.status == 0 && ran.json()["restore"]["done"] == true));
+    replicated(&lab, follower_id);
+    lab.act("kill", follower_id);
+    wait_for("a write", || (account.try_write(&other, "after", "text").0 == 200).then_some(()));
+    assert_eq!((account.note(&other, "kept").as_deref(), account.note(&other, "lost")), (Some("kept"), None));
+    assert!(newest(&other) > seq + 1_000_000);
+}

@@ -1,0 +1,160 @@
+//! Drives a node that runs nothing but a PDS, on its callers' threads.
+
+use super::stopped::recovery;
+use crate::api::Unavailable;
+use crate::api::config::Config;
+use crate::open::{renew_pds_run, shard_options};
+use crate::shard::{Answer, Input, ShardCore};
+use crate::threadless::Solo;
+use highwater_base::{Millis, Random};
+use highwater_disk::Disk;
+use highwater_wal::{Log, Metrics, Recovered};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const TICK_MS: u64 = 100;
+/// Ticks that one call of [`Embedded::maintain`] makes up for: enough to end the pause after a failed checkpoint.
+const TICKS_MAX: u64 = 11;
+
+pub(super) struct Embedded(Mutex<Option<Running>>);
+
+struct Running {
+    solo: Solo<u64>,
+    answers: BTreeMap<u64, Answer>,
+    next_token: u64,
+    /// The caller's monotonic time at the last tick.
+    ticked_ms: Option<u64>,
+    /// Whether a thread runs a checkpoint outside the lock.
+    is_checkpointing: bool,
+}
+
+impl Running {
+    /// Gives the core an input, and does the disk work that follows, except for checkpoints.
+    fn feed(&mut self, input: Input<u64>) {
+        self.solo.turn([input]);
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        self.solo.sync();
+        while let Some(done) = self.solo.run_job(&mut |_, _| Err(io::ErrorKind::NotConnected.into())) {
+            self.solo.turn([done]);
+            self.solo.sync();
+        }
+        self.answers.extend(self.solo.answers());
+    }
+}
+
+impl Embedded {
+    /// `config.data` is the PDS directory.
+    pub fn open(
+        config: &Config,
+        disk: &Arc<dyn Disk>,
+        (log, recovered): (Log, Recovered),
+        random: &mut dyn Random,
+    ) -> Self {
+        let recovery = recovery(disk, &config.data, &recovered, config.store.clone());
+        let (core, _) = ShardCore::recover(shard_options(config), &recovery, &log.reader(), random);
+        renew_pds_run(&core, &recovery.opener(&log.reader()).stores, random);
+        let solo = Solo::start(core, log, (Arc::clone(disk), config.data.clone()), Millis(0), Vec::new());
+        let mut running =
+            Running { solo, answers: BTreeMap::new(), next_token: 0, ticked_ms: None, is_checkpointing: false };
+        running.settle();
+        Self(Mutex::new(Some(running)))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Running>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn inspect<R>(&self, look: impl FnOnce(&ShardCore<u64>) -> R) -> Option<R> {
+        self.lock().as_ref().map(|running| look(running.solo.core()))
+    }
+
+    pub fn metrics(&self) -> Metrics {
+        self.lock().as_ref().map(|running| running.solo.log().metrics()).unwrap_or_default()
+    }
+
+    pub fn post(&self, input: Input<u64>) {
+        if let Some(running) = self.lock().as_mut() {
+            running.feed(input);
+        }
+    }
+
+    /// Makes a request, and runs checkpoints if its response waits for one.
+    pub fn call(&self, input: impl FnOnce(u64) -> Input<u64>) -> Result<Answer, Unavailable> {
+        let token = {
+            let mut guard = self.lock();
+            let running = guard.as_mut().ok_or(Unavailable::GroupRestarting)?;
+            running.next_token += 1;
+            // So that a write which would not fit is rejected before it is proposed.
+            running.solo.make_spare();
+            running.feed(input(running.next_token));
+            running.next_token
+        };
+        let mut idle_ticks = 0;
+        loop {
+            let mut guard = self.lock();
+            let running = guard.as_mut().ok_or(Unavailable::OutcomeUnknown { leadership_lost: false })?;
+            if let Some(answer) = running.answers.remove(&token) {
+                return Ok(answer);
+            }
+            let must_wait = running.is_checkpointing;
+            drop(guard);
+            if must_wait {
+                std::thread::sleep(Duration::from_millis(1));
+            } else if !self.checkpoint() {
+                if idle_ticks == TICKS_MAX {
+                    return Err(Unavailable::OutcomeUnknown { leadership_lost: false });
+                }
+                idle_ticks += 1;
+                self.tick(1);
+            }
+        }
+    }
+
+    fn tick(&self, ticks: u64) {
+        if let Some(running) = self.lock().as_mut() {
+            running.solo.pass(ticks * TICK_MS);
+            running.settle();
+        }
+    }
+
+    /// Runs the checkpoint that is due, without blocking reads and writes. Returns whether one was.
+    fn checkpoint(&self) -> bool {
+        let mut guard = self.lock();
+        let Some(running) = guard.as_mut() else { return false };
+        let Some((group, checkpoint)) = running.solo.take_checkpoint() else { return false };
+        let log = running.solo.log().reader();
+        running.is_checkpointing = true;
+        drop(guard);
+        let result = checkpoint.run(&log);
+        if let Some(running) = self.lock().as_mut() {
+            running.is_checkpointing = false;
+            running.feed(Input::Checkpointed { group, result });
+        }
+        true
+    }
+
+    /// Lets time pass up to `monotonic`, and runs a checkpoint if one is due.
+    pub fn maintain(&self, monotonic: u64) {
+        let mut guard = self.lock();
+        let Some(running) = guard.as_mut() else { return };
+        let ticks = monotonic.saturating_sub(*running.ticked_ms.get_or_insert(monotonic)) / TICK_MS;
+        if ticks > 0 {
+            running.ticked_ms = Some(monotonic);
+            running.solo.make_spare();
+        }
+        drop(guard);
+        self.tick(ticks.min(TICKS_MAX));
+        self.checkpoint();
+    }
+
+    /// Releases the directory. With `clean`, the WAL records a clean shutdown.
+    pub fn close(&self, clean: bool) -> Result<(), String> {
+        let running = self.lock().take();
+        running.filter(|_| clean).map_or(Ok(()), |running| running.solo.close())
+    }
+}

@@ -1,0 +1,291 @@
+//! The writer's handle to the PDS partition. Methods that are not `async` block.
+
+use super::embedded::Embedded;
+use crate::api::config::Config;
+use crate::api::pds::{PdsRequest, Session};
+use crate::api::{ScrubPass, StorageFault, Unavailable};
+use crate::handle::Handle;
+use crate::handle::forward::{Chunk, Request, block_on};
+use crate::network::CallError;
+use crate::scrub::{Faults, ScrubSource, scrub_group};
+use crate::shard::pds::{Membership, Phase, Replica};
+use crate::shard::{Answer, Export, Input};
+use crate::threads::{PeerHandler, Reply, ShardMessage};
+use bytes::Bytes;
+use highwater_base::{GroupId, Millis, Random};
+use highwater_cluster::version::V6;
+use highwater_cluster::{Change, Lineage, PartitionId};
+use highwater_disk::Disk;
+use highwater_store::{IndexSlice, Pin, ScrubCursor, ScrubSlice, StoreReader};
+use highwater_wal::{Log, Metrics, Recovered};
+use std::sync::{Arc, PoisonError, mpsc};
+use tokio::sync::oneshot;
+
+/// A handle to the PDS partition of a node.
+#[derive(Clone)]
+pub struct Link(Driver);
+
+#[derive(Clone)]
+enum Driver {
+    Node(Handle),
+    Embedded(Arc<Embedded>),
+}
+
+/// Why a forwarded request has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PeerError {
+    /// The other node certainly did not act on it.
+    NotTaken,
+    /// It may have.
+    Lost,
+}
+
+/// Evaluates an expression with the core of either driver, whose reply handles differ.
+macro_rules! with_core {
+    ($link:expr, |$core:ident| $body:expr) => {
+        match &$link.0 {
+            Driver::Node(handle) => handle.shard.inspect(|$core| $body),
+            Driver::Embedded(embedded) => embedded.inspect(|$core| $body),
+        }
+    };
+}
+
+fn pds() -> u32 {
+    PartitionId::Pds.number(0)
+}
+
+fn wrong_answer() -> Unavailable {
+    Unavailable::Internal("the shard sent the response to another kind of request".to_owned())
+}
+
+impl Handle {
+    /// This node's PDS partition.
+    #[must_use]
+    pub fn pds(&self) -> Link {
+        Link(Driver::Node(self.clone()))
+    }
+
+    fn call_blocking(&self, input: impl FnOnce(Reply) -> Input<Reply>) -> Result<Answer, Unavailable> {
+        self.check_running()?;
+        let (sender, receiver) = mpsc::channel();
+        let reply = Reply::Callback(Box::new(move |answer| drop(sender.send(answer))));
+        self.shard.post(ShardMessage::Input(input(reply)));
+        receiver.recv().map_err(|_| Unavailable::OutcomeUnknown { leadership_lost: false })
+    }
+}
+
+impl Link {
+    /// Starts a node that runs only the PDS in the directory `config.data`, on a WAL of its own and without threads.
+    pub fn embed(config: &Config, disk: &Arc<dyn Disk>, log: (Log, Recovered), random: &mut dyn Random) -> Self {
+        Self(Driver::Embedded(Arc::new(Embedded::open(config, disk, log, random))))
+    }
+
+    /// The time that a majority of the cluster's clocks supports; `None` on a single node.
+    #[must_use]
+    pub fn cluster_time(&self) -> Option<Millis> {
+        self.handle().filter(|handle| handle.is_member()).map(Handle::wall)
+    }
+
+    fn handle(&self) -> Option<&Handle> {
+        if let Driver::Node(handle) = &self.0 { Some(handle) } else { None }
+    }
+
+    /// Calls `look` with this node's replica, if it is open. The node waits meanwhile.
+    pub fn inspect<R>(&self, look: impl FnOnce(Replica<'_>) -> R) -> Option<R> {
+        with_core!(self, |core| core.pds_replica().map(look)).flatten()
+    }
+
+    /// What this node's replica is doing.
+    #[must_use]
+    pub fn phase(&self) -> Phase {
+        with_core!(self, |core| core.pds_phase()).unwrap_or_else(|| Phase::Failed("the node has stopped".to_owned()))
+    }
+
+    /// This node's place in its cluster; `None` on a single node.
+    #[must_use]
+    pub fn membership(&self) -> Option<Membership> {
+        with_core!(self, |core| core.pds_membership()).flatten()
+    }
+
+    /// A reader of the replica's store.
+    #[must_use]
+    pub fn reader(&self) -> Option<StoreReader> {
+        with_core!(self, |core| core.pds_reader()).flatten()
+    }
+
+    /// Statistics of the node's WAL.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        match &self.0 {
+            Driver::Node(handle) => handle.shared.writer.metrics(),
+            Driver::Embedded(embedded) => embedded.metrics(),
+        }
+    }
+
+    /// Scrubs the replica now, and returns the bytes read and the corruption found. `None` once `pace` returns false.
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64) -> bool) -> Option<(u64, Vec<StorageFault>)> {
+        let found = Faults::new(0);
+        let bytes = scrub_group(GroupId(pds()), &self.reader()?, self, pace, &found)?;
+        Some((bytes, found.status().faults))
+    }
+
+    /// The last complete pass of the node's own scrub over the replica, and the corruption that the node knows of.
+    #[must_use]
+    pub fn scrubbed(&self) -> (Option<ScrubPass>, Vec<StorageFault>) {
+        self.handle().map(|handle| handle.shared.storage.of_group(pds())).unwrap_or_default()
+    }
+
+    /// Makes a request.
+    /// # Errors
+    /// [`Unavailable`]. Only after `OutcomeUnknown` may something have been proposed.
+    pub fn call(&self, request: PdsRequest) -> Result<Session, Unavailable> {
+        let answer = match &self.0 {
+            Driver::Node(handle) => handle.call_blocking(|token| Input::Pds { token, request })?,
+            Driver::Embedded(embedded) => embedded.call(|token| Input::Pds { token, request })?,
+        };
+        if let Answer::Pds(result) = answer { result } else { Err(wrong_answer()) }
+    }
+
+    /// Whether a session is still the only one, as of some moment after this call.
+    pub async fn confirm(&self, session: Session) -> bool {
+        let Some(handle) = self.handle().filter(|handle| handle.is_member()) else { return true };
+        let (sender, receiver) = oneshot::channel();
+        let token = Reply::Callback(Box::new(move |answer| drop(sender.send(answer))));
+        handle.send(Input::Pds { token, request: PdsRequest::Confirm(session) }).is_ok()
+            && matches!(receiver.await, Ok(Answer::Pds(Ok(confirmed))) if confirmed == session)
+    }
+
+    /// Makes a checkpoint of everything that this node's replica has applied, and keeps its files.
+    /// # Errors
+    /// The replica is not open, or the checkpoint failed.
+    pub fn pin(&self) -> Result<Pin, Unavailable> {
+        let group = GroupId(pds());
+        let answer = match &self.0 {
+            Driver::Node(handle) => handle.call_blocking(|token| Input::Export { token, group })?,
+            Driver::Embedded(embedded) => embedded.call(|token| Input::Export { token, group })?,
+        };
+        if let Answer::Pin(result) = answer { result } else { Err(wrong_answer()) }
+    }
+
+    /// A checkpoint that holds every acknowledged write, from the leader.
+    /// # Errors
+    /// Why there is none.
+    pub fn export(&self) -> Result<Box<dyn Export>, String> {
+        let Some((handle, network)) = self.handle().and_then(|handle| Some((handle.clone(), handle.forwarding()?)))
+        else {
+            return self.pin().map(|pin| Box::new(pin) as _).map_err(|why| why.to_string());
+        };
+        let leader = self.leader().ok_or("the PDS has no leader")?;
+        block_on(network, leader, async move { Ok(handle.export(pds()).await) }).map_err(|error| error.to_string())
+    }
+
+    /// Starts making the contents of the PDS directory the only replica of a new group. [`Self::phase`] shows the result.
+    pub fn adopt(&self, lineage: Lineage) {
+        match &self.0 {
+            Driver::Node(handle) => {
+                handle.shard.post(ShardMessage::Input(Input::AdoptPds(lineage)));
+                // Returns after the shard has taken the input.
+                let (sender, receiver) = mpsc::channel();
+                handle.shard.post(ShardMessage::Query(Box::new(move |_| sender.send(()).unwrap_or_default())));
+                receiver.recv().unwrap_or_default();
+            }
+            Driver::Embedded(embedded) => embedded.post(Input::AdoptPds(lineage)),
+        }
+    }
+
+    /// Makes the cluster replicate the PDS of `lineage` instead of that of `replaces`.
+    /// # Errors
+    /// Not every node supports that yet, the cluster has another lineage, or it has no majority.
+    pub fn set_lineage(&self, lineage: Lineage, replaces: Lineage) -> Result<(), String> {
+        let handle = self.handle().ok_or("this is not a cluster")?.clone();
+        let network = Arc::clone(handle.forwarding().ok_or("this is not a cluster")?);
+        let node = handle.identity().node_id;
+        let change = async move { Ok(handle.change_topology(Change::SetPds { lineage, replaces }).await) };
+        block_on(&network, node, change).map_err(|error| error.to_string())?.map(drop).map_err(|why| why.to_string())
+    }
+
+    /// Whether this is a cluster in which every node can hold a replica.
+    #[must_use]
+    pub fn may_replicate(&self) -> bool {
+        self.handle().is_some_and(|handle| handle.is_member() && handle.routes().topology.supports(V6))
+    }
+
+    /// Whether the cluster replicates the PDS, as far as this node knows.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.handle().is_some_and(|handle| handle.routes().topology.replicates_pds())
+    }
+
+    /// Says whether this node can serve the PDS. If not, its replica lets another lead.
+    pub fn set_hosting(&self, hosts: bool) {
+        if let Some(handle) = self.handle() {
+            handle.shard.post(ShardMessage::Input(Input::HostsPds(hosts)));
+        }
+    }
+
+    /// This node's ID.
+    #[must_use]
+    pub fn node(&self) -> u64 {
+        self.handle().map_or(1, |handle| handle.identity().node_id)
+    }
+
+    /// The node that leads the PDS, as far as this one knows.
+    #[must_use]
+    pub fn leader(&self) -> Option<u64> {
+        self.handle()?.shared.routes.borrow().leaders.get(&pds()).copied()
+    }
+
+    /// Sends a request to the [`PeerHandler`] of another node.
+    /// # Errors
+    /// [`PeerError`].
+    pub async fn call_peer(&self, node: u64, request: Bytes) -> Result<Bytes, PeerError> {
+        let network = self.handle().and_then(Handle::forwarding).ok_or(PeerError::NotTaken)?;
+        match network.call(node, &Request::Pds(Chunk(request))).await {
+            Ok(Ok(Chunk(response))) => Ok(response),
+            Ok(Err(_)) | Err(CallError::NotSent) => Err(PeerError::NotTaken),
+            Err(CallError::Lost) => Err(PeerError::Lost),
+        }
+    }
+
+    /// Sets what serves the requests of other nodes.
+    pub fn serve_peers(&self, handler: Option<PeerHandler>) {
+        if let Some(handle) = self.handle() {
+            *handle.shared.pds_peer.lock().unwrap_or_else(PoisonError::into_inner) = handler;
+        }
+    }
+
+    /// Whether the node has no threads, so that its owner must call [`Self::maintain`] and [`Self::close`].
+    #[must_use]
+    pub fn is_embedded(&self) -> bool {
+        self.handle().is_none()
+    }
+
+    /// Runs an embedded node's timers and checkpoints.
+    pub fn maintain(&self, monotonic: u64) {
+        if let Driver::Embedded(embedded) = &self.0 {
+            embedded.maintain(monotonic);
+        }
+    }
+
+    /// Stops an embedded node. With `clean`, its WAL records a clean shutdown.
+    /// # Errors
+    /// The WAL had failed.
+    pub fn close(&self, clean: bool) -> Result<(), String> {
+        if let Driver::Embedded(embedded) = &self.0 { embedded.close(clean) } else { Ok(()) }
+    }
+}
+
+impl ScrubSource for Link {
+    fn index(&self, id: GroupId) -> Option<Option<IndexSlice>> {
+        with_core!(self, |core| core.scrub_index(id))
+    }
+
+    fn slice(&self, id: GroupId, from: ScrubCursor) -> Option<Option<ScrubSlice>> {
+        with_core!(self, |core| core.scrub_slice(id, from))
+    }
+
+    fn streams(&self, _: GroupId, objects: Vec<Option<u64>>) -> Option<Vec<Option<(String, bool)>>> {
+        Some(vec![None; objects.len()])
+    }
+}

@@ -1,0 +1,14 @@
+//! What the PDS's writer needs of a node: its partition, on a running node or by itself.
+
+mod embedded;
+mod link;
+mod stopped;
+
+pub use crate::api::pds::{Command, Identity, PdsRequest, Session, Space};
+pub use crate::data_dir::pds_run::{NAME_BESIDE, NAME_INSIDE, NAME_REPLACE};
+pub use crate::services::pds::machine::{EVENTS, Group, PdsState, row_object};
+pub use crate::shard::pds::{Membership, Phase, Replica};
+pub use crate::threads::PeerHandler;
+pub use highwater_cluster::Lineage;
+pub use link::{Link, PeerError};
+pub use stopped::{Stopped, is_continued_by, store_directory};

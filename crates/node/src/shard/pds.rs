@@ -1,0 +1,192 @@
+//! The shard's part in the PDS: which replica may take part in the cluster, and what the writer sees of it.
+
+use super::{Output, ShardCore, Slot, Token};
+use crate::api::pds::Session;
+use crate::api::{GroupState, Unavailable};
+use crate::runtime::job::{Keep, Task};
+use crate::services::pds::Pds;
+use crate::services::pds::machine::PdsState;
+use highwater_cluster::{Lineage, NodeReport, PartitionId, Placement};
+use highwater_store::{Store, StoreReader};
+
+const REPLACED: &str = "the cluster's PDS was restored, so this replica is rebuilt from the new one";
+
+/// What the shard knows of the PDS on this node.
+#[derive(Default)]
+pub(super) struct PdsSeat {
+    /// Whether the node can serve the PDS when it leads.
+    pub hosts: bool,
+    /// The directory waits to replace the cluster's PDS, and must not be rebuilt from it.
+    pub replaces: bool,
+    /// Why the last adoption failed.
+    pub adoption_error: Option<String>,
+}
+
+/// What this node's replica of the PDS is doing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// There is none, or the PDS directory holds a store that is not this node's.
+    Absent,
+    /// Its files are being adopted, replaced or removed.
+    Changing,
+    /// It must not vote again.
+    Retired,
+    /// It failed, for this reason.
+    Failed(String),
+    /// It runs and does not lead.
+    Following,
+    /// It leads.
+    Leading,
+}
+
+/// A node's place in its cluster, as far as the PDS depends on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Membership {
+    /// Whether the node has heard from the control group recently. Otherwise the other fields may be outdated.
+    pub is_current: bool,
+    /// The lineage that the cluster replicates.
+    pub lineage: Lineage,
+    /// The node that holds the only replica until there is one.
+    pub home: u64,
+}
+
+/// An open replica of the PDS.
+#[non_exhaustive]
+pub struct Replica<'a> {
+    /// Its state.
+    pub machine: &'a PdsState,
+    /// Its store.
+    pub store: &'a Store,
+    /// The session that may propose.
+    pub session: Option<Session>,
+    /// The last applied entry.
+    pub applied: u64,
+    /// Checkpoints since it was opened.
+    pub checkpoints: u64,
+    /// Why the last checkpoint failed, if it did.
+    pub checkpoint_error: Option<&'a str>,
+}
+
+impl<T> ShardCore<T> {
+    pub(crate) fn hold_pds_for_replacement(&mut self) {
+        self.pds.replaces = true;
+    }
+}
+
+impl<T: Token> ShardCore<T> {
+    pub(crate) fn pds_number(&self) -> u32 {
+        self.number_of(PartitionId::Pds)
+    }
+
+    fn pds_service(&self) -> Option<&Pds<T>> {
+        if let Some(Slot::Pds(pds)) = self.slots.get(&self.pds_number()) { Some(pds) } else { None }
+    }
+
+    pub(crate) fn pds_replica(&self) -> Option<Replica<'_>> {
+        let pds = self.pds_service()?;
+        Some(Replica {
+            machine: &pds.state,
+            store: &pds.partition.store,
+            session: pds.session().filter(|_| self.failed.is_none()),
+            applied: pds.partition.replication.status().applied,
+            checkpoints: pds.checkpoints,
+            checkpoint_error: pds.partition.checkpoint.failure.as_deref(),
+        })
+    }
+
+    pub(crate) fn pds_reader(&self) -> Option<StoreReader> {
+        Some(self.pds_service()?.partition.store.reader(self.opener.log.clone()))
+    }
+
+    pub(crate) fn pds_phase(&self) -> Phase {
+        if let Some(reason) = self.failed.as_ref().or(self.pds.adoption_error.as_ref()) {
+            return Phase::Failed(reason.clone());
+        }
+        let state = match self.slots.get(&self.pds_number()) {
+            Some(Slot::Pds(pds)) if pds.leading_term().is_some() => return Phase::Leading,
+            Some(Slot::Pds(pds)) if pds.partition.is_running() => return Phase::Following,
+            _ if self.rebuilds.is_busy_with(self.pds_number()) => return Phase::Changing,
+            Some(Slot::Pds(pds)) => &pds.partition.state,
+            Some(Slot::Down(state)) => state,
+            _ => return Phase::Absent,
+        };
+        match state {
+            GroupState::Damaged(reason) if reason == REPLACED || reason == super::rebuild::ROLLED_BACK => {
+                Phase::Retired
+            }
+            GroupState::Damaged(reason) | GroupState::Stopped(reason) => Phase::Failed(reason.clone()),
+            _ => Phase::Absent,
+        }
+    }
+
+    /// Whether this node has a replica and will serve it.
+    pub(crate) fn is_hosting_pds(&self) -> bool {
+        self.pds.hosts && self.pds_service().is_some()
+    }
+
+    /// `None` on a single node.
+    pub(crate) fn pds_membership(&self) -> Option<Membership> {
+        let topology = &self.routes().topology;
+        let is_current = self.cluster.has_current_control();
+        self.is_member().then_some(Membership { is_current, lineage: topology.pds, home: topology.pds_node })
+    }
+
+    /// The lineage that the cluster replicates, if this node's replica is of it. No other replica reaches a peer.
+    pub(super) fn shared_pds(&self) -> Option<Lineage> {
+        let topology = &self.routes().topology;
+        let own = self.pds_service()?.state.group.lineage;
+        (topology.replicates_pds() && own == topology.pds).then_some(own)
+    }
+
+    /// Turns this node's report into the one that its peers get.
+    pub(super) fn report_for_peers(&self, report: &NodeReport) -> NodeReport {
+        let mut report = report.clone();
+        if let Some(replica) = report.replicas.remove(&self.pds_number())
+            && let Some(lineage) = self.shared_pds()
+        {
+            report.replicas.insert(lineage.wire_number(), replica);
+        }
+        report
+    }
+
+    /// Keeps a peer's replica of the PDS only if it is of the cluster's lineage.
+    pub(super) fn localize_report(&self, report: &mut NodeReport) {
+        let lineage = self.routes().topology.pds;
+        for (number, replica) in report.replicas.split_off(&self.pds_number()) {
+            if let Some(number) = lineage.local_number(number) {
+                report.replicas.insert(number, replica);
+            }
+        }
+    }
+
+    /// The placement that this node's replica works towards when it leads.
+    pub(super) fn pds_goal(&self, mut placement: Placement) -> Placement {
+        if !self.pds_service().is_some_and(|pds| pds.state.group.is_ready) {
+            return Placement::default();
+        }
+        // Every handover ends the writer's session, so no node is preferred. One that cannot serve passes it on in a circle.
+        let own = placement.voters.iter().position(|node| *node == self.cluster.node);
+        placement.voters.rotate_left(own.unwrap_or(0));
+        placement
+    }
+
+    /// Gives up a replica whose lineage the cluster has replaced. The topology must be current.
+    pub(super) fn retire_replaced_pds(&mut self, out: &mut Vec<Output<T>>) {
+        let number = self.pds_number();
+        let is_replaced = self.routes().topology.replicates_pds() && self.shared_pds().is_none();
+        if is_replaced && self.running(number).is_some() && !self.rebuilds.is_busy_with(number) {
+            tracing::warn!(event = "pds_replica_replaced", "{REPLACED}");
+            self.close_for(number, Task::Retire { keep: Keep::Nothing }, GroupState::Damaged(REPLACED.to_owned()), out);
+        }
+    }
+
+    pub(super) fn adopt_pds(&mut self, lineage: Lineage, out: &mut Vec<Output<T>>) {
+        let number = self.pds_number();
+        self.abandon(number, &Unavailable::GroupRestarting, out);
+        self.pds.adoption_error = None;
+        let task = self.adoption(lineage);
+        self.close_for(number, task, GroupState::Starting, out);
+    }
+}

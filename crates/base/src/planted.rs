@@ -97,6 +97,10 @@ pub enum Bug {
     WatermarkOffByOne,
     /// An inbox worker acks a duplicate without waiting for replication.
     AckUnsyncedDuplicate,
+    /// The PDS leader accepts a commit from a session of an earlier term.
+    AcceptStaleSession,
+    /// The PDS sends an event to subscribers before the group has committed it.
+    PublishUncommitted,
 }
 
 #[cfg(feature = "planted")]
@@ -118,10 +122,19 @@ mod switch {
     pub fn active(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
     }
+
+    /// Wraps the body of a new thread, so that it has this thread's fault.
+    pub fn inherit(body: impl FnOnce() + Send) -> impl FnOnce() + Send {
+        let bug = PLANTED.get();
+        move || {
+            plant(bug);
+            body();
+        }
+    }
 }
 
 #[cfg(feature = "planted")]
-pub use switch::{active, plant};
+pub use switch::{active, inherit, plant};
 
 /// Whether this fault is planted here: never, in this build.
 #[cfg(not(feature = "planted"))]
@@ -129,4 +142,10 @@ pub use switch::{active, plant};
 #[inline(always)]
 pub fn active(_bug: Bug) -> bool {
     false
+}
+
+/// Returns the body of a new thread unchanged, because this build has no fault to pass on.
+#[cfg(not(feature = "planted"))]
+pub fn inherit(body: impl FnOnce() + Send) -> impl FnOnce() + Send {
+    body
 }

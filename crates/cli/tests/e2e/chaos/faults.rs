@@ -44,14 +44,15 @@ impl<'a> Injector<'a> {
         Self { lab, disks: Default::default() }
     }
 
-    /// In turn the spool's primary, the database's leader and any node.
+    /// In turn the spool's primary, the leaders of the database and the PDS, and any node.
     pub fn victim(&self, round: usize) -> u64 {
         let primary = || {
             self.lab.status()["spools"].as_array()?.iter().find(|spool| spool["name"] == "chaos")?["primary"].as_u64()
         };
-        match round % 5 {
+        match round % 7 {
             0 | 2 => wait_for("a primary", primary),
-            1 | 3 => self.lab.leader("chaos/db"),
+            1 | 6 => self.lab.leader("chaos/db"),
+            3 | 5 => crate::pds::cluster::replicated(self.lab, 1),
             _ => below(3) as u64 + 1,
         }
     }
@@ -140,7 +141,11 @@ fn wait_for_handover(clients: &Clients, impaired: &[u64]) {
     let (began, observer) = (Instant::now(), (1..=3).find(|node| !impaired.contains(node)).expect("a third node"));
     wait_for("the handover", || {
         let status = clients.send(observer as usize - 1, "GET", "/v1/admin/cluster", &[], "").json();
-        let groups = status["groups"].as_array()?.iter().chain([&status["control"]]).map(|group| &group["leader"]);
+        let groups = status["groups"]
+            .as_array()?
+            .iter()
+            .chain([&status["control"], &status["pds"]])
+            .map(|group| &group["leader"]);
         let spools = status["spools"].as_array()?.iter().filter(|spool| spool["epoch"] != 0);
         let mut leaders = groups.chain(spools.map(|spool| &spool["primary"]));
         let moved = leaders.all(|leader| leader.as_u64().is_some_and(|node| !impaired.contains(&node)));

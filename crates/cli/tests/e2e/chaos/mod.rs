@@ -4,6 +4,7 @@ mod clients;
 mod databases;
 mod disk;
 mod faults;
+mod pds;
 mod queues;
 mod sqs;
 mod streams;
@@ -12,30 +13,34 @@ mod upgrade;
 use crate::fixture::folder;
 use crate::lab::Lab;
 use crate::shim::Injected;
-use clients::{Clients, Outcome};
+use clients::{Clients, Outcome, Response};
 use faults::{FAULTS, Injector};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-/// Runs all workloads during `disturb`, and checks their histories. `with_sqs` needs this release on every node.
-fn check_during(
-    folder: &Path,
-    lab: &Lab,
-    with_sqs: bool,
-    disturb: impl FnOnce(&Clients),
-) -> (streams::History, queues::History) {
+/// The workloads that run besides streams, a queue and a database. Both need this release on every node.
+#[derive(Default)]
+struct Extras {
+    sqs: bool,
+    pds: bool,
+}
+
+/// Runs the workloads during `disturb`, and checks their histories. Returns the writes that were not acknowledged.
+fn check_during(folder: &Path, lab: &Lab, extras: Extras, disturb: impl FnOnce(&Clients)) -> Vec<Response> {
     let clients = &Clients::new(&lab.urls);
     streams::create(clients);
     queues::create(clients);
     let owner = databases::create(clients, folder);
     lab.healthy();
-    if with_sqs {
+    let accounts = extras.pds.then(|| pds::create(clients));
+    if extras.sqs {
         sqs::create(clients);
     }
-    let (streams, queues, databases, sqs) = scope(|scope| {
-        let sqs = with_sqs.then(|| scope.spawn(|| sqs::run(clients)));
+    let (streams, queues, databases, sqs, pds) = scope(|scope| {
+        let pds = accounts.as_ref().map(|accounts| scope.spawn(|| pds::run(clients, accounts)));
+        let sqs = extras.sqs.then(|| scope.spawn(|| sqs::run(clients)));
         let streams = scope.spawn(|| streams::run(clients));
         let queues = scope.spawn(|| queues::run(clients));
         let databases = scope.spawn(|| databases::run(clients, folder, owner));
@@ -43,7 +48,9 @@ fn check_during(
         clients.stop();
         disturbed.unwrap_or_else(|panic| resume_unwind(panic));
         let sqs = sqs.map(|sqs| sqs.join().expect("sqs"));
-        (streams.join().expect("streams"), queues.join().expect("queues"), databases.join().expect("databases"), sqs)
+        let pds = pds.map(|pds| pds.join().expect("pds"));
+        let databases = databases.join().expect("databases");
+        (streams.join().expect("streams"), queues.join().expect("queues"), databases, sqs, pds)
     });
     println!("{}\n{}\n{}", streams.summary(), queues.summary(), databases::summary(&databases));
     let mut violations = [streams.check(), queues.check(), databases::check(&databases)].concat();
@@ -51,13 +58,19 @@ fn check_during(
         println!("{}", sqs.summary());
         violations.extend(sqs.check());
     }
+    if let Some(pds) = &pds {
+        println!("{}", pds.summary());
+        violations.extend(pds.check());
+    }
     println!("{} violations", violations.len());
     assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
     for node in 1..=3 {
         let log = std::fs::read_to_string(lab.data(node).with_extension("log")).expect("the node's log");
         assert!(!log.contains("panicked"), "node {node} panicked");
     }
-    (streams, queues)
+    let pds_writes = pds.iter().flat_map(|pds| &pds.writes).map(|write| &write.response);
+    let writes = streams.appends.iter().map(|append| &append.response).chain(queues.writes()).chain(pds_writes);
+    writes.filter(|write| write.outcome() != Outcome::Acknowledged).cloned().collect()
 }
 
 /// Injects each fault once, and then random ones until `HIGHWATER_CHAOS_MINUTES` have passed. During two faults of
@@ -68,7 +81,7 @@ fn histories_hold_under_faults() {
     let folder = folder();
     let lab = Lab::with_shim(folder.path());
     let (mut injector, began) = (Injector::new(&lab), Instant::now());
-    check_during(folder.path(), &lab, true, |clients| {
+    check_during(folder.path(), &lab, Extras { sqs: true, pds: true }, |clients| {
         let skewed = clients::below(3) as u64 + 1;
         // The full disk, which is last, costs the most and comes a third as often as the others.
         let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len() * 3 - 2) / 3]);
@@ -100,7 +113,7 @@ fn a_rolling_restart_fails_no_write() {
     }
     let folder = folder();
     let lab = Lab::start(folder.path());
-    let (streams, queues) = check_during(folder.path(), &lab, false, |clients| {
+    let failed = check_during(folder.path(), &lab, Extras { sqs: false, pds: true }, |clients| {
         for node in 1..=3 {
             sleep(Duration::from_secs(1));
             clients.avoid(Some(node));
@@ -110,7 +123,5 @@ fn a_rolling_restart_fails_no_write() {
             clients.avoid(None);
         }
     });
-    let writes = streams.appends.iter().map(|append| &append.response).chain(queues.writes());
-    let failed = Vec::from_iter(writes.filter(|write| write.outcome() != Outcome::Acknowledged));
     assert!(failed.is_empty(), "{failed:#?}");
 }

@@ -1,9 +1,9 @@
 //! A rolling upgrade from the previous release. `cargo xtask upgrade` runs it.
 
-use super::check_during;
-use super::clients::Outcome;
+use super::{Extras, check_during};
 use crate::fixture::{folder, wait_for};
 use crate::lab::Lab;
+use crate::pds::{self, cluster};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
@@ -26,15 +26,21 @@ pub fn check(old: &Path) {
     let installed = folder.path().join("highwater");
     install(old, &installed);
     let lab = Lab::of(&installed, folder.path(), &[], &[]);
+    let home = cluster::node(&lab, 1);
+    let account = pds::create(&home, &[]);
+    let blob = cluster::publish_blob(&home, &account, b"from the previous release");
+    let last_event = pds::newest(&home);
 
     // While versions are mixed, a node can go back, and each version can rebuild a replica from the other.
     let steps =
-        [(1, new, "stop"), (1, old, "stop"), (1, new, "stop"), (2, new, "wipe"), (3, old, "wipe"), (3, new, "stop")];
-    let (streams, queues) = check_during(folder.path(), &lab, false, |clients| {
+        [(2, new, "stop"), (2, old, "stop"), (1, new, "stop"), (2, new, "wipe"), (3, old, "wipe"), (3, new, "stop")];
+    let failed = check_during(folder.path(), &lab, Extras::default(), |clients| {
+        let mut previous = None;
         for (step, (node, executable, action)) in steps.into_iter().enumerate() {
             sleep(Duration::from_secs(3));
-            if step > 2 {
-                assert_eq!(protocol(&lab, 1), Some(2), "node 3 still runs the previous release");
+            if step > 0 {
+                let current = protocol(&lab, 2);
+                assert_eq!(*previous.get_or_insert(current), current, "node 3 still runs the previous release");
             }
             println!("{} requests: {action} node {node}, start {}", clients.requests(), executable.display());
             install(executable, &installed);
@@ -47,12 +53,20 @@ pub fn check(old: &Path) {
             lab.healthy();
             clients.avoid(None);
         }
-        wait_for("the new protocol", || (1..=3).all(|node| protocol(&lab, node) > Some(2)).then_some(()));
+        wait_for("the new protocol", || (1..=3).all(|node| Some(protocol(&lab, node)) > previous).then_some(()));
         sleep(Duration::from_secs(3));
     });
-    let writes = streams.appends.iter().map(|append| &append.response).chain(queues.writes());
-    let failed = Vec::from_iter(writes.filter(|write| write.outcome() != Outcome::Acknowledged));
     assert!(failed.is_empty(), "{failed:#?}");
+
+    // The PDS has gained replicas without an event, and no longer needs its first node.
+    cluster::replicated(&lab, 2);
+    lab.act("wipe", 1);
+    let survivor = cluster::node(&lab, 2);
+    assert_eq!(cluster::download(&survivor, &blob), b"from the previous release");
+    assert_eq!(pds::newest(&survivor), last_event);
+    account.write(&survivor, "after", "the session is still valid");
+    lab.act("start", 1);
+    lab.healthy();
 
     // Once every node is upgraded, the previous release is locked out.
     lab.act("stop", 3);

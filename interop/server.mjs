@@ -65,9 +65,9 @@ export class Server {
   }
 
   /** A new three-node lab that is reached through the node with this number. */
-  static async startLab(node) {
+  static async startLab(node, options = []) {
     const server = new Server(0, [], "http")
-    const words = ["lab", "up", "--port", "0", "--dir", server.data]
+    const words = ["lab", "up", "--port", "0", "--dir", server.data, "--", ...options]
     server.process = spawn(HIGHWATER, words, { stdio: ["ignore", "pipe", "inherit"], env: environment() })
     for await (const line of createInterface(server.process.stdout)) {
       if (line.startsWith("lab is ready")) {

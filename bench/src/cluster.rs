@@ -1,4 +1,4 @@
-//! Benchmarks streams and databases on three nodes, compared with one node and with Ursula, another stream server.
+//! Benchmarks streams, databases and the PDS on three nodes, compared with one node and with Ursula, another stream server.
 
 use crate::cell::Row;
 use crate::daemon::{block_on, retry};
@@ -6,6 +6,7 @@ use crate::load::{self, Repeat, Report, Until};
 use crate::nodes::{Nodes, PREFIX, Retry, Setup, Workload};
 use crate::peers::ursula;
 use crate::process::{Usage, peak_mib};
+use crate::repositories::replicated;
 use crate::subject::{Subject, request};
 use crate::{bounds, database};
 use anyhow::{Context as _, Result};
@@ -14,13 +15,16 @@ use std::time::Instant;
 
 const SYNCED: &str = "fdatasync on two of three nodes, or on the single node, before every response";
 
-pub const TABLE: [Workload; 6] = [
+pub const TABLE: [Workload; 9] = [
     ("latency: one writer, 256 B", SYNCED, latency),
     ("throughput: 64 writers, 256 B", SYNCED, throughput),
     ("failover: leader killed", SYNCED, failover),
     ("databases: 128, one 256 B row per commit, synchronous = NORMAL, synced() after each", SYNCED, databases),
     ("catch-up: a follower down during 2 GB of 64 KiB appends", SYNCED, catch_up),
     ("idle: 100,000 streams", SYNCED, idle),
+    ("PDS posts: 64 clients, validated", SYNCED, replicated::throughput),
+    ("PDS leader killed", SYNCED, replicated::failover),
+    ("PDS blob: 50 MiB", SYNCED, replicated::large_blob),
 ];
 
 /// Creates streams `s0` and so on, and returns an append to each.

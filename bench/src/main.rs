@@ -104,7 +104,7 @@ enum What {
     Pds {
         #[command(flatten)]
         options: Options,
-        /// Another highwater binary to write the unvalidated records to
+        /// Another highwater binary to compare validated posts with, instead of unvalidated ones
         #[arg(long)]
         baseline: Option<PathBuf>,
     },

@@ -45,12 +45,19 @@ impl Setup<'_> {
 /// Nodes are indexed from 0, one below their ID.
 pub struct Nodes<'a> {
     setup: Setup<'a>,
+    /// Further flags for `serve`.
+    flags: &'a [&'a str],
     pub all: Vec<Daemon>,
 }
 
 impl<'a> Nodes<'a> {
     pub fn start(setup: Setup<'a>, count: usize) -> Result<Self> {
-        let mut nodes = Self { setup, all: (0..count).map(|_| Daemon::new(setup.directory)).collect::<Result<_>>()? };
+        Self::start_with(setup, count, &[])
+    }
+
+    pub fn start_with(setup: Setup<'a>, count: usize, flags: &'a [&'a str]) -> Result<Self> {
+        let all = (0..count).map(|_| Daemon::new(setup.directory)).collect::<Result<_>>()?;
+        let mut nodes = Self { setup, flags, all };
         nodes.serve(0)?;
         if count > 1 {
             nodes.enroll(setup.command().args(["cluster", "init"]))?;
@@ -74,7 +81,7 @@ impl<'a> Nodes<'a> {
     pub fn serve(&mut self, node: usize) -> Result<()> {
         let (mut command, daemon) = (self.setup.command(), &mut self.all[node]);
         command.args(["serve", "--listen", &daemon.address.to_string(), "--data"]).arg(daemon.path("data"));
-        daemon.start(&mut command)?;
+        daemon.start(command.args(self.flags))?;
         retry(|| block_on(load::get(&self.subject(node), "/readyz"))).map(drop)
     }
 
@@ -106,8 +113,13 @@ impl<'a> Nodes<'a> {
 
     /// Kills a node while the requests go through another. Returns the longest wait for a success, in seconds.
     pub fn gap_after_kill(&mut self, victim: usize, requests: Vec<Vec<u8>>) -> Result<f64> {
+        self.gap_of_clients_after_kill(victim, requests.into_iter().map(Retry).collect())
+    }
+
+    /// The same with any clients that retry.
+    pub fn gap_of_clients_after_kill(&mut self, victim: usize, clients: Vec<impl Client>) -> Result<f64> {
         let survivor = self.all[(victim + 1) % self.all.len()].address;
-        let (clients, lead) = (requests.into_iter().map(Retry).collect(), Duration::from_millis(500));
+        let lead = Duration::from_millis(500);
         let until = Until::Elapsed(lead + self.setup.duration);
         std::thread::scope(|scope| {
             scope.spawn(|| {

@@ -4,6 +4,7 @@
 mod accounts;
 pub mod bots;
 mod followers;
+pub mod replicated;
 mod subject;
 mod writes;
 

@@ -43,13 +43,23 @@ fn create(account: &Account, collection: &str, record: &Value, validate: bool) -
     Repeat(procedure(account, "com.atproto.repo.createRecord", &body))
 }
 
-fn validation(baseline: Option<PathBuf>, directory: &Path, duration: Duration) -> Result<Vec<Row>> {
-    let plain = Host::start_with(&baseline.unwrap_or(program()?), &directory.join("baseline"), free_address()?, &[])?;
-    let validating = Host::start(directory)?;
-    let subjects = [(plain.subject()?, false), (validating.subject()?, true)];
+fn post() -> Value {
     let mention = json!({ "$type": "app.bsky.richtext.facet#mention", "did": "did:web:friend.example.com" });
     let facet = json!({ "index": { "byteStart": 0, "byteEnd": 5 }, "features": [mention] });
-    let post = json!({ "text": "wörd ".repeat(55), "langs": ["en"], "facets": [facet], "createdAt": "2026-01-31T12:00:00.000Z" });
+    json!({ "text": "wörd ".repeat(55), "langs": ["en"], "facets": [facet], "createdAt": "2026-01-31T12:00:00.000Z" })
+}
+
+pub(super) fn validated_post(account: &Account) -> Repeat {
+    create(account, "app.bsky.feed.post", &post(), true)
+}
+
+fn validation(baseline: Option<PathBuf>, directory: &Path, duration: Duration) -> Result<Vec<Row>> {
+    let validates_too = baseline.is_some();
+    let against = if validates_too { "the baseline" } else { "unvalidated" };
+    let plain = Host::start_with(&baseline.unwrap_or(program()?), &directory.join("baseline"), free_address()?, &[])?;
+    let validating = Host::start(directory)?;
+    let subjects = [(plain.subject()?, validates_too), (validating.subject()?, true)];
+    let post = post();
     let mut rows = Vec::new();
     for clients in [1, 64] {
         let sides = subjects.each_ref().map(|(subject, validate)| {
@@ -58,7 +68,7 @@ fn validation(baseline: Option<PathBuf>, directory: &Path, duration: Duration) -
         });
         let [without, with] = compare(sides, duration, |report| report.per_second)?;
         rows.push(Row::figure(format!("{clients} clients, validated posts"), with, "/s"));
-        rows.push(Row::at_least(format!("{clients} clients, against unvalidated"), with / without, 0.9, "≥ 0.9"));
+        rows.push(Row::at_least(format!("{clients} clients, against {against}"), with / without, 0.9, "≥ 0.9"));
     }
     Ok(rows)
 }

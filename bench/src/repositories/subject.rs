@@ -23,6 +23,17 @@ pub struct Account {
 }
 
 impl Account {
+    /// Creates an account on a Highwater server, and logs in.
+    pub fn create(address: SocketAddr) -> Result<Self> {
+        let url = format!("http://{address}");
+        let words = ["pds", "account", "create", "--json", "--url", &url];
+        let made = Command::new(program()?).args(words).output()?;
+        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let made: Value = serde_json::from_slice(&made.stdout)?;
+        let text = |name: &str| made[name].as_str().with_context(|| format!("{name} of an account"));
+        Self::log_in(address, text("did")?, text("password")?)
+    }
+
     /// Logs in.
     pub fn log_in(address: SocketAddr, did: &str, password: &str) -> Result<Self> {
         let body = json!({ "identifier": did, "password": password });
@@ -138,18 +149,8 @@ impl Host {
     /// The server as a benchmark target, with one account per concurrent client.
     pub fn subject(&self) -> Result<Subject> {
         const ACCOUNTS: usize = 8;
-        let accounts = (0..ACCOUNTS).map(|_| self.account()).collect::<Result<_>>()?;
+        let accounts = (0..ACCOUNTS).map(|_| Account::create(self.address)).collect::<Result<_>>()?;
         Ok(Subject { address: self.address, accounts, pid: Some(self.child.id()) })
-    }
-
-    fn account(&self) -> Result<Account> {
-        let url = format!("http://{}", self.address);
-        let words = ["pds", "account", "create", "--json", "--url", &url];
-        let made = Command::new(program()?).args(words).output()?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let made: Value = serde_json::from_slice(&made.stdout)?;
-        let text = |name: &str| made[name].as_str().with_context(|| format!("{name} of an account"));
-        Account::log_in(self.address, text("did")?, text("password")?)
     }
 }
 

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use ureq::config::Config;
@@ -17,6 +18,9 @@ use ureq::{Agent, Error, Timeout};
 
 /// The size of a connection's buffer in each direction. Larger bodies are streamed through it.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// A request up to this size is sent with one write, so that the server is not woken for its headers alone.
+const COALESCED_BYTES_MAX: usize = 8 << 10;
 
 /// How often per timeout the socket's send queue is checked.
 const CHECKS_PER_TIMEOUT: u32 = 4;
@@ -123,6 +127,8 @@ impl Connector for ProgressConnector {
 pub(crate) struct ProgressTransport {
     stream: TcpStream,
     buffers: LazyBuffers,
+    /// Output that is written with the next, or before the next read.
+    held: Vec<u8>,
     /// With failover: the agent and origin for probing this node.
     probed: Option<(Agent, String)>,
     timeout: Duration,
@@ -133,7 +139,7 @@ pub(crate) struct ProgressTransport {
 impl ProgressTransport {
     fn new(stream: TcpStream, timeout: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
         let buffers = LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES);
-        let transport = Self { stream, buffers, probed, timeout, has_deadline: false };
+        let transport = Self { stream, buffers, held: Vec::new(), probed, timeout, has_deadline: false };
         transport.set_socket_timeouts()?;
         Ok(transport)
     }
@@ -155,6 +161,35 @@ impl ProgressTransport {
         if self.has_deadline != DEADLINE.get().is_some() {
             self.has_deadline = !self.has_deadline;
             self.set_socket_timeouts()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the held bytes, and then `amount` bytes of the output buffer.
+    fn write_output(&mut self, amount: usize) -> Result<(), Error> {
+        let held = std::mem::take(&mut self.held);
+        let mut sent = 0;
+        let mut progressed = Instant::now();
+        while sent < held.len() + amount {
+            self.check_deadline()?;
+            let rest = match sent.checked_sub(held.len()) {
+                Some(start) => &self.buffers.output()[start..amount],
+                None => &held[sent..],
+            };
+            // The socket timeout fires only if no byte was written. A partial write returns normally.
+            match self.stream.write(rest) {
+                Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
+                Ok(taken) => {
+                    sent += taken;
+                    progressed = Instant::now();
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if is_timeout(&error) && (self.probed.is_some() || self.has_deadline) => {
+                    self.check_stall(progressed, "sending")?
+                }
+                Err(error) if is_timeout(&error) => return Err(no_progress("sending", self.timeout)),
+                Err(error) => return Err(Error::Io(error)),
+            }
         }
         Ok(())
     }
@@ -196,25 +231,15 @@ impl Transport for ProgressTransport {
     }
 
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
-        let (mut sent, mut progressed) = (0, Instant::now());
-        while sent < amount {
-            self.check_deadline()?;
-            // The socket timeout fires only if no byte was written. A partial write returns normally.
-            match self.stream.write(&self.buffers.output()[sent..amount]) {
-                Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
-                Ok(taken) => (sent, progressed) = (sent + taken, Instant::now()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if is_timeout(&error) && (self.probed.is_some() || self.has_deadline) => {
-                    self.check_stall(progressed, "sending")?
-                }
-                Err(error) if is_timeout(&error) => return Err(no_progress("sending", self.timeout)),
-                Err(error) => return Err(Error::Io(error)),
-            }
+        if self.held.len() + amount > COALESCED_BYTES_MAX {
+            return self.write_output(amount);
         }
+        self.held.extend_from_slice(&self.buffers.output()[..amount]);
         Ok(())
     }
 
     fn await_input(&mut self, _: NextTimeout) -> Result<bool, Error> {
+        self.write_output(0)?;
         let mut progressed = Instant::now();
         let mut unsent = unsent_bytes(&self.stream);
         loop {
@@ -243,16 +268,17 @@ impl Transport for ProgressTransport {
 
     fn is_open(&mut self) -> bool {
         // An idle connection has nothing to read. Data or EOF means that it cannot be reused.
-        let quiet = self.stream.set_nonblocking(true).is_ok()
-            && matches!(self.stream.peek(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        quiet && self.stream.set_nonblocking(false).is_ok()
+        let mut byte = 0_u8;
+        let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+        // SAFETY: the descriptor is open, and the buffer has the one byte that is asked for.
+        let received = unsafe { libc::recv(self.stream.as_raw_fd(), (&raw mut byte).cast(), 1, flags) };
+        received < 0 && io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
     }
 }
 
 /// Bytes written to the socket that the peer has not acknowledged, or 0 if unknown.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn unsent_bytes(stream: &TcpStream) -> u64 {
-    use std::os::fd::AsRawFd;
     let mut bytes: libc::c_int = 0;
     // SAFETY: the descriptor is open for as long as `stream` is borrowed, and TIOCOUTQ stores one int.
     let result = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };

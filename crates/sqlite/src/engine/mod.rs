@@ -282,12 +282,17 @@ impl Engine {
         let _saving = self.shared.lock(Lock::Meta);
         let mut next = self.meta().clone();
         change(&mut next);
-        self.with_meta_file(|file| file.save(&next, false))?;
+        let encoded = next.encode();
+        self.with_meta_file(|file| file.save_encoded(&encoded, false))?;
         if sync {
             self.with_meta_file(MetaFile::sync)?;
         }
-        self.shared.set_text(Text::Meta, &next.encode());
+        self.shared.set_text(Text::Meta, &encoded);
         self.shared.set(Word::Checkpoint, next.checkpoint.lsn);
+        // This process need not decode it.
+        let mut cached = lock(&self.meta);
+        *cached = next;
+        self.meta_version.store(self.shared.version(Text::Meta), Ordering::Relaxed);
         Ok(())
     }
 

@@ -3,10 +3,8 @@
 use crate::ffi::code;
 use crate::host;
 use crate::replicator::{Replication, SyncPoint, SyncedError};
-
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
-use crate::vfs::registry::Use;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -42,13 +40,8 @@ pub fn wait(path: &Path, point: &str, timeout: Duration, interrupted: Interrupte
 
 /// The database need not have a connection.
 fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, Failure>) -> Result<T, Failure> {
-    let registry = host::registry();
-    let database = registry.open_with(path, None)?;
     let closed = || Failure::new(code::ERROR, "closed: replication is not running for this database");
-    let result =
-        registry.replication(database.path()).ok_or_else(closed).and_then(|replication| body(&database, &replication));
-    registry.close(&database, Use::Application);
-    result
+    host::registry().with_replication(path, |database, replication| body(database, replication.ok_or_else(closed)?))
 }
 
 /// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream.

@@ -92,8 +92,12 @@ impl MetaFile {
     /// # Errors
     /// Any I/O error.
     pub fn save(&mut self, meta: &Meta, sync: bool) -> io::Result<()> {
+        self.save_encoded(&meta.encode(), sync)
+    }
+
+    pub(crate) fn save_encoded(&mut self, body: &[u8], sync: bool) -> io::Result<()> {
         self.settle()?;
-        let bytes = write_slot(self.generation + 1, &meta.encode())?;
+        let bytes = write_slot(self.generation + 1, body)?;
         self.file.write_at(&bytes, ((1 - self.synced_slot) * SLOT_BYTES) as u64)?;
         self.generation += 1;
         self.unsynced = true;
@@ -148,7 +152,7 @@ fn write_slot(generation: u64, body: &[u8]) -> io::Result<Vec<u8>> {
     if body.len() > BODY_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the metadata exceeds its slot size"));
     }
-    let mut bytes = Vec::with_capacity(SLOT_BYTES);
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len() + 4);
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&VERSION.to_le_bytes());
     bytes.extend_from_slice(&[0; 2]);

@@ -11,15 +11,15 @@ use crate::batch::{CLOCK_TOLERANCE_MS, ClaimNote};
 use crate::engine::{Engine, LogPosition, StopCode, StopReason, wall};
 use crate::guard::lock;
 use crate::settings;
-use crate::shared::{Lock, Word};
+use crate::shared::{Lock, Text, Word};
 use highwater_base::{Clock, Offset};
 use highwater_client::{Stream, StreamUrl, TokenId};
 use highwater_disk::{SystemClock, SystemRandom};
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,10 @@ pub(super) struct Driver {
     pub closed: AtomicBool,
     /// A turn is scheduled for pending commits, so further ones need not wake a thread.
     armed: AtomicBool,
+    /// A `synced()` call was resolved in the last [`POLL_MS`], so another probably follows the next commit.
+    expects_caller: AtomicBool,
+    /// The version of the shared report that describes `shown`, or 0.
+    report_version: AtomicU64,
     /// The last request succeeded within [`DIRECT_RESPONSE_MS_MAX`].
     responsive: AtomicBool,
     /// Whether this process holds the replicator lock. Locked while the database's files are written.
@@ -146,7 +150,7 @@ impl Driver {
             polled_at: 0,
             local_retry_at: 0,
         };
-        let [active, urgent, has_sent, closed, armed, responsive] = Default::default();
+        let [active, urgent, has_sent, closed, armed, expects_caller, responsive] = Default::default();
         Arc::new(Self {
             engine,
             active,
@@ -156,6 +160,8 @@ impl Driver {
             shown,
             closed,
             armed,
+            expects_caller,
+            report_version: AtomicU64::new(0),
             responsive,
             leading: Mutex::new(false),
             core: Mutex::new(core),
@@ -180,7 +186,12 @@ impl Driver {
     }
 
     pub fn committed(self: &Arc<Self>) {
-        if !self.armed.swap(true, SeqCst) || (self.is_eager() && !self.urgent.swap(true, SeqCst)) {
+        let was_armed = self.armed.swap(true, SeqCst);
+        if !was_armed && self.expects_caller.load(SeqCst) && !self.is_eager() {
+            // The caller will send this commit. A thread that did so first would cost it a second round trip.
+            let at = Instant::now() + Duration::from_millis(INTERVAL_MS - LINGER_MS);
+            Pool::shared().wake_by(&(self.clone() as Arc<dyn Task>), at);
+        } else if !was_armed || (self.is_eager() && !self.urgent.swap(true, SeqCst)) {
             self.wake();
         }
     }
@@ -260,9 +271,8 @@ impl Driver {
         if core.successes != self.successes() {
             core.machine.retry_now();
         }
-        // Another call usually follows the next commit. Waking a thread for that commit would only get in its way.
-        let expected_until = core.resolved_at.map(|at| at + INTERVAL_MS - LINGER_MS).filter(|until| *until > now);
-        self.armed.store(expected_until.is_some(), SeqCst);
+        self.expects_caller.store(core.resolved_at.is_some_and(|at| now < at + POLL_MS), SeqCst);
+        self.armed.store(false, SeqCst);
         let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
         // A standby's log holds another machine's commits, which look pending until a round of catching up ends.
         let may_send = self.active.load(SeqCst) && !self.engine.is_standby();
@@ -271,7 +281,7 @@ impl Driver {
             if core.sent_at.take_if(|at| *at + REST_MS <= now).is_some() {
                 core.performer.stream.client().rest();
             }
-            return expected_until.unwrap_or(u64::MAX);
+            return u64::MAX;
         }
         self.armed.store(true, SeqCst);
         let batched =
@@ -440,8 +450,16 @@ impl Driver {
         if *leading && snapshot.state == "claiming" {
             self.engine.shared.set(Word::Claimed, 0);
         }
-        if *leading && Report::store(&self.engine.shared, &snapshot, self.clock.monotonic()) {
-            self.engine.status_changed();
+        let shared = &self.engine.shared;
+        let stored_version = self.report_version.swap(0, SeqCst);
+        if *leading {
+            let is_stored = stored_version != 0
+                && stored_version == shared.version(Text::Replication)
+                && Report::is_same(&lock(&self.shown), &snapshot);
+            if !is_stored && Report::store(shared, &snapshot, self.clock.monotonic()) {
+                self.engine.status_changed();
+            }
+            self.report_version.store(shared.version(Text::Replication), SeqCst);
         }
         *lock(&self.shown) = snapshot;
     }

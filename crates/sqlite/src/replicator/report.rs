@@ -49,6 +49,12 @@ impl Report {
         report != Self { batch_bytes: report.batch_bytes, ..before }
     }
 
+    /// Whether both give the same report.
+    pub fn is_same(a: &Snapshot, b: &Snapshot) -> bool {
+        (a.state, a.condition, a.attempts, a.retry_at, &a.last_error, a.batch_bytes)
+            == (b.state, b.condition, b.attempts, b.retry_at, &b.last_error, b.batch_bytes)
+    }
+
     /// Stores the result of a standby's last attempt to follow the stream.
     pub fn store_standby(shared: &Shared, error: Option<&StreamError>) {
         let Some(_only_writer) = shared.try_lock(Lock::Replicator) else { return };

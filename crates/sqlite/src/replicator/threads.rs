@@ -83,6 +83,16 @@ struct State {
 }
 
 impl State {
+    /// Replaces the task's timer.
+    fn set_timer(&mut self, task: &Arc<dyn Task>, task_state: &mut TaskState, at: Instant) {
+        self.timers_made += 1;
+        let timer = (at, self.timers_made);
+        if let Some(earlier) = task_state.timer.replace(timer) {
+            self.timers.remove(&earlier);
+        }
+        self.timers.insert(timer, Arc::downgrade(task));
+    }
+
     /// The earliest timer, if no waiting thread wakes in time for it.
     fn unwatched_timer(&self) -> Option<Instant> {
         let (first, _) = *self.timers.keys().next()?;
@@ -120,6 +130,23 @@ impl Pool {
     pub(super) fn wake(&'static self, task: &Arc<dyn Task>) {
         let mut state = self.lock();
         self.enqueue(&mut state, task);
+    }
+
+    /// Asks for a turn of `task` no later than `at`. Usually that wakes no thread.
+    pub(super) fn wake_by(&'static self, task: &Arc<dyn Task>, at: Instant) {
+        let mut state = self.lock();
+        let mut task_state = task.schedule().lock();
+        if task_state.running || task_state.queued {
+            drop(task_state);
+            return self.enqueue(&mut state, task);
+        }
+        if task_state.timer.is_none_or(|(due, _)| at < due) {
+            state.set_timer(task, &mut task_state, at);
+        }
+        drop(task_state);
+        if state.unwatched_timer().is_some() {
+            self.call_thread(&mut state);
+        }
     }
 
     /// Takes a turn of `task` on this thread by calling `turn`. If a turn is running or due, it only wakes the task.
@@ -267,12 +294,7 @@ impl Pool {
         task_state.running = false;
         let again = std::mem::take(&mut task_state.again);
         match next {
-            Next::At(at) if !again => {
-                state.timers_made += 1;
-                let timer = (at, state.timers_made);
-                task_state.timer = Some(timer);
-                state.timers.insert(timer, Arc::downgrade(task));
-            }
+            Next::At(at) if !again => state.set_timer(task, &mut task_state, at),
             Next::Idle if !again => {}
             _ => {
                 drop(task_state);
@@ -363,6 +385,16 @@ mod tests {
         Pool::shared().run_or_wake(&(Arc::clone(&timed) as Arc<dyn Task>), || Next::At(Instant::now()));
         eventually("the timer", || timed.turns.load(Ordering::SeqCst) == 1);
         assert_eq!(counting.overlaps.load(Ordering::SeqCst), 0);
+    }
+
+    #[test]
+    fn the_earliest_requested_time_gets_the_turn() {
+        let counting: Arc<Counting> = Arc::default();
+        let task = Arc::clone(&counting) as Arc<dyn Task>;
+        for wait_ms in [3_600_000, 5, 3_600_000] {
+            Pool::shared().wake_by(&task, Instant::now() + Duration::from_millis(wait_ms));
+        }
+        eventually("a turn", || counting.turns.load(Ordering::SeqCst) > 0);
     }
 
     #[test]

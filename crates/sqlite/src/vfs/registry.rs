@@ -96,8 +96,8 @@ pub enum Sending {
 }
 
 /// Databases by process generation and real path: a forked child starts with none, whatever it inherited, and two names
-/// of one file are one database.
-type Key = (u64, PathBuf);
+/// of one file are one database. A string compares several times faster than a path.
+type Key = (u64, OsString);
 
 struct Open {
     database: Arc<Database>,
@@ -180,7 +180,7 @@ impl Slot {
                 relay.stop();
             }
             if let Some(maps) = self.maps.upgrade() {
-                lock(&maps).open.remove(&(generation(), open.database.path().to_owned()));
+                lock(&maps).open.remove(&(generation(), open.database.path().into()));
             }
             if let Some(replication) = &open.replication {
                 replication.stop();
@@ -199,7 +199,7 @@ struct Maps {
     /// Those whose last connection has closed, oldest first.
     idle: VecDeque<Key>,
     /// Default settings and token by real path. A forked child inherits them.
-    presets: BTreeMap<PathBuf, (Settings, Option<String>)>,
+    presets: BTreeMap<OsString, (Settings, Option<String>)>,
     /// Lines for the application's log that it has not fetched yet.
     notices: Vec<String>,
 }
@@ -288,7 +288,7 @@ impl Registry {
                         return Err(failure);
                     }
                 };
-                lock(&self.maps).open.insert((generation(), open.database.path().to_owned()), open.database.clone());
+                lock(&self.maps).open.insert((generation(), open.database.path().into()), open.database.clone());
                 state.open.insert(Arc::new(open))
             }
         };
@@ -354,6 +354,28 @@ impl Registry {
         Ok(open)
     }
 
+    /// Calls `body` with a database that is kept open meanwhile, and its replication. It need not have a connection.
+    pub(crate) fn with_replication<T>(
+        &self,
+        path: &Path,
+        body: impl FnOnce(&Database, Option<&Replication>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let slot = self.slot(path);
+        let mut state = lock(&slot.state);
+        if let Some(open) = state.open.clone().filter(|_| state.applications > 0) {
+            state.applications += 1;
+            drop(state);
+            let result = body(&open.database, open.replication.as_deref());
+            self.close_in(&slot, &open.database, Use::Application);
+            return result;
+        }
+        drop(state);
+        let database = self.open_with(path, None)?;
+        let result = body(&database, self.replication(database.path()).as_deref());
+        self.close(&database, Use::Application);
+        result
+    }
+
     /// Joins a database that is open, for a use that is not the application's.
     #[must_use]
     pub fn join(&self, path: &Path) -> Option<Arc<Database>> {
@@ -389,7 +411,10 @@ impl Registry {
 
     /// Ends a use. The last one waits for replication only if `sync_close_ms` was given or the database must detach.
     pub fn close(&self, database: &Arc<Database>, usage: Use) {
-        let slot = self.slot(database.path());
+        self.close_in(&self.slot(database.path()), database, usage);
+    }
+
+    fn close_in(&self, slot: &Slot, database: &Database, usage: Use) {
         let mut state = lock(&slot.state);
         if usage == Use::Upkeep {
             state.upkeep -= 1;
@@ -424,7 +449,7 @@ impl Registry {
             return None;
         }
         let (_, oldest) = idle.pop_front()?;
-        Some(oldest)
+        Some(oldest.into())
     }
 
     /// Detaches a database without connections. Returns `false` if it has some.
@@ -525,8 +550,8 @@ impl Registry {
 
     fn key(&self, path: &Path) -> Key {
         // SQLite passes resolved paths, and resolving costs a system call per component.
-        let key = (generation(), path.to_owned());
-        if lock(&self.maps).open.contains_key(&key) { key } else { (key.0, Layout::of(path).database) }
+        let key = (generation(), path.into());
+        if lock(&self.maps).open.contains_key(&key) { key } else { (key.0, Layout::of(path).database.into()) }
     }
 }
 

@@ -301,6 +301,7 @@ impl Queues {
 
     fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &Repeat<'_>) -> Result<Value, QueueError> {
         let (begun, mut unconfirmed) = (Instant::now(), None);
+        let encoded = (!body.is_null()).then(|| body.to_string());
         let may_repeat = || match repeat {
             Repeat::Never => false,
             Repeat::Always => true,
@@ -310,7 +311,7 @@ impl Queues {
             }
         };
         loop {
-            let error = match self.attempt(method, target, body) {
+            let error = match self.attempt(method, target, encoded.as_deref().map(str::as_bytes)) {
                 Ok(value) => return Ok(value),
                 Err(error @ QueueError::Unconfirmed(_)) => unconfirmed.insert(error).clone(),
                 Err(error) => error,
@@ -323,9 +324,15 @@ impl Queues {
         }
     }
 
-    fn attempt(&self, method: &Method, target: &str, body: &Value) -> Result<Value, QueueError> {
-        let (body, separator) =
-            ((!body.is_null()).then(|| body.to_string()), if target.contains('?') { '&' } else { '?' });
+    /// Posts a body that is already encoded as JSON. It is never retried.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn post_once(&self, path: &str, body: &[u8]) -> Result<Value, QueueError> {
+        self.attempt(&Method::POST, path, Some(body))
+    }
+
+    fn attempt(&self, method: &Method, target: &str, body: Option<&[u8]>) -> Result<Value, QueueError> {
+        let separator = if target.contains('?') { '&' } else { '?' };
         let account = self.account.as_ref().map(|name| format!("{separator}account={}", segment(name)));
         let request = Request {
             method: method.clone(),
@@ -334,7 +341,7 @@ impl Queues {
                 ("content-type", "application/json".to_owned()),
                 ("prefer", format!("wait={}", self.wait_seconds())),
             ],
-            body: body.as_deref().map(str::as_bytes),
+            body,
             answer_bytes_max: RESPONSE_BYTES_MAX,
         };
         let reply = self.client.attempt(&request).1.map_err(|Unanswered { why, said }| match why {

@@ -382,7 +382,7 @@ impl Api {
     /// SQLite's result code and message.
     pub fn open(self, name: &CStr, vfs: &CStr) -> Result<OwnConnection, (c_int, String)> {
         let mut connection: *mut Connection = std::ptr::null_mut();
-        let flags = code::OPEN_READWRITE | code::OPEN_URI | code::OPEN_PRIVATE_CACHE;
+        let flags = code::OPEN_READWRITE | code::OPEN_URI | code::OPEN_PRIVATE_CACHE | code::OPEN_NO_MUTEX;
         // SAFETY: the names end in NUL and the result is stored in `connection`, which is closed in either case.
         let result = unsafe {
             routine!(self, index::OPEN_V2, fn(*const c_char, *mut *mut Connection, c_int, *const c_char) -> c_int)(

@@ -66,6 +66,8 @@ pub const OPEN_MAIN_DB: c_int = 0x0000_0100;
 pub const OPEN_MAIN_JOURNAL: c_int = 0x0000_0800;
 /// `sqlite3_open_v2`: shares no page cache.
 pub const OPEN_PRIVATE_CACHE: c_int = 0x0004_0000;
+/// `SQLITE_OPEN_NOMUTEX`: one thread at a time uses the connection.
+pub const OPEN_NO_MUTEX: c_int = 0x0000_8000;
 /// `xOpen`: a write-ahead log.
 pub const OPEN_WAL: c_int = 0x0008_0000;
 

@@ -60,10 +60,10 @@ fn atomically(connection: &OwnConnection, sql: &str) -> Result<Answer, Failure> 
 
 /// `highwater_stamp()`.
 pub(super) fn stamp(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
-    Ok(Answer::Text(current_stamp(arguments)?.to_string()))
+    Ok(Answer::Text(current_stamp(arguments)?))
 }
 
-fn current_stamp(arguments: &Arguments<'_>) -> Result<Stamp, Failure> {
+fn current_stamp(arguments: &Arguments<'_>) -> Result<String, Failure> {
     let connection = arguments.connection();
     let file = main_file(&connection)?;
     // A function is not told which database's trigger calls it, and another database's stamp would lose messages.
@@ -84,7 +84,7 @@ pub(super) fn check_message(arguments: &Arguments<'_>) -> Result<Answer, Failure
     if id.is_none() || id != arguments.value(1).integer() {
         return Err(rejected(Invalid("id must be left out".to_owned())));
     }
-    if arguments.value(2).text().and_then(Stamp::parse) != Some(current_stamp(arguments)?) {
+    if arguments.value(2).text() != Some(&current_stamp(arguments)?) {
         return Err(rejected(Invalid("stamp must be left out".to_owned())));
     }
     let message = Message::parse(std::array::from_fn(|at| arguments.value(3 + at))).map_err(rejected)?;

@@ -357,10 +357,12 @@ impl Machine {
 
     /// The queue has stored the batch, now or earlier.
     pub fn sent(&mut self, queue: &str, batch: Batch) {
-        for row in &batch.rows {
+        for rows in batch.rows.chunk_by(|a, b| a.stamp.source == b.stamp.source) {
             let sources = self.confirmed.entry(queue.to_owned()).or_default();
-            let last = sources.entry(row.stamp.source.clone()).or_default();
-            *last = row.sequence().max(*last);
+            let last = sources.entry(rows[0].stamp.source.clone()).or_default();
+            *last = rows.iter().map(Row::sequence).fold(*last, Ord::max);
+        }
+        for row in &batch.rows {
             self.note_sent(row.id);
             self.ages.note_sent(row.id);
         }

@@ -138,7 +138,16 @@ impl<'a> Message<'a> {
     /// An element of a batch request. `not_before` is that column in RFC 3339.
     #[must_use]
     pub fn encode(&self, row: &Row, not_before: Option<&str>) -> serde_json::Value {
-        serde_json::json!(Encoded {
+        serde_json::json!(self.encoded(row, not_before))
+    }
+
+    /// Like [`Self::encode`], as text.
+    pub(crate) fn append_json(&self, row: &Row, not_before: Option<&str>, out: &mut Vec<u8>) {
+        serde_json::to_writer(out, &self.encoded(row, not_before)).expect("its maps have string keys");
+    }
+
+    fn encoded<'b>(&'b self, row: &'b Row, not_before: Option<&'b str>) -> Encoded<'b> {
+        Encoded {
             body: if self.binary { Body::binary(self.body) } else { Body::new(self.body) },
             key: self.key,
             group: self.group,
@@ -148,7 +157,7 @@ impl<'a> Message<'a> {
             ttl_seconds: self.ttl_seconds,
             attributes: &self.attributes,
             origin: Origin { source: &row.stamp.source, sequence: row.sequence() },
-        })
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The outbox table, and how its rows are identified. See `docs/formats/outbox.md`.
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 /// Creates the table and its triggers, unless they exist.
 pub const CREATE: &str = include_str!("schema.sql");
@@ -30,6 +30,15 @@ impl Stamp {
         format!("{:032x}", u128::from_be_bytes(lineage))
     }
 
+    /// The `stamp` column. Each insert builds it twice, so it takes one allocation.
+    pub(crate) fn text(source: &str, commit: u64) -> String {
+        const DIGITS_MAX: usize = 20;
+        let mut text = String::with_capacity(source.len() + 1 + DIGITS_MAX);
+        text.push_str(source);
+        write!(text, ":{commit}").expect("a string takes any text");
+        text
+    }
+
     /// Reads the `stamp` column.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -42,7 +51,7 @@ impl Stamp {
 
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.source, self.commit)
+        f.write_str(&Self::text(&self.source, self.commit))
     }
 }
 

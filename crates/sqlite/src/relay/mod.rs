@@ -216,12 +216,12 @@ impl Relay {
     fn send(&self, machine: &mut Machine, sender: &mut Sender, queue: &str, view: View) -> Result<(), SqlError> {
         let read = self.read(|table| {
             let Some(mut batch) = machine.batch(table, queue, view)? else { return Ok(None) };
-            let messages = table.messages(&mut batch)?;
-            Ok(Some((batch, messages)))
+            let request = table.request(queue, &mut batch)?;
+            Ok(Some((batch, request)))
         })?;
-        let Some((batch, messages)) = read.flatten() else { return Ok(()) };
+        let Some((batch, request)) = read.flatten() else { return Ok(()) };
         let started = Instant::now();
-        match sender.send(&self.outbox.engine, &self.client, queue, messages) {
+        match sender.send(&self.outbox.engine, &self.client, queue, &request, batch.rows.len()) {
             Ok(()) => machine.sent(queue, batch),
             Err(cause) => {
                 let took_ms = started.elapsed().as_millis() as u64;

@@ -4,8 +4,7 @@ use crate::engine::Engine;
 use crate::outbox::machine::Cause;
 use crate::replicator::ConnectOptions;
 use highwater_client::Options;
-use highwater_client::queue::{self, Method, QueueError, Queues};
-use serde_json::{Map, Value};
+use highwater_client::queue::{self, QueueError, Queues};
 use std::time::Duration;
 
 /// Time without progress after which a request fails. The server gives up on a spool after half of it.
@@ -28,22 +27,21 @@ pub(super) fn split_url(url: &str) -> (&str, &str) {
 pub(super) struct Sender(Option<(String, Queues)>);
 
 impl Sender {
-    /// Makes one attempt.
+    /// Makes one attempt at a request of `count` messages. The machine decides when to retry.
     pub fn send(
         &mut self,
         engine: &Engine,
         options: &ClientOptions,
         queue: &str,
-        messages: Vec<Value>,
+        request: &[u8],
+        count: usize,
     ) -> Result<(), Cause> {
         let url = engine.binding().url;
         let queues = match self.0.take() {
             Some((connected_to, queues)) if connected_to == url => queues,
             _ => connect(engine, options(), &url)?,
         };
-        let count = messages.len();
-        let request = Value::Object(Map::from_iter([("messages".to_owned(), Value::Array(messages))]));
-        let response = queues.request(Method::POST, &queue::path(queue, "/messages/batch"), &request);
+        let response = queues.post_once(&queue::path(queue, "/messages/batch"), request);
         // A new client reads the token file again.
         if !matches!(&response, Err(QueueError::Rejected(problem)) if problem.status == 401) {
             self.0 = Some((url, queues));
@@ -66,10 +64,7 @@ fn connect(engine: &Engine, options: Options, url: &str) -> Result<Queues, Cause
     let client = options.or_remembered(engine.disk(), engine.layout()).and_then(ConnectOptions::connect);
     let client = client.map_err(|error| cause(error.code(), &error.to_string(), true))?;
     let (server, _) = split_url(url);
-    let mut queues = Queues::new(client.with_cluster_id(&engine.binding().cluster_id), server);
-    // The machine decides when to retry.
-    queues.retry_for = Duration::ZERO;
-    Ok(queues)
+    Ok(Queues::new(client.with_cluster_id(&engine.binding().cluster_id), server))
 }
 
 pub(super) fn cause(code: &str, text: &str, rejected: bool) -> Cause {

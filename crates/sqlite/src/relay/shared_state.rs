@@ -29,11 +29,11 @@ impl Outbox {
     }
 
     /// The stamp of the commit being written, which the relay will scan. The caller holds the write lock.
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> String {
         let commit = self.engine.last_lsn() + 1;
         // Before the commit, so that other processes find the rows if this one dies right after it.
         self.engine.shared.raise(Word::OutboxCommit, commit);
-        Stamp { source: self.source.clone(), commit }
+        Stamp::text(&self.source, commit)
     }
 
     /// The path of the database's stream on its server.

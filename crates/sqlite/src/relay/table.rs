@@ -18,10 +18,10 @@ const IS_ENABLED: &CStr = c"SELECT 1 FROM main.highwater_outbox_enabled WHERE st
 const ROWS: &CStr = c"SELECT id, queue, stamp, created_at FROM highwater_outbox
     WHERE id BETWEEN ?1 AND ?2 AND (?4 IS NULL OR queue = ?4) ORDER BY id LIMIT ?3";
 /// The columns that [`Message::parse`] takes, then `not_before` in RFC 3339.
-const MESSAGE: &CStr = c"SELECT queue, \"key\", \"group\", priority, delay_seconds, unixepoch(not_before, 'auto'),
+const MESSAGES: &CStr = c"SELECT queue, \"key\", \"group\", priority, delay_seconds, unixepoch(not_before, 'auto'),
     ttl_seconds, attributes, body,
     CASE WHEN unixepoch(not_before, 'auto') > 0 THEN strftime('%Y-%m-%dT%H:%M:%fZ', not_before, 'auto') END
-    FROM highwater_outbox WHERE id = ?1";
+    FROM highwater_outbox WHERE id >= ?1 AND queue = ?2 ORDER BY id";
 
 /// Held while a relay is inside SQLite. A child that was forked then would inherit SQLite's mutexes locked.
 static IN_SQLITE: RwLock<()> = RwLock::new(());
@@ -106,13 +106,14 @@ impl<'a> Snapshot<'a> {
         Ok(Self { connection, has_table, enabled, commit: engine.visible_lsn() })
     }
 
-    /// Encodes the batch's messages, and shortens it to those that fit into one request.
-    pub fn messages(&self, batch: &mut Batch) -> Result<Vec<serde_json::Value>, SqlError> {
-        let mut query = self.connection.prepare(MESSAGE)?;
-        let mut messages = Vec::with_capacity(batch.rows.len());
+    /// Encodes the request for a batch of this snapshot, and shortens the batch to the rows that fit.
+    pub fn request(&self, queue: &str, batch: &mut Batch) -> Result<Vec<u8>, SqlError> {
+        let mut query = self.connection.prepare(MESSAGES)?;
+        query.start(&[batch.rows.first().map_or(0, |row| row.id)], Some(queue))?;
+        let mut request = Vec::from(br#"{"messages":["#);
+        let mut count = 0;
         let mut bytes = 0;
         for row in &batch.rows {
-            query.start(&[row.id], None)?;
             query.step()?;
             let columns = std::array::from_fn(|at| query.column(at as i32));
             let message = Message::parse(columns).map_err(|invalid| malformed(row.id, &invalid.0))?;
@@ -120,10 +121,15 @@ impl<'a> Snapshot<'a> {
             if bytes > MESSAGE_BYTES_MAX {
                 break;
             }
-            messages.push(message.encode(row, query.column(9).text()));
+            if count > 0 {
+                request.push(b',');
+            }
+            message.append_json(row, query.column(9).text(), &mut request);
+            count += 1;
         }
-        batch.truncate(messages.len());
-        Ok(messages)
+        request.extend_from_slice(b"]}");
+        batch.truncate(count);
+        Ok(request)
     }
 }
 

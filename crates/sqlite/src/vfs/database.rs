@@ -13,7 +13,7 @@ use crate::vfs::capture::{Capture, FRAME_HEADER_BYTES, HEADER_BYTES};
 use crate::vfs::failure::Failure;
 use crate::vfs::frames::Frames;
 use crate::vfs::index::Index;
-use crate::vfs::locks::{ConnectionId, Level, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
+use crate::vfs::locks::{Busy, ConnectionId, Level, LockTable, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
 use crate::vfs::process_locks::ProcessLocks;
 use highwater_disk::{Disk, File};
 use std::collections::BTreeMap;
@@ -345,14 +345,40 @@ impl Database {
     /// # Errors
     /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; or why the database is stopped.
     pub fn seize(&self, connection: ConnectionId, slots: Slots, synchronous: Synchronous) -> Result<(), Failure> {
+        self.seize_unless(connection, slots, synchronous, |_| false)
+    }
+
+    /// Like [`Self::seize`], for the extension's own connections, which must not make the application busy.
+    ///
+    /// A reader that sees the wal-index header half written takes the writer's slot to read it again. By the time the
+    /// slot is free the header is valid, and SQLite's retry needs no lock.
+    pub(super) fn seize_in_background(
+        &self,
+        connection: ConnectionId,
+        slots: Slots,
+        synchronous: Synchronous,
+    ) -> Result<(), Failure> {
+        self.seize_unless(connection, slots, synchronous, |locks| {
+            let empties_standby_wal = locks.holds(connection, SLOT_CHECKPOINT) && self.engine.is_standby();
+            let rereads_header = slots.has(SLOT_WRITE) && !locks.is_reading(connection) && !empties_standby_wal;
+            rereads_header && self.index.frame_max().is_some()
+        })
+    }
+
+    fn seize_unless(
+        &self,
+        connection: ConnectionId,
+        slots: Slots,
+        synchronous: Synchronous,
+        is_needless: impl Fn(&LockTable) -> bool,
+    ) -> Result<(), Failure> {
         self.usable()?;
         let writes = slots.has(SLOT_WRITE);
         if writes {
             wait_until(|| !self.engine.shared.is_locked(Lock::PauseWriters));
         }
-        self.locks
-            .acquire(connection, |locks| locks.seize(connection, slots))
-            .map_err(|_| Failure::code(code::BUSY))?;
+        let take = |locks: &mut LockTable| if is_needless(locks) { Err(Busy) } else { locks.seize(connection, slots) };
+        self.locks.acquire(connection, take).map_err(|_| Failure::code(code::BUSY))?;
         if !writes {
             return Ok(());
         }

@@ -119,3 +119,26 @@ fn a_database_opened_and_closed_by_many_threads_is_one_database() {
     threads.into_iter().for_each(|thread| thread.join().expect("a thread"));
     assert_eq!(number(&fixture.open(), "SELECT count(*) FROM t"), 100);
 }
+
+/// SQLite asks for the write lock when a reader meets a commit's half-written wal-index header.
+#[test]
+fn a_background_reader_that_raced_with_a_commit_does_not_make_the_writer_busy() {
+    use rusqlite::ffi;
+    for parameter in ["highwater_relay", "highwater_upkeep"] {
+        let fixture = Fixture::bound(1, 4_096, 0);
+        let writer = fixture.open();
+        writer.execute_batch("CREATE TABLE t (n)").expect("create");
+        let reader = rusqlite::Connection::open(format!("{}&{parameter}=1", fixture.uri("app.db"))).expect("open");
+        assert_eq!(number(&reader, "SELECT count(*) FROM t"), 0);
+        // SAFETY: the connection is open, and its file is used as SQLite would use it.
+        unsafe {
+            let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+            let operation = ffi::SQLITE_FCNTL_FILE_POINTER;
+            ffi::sqlite3_file_control(reader.handle(), c"main".as_ptr(), operation, (&raw mut file).cast());
+            let lock = (*(*file).pMethods).xShmLock.expect("a method");
+            lock(file, 0, 1, ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE);
+        }
+        writer.execute_batch("INSERT INTO t VALUES (1)").expect(parameter);
+        assert_eq!(number(&reader, "SELECT count(*) FROM t"), 1);
+    }
+}

@@ -18,11 +18,11 @@ use std::sync::atomic::Ordering;
 /// The database file grows in steps of this many bytes at least, so that small commits reserve rarely.
 const RESERVE_BYTES: u64 = 256 << 10;
 
-/// A commit compresses only chunks of this size, so that a bulk load does not fill the backlog. Smaller ones are
-/// compressed with their batch, outside the write lock.
-const COMPRESS_BYTES_MIN: usize = 64 << 10;
-/// The same once an eighth of the backlog is used, so that it lasts as long as possible during an outage.
-const COMPRESS_BYTES_MIN_BACKLOGGED: usize = 1 << 10;
+/// Commits are compressed with their batch, outside the write lock, until this share of the backlog limit is used.
+/// Beyond it they are compressed as they are logged, so that writes go on for as long as possible during an outage.
+pub(super) const PLAIN_BACKLOG_DIVISOR: u64 = 8;
+/// A smaller chunk gains too little from compression.
+const COMPRESS_BYTES_MIN: usize = 1 << 10;
 
 /// This process's unconfirmed record.
 #[derive(Default)]
@@ -72,7 +72,8 @@ impl Engine {
         }
         let pending_bytes = self.backlog_bytes();
         let max_pending_bytes = self.max_pending_bytes();
-        self.backlogged.store(pending_bytes >= max_pending_bytes / 8, Ordering::Relaxed);
+        let plain_bytes = (max_pending_bytes / PLAIN_BACKLOG_DIVISOR).saturating_sub(pending_bytes);
+        self.plain_bytes.store(plain_bytes, Ordering::Relaxed);
         if pending_bytes >= max_pending_bytes {
             return Err(Refused::BacklogFull { pending_bytes, max_pending_bytes });
         }
@@ -167,7 +168,8 @@ impl Engine {
         if old_formats {
             encoder.begin_at(header, time);
         } else {
-            encoder.begin_ranges(header, time, self.compress_bytes_min());
+            encoder.begin_ranges(header, time, COMPRESS_BYTES_MIN);
+            encoder.compress_after(self.plain_bytes.load(Ordering::Relaxed));
         }
         let mut sink = |bytes: &[u8]| record.write(bytes);
         let mut hashes = Vec::with_capacity(kept.count as usize);
@@ -195,10 +197,6 @@ impl Engine {
         encoder.finish(change.checksum, &mut sink).map_err(full_or_io)?;
         encoder.give_back();
         Ok(change)
-    }
-
-    fn compress_bytes_min(&self) -> usize {
-        if self.backlogged.load(Ordering::Relaxed) { COMPRESS_BYTES_MIN_BACKLOGGED } else { COMPRESS_BYTES_MIN }
     }
 
     /// Commits the unconfirmed record, if there is one.

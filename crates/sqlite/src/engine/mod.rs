@@ -114,8 +114,8 @@ pub struct Engine {
     simulated_time: Mutex<Option<Millis>>,
     /// The host synced the last confirmed commit, as under `synchronous=FULL`.
     commits_synced: AtomicBool,
-    /// An eighth of the backlog limit was used when the last write was admitted.
-    backlogged: AtomicBool,
+    /// How much of a commit may be logged uncompressed, as of the last write that was admitted.
+    plain_bytes: AtomicU64,
     this: Weak<Engine>,
 }
 
@@ -162,6 +162,7 @@ impl Engine {
             shared.clone(),
             (Table::DatabaseChecksums, Word::DatabasePages),
         );
+        let plain_bytes = options.max_pending_bytes / commit::PLAIN_BACKLOG_DIVISOR;
         Arc::new_cyclic(|this| Self {
             disk,
             identity: attach::identity(&opened.layout),
@@ -189,7 +190,7 @@ impl Engine {
             scheduled: AtomicBool::new(false),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
-            backlogged: AtomicBool::new(false),
+            plain_bytes: AtomicU64::new(plain_bytes),
             this: this.clone(),
         })
     }

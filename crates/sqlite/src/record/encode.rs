@@ -30,6 +30,8 @@ pub struct Encoder {
     version: u16,
     /// In version 3, a smaller chunk is not compressed.
     compress_bytes_min: usize,
+    /// Nor is a chunk that ends within this many bytes of the record.
+    plain_bytes: u64,
     numbers: Vec<PageNumber>,
     raw: Vec<u8>,
     packed: Vec<u8>,
@@ -64,6 +66,7 @@ impl Encoder {
             header: Header { lsn: 0, synced: 0, page_size: 512, pages_after: 1, page_count: 0 },
             version: VERSION,
             compress_bytes_min: 0,
+            plain_bytes: 0,
             numbers: Vec::new(),
             raw: Vec::new(),
             packed: Vec::new(),
@@ -87,7 +90,13 @@ impl Encoder {
     /// Begins a record that holds only what changed in each page. Chunks below `compress_bytes_min` stay uncompressed.
     pub fn begin_ranges(&mut self, header: Header, time: Option<Millis>, compress_bytes_min: usize) {
         self.compress_bytes_min = compress_bytes_min;
+        self.plain_bytes = 0;
         self.begin_as(VERSION_RANGES, header, time);
+    }
+
+    /// After [`Encoder::begin_ranges`], leaves up to `bytes` at the start of the record uncompressed.
+    pub(crate) fn compress_after(&mut self, bytes: u64) {
+        self.plain_bytes = bytes;
     }
 
     fn begin_as(&mut self, version: u16, header: Header, time: Option<Millis>) {
@@ -179,7 +188,7 @@ impl Encoder {
     fn pack(&mut self) -> io::Result<()> {
         self.packed.clear();
         if self.version == VERSION_RANGES {
-            if self.raw.len() < self.compress_bytes_min {
+            if self.raw.len() < self.compress_bytes_min || self.length + self.raw.len() as u64 <= self.plain_bytes {
                 self.packed.push(BODY_PLAIN);
                 self.packed.extend_from_slice(&self.raw);
                 return Ok(());

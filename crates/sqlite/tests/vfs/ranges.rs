@@ -154,3 +154,19 @@ fn a_process_that_joins_an_older_release_writes_its_formats_until_all_have_close
     stream.send_all(&engine(&newer));
     assert!(stream.restore().1 == newer.bytes("app.db"));
 }
+
+#[test]
+fn a_bulk_commit_is_compressed_only_beyond_an_eighth_of_the_backlog_limit() {
+    let fixture = Fixture::bound(1, PAGE as u32, 0);
+    let connection = fixture.open();
+    connection.execute_batch("PRAGMA highwater_max_pending_bytes = 8000000; CREATE TABLE t (text)").expect("create");
+    let logged_bytes = || {
+        let start = engine(&fixture).confirmed_end();
+        connection.execute_batch("INSERT INTO t VALUES (printf('%.600000c', 'x'))").expect("insert");
+        engine(&fixture).confirmed_end().since(start)
+    };
+    let bytes = [logged_bytes(), logged_bytes(), logged_bytes()];
+    assert!(bytes[0] > 600_000 && bytes[0] + bytes[1] < 1_020_000 && bytes[2] < 150_000, "{bytes:?}");
+    fixture.disk.crash_process();
+    assert_eq!(number(&Fixture::on(&fixture.disk).open(), "SELECT sum(length(text)) FROM t"), 1_800_000);
+}

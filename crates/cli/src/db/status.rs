@@ -57,6 +57,7 @@ fn print(read: &StatusRead) -> Result<()> {
         ("commits pending", format!("{} ({})", at("/commits/pending"), output::bytes(pending))),
         ("condition", at("/replication/condition")),
         ("last error", at("/replication/last_error")),
+        ("disk error", at("/disk_error")),
         ("retention", super::times::show_window(read.status["retention_ms"].as_u64())),
         ("snapshot commit", at("/snapshot/commit")),
         ("snapshot error", at("/snapshot/last_error")),

@@ -232,6 +232,9 @@ impl Engine {
         if let Some(wake) = wake {
             wake();
         }
+        if self.shared.word(Word::DiskFull).swap(0, Ordering::SeqCst) != 0 {
+            self.status_changed();
+        }
         self.counts_changed();
     }
 

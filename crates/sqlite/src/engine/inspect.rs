@@ -16,6 +16,12 @@ use std::path::Path;
 /// Larger files are not ours, and are not read.
 const JSON_BYTES_MAX: u64 = 64 << 10;
 
+/// With less free space, a database cannot even be opened by several processes.
+const FREE_BYTES_MIN: u64 = 64 << 10;
+
+/// The `disk_error` from a failed write until the next commit.
+pub(super) const WRITE_FAILED: &str = "disk_full: a write failed for lack of space; free some on this database's disk";
+
 /// A published status page, read from outside.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusRead {
@@ -63,6 +69,7 @@ pub(super) fn page(
     parts: StatusParts,
 ) -> Value {
     let outbox = outbox::state::read(disk, &layout.outbox(), &Stamp::source_of(meta.binding.lineage));
+    let free_bytes = disk.free_bytes(&layout.folder).ok().filter(|bytes| *bytes < FREE_BYTES_MIN);
     json!({
         "path": layout.database.display().to_string(),
         "url": meta.binding.url,
@@ -84,6 +91,7 @@ pub(super) fn page(
             "checkpoint_lag_bytes": end.since(meta.checkpoint.position),
             "synchronous": "normal",
         },
+        "disk_error": free_bytes.map(|bytes| format!("disk_full: this database's disk has {bytes} bytes free")),
         "processes": 0,
         "standby": meta.epoch == 0 && meta.stop.is_none() && lsn == meta.acknowledged_lsn,
         "lost": super::lost::list(disk, layout),
@@ -120,6 +128,9 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
         if let Some((field, value)) = status.pointer_mut(pointer).zip(published.pointer(pointer)) {
             field.clone_from(value);
         }
+    }
+    if owner_lives && published["disk_error"] == WRITE_FAILED {
+        status["disk_error"] = WRITE_FAILED.into();
     }
     let stopped = |reason: &str, text: String| json!({ "state": "stopped", "reason": reason, "text": text });
     if !owner_lives {

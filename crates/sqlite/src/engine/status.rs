@@ -1,8 +1,8 @@
 //! Builds and publishes the status page.
 
-use super::inspect::page;
+use super::inspect::{WRITE_FAILED, page};
 use super::{Engine, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
-use crate::shared::Lock;
+use crate::shared::{Lock, Word};
 use highwater_base::Millis;
 use highwater_disk::OpenMode;
 use serde_json::{Value, json};
@@ -53,6 +53,9 @@ impl Engine {
         let meta = self.meta().clone();
         let last = self.log.confirmed();
         let mut page = page(&*self.disk, &self.layout, &meta, (last.lsn, last.position), parts);
+        if self.shared.get(Word::DiskFull) != 0 {
+            page["disk_error"] = WRITE_FAILED.into();
+        }
         page["processes"] = self.shared.processes().into();
         page["commits"]["max_pending_bytes"] = self.max_pending_bytes().into();
         page["log"]["bytes"] = self.log.bytes().into();
@@ -93,7 +96,7 @@ impl Engine {
     }
 
     pub(super) fn publish_now(&self) {
-        // A page that cannot be written, on a full disk say, is replaced by the next one.
+        // A page that cannot be written is replaced by the next one.
         drop(self.publish_status(wall()));
     }
 
@@ -102,7 +105,7 @@ impl Engine {
         lock(&self.status).source = None;
     }
 
-    /// Publishes the status page, as of `at`, by rename.
+    /// Publishes the status page, as of `at`: by rename, or in place if the disk is full.
     /// # Errors
     /// Any I/O error.
     pub fn publish_status(&self, at: Millis) -> io::Result<()> {
@@ -111,9 +114,25 @@ impl Engine {
         page["pid"] = json!(std::process::id());
         page["published_ms"] = json!(at.0);
         let bytes = serde_json::to_vec(&page)?;
+        match self.replace_status(&bytes) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                self.overwrite_status(bytes)
+            }
+            replaced => replaced,
+        }
+    }
+
+    fn replace_status(&self, bytes: &[u8]) -> io::Result<()> {
         let file = self.disk.open(&self.layout.status_new, OpenMode::Create)?;
         file.set_length(0)?;
-        file.write_at(&bytes, 0)?;
+        file.write_at(bytes, 0)?;
         self.disk.rename(&self.layout.status_new, &self.layout.status)
+    }
+
+    /// Needs no space while the page stays within the file's last block.
+    fn overwrite_status(&self, mut bytes: Vec<u8>) -> io::Result<()> {
+        let file = self.disk.open(&self.layout.status, OpenMode::Write)?;
+        bytes.resize(bytes.len().max(file.length()? as usize), b' ');
+        file.write_at(&bytes, 0)
     }
 }

@@ -32,7 +32,7 @@ pub(super) const LOCKS: usize = 48;
 pub(super) const POSITIONS: usize = 64;
 const MEMBERS: usize = 128;
 pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
-const _: () = assert!((Word::OutboxVersion as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+const _: () = assert!((Word::DiskFull as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
 
 /// A single shared value.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +101,8 @@ pub(crate) enum Word {
     OutboxCommit,
     /// Counts the saves of the relay's state.
     OutboxVersion,
+    /// A write has failed for lack of space, and no commit has succeeded since.
+    DiskFull,
 }
 
 /// An array of words, initially zero.

@@ -193,6 +193,15 @@ impl Database {
         self.engine.stop(StopReason::new(StopCode::LogFailed, text));
     }
 
+    /// Records a failed operation of a connection.
+    pub(super) fn failed(&self, failure: &Failure) {
+        // A full backlog has the same result code.
+        if failure.code == code::FULL && self.is_ours() && self.engine.admit_write().is_ok() {
+            self.engine.shared.set(Word::DiskFull, 1);
+        }
+        self.refused(&failure.text);
+    }
+
     /// Records why an operation was rejected, for `PRAGMA highwater_error`.
     pub fn refused(&self, text: &str) {
         // In a forked child the lock may never be released, and the reason is always the fork.

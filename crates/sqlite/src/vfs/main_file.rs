@@ -286,7 +286,7 @@ impl VfsFile for MainFile {
     }
 
     fn report(&self, failure: &Failure) {
-        self.database.refused(&failure.text);
+        self.database.failed(failure);
         self.api.log(failure.code, &format!("highwater: {}: {}", self.database.path().display(), failure.text));
     }
 

@@ -202,3 +202,26 @@ fn a_commit_that_does_not_fit_is_rolled_back_and_fits_later() {
     assert_eq!(number(&again.open(), "SELECT count(*) FROM t"), 2);
     assert_eq!(crate::fixture::integrity(&again.open()), "ok");
 }
+
+#[test]
+fn status_shows_a_full_disk_until_a_commit_succeeds() {
+    let fixture = Fixture::bound(12, 1_024, 0);
+    let connection = fixture.open();
+    connection.execute_batch("CREATE TABLE t(b)").expect("create");
+    let engine = fixture.registry.find(&path("app.db")).expect("open").engine.clone();
+    let published_error = || {
+        engine.publish_status(highwater_base::Millis(1)).expect("published");
+        let read = highwater_sqlite::engine::read_status(&fixture.disk, &path("app.db")).expect("a status");
+        read.status["disk_error"].as_str().unwrap_or_default().to_owned()
+    };
+    assert_eq!(published_error(), "");
+    fixture.disk.set_capacity(Some(fixture.disk.used_bytes()));
+    assert!(published_error().contains("0 bytes free"));
+    connection.execute_batch("INSERT INTO t VALUES (randomblob(300000))").expect_err("no space");
+    assert!(published_error().starts_with("disk_full: a write failed"));
+    fixture.disk.set_capacity(None);
+    assert!(published_error().starts_with("disk_full: a write failed"));
+    connection.execute_batch("INSERT INTO t VALUES (1); PRAGMA highwater_max_pending_bytes = 1").expect("space");
+    connection.execute_batch("INSERT INTO t VALUES (2)").expect_err("a full backlog");
+    assert_eq!(published_error(), "");
+}

@@ -120,6 +120,33 @@ fn whole_snapshot_is_converted_with_the_start_of_its_window() {
 }
 
 #[test]
+fn start_of_the_window_is_rebuilt_without_a_copy_on_disk() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let url = &server.url("apps/app");
+    let copy = folder.path().join("app.db-highwater/copy-highwater");
+    let saw_copy = Arc::new(AtomicBool::new(false));
+    let during_request = saw_copy.clone();
+    let (base, _) = proxy(server.port, move |_| {
+        during_request.fetch_or(copy.exists(), SeqCst);
+    });
+    let file = &bound(folder.path(), &format!("{base}/v1/stream/apps/app"));
+    let mut session = filled(file, 3);
+    let oldest = summary(&mut session);
+    // Commit 2 leaves the window, and commit 3 stays in it.
+    std::thread::sleep(Duration::from_millis(4_200));
+    highwater(["db", "retention", text(file), "3s"]).ok();
+    rewrite(&mut session, file, "rowid = 1");
+    assert!(number(&snapshot(file)["retained_offset"]) > 300_000);
+    assert!(!saw_copy.load(SeqCst));
+    let history = highwater(["db", "history", "--json", url]).json();
+    // On a slow machine, commit 3 has expired too.
+    if history["oldest"]["commit"] == 2 {
+        assert_eq!(restored(url, &["--commit", "2"]), oldest);
+    }
+}
+
+#[test]
 fn snapshot_of_a_file_that_checkpoints_keep_changing_is_restorable() {
     let folder = folder();
     let server = Server::start(folder.path());

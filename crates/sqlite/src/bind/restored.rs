@@ -9,7 +9,7 @@ use crate::engine::file_locks::lock_process;
 use crate::engine::open::fingerprint;
 use crate::engine::pages::{Change, PageTable};
 use crate::meta::{Checkpoint, Meta};
-use crate::record::{Decoder, Event, PreviousPage, page_hash, pages_of};
+use crate::record::{Decoder, Event, Header, PreviousPage, page_hash, pages_of};
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::BTreeSet;
 use std::io;
@@ -57,6 +57,7 @@ struct State {
     mixed_until: Option<u64>,
     /// The checksum of the pages that were left out of the file.
     omitted: u64,
+    database_bytes_max: u64,
 }
 
 impl Restoring {
@@ -104,6 +105,7 @@ impl Restoring {
             last_image_page: 0,
             mixed_until: None,
             omitted: 0,
+            database_bytes_max: u64::MAX,
         };
         let record = Spool::new(disk.clone(), &layout);
         Ok(Self { disk: disk.clone(), layout, _process: process, file, arriving, record, state, emptied: true })
@@ -112,6 +114,11 @@ impl Restoring {
     /// Makes the first record an image of the database after commit `lsn`.
     pub fn start_at(&mut self, lsn: u64) {
         self.state.lsn = lsn.saturating_sub(1);
+    }
+
+    /// Makes a commit that takes the database beyond `bytes` fail with `FileTooLarge`.
+    pub(crate) fn limit_to(&mut self, bytes: u64) {
+        self.state.database_bytes_max = bytes;
     }
 
     /// The database file.
@@ -232,7 +239,7 @@ impl Restoring {
             self.record.append(&before[..taken])?;
             match event {
                 None => return Ok(()),
-                Some(Event::Begin(header)) => self.state.check(header.lsn, header.page_size)?,
+                Some(Event::Begin(header)) => self.state.check(&header)?,
                 Some(Event::Pages { .. }) => {}
                 Some(Event::Commit { .. }) => {
                     let file = &self.file;
@@ -355,12 +362,16 @@ impl State {
         Ok(())
     }
 
-    fn check(&self, lsn: u64, page_size: u32) -> io::Result<()> {
+    fn check(&self, header: &Header) -> io::Result<()> {
+        let Header { lsn, page_size, pages_after, .. } = *header;
         if lsn != self.lsn + 1 {
             return Err(self.invalid(&format!("commit {lsn} follows commit {}", self.lsn)));
         }
         if !self.first && page_size != self.page_size {
             return Err(self.invalid(&format!("its pages have {page_size} bytes, not {}", self.page_size)));
+        }
+        if u64::from(pages_after) * u64::from(page_size) > self.database_bytes_max {
+            return Err(io::ErrorKind::FileTooLarge.into());
         }
         Ok(())
     }
@@ -368,7 +379,7 @@ impl State {
     fn event(&mut self, file: &Arc<dyn File>, event: &Event<'_>) -> io::Result<()> {
         match event {
             Event::Begin(header) => {
-                self.check(header.lsn, header.page_size)?;
+                self.check(header)?;
                 self.hashes.clear();
                 if self.applier.is_none() {
                     self.page_size = header.page_size;

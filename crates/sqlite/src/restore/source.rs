@@ -74,6 +74,8 @@ pub(crate) struct Source<'a> {
     pub manifest: Manifest,
     /// See [`StreamReader::by_arrival`].
     pub by_arrival: bool,
+    /// A rebuild that exceeds this size fails with `FileTooLarge`.
+    pub database_bytes_max: u64,
 }
 
 pub(crate) struct Rebuilt {
@@ -124,7 +126,7 @@ impl<'a> Source<'a> {
             return Err(StreamError::Foreign { url: remote.url(), found: found.to_owned() });
         }
         manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
-        Ok(Self { remote, found, snapshot, manifest, by_arrival: false })
+        Ok(Self { remote, found, snapshot, manifest, by_arrival: false, database_bytes_max: u64::MAX })
     }
 
     pub fn snapshots(&self) -> Snapshots<'a> {
@@ -183,8 +185,12 @@ impl<'a> Source<'a> {
         let mut failure = StreamError::Retained { url: self.remote.url(), retained };
         for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
             let chunked = image.and_then(|image| Some((image, image.chunked.as_ref()?)));
+            if chunked.is_some_and(|(_, chunked)| chunked.database_bytes() > self.database_bytes_max) {
+                return Err(BindError::Io(io::ErrorKind::FileTooLarge.into()).into());
+            }
             let mut restoring =
                 if chunked.is_some() { Restoring::resume(disk, path)? } else { Restoring::begin(disk, path)? };
+            restoring.limit_to(self.database_bytes_max);
             let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
             let mut meter = Meter::new(range.end - range.start + self.snapshot.head.next.since(start.offset), report);
             let loaded = match (chunked, image) {

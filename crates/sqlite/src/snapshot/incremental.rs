@@ -3,18 +3,20 @@
 
 use super::build::{Attempt, Trigger, tolerate};
 use super::live::LiveImage;
-use super::policy::State;
+use super::policy::{REBUILT_BYTES_MAX, State};
 use super::trial::Trial;
 use super::uploader::{Uploaded, Uploader};
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{Boundary, Until};
-use crate::bind::BindError;
-use crate::engine::wall;
+use crate::bind::{BindError, Restoring};
+use crate::engine::{Layout, wall};
 use crate::replicator::StreamError;
 use crate::restore::source::{Meter, Rebuilt, Report, Source};
 use crate::restore::{History, resume};
 use highwater_base::{Millis, Offset};
+use highwater_disk::{Disk, OverlayDisk};
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an attempt waits for replication to move: with no batch in flight, and with one.
@@ -236,6 +238,29 @@ impl Run<'_, '_> {
         Ok(())
     }
 
+    /// A small database is rebuilt in memory. The disk is needed only to convert or repair a large one, or if the
+    /// database was much larger at that commit.
+    fn working_copy(&mut self, until: Until) -> Result<Rebuilt, StreamError> {
+        let disk = self.attempt.disk;
+        let path = self.attempt.layout.snapshot_copy();
+        if self.attempt.facts.rebuilds_window_start() {
+            if Layout::of(&path).folder.exists() {
+                // An interrupted attempt left it.
+                Restoring::begin(disk, &path)?.abandon().map_err(BindError::Io)?;
+            }
+            let memory: Arc<dyn Disk> = Arc::new(OverlayDisk::new(disk.clone()));
+            self.source.database_bytes_max = REBUILT_BYTES_MAX * 3 / 2;
+            let rebuilt = self.source.rebuild_once(&memory, &path, until, self.report);
+            self.source.database_bytes_max = u64::MAX;
+            match rebuilt {
+                Err(StreamError::Files(BindError::Io(error))) if error.kind() == io::ErrorKind::FileTooLarge => {}
+                rebuilt => return rebuilt,
+            }
+        }
+        self.attempt.require_space(2)?;
+        self.source.rebuild_once(disk, &path, until, self.report)
+    }
+
     /// Restores a working copy from the stream, and uploads it if its commit is `wanted`. Also returns the time of the
     /// commit before which the restore stopped.
     fn rebuild(
@@ -243,9 +268,7 @@ impl Run<'_, '_> {
         until: Until,
         wanted: &dyn Fn(Boundary) -> bool,
     ) -> Result<(Option<Image>, Option<Millis>), StreamError> {
-        self.attempt.require_space(2)?;
-        let path = self.attempt.layout.snapshot_copy();
-        let Rebuilt { restoring, reader } = self.source.rebuild_once(self.attempt.disk, &path, until, self.report)?;
+        let Rebuilt { restoring, reader } = self.working_copy(until)?;
         let boundary = reader.boundary();
         let file = restoring.file();
         let read = |pages: &mut [u8], offset| {

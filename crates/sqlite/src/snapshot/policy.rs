@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 const TAIL_BYTES_MIN: u64 = 1 << 20;
 /// However small its record, a commit takes a restore as long as this many bytes do.
 const COMMIT_BYTES_MIN: u64 = 2 << 10;
-/// Up to this size, a database is rebuilt from the stream at the start of the window. A larger one keeps earlier images
+/// Up to this size, a database is rebuilt in memory at the start of the window. A larger one keeps earlier images
 /// instead, until they have left the window.
-const REBUILT_BYTES_MAX: u64 = 64 << 20;
+pub(super) const REBUILT_BYTES_MAX: u64 = 32 << 20;
 const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 /// A failed attempt pauses this many times as long as it took. After a success that would make each snapshot longer

@@ -2,8 +2,8 @@
 
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{
-    BATCH_BYTES_MAX, Batch, Body, Boundary, ClaimNote, Commit, Kind, MAGIC, Sink, Splitter, StreamReader, Until,
-    encode_data_header,
+    BATCH_BYTES_MAX, Batch, Body, Boundary, ClaimNote, Commit, Header, Kind, MAGIC, Sink, Splitter, StreamReader,
+    Until, encode_data_header,
 };
 use crate::engine::wall;
 use crate::record;
@@ -17,8 +17,8 @@ const CLOCK_SKEW_MS_MAX: u64 = 600_000;
 /// How much of the stream's end is searched for the last commit. The last size covers two whole batches.
 const TAIL_BYTES: [u64; 2] = [1 << 20, 2 * BATCH_BYTES_MAX + (64 << 10)];
 
-/// How far before that the last claim, which holds the window, is searched. The next snapshot records the window too.
-const CLAIM_SEARCH_BYTES: u64 = 16 << 20;
+/// The search for the last claim, which holds the window, narrows down to this many bytes and then reads them.
+const CLAIM_SEARCH_BYTES: u64 = 2 * TAIL_BYTES[1];
 
 /// Places in the tail that are tried as the start of a batch. Only a database that stores batches has false ones.
 const CANDIDATES_MAX: usize = 64;
@@ -93,7 +93,7 @@ impl Last {
 }
 
 impl Stored<'_> {
-    /// Describes the database. Reads only the two ends of the stream.
+    /// Describes the database. Reads the two ends of the stream, and searches for the last claim.
     /// # Errors
     /// A read fails, or `InvalidData`.
     pub fn describe(&self) -> io::Result<Description> {
@@ -209,7 +209,7 @@ impl Stored<'_> {
             description.epoch = reader.epoch();
             if let Some(window) = reader.retention_ms() {
                 description.retention_ms = window;
-            } else if let Some(note) = self.last_claim_note(start.offset, first.offset)? {
+            } else if let Some(note) = self.last_claim_note(start, first.offset, reader.epoch())? {
                 description.retention_ms = note.retention_ms;
             }
             return Ok(());
@@ -230,15 +230,48 @@ impl Stored<'_> {
         Ok(())
     }
 
-    /// Searches the last part of a range of whole batches.
-    fn last_claim_note(&self, start: Offset, end: Offset) -> io::Result<Option<ClaimNote>> {
-        let from = Offset(end.0.saturating_sub(CLAIM_SEARCH_BYTES)).max(start);
+    /// The note of the claim that opened `epoch`, if that is between two batch boundaries. Epochs only rise, so this
+    /// is a binary search.
+    fn last_claim_note(&self, start: Boundary, mut end: Offset, epoch: u64) -> io::Result<Option<ClaimNote>> {
+        if start.epoch == epoch {
+            return Ok(None);
+        }
+        let mut from = start.offset;
+        while end.since(from) > CLAIM_SEARCH_BYTES {
+            let middle = Offset(from.0 + end.since(from) / 2);
+            let Some((batch_end, found_epoch)) = self.batch_after(middle)? else { return Ok(None) };
+            if found_epoch < epoch {
+                from = batch_end;
+            } else if batch_end < end {
+                end = batch_end;
+            } else {
+                break;
+            }
+        }
         let bytes = self.read_range(from, end)?;
         let notes = batches(from, &bytes).filter_map(|(_, batch)| match batch.body {
             Body::Claim(claim) => ClaimNote::read(&claim.nonce),
             Body::Data(_) => None,
         });
         Ok(notes.last())
+    }
+
+    /// The end and the epoch of the first batch that starts at or after `from`.
+    fn batch_after(&self, from: Offset) -> io::Result<Option<(Offset, u64)>> {
+        for length in [FIRST_READ_BYTES, TAIL_BYTES[1]] {
+            let bytes = self.read_range(from, self.next.min(Offset(from.0 + length)))?;
+            let header_at = |at: usize| Header::decode(bytes.get(at..)?.first_chunk()?).ok();
+            // Commits can hold bytes that look like a header, so another one must follow.
+            let batch_at = |at: usize| {
+                let header = header_at(at)?;
+                let end = at + header.batch_bytes();
+                header_at(end).map(|_| (Offset(from.0 + end as u64), header.epoch))
+            };
+            if let Some(found) = memchr::memmem::find_iter(&bytes, &MAGIC).take(CANDIDATES_MAX).find_map(batch_at) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 
     /// The batch at a boundary, up to that boundary.
@@ -286,7 +319,7 @@ impl Stored<'_> {
 fn batches(from: Offset, tail: &[u8]) -> impl Iterator<Item = (Offset, Batch)> {
     let reaches_end = |start: &usize| {
         let mut at = *start;
-        while let Some(Ok(header)) = tail.get(at..).and_then(<[u8]>::first_chunk).map(crate::batch::Header::decode) {
+        while let Some(Ok(header)) = tail.get(at..).and_then(<[u8]>::first_chunk).map(Header::decode) {
             at += header.batch_bytes();
         }
         at == tail.len()

@@ -57,7 +57,7 @@ fn row(database: &Value) -> Vec<String> {
     let has_window = !database["last"].is_null();
     vec![
         text(&database["path"]),
-        size("database_bytes"),
+        if database["deleted"] == true { "deleted".to_owned() } else { size("database_bytes") },
         size("stored_bytes"),
         point("last"),
         point("oldest"),

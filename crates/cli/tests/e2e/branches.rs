@@ -64,6 +64,17 @@ fn branch_copies_nothing_and_outlives_its_source() {
         highwater(["stream", "delete", "--yes", deleted]).ok();
         assert_eq!(restored(&server.url("previews/nested"), &[]), changed);
     }
+    let all = highwater(["db", "list", "--json", &server.url("")]).json();
+    let fields = |database: &serde_json::Value| json!([database["path"], database["deleted"], database["branches"]]);
+    assert_eq!(
+        json!(Vec::from_iter(all["databases"].as_array().expect("a list").iter().map(fields))),
+        json!([
+            ["apps/app", true, ["previews/a b"]],
+            ["previews/a b", true, ["previews/nested"]],
+            ["previews/nested", false, []]
+        ])
+    );
+    assert!(listed(url)["stored_bytes"].as_u64() > Some(1_000_000), "{}", listed(url));
     highwater(["db", "bind", text(&folder.path().join("new.db")), url]).fails(3, &["reserved until its branches"]);
     highwater(["stream", "delete", "--yes", &server.url("previews/nested")]).ok();
     wait_for("the source's path to be free", || (highwater(["stream", "create", url]).status == 0).then_some(()));
@@ -126,8 +137,10 @@ fn list_shows_a_window_that_was_set_before_a_large_commit() {
     let file = &bound(folder.path(), url);
     let mut session = filled(file, 30);
     highwater(["db", "retention", text(file), "30d"]).ok();
-    rewrite(&mut session, file, "rowid <= 15");
+    // The database grows with the stream, so no snapshot records the window.
+    session.all(&["INSERT INTO t SELECT 0, randomblob(100000) FROM t, (SELECT 1 FROM t LIMIT 8)"]);
     rewrite(&mut session, file, "rowid = 1");
+    assert_eq!(listed(url)["snapshot"], json!(null));
     assert_eq!(listed(url)["retention_ms"], 30 * 86_400_000_u64);
 }
 

@@ -19,6 +19,9 @@ const LIMIT_MAX: usize = 100;
 /// Pages of streams that one request looks through, whatever they hold.
 const SCANS_MAX: usize = 200;
 
+/// Databases in one request whose sources are looked up, whether or not they are listed themselves.
+const LOOKUPS_MAX: usize = 1_000;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Page {
@@ -42,7 +45,7 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
     let Query(page): Query<Page> = Query::try_from_uri(&head.uri).map_err(|_| invalid())?;
     if let Some(path) = &page.path {
         authority.permit(&[Scope::Read], path)?;
-        let is_database = app.service.head(path).await?.is_ok_and(|head| head.content_type == DATABASE_CONTENT_TYPE);
+        let is_database = is_database(&app.service, path).await?;
         let found = if is_database { entry(&app.service, databases, authority, path).await? } else { None };
         return Ok(json!({ "databases": found.as_slice(), "cursor": null }));
     }
@@ -50,25 +53,55 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
     let limit = limit.ok_or_else(invalid)?;
     let mut next = Some(page_cursor::parse(&page.cursor).ok_or_else(invalid)?);
 
-    let may_read = |path: &str| authority.permit(&[Scope::Read], path).is_ok();
+    let is_wanted = |path: &str| path.starts_with(&page.prefix) && authority.permit(&[Scope::Read], path).is_ok();
     let mut listed = Vec::new();
     let mut scans = 0;
-    while let Some(from) = next.filter(|_| listed.len() < limit && scans < SCANS_MAX) {
+    let mut lookups = 0;
+    while let Some(from) = next.filter(|_| listed.len() < limit && scans < SCANS_MAX && lookups < LOOKUPS_MAX) {
         let (streams, after) = app.service.list_streams(from, limit - listed.len()).await?;
         next = after;
         scans += 1;
-        for stream in streams {
-            let path = stream.path;
-            if stream.content_type != DATABASE_CONTENT_TYPE || !path.starts_with(&page.prefix) || !may_read(&path) {
-                continue;
+        for stream in streams.into_iter().filter(|stream| stream.content_type == DATABASE_CONTENT_TYPE) {
+            lookups += 1;
+            let sources = deleted_sources(&app.service, &stream.path).await?;
+            for path in [stream.path].iter().chain(&sources).filter(|path| is_wanted(path)) {
+                listed.extend(entry(&app.service, databases, authority, path).await?);
             }
-            listed.extend(entry(&app.service, databases, authority, &path).await?);
         }
     }
     Ok(json!({ "databases": listed, "cursor": next.map(page_cursor::render) }))
 }
 
-/// `None` if it has been deleted.
+/// The deleted ancestors that are listed with this database. A scan does not show them, so each comes with its first
+/// branch.
+async fn deleted_sources(node: &Handle, path: &str) -> Result<Vec<String>, Error> {
+    let mut sources: Vec<String> = Vec::new();
+    let mut next = node.family(path).await?.ok().and_then(|family| family.source);
+    while let Some(source) = next {
+        let branch = sources.last().map_or(path, String::as_str);
+        let Ok(family) = node.family(&source).await? else { break };
+        if family.forks.first().is_none_or(|first| first != branch) || node.head(&source).await?.is_ok() {
+            break;
+        }
+        sources.push(source);
+        next = family.source;
+    }
+    Ok(sources)
+}
+
+/// A deleted stream has the content type of its forks.
+async fn is_database(node: &Handle, path: &str) -> Result<bool, Error> {
+    let mut next = Some(path.to_owned());
+    while let Some(path) = next {
+        if let Ok(head) = node.head(&path).await? {
+            return Ok(head.content_type == DATABASE_CONTENT_TYPE);
+        }
+        next = node.family(&path).await?.ok().and_then(|family| family.forks.into_iter().next());
+    }
+    Ok(false)
+}
+
+/// `None` if it has been deleted and has no branches.
 async fn entry(
     node: &Handle,
     databases: &Databases,
@@ -76,11 +109,14 @@ async fn entry(
     path: &str,
 ) -> Result<Option<Value>, Error> {
     let Ok(family) = node.family(path).await? else { return Ok(None) };
-    // One corrupt database must not hide the others.
-    let mut entry = match describe(node, databases, path).await {
-        Ok(entry) => entry,
-        Err(error) => json!({ "error": error.message() }),
+    let deleted = !family.forks.is_empty() && node.head(path).await?.is_err();
+    let mut entry = if deleted {
+        json!({ "error": "deleted; its data stays until its branches are deleted" })
+    } else {
+        // One corrupt database must not hide the others.
+        describe(node, databases, path).await.unwrap_or_else(|error| json!({ "error": error.message() }))
     };
+    entry["deleted"] = deleted.into();
     let readable = family.forks.iter().filter(|fork| authority.permit(&[Scope::Read], fork).is_ok());
     entry["owner"] = json!(authority.view.owner_of(path).map(|account| &account.name));
     entry["source"] = json!(family.source);

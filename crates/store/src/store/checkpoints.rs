@@ -1,0 +1,279 @@
+//! The store's side of a checkpoint: collecting its work, and applying or undoing its result.
+
+use super::{InFlight, Reclaim, Store};
+use crate::checkpoint::sweep::Sweep;
+use crate::checkpoint::{Checkpoint, CheckpointDone, CheckpointError, FileState, LogExtents, Work};
+use crate::compaction::{Plan, Relocation};
+use crate::extent::{self, LogExtent};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What changed since the last checkpoint was begun.
+struct Changes<'a> {
+    states: &'a BTreeMap<u64, Option<Bytes>>,
+    removed: &'a BTreeSet<u64>,
+    fronts: &'a BTreeMap<u64, u64>,
+    holed: &'a BTreeSet<u64>,
+    moving: &'a LogExtents,
+}
+
+/// The objects that a checkpoint writes records for, and whether each exists afterwards.
+fn recorded(work: &[Work]) -> Vec<(u64, bool)> {
+    let mut recorded: Vec<(u64, bool)> = Vec::with_capacity(work.len());
+    for work in work {
+        let (key, alive) = match work {
+            Work::Remove { key } => (*key, false),
+            Work::Store { key, .. } => (*key, true),
+        };
+        match recorded.last_mut() {
+            Some(last) if last.0 == key => last.1 = alive,
+            _ => recorded.push((key, alive)),
+        }
+    }
+    recorded
+}
+
+impl Store {
+    /// Begins a checkpoint of everything up to `applied`: the appended payload, `meta`, and the states that changed
+    /// since the last checkpoint began (`None` for a removed object). Does no I/O.
+    ///
+    /// # Panics
+    /// If a checkpoint is running.
+    #[must_use]
+    pub fn begin_checkpoint(&mut self, applied: u64, meta: Bytes, changed: Vec<(u64, Option<Bytes>)>) -> Checkpoint {
+        self.begin_compaction(applied, meta, changed, 0)
+    }
+
+    /// As [`Self::begin_checkpoint`], and also copies about `bytes_max` bytes out of mostly dead files, so that they
+    /// can be deleted.
+    ///
+    /// # Panics
+    /// If a checkpoint is running.
+    #[must_use]
+    pub fn begin_compaction(
+        &mut self,
+        applied: u64,
+        meta: Bytes,
+        changed: Vec<(u64, Option<Bytes>)>,
+        bytes_max: u64,
+    ) -> Checkpoint {
+        assert!(self.in_flight.is_none(), "one checkpoint at a time");
+        let mut all = std::mem::take(&mut self.carried);
+        for (key, state) in changed {
+            if state.is_none() && self.end(key).is_some() {
+                self.remove(key);
+            }
+            all.insert(key, state);
+        }
+        for (key, _) in all.iter().filter(|(_, state)| state.is_some()) {
+            self.residents.ensure(*key);
+        }
+        let removed = std::mem::take(&mut self.removed);
+        let fronts = std::mem::take(&mut self.fronts);
+        let holed = std::mem::take(&mut self.holed).into_keys().collect();
+        for key in &removed {
+            all.entry(*key).or_insert(None);
+        }
+        debug_assert_eq!(self.fresh_bytes, self.fresh.values().flatten().map(LogExtent::length).sum::<u64>());
+        let moving = Arc::new(std::mem::take(&mut self.fresh));
+        let (compaction, more) = self.plan_compaction(bytes_max);
+        let work = self.work(
+            Changes { states: &all, removed: &removed, fronts: &fronts, holed: &holed, moving: &moving },
+            &compaction,
+        );
+        let recorded = recorded(&work);
+        assert!(recorded.is_sorted_by(|(a, _), (b, _)| a < b), "index records must be written in key order");
+        let sweep =
+            more.then(|| Box::new(Sweep { plan: compaction, except: recorded.iter().map(|(key, _)| *key).collect() }));
+        self.in_flight = Some(InFlight {
+            moving: moving.clone(),
+            moving_bytes: std::mem::take(&mut self.fresh_bytes),
+            changed: all,
+            removed,
+            fronts,
+            holed,
+            removed_since: BTreeSet::new(),
+            recorded,
+            dying: std::mem::take(&mut self.dying),
+        });
+        Checkpoint {
+            files: self.files.clone(),
+            options: self.options.clone(),
+            index: self.index.clone(),
+            active: self.active,
+            next_file: self.next_file,
+            applied,
+            meta,
+            work,
+            sweep,
+            moving,
+        }
+    }
+
+    /// A checkpoint's work, in key order.
+    fn work(&self, changes: Changes<'_>, compaction: &Plan) -> Vec<Work> {
+        let Changes { states, removed, fronts, holed, moving } = changes;
+        let changed = states.keys().chain(moving.keys()).chain(fronts.keys()).chain(holed).copied();
+        let keys: BTreeSet<u64> = changed.chain(compaction.objects()).collect();
+        let away = self.files.offloaded();
+        let mut work = Vec::with_capacity(keys.len());
+        for key in keys {
+            let state = states.get(&key);
+            let moved = moving.get(&key);
+            let gone = state.is_some_and(Option::is_none) && moved.is_none();
+            // A recreated object is a new one. The index must not merge the two.
+            if gone || removed.contains(&key) {
+                work.push(Work::Remove { key });
+            }
+            if !gone {
+                let stored = self.residents.extents(key);
+                let added: u64 = moved.into_iter().flatten().map(LogExtent::length).sum();
+                let kept = if added > 0 { extent::kept(stored, added) } else { stored.len() };
+                // Offloaded extents are never fetched for a merge.
+                let kept = stored.iter().rposition(|e| away.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
+                // A run is contiguous, so no merge crosses a hole.
+                let after_hole =
+                    stored.windows(2).rposition(|pair| pair[0].end() < pair[1].start).map_or(0, |at| at + 1);
+                let kept = kept.max(after_hole);
+                let state = state.cloned().flatten();
+                let mut front = fronts.get(&key).copied().unwrap_or_default();
+                let mut relocations = compaction.relocations(key, &stored[..kept]);
+                if holed.contains(&key) {
+                    // The record lists every extent again, and so replaces those in the hole.
+                    let unlisted = &stored[..kept - relocations.len()];
+                    relocations.splice(..0, unlisted.iter().copied().map(Relocation::Stay));
+                    front = front.max(stored.first().map_or(0, |first| first.start));
+                }
+                let absorbed = stored[kept..].to_vec();
+                work.push(Work::Store { key, state, front, relocations, absorbed });
+            }
+        }
+        work
+    }
+
+    fn apply_file_state(&mut self, after: FileState) {
+        assert!(after.next_file >= self.next_file, "a data file's number must never be reused");
+        self.index = after.index;
+        self.active = after.active;
+        self.next_file = after.next_file;
+        self.orphans.extend(after.orphans);
+        for (file, bytes) in after.grown {
+            self.usage.grown(file, bytes);
+        }
+    }
+
+    /// Applies a durable checkpoint. The WAL may then be released up to [`CheckpointDone::applied`].
+    ///
+    /// Earlier plans can read data files until the returned value is dropped. After that they fail with
+    /// [`crate::ReadError::Moved`].
+    ///
+    /// # Panics
+    /// If no checkpoint is running.
+    pub fn finish_checkpoint(&mut self, done: CheckpointDone) -> Reclaim {
+        let flight = self.in_flight.take().expect("a checkpoint is running");
+        let mut released = flight.dying;
+        for placed in done.placed {
+            for extent in &placed.added {
+                self.usage.add(extent);
+                self.files.name(extent.file);
+            }
+            if flight.removed_since.contains(&placed.key) {
+                self.dying.extend(placed.added);
+                continue;
+            }
+            if let Some(replaced) = placed.replaced
+                && !self.residents.contains(placed.key)
+            {
+                released.extend(replaced);
+                continue;
+            }
+            let from = placed.added.first().map_or(u64::MAX, |first| first.start);
+            let mut added = placed.added;
+            // Bytes released since the checkpoint began were written anyway, and are already dead.
+            if let Some(front) = self.fronts.get(&placed.key) {
+                extent::release(&mut added, *front, |gone| self.dying.push(gone));
+            }
+            self.residents.ensure(placed.key);
+            self.residents.change(placed.key, |extents| {
+                let kept = extents.partition_point(|extent| extent.end() <= from);
+                released.extend(extents.drain(kept..));
+                if extents.is_empty() {
+                    *extents = added;
+                    extents.shrink_to_fit();
+                } else {
+                    extents.extend(added);
+                }
+            });
+            // The checkpoint listed extents again that were released since it began.
+            for range in self.holed.get(&placed.key).cloned().unwrap_or_default() {
+                self.drop_extents(placed.key, &range);
+            }
+        }
+        self.applied = done.applied;
+        self.apply_file_state(done.after);
+        self.note_recorded(&flight.recorded);
+        for extent in released.iter() {
+            self.usage.release(extent);
+        }
+        // Delete even the active file once it has no live data, so that a deleted stream frees all its space.
+        self.active = self.active.filter(|active| self.usage.get(active.file).is_some_and(|file| file.payload > 0));
+        let mut numbers = self.usage.take_dead(self.active.map(|active| active.file));
+        assert!(
+            self.active.is_none_or(|active| !numbers.contains(&active.file)),
+            "the active file must not be deleted"
+        );
+        numbers.append(&mut self.orphans);
+        self.stuck.extend(done.stuck);
+        for file in &numbers {
+            self.files.forget(*file);
+            self.stuck.remove(file);
+        }
+        self.update_compaction_due();
+        Reclaim { files: self.files.clone(), numbers }
+    }
+
+    /// Records which objects are now in the index.
+    fn note_recorded(&mut self, recorded: &[(u64, bool)]) {
+        for (key, _) in recorded.iter().filter(|(_, alive)| *alive) {
+            self.created.remove(key);
+        }
+        self.known_absent.clear();
+    }
+
+    /// Undoes a failed checkpoint. The next one includes its work.
+    ///
+    /// # Panics
+    /// If no checkpoint is running.
+    pub fn fail_checkpoint(&mut self, error: CheckpointError) {
+        let flight = self.in_flight.take().expect("a checkpoint is running");
+        self.apply_file_state(*error.after);
+        self.fresh_bytes += flight.moving_bytes;
+        let moving = Arc::try_unwrap(flight.moving).unwrap_or_else(|shared| (*shared).clone());
+        for (key, mut extents) in moving {
+            if !flight.removed_since.contains(&key) {
+                let fresh = self.fresh.entry(key).or_default();
+                extents.append(fresh);
+                *fresh = extents;
+                let front = self.fronts.get(&key).copied().unwrap_or_default();
+                self.fresh_bytes -= extent::release_logged(fresh, front);
+                if fresh.is_empty() {
+                    self.fresh.remove(&key);
+                }
+            }
+        }
+        for (key, front) in flight.fronts {
+            if !flight.removed_since.contains(&key) {
+                let known = self.fronts.entry(key).or_default();
+                *known = front.max(*known);
+            }
+        }
+        for key in flight.holed.difference(&flight.removed_since) {
+            self.holed.entry(*key).or_default();
+        }
+        self.dying.extend(flight.dying);
+        self.removed.extend(flight.removed);
+        self.carried = flight.changed;
+        self.carried.retain(|key, _| !flight.removed_since.contains(key));
+    }
+}

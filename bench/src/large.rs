@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const ROW_BYTES: u64 = 100_000;
-const RESTORES: usize = 3;
+const RESTORES_MAX: usize = 3;
 const MEMORY_MIB_MAX: f64 = 128.0;
 
 /// A finished command.
@@ -42,6 +42,7 @@ fn create(path: &str, rows: u64) -> Result<()> {
     let database = Connection::open(path)?;
     database.execute_batch(&format!(
         "PRAGMA journal_mode = OFF;
+         PRAGMA synchronous = OFF;
          CREATE TABLE t (id INTEGER PRIMARY KEY, b);
          WITH RECURSIVE ids (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM ids WHERE id < {rows})
          INSERT INTO t SELECT id, randomblob({ROW_BYTES}) FROM ids;
@@ -62,26 +63,39 @@ fn change(path: &str, url: &str, rows: u64) -> Result<()> {
     Ok(())
 }
 
-/// The restore with the median time. Each starts without dirty pages, and its file is removed afterwards.
-fn median_restore(program: impl AsRef<OsStr>, arguments: &[&str], copy: &str, bytes: f64) -> Result<Ran> {
-    let mut runs = Vec::new();
-    for _ in 0..RESTORES {
-        run("sync", &[])?;
-        runs.push(run(&program, arguments)?);
-        ensure!(std::fs::metadata(copy)?.len() as f64 >= bytes, "the restored file is too short");
-        std::fs::remove_file(copy)?;
+/// Where restores go, and how long they are repeated.
+struct Restores<'a> {
+    copy: &'a str,
+    bytes: f64,
+    duration: Duration,
+}
+
+impl Restores<'_> {
+    /// The restore with the median time, or the first if that outlasts the duration. Each starts without dirty pages,
+    /// and its file is removed afterwards.
+    fn median(&self, program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<Ran> {
+        let mut runs = Vec::new();
+        while runs.len() < RESTORES_MAX {
+            run("sync", &[])?;
+            runs.push(run(&program, arguments)?);
+            ensure!(std::fs::metadata(self.copy)?.len() as f64 >= self.bytes, "the restored file is too short");
+            std::fs::remove_file(self.copy)?;
+            if runs[0].seconds > self.duration.as_secs_f64() {
+                break;
+            }
+        }
+        runs.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
+        Ok(runs.swap_remove(runs.len() / 2))
     }
-    runs.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
-    Ok(runs.swap_remove(RESTORES / 2))
 }
 
 /// Litestream at its defaults, with a file replica on the same disk.
-fn litestream(directory: &str, path: &str, copy: &str, bytes: f64) -> Result<Ran> {
+fn litestream(directory: &str, path: &str, restores: &Restores<'_>) -> Result<Ran> {
     let replica = format!("{directory}/replica");
     let url = format!("file://{replica}");
     run("litestream", &["replicate", "-once", "-log-level", "error", path, &url]).context("is it on PATH?")?;
     std::fs::remove_dir_all(format!("{directory}/.app.db-litestream"))?;
-    let restore = median_restore("litestream", &["restore", "-o", copy, &url], copy, bytes);
+    let restore = restores.median("litestream", &["restore", "-o", restores.copy, &url]);
     std::fs::remove_dir_all(replica)?;
     // Leaves no -wal behind, which a bind would reject.
     Connection::open(path)?.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")?;
@@ -95,7 +109,10 @@ pub fn measure(setup: Setup<'_>, megabytes: u64) -> Result<Vec<Row>> {
     let rows = megabytes * 1_000_000 / ROW_BYTES;
     create(path, rows)?;
     let bytes = std::fs::metadata(path)?.len() as f64;
-    let theirs = litestream(directory, path, copy, bytes);
+    let restores = Restores { copy, bytes, duration: setup.duration };
+    eprintln!("replicating and restoring with Litestream …");
+    let theirs = litestream(directory, path, &restores);
+    eprintln!("replicating and restoring with Highwater …");
 
     let nodes = Nodes::start(setup, 1)?;
     let url = &format!("http://{}/v1/stream/bench/large", nodes.all[0].address);
@@ -114,7 +131,7 @@ pub fn measure(setup: Setup<'_>, megabytes: u64) -> Result<Vec<Row>> {
     let growth = stored_bytes()? - stored_before;
     // Makes room for the restored copy.
     std::fs::remove_file(path)?;
-    let ours = median_restore(setup.binary, &["db", "restore", "--detached", url, copy], copy, bytes)?;
+    let ours = restores.median(setup.binary, &["db", "restore", "--detached", url, copy])?;
     let branch = highwater(&["branch", url, "bench/branch"])?;
 
     let mut results = vec![

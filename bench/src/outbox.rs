@@ -20,11 +20,15 @@ const BACKLOG_JOBS: usize = 100_000;
 /// Each side of a comparison runs this many times, in turns.
 const ROUNDS: u32 = 5;
 
+const TABLES: &str = "CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT);
+    CREATE TABLE receipts (id INTEGER PRIMARY KEY, queue TEXT, body TEXT)";
 const ORDER: &str = "INSERT INTO orders (item) VALUES (?1)";
 const PLAIN_ROW: &str = "INSERT INTO receipts (queue, body) VALUES ('jobs', ?1)";
 const JOB: &str = "INSERT INTO highwater_outbox (queue, body) VALUES ('jobs', ?1)";
 
-pub const TABLE: [Workload; 4] = [
+pub const TABLE: [Workload; 5] = [
+    // First, because the relay threads of the others outlive them for a moment.
+    ("a database that never enqueues", "synchronous=NORMAL on both sides", never_enqueues),
     ("commit with a job, NORMAL", "synchronous=NORMAL on both sides", |setup| commits(setup, "normal")),
     ("commit with a job, FULL", "synchronous=FULL on both sides", |setup| commits(setup, "full")),
     ("commit to delivery", "synchronous=NORMAL; the server syncs before every response", delivery),
@@ -41,16 +45,18 @@ struct Shop<'a> {
 
 impl<'a> Shop<'a> {
     fn start(setup: Setup<'a>, synchronous: &str) -> Result<Self> {
+        let shop = Self::without_outbox(setup, synchronous)?;
+        shop.connection.query_row("SELECT highwater_create_outbox()", [], |_| Ok(()))?;
+        Ok(shop)
+    }
+
+    fn without_outbox(setup: Setup<'a>, synchronous: &str) -> Result<Self> {
         let nodes = Nodes::start(setup, 1)?;
         let server = format!("http://{}", nodes.all[0].address);
         let path = setup.directory.join("shop.db");
         let connection = bind(&path, &format!("{server}/v1/stream/bench/shop"))?;
         connection.pragma_update(None, "synchronous", synchronous)?;
-        connection.execute_batch(
-            "CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT);
-             CREATE TABLE receipts (id INTEGER PRIMARY KEY, queue TEXT, body TEXT)",
-        )?;
-        connection.query_row("SELECT highwater_create_outbox()", [], |_| Ok(()))?;
+        connection.execute_batch(TABLES)?;
         let queues = Queues::new(Client::new(Options::default())?, &server);
         Ok(Self { connection, path, queues, _nodes: nodes })
     }
@@ -59,12 +65,8 @@ impl<'a> Shop<'a> {
         retry(|| Ok(self.queues.request(Method::PUT, &queue::path(QUEUE, ""), &json!({}))?)).map(drop)
     }
 
-    /// Commits an order and one more row.
     fn commit(&self, second_insert: &str, body: &str) -> Result<()> {
-        for (sql, parameter) in [("BEGIN", None), (ORDER, Some(body)), (second_insert, Some(body)), ("COMMIT", None)] {
-            self.connection.prepare_cached(sql)?.execute(rusqlite::params_from_iter(parameter))?;
-        }
-        Ok(())
+        commit(&self.connection, second_insert, body)
     }
 
     fn synced(&self) -> Result<()> {
@@ -96,18 +98,63 @@ impl<'a> Shop<'a> {
     }
 }
 
+/// Commits an order and one more row.
+fn commit(connection: &Connection, second_insert: &str, body: &str) -> Result<()> {
+    for (sql, parameter) in [("BEGIN", None), (ORDER, Some(body)), (second_insert, Some(body)), ("COMMIT", None)] {
+        connection.prepare_cached(sql)?.execute(rusqlite::params_from_iter(parameter))?;
+    }
+    Ok(())
+}
+
+/// The number of commits in one round.
+fn run_round(setup: Setup, connection: &Connection, second_insert: &str) -> Result<u64> {
+    let body = "x".repeat(BODY_BYTES);
+    let started = Instant::now();
+    let mut count = 0;
+    while started.elapsed() < setup.duration / ROUNDS {
+        commit(connection, second_insert, &body)?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+fn relay_threads() -> Result<usize> {
+    let is_relay = |task: &std::fs::DirEntry| {
+        std::fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.starts_with("highwater-relay"))
+    };
+    Ok(std::fs::read_dir("/proc/self/task")?.flatten().filter(is_relay).count())
+}
+
+/// No build lacks the outbox, so the rate is compared with stock SQLite's, against the target for all commits.
+fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
+    let shop = Shop::without_outbox(setup, "normal")?;
+    let stock = Connection::open_with_flags_and_vfs(setup.directory.join("stock.db"), OpenFlags::default(), c"unix")?;
+    stock.execute_batch(&format!("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {TABLES}"))?;
+    let mut stock_commits = 0;
+    let mut commits = 0;
+    let mut threads = 0;
+    for _ in 0..ROUNDS {
+        stock_commits += run_round(setup, &stock, PLAIN_ROW)?;
+        commits += run_round(setup, &shop.connection, PLAIN_ROW)?;
+        shop.synced()?;
+        threads = relay_threads()?.max(threads);
+    }
+    let added = "SELECT count(*) FROM sqlite_schema WHERE name NOT IN ('orders', 'receipts')";
+    let added: i64 = shop.connection.query_row(added, [], |row| row.get(0))?;
+    Ok(vec![
+        Row::at_most("relay threads", threads as f64, 0.0, "0"),
+        Row::at_most("added tables and triggers", added as f64, 0.0, "0"),
+        Row::figure("commits", commits as f64 / setup.duration.as_secs_f64(), "/s"),
+        Row::at_least("rate / stock SQLite's", commits as f64 / stock_commits as f64, 0.9, "≥ 0.9"),
+    ])
+}
+
 /// The relay sends the jobs meanwhile, on the same cores.
 fn commits(setup: Setup, synchronous: &str) -> Result<Vec<Row>> {
     let shop = Shop::start(setup, synchronous)?;
     shop.create_queue()?;
-    let body = "x".repeat(BODY_BYTES);
     let run = |second_insert: &str| {
-        let started = Instant::now();
-        let mut count = 0_u64;
-        while started.elapsed() < setup.duration / ROUNDS {
-            shop.commit(second_insert, &body)?;
-            count += 1;
-        }
+        let count = run_round(setup, &shop.connection, second_insert)?;
         shop.synced().map(|()| count)
     };
     let mut plain = 0;

@@ -50,7 +50,7 @@ fn a_status_beside_commits_never_shows_more_acknowledged_than_logged() {
     thread::scope(|scope| {
         let watchers = [scope.spawn(|| watch(&engine, &over)), scope.spawn(|| watch_progress(&engine, &over))];
         let end = Instant::now() + Duration::from_millis(700);
-        while Instant::now() < end && watchers.iter().all(|watcher| !watcher.is_finished()) {
+        while (commits <= 100 || Instant::now() < end) && watchers.iter().all(|watcher| !watcher.is_finished()) {
             commits += 1;
             host.commit(3, &[1, 2], commits % 3 == 0).expect("commit");
             // All that is logged is acknowledged at once: the next commit is the whole distance.

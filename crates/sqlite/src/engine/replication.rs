@@ -66,6 +66,11 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
+    /// A hint that [`Self::save_seal`] will follow soon.
+    pub(crate) fn start_log_writeback(&self) {
+        self.log.start_writeback();
+    }
+
     /// Records a batch as in flight before it is sent, and syncs the log up to `seal.to`.
     ///
     /// A power loss may drop this record and the latest acknowledgements. The check before the next claim then

@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Timer ticks for which new commit counts alone wait. Replacing the file costs a disk write, and `read_status`
 /// takes the counts from the log anyway.
-const COUNTS_TICKS: u8 = 10;
+const COUNTS_TICKS: u8 = 25;
 
 /// What waits to be published. The timer's period is the rate limit.
 #[derive(Default)]

@@ -322,6 +322,15 @@ impl Log {
         Ok(())
     }
 
+    /// Starts writing the newest segment to the device without waiting, so that the next sync takes less time.
+    pub(crate) fn start_writeback(&self) {
+        if self.needs_sync()
+            && let Ok((_, file)) = self.tail()
+        {
+            file.start_writeback();
+        }
+    }
+
     /// Whether something written waits for a sync.
     #[must_use]
     pub fn needs_sync(&self) -> bool {

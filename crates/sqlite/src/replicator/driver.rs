@@ -188,6 +188,7 @@ impl Driver {
     pub fn committed(self: &Arc<Self>) {
         let was_armed = self.armed.swap(true, SeqCst);
         if !was_armed && self.expects_caller.load(SeqCst) && !self.is_eager() {
+            self.engine.start_log_writeback();
             // The caller will send this commit. A thread that did so first would cost it a second round trip.
             let at = Instant::now() + Duration::from_millis(INTERVAL_MS - LINGER_MS);
             Pool::shared().wake_by(&(self.clone() as Arc<dyn Task>), at);

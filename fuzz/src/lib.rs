@@ -290,7 +290,7 @@ pub fn backup_pds_files(data: &[u8]) {
         }
     }
     let (id, cluster_id, absent, files) = Default::default();
-    let mut plan = BackupPlan { id, cluster_id, node: 1, groups: 1, began_ms: 0, absent, files };
+    let mut plan = BackupPlan { id, cluster_id, node: 1, groups: 1, began_ms: 0, absent, may_lack_jobs: false, files };
     let listed = highwater_node::backup::pds::extend(&mut plan, &Listing(Bytes::copy_from_slice(data)));
     assert!(listed.is_ok() || plan.files.is_empty());
     for path in plan.files.iter().map(|file| Path::new(&file.path)) {

@@ -57,7 +57,7 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
         taken = of_server(url, &to, since.as_deref(), except_damaged)?;
         (verified, accounts) = check(&to)?;
     }
-    let Taken { copied, pds_error } = taken;
+    let Taken { copied, pds_error, may_lack_jobs } = taken;
     let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     let Copied { manifest, copied_bytes, shared_bytes } = copied;
     if json {
@@ -71,6 +71,7 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
             "streams": verified.streams,
             "absent": manifest.absent,
             "faults": verified.faults,
+            "may_lack_jobs": may_lack_jobs,
             "pds_included": accounts,
             "pds_accounts": pds_error.is_none().then_some(0),
             "pds_instead": instead,
@@ -91,6 +92,11 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     }
     sound(&to, &verified.faults)?;
     report_absent(&to, &manifest.absent)?;
+    if may_lack_jobs {
+        let text = "the backup may lack outbox jobs of its last commits, because the server's checkpoints took over 10 s; \
+                    it is otherwise complete. Take another when the server is less busy";
+        return Err(exit::with(Status::Partly, text));
+    }
     instead.map_or(Ok(()), |instead| Err(exit::with(Status::Partly, instead)))
 }
 
@@ -126,6 +132,7 @@ fn empty(directory: &Path) -> std::io::Result<()> {
 struct Taken {
     copied: Copied,
     pds_error: Option<String>,
+    may_lack_jobs: bool,
 }
 
 struct PdsFiles(Snapshot);
@@ -219,6 +226,8 @@ fn of_directory(
     include_pds(&handle, data, || None);
     let copied =
         runtime.block_on(handle.begin_backup(except_damaged)).context("no backup was taken").and_then(|plan| {
+            // Nothing is sent to a stopped server.
+            let plan = BackupPlan { may_lack_jobs: false, ..plan };
             let copied = copy(&plan, &Local { handle: &handle, id: &plan.id }, to, since);
             handle.end_backup(&plan.id);
             copied
@@ -234,7 +243,7 @@ fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>)
     let total = plan.files.iter().map(|file| file.bytes).sum();
     let mut progress = Progress::new("copying");
     let copied = backup::copy(plan, source, &OsDisk::private(), to, since, &mut |bytes| progress.set(bytes, total));
-    copied.map(|copied| Taken { copied, pds_error }).map_err(|error| match error {
+    copied.map(|copied| Taken { copied, pds_error, may_lack_jobs: plan.may_lack_jobs }).map_err(|error| match error {
         CopyError::NotEmpty(_) | CopyError::Since(_) => error.into(),
         other => {
             let folder = to.display();

@@ -62,6 +62,9 @@ pub struct BackupPlan {
     /// Corrupt groups that were omitted on request.
     #[serde(default)]
     pub absent: Vec<AbsentGroup>,
+    /// Its checkpoints were so far apart that a database may have a commit whose outbox message is in no queue.
+    #[serde(default)]
+    pub may_lack_jobs: bool,
     /// Its files, in order of their paths.
     pub files: Vec<BackupFile>,
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_cluster::PartitionId;
 use highwater_disk::OpenMode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -26,11 +26,18 @@ use std::time::Duration;
 /// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
 
+/// An outbox keeps its sent rows this long. A restored database can send again only what it has kept, so its stream's
+/// checkpoint must not follow a spool's by more.
+const CHECKPOINTS_APART_MS_MAX: u64 = 10_000;
+/// Checkpoints that took too long are repeated for this long. Each round has less to write than the last.
+const REPEAT_MS_MAX: u64 = 60_000;
+
 /// The checkpoints of a backup, by group.
 #[derive(Default)]
 struct Checkpoints {
     pins: BTreeMap<String, Box<dyn Export>>,
     absent: Vec<AbsentGroup>,
+    may_lack_jobs: bool,
 }
 
 impl Handle {
@@ -51,12 +58,7 @@ impl Handle {
         }
         let began_ms = shared.clock.wall().0;
         let groups = self.groups();
-        // Spools come before streams, so that every job and ack in the backup has its database commit there too.
-        let mut checkpoints = self.pin_control_and_spools(except_damaged).await?;
-        for group in 0..groups {
-            self.pin_partition(PartitionId::Streams(group), except_damaged, &mut checkpoints).await?;
-        }
-        let Checkpoints { pins, mut absent } = checkpoints;
+        let Checkpoints { pins, mut absent, may_lack_jobs } = self.pin_all(except_damaged).await?;
         absent.sort_by(|a, b| a.group.cmp(&b.group));
         let cluster = read_cluster(&shared)?;
         let session = Session { cluster, pins, pds: OnceLock::new(), used_at: Mutex::new(shared.clock.monotonic()) };
@@ -70,6 +72,7 @@ impl Handle {
             groups,
             began_ms,
             absent,
+            may_lack_jobs,
             files: session.files(),
         };
         let bytes: u64 = plan.files.iter().map(|file| file.bytes).sum();
@@ -77,6 +80,35 @@ impl Handle {
         shared.backups.all().insert(id, Arc::new(session));
         self.watch_backups();
         Ok(plan)
+    }
+
+    /// Spools come before streams, so that every job and ack in the backup has its database commit there too.
+    async fn pin_all(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
+        let clock = &self.shared().clock;
+        let first_began = clock.monotonic();
+        loop {
+            let began = clock.monotonic();
+            let mut checkpoints = self.pin_control_and_spools(except_damaged).await?;
+            for group in 0..self.groups() {
+                self.pin_partition(PartitionId::Streams(group), except_damaged, &mut checkpoints).await?;
+            }
+            let took_ms = clock.monotonic() - began;
+            if took_ms < CHECKPOINTS_APART_MS_MAX || !self.may_have_outbox_sources().await {
+                return Ok(checkpoints);
+            }
+            if clock.monotonic() - first_began >= REPEAT_MS_MAX {
+                tracing::warn!(event = "backup_may_lack_jobs", took_ms, "a backup's checkpoints are too far apart");
+                return Ok(Checkpoints { may_lack_jobs: true, ..checkpoints });
+            }
+            tracing::info!(took_ms, "a backup's checkpoints are too far apart; taking them again");
+        }
+    }
+
+    /// Whether an outbox has sent to any queue. A spool that does not respond may have such a queue.
+    async fn may_have_outbox_sources(&self) -> bool {
+        let spools = BTreeSet::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
+        let described = self.describe_queues(spools.clone()).await;
+        described.len() < spools.len() || described.values().flat_map(BTreeMap::values).any(|queue| queue.sources > 0)
     }
 
     /// Spools come after the control group that lists them. One that is newer than its checkpoint is left out.

@@ -2,17 +2,22 @@
 
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
-use highwater_base::{Digest, Offset};
+use highwater_base::{Clock, Digest, Millis, Offset};
 use highwater_disk::system::{SystemClock, SystemRandom};
+use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{Disk, OpenMode, OsDisk, SimDisk};
 use highwater_node::backup::{
     BackupError, BackupPlan, CopyError, Local, ManifestError, RestoreError, Source, copy, restore, verify,
 };
 use highwater_node::{Config, GroupState, Handle, Node, OpenError, ReadRequest, Unavailable};
+use highwater_queue::message::Origin;
+use highwater_queue::{Batch, Content, Message, Request, Settings};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 const PATHS: [&str; 4] = ["a", "b/c", "d", "e"];
@@ -440,5 +445,71 @@ fn backup_without_control_group_restores_streams_without_keys() {
         known.clone().expect("known")
     });
     assert!(!view.is_keyed());
+    node.shutdown().expect("a clean end");
+}
+
+/// A clock that jumps by 11 s during the next checkpoints of the last group.
+struct SlowCheckpoints {
+    clock: SystemClock,
+    syncs_left: AtomicU64,
+    skipped_ms: AtomicU64,
+    spool_syncs: AtomicU64,
+}
+
+impl Clock for SlowCheckpoints {
+    fn wall(&self) -> Millis {
+        self.clock.wall().plus(self.skipped_ms.load(SeqCst))
+    }
+
+    fn monotonic(&self) -> u64 {
+        self.clock.monotonic() + self.skipped_ms.load(SeqCst)
+    }
+}
+
+impl Watcher for SlowCheckpoints {
+    fn before(&self, call: Call, path: &Path, _bytes: u64) {
+        let is_sync_in = |folder| call == Call::Sync && path.to_string_lossy().starts_with(folder);
+        if is_sync_in("/data/store/s") {
+            self.spool_syncs.fetch_add(1, SeqCst);
+        }
+        if is_sync_in("/data/store/g1")
+            && self.syncs_left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
+        {
+            self.skipped_ms.fetch_add(11_000, SeqCst);
+        }
+    }
+}
+
+#[test]
+fn checkpoints_too_far_apart_for_an_outbox_are_repeated_or_reported() {
+    let runtime = runtime();
+    let [syncs_left, skipped_ms, spool_syncs] = Default::default();
+    let slow = Arc::new(SlowCheckpoints { clock: SystemClock::new(), syncs_left, skipped_ms, spool_syncs });
+    let disk = Arc::new(WatchedDisk::new(SimDisk::new(1), slow.clone()));
+    let node = Node::open(config(Path::new("/data")), disk, slow.clone(), Box::new(SystemRandom)).expect("opens");
+    let handle = node.handle();
+    // Returns the syncs of the spool's checkpoints, and whether jobs may be missing.
+    let back_up = |slow_syncs| {
+        slow.syncs_left.store(slow_syncs, SeqCst);
+        slow.spool_syncs.store(0, SeqCst);
+        let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
+        handle.end_backup(&plan.id);
+        slow.syncs_left.store(0, SeqCst);
+        (slow.spool_syncs.load(SeqCst), plan.may_lack_jobs)
+    };
+    let wait = Duration::from_secs(30);
+    runtime.block_on(create(&handle, "a"));
+    runtime.block_on(handle.put_queue("", "jobs", "default", Settings::default(), wait)).expect("created");
+    assert!(!back_up(u64::MAX).1, "no outbox is in use");
+
+    let origin = Some(Box::new(Origin { source: "shop".to_owned(), sequence: (1, 1) }));
+    let job = Message { content: Content { origin, ..Content::default() }, ..Message::default() };
+    let send = Request::Send(Batch::new(vec![job]).expect("valid"));
+    runtime.block_on(handle.queue("", "jobs", &send, wait)).expect("sent");
+    back_up(0);
+    let (syncs_of_one_round, _) = back_up(0);
+    let (syncs, may_lack_jobs) = back_up(1);
+    assert!(syncs > syncs_of_one_round && !may_lack_jobs, "{syncs} against {syncs_of_one_round}");
+    assert!(back_up(u64::MAX).1);
     node.shutdown().expect("a clean end");
 }

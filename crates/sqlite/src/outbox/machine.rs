@@ -17,7 +17,7 @@ const SCAN_ROWS_MAX: usize = 5_000;
 const SCAN_PAUSE_MS: u64 = 100;
 /// With more unacknowledged commits than this, the application is busy and replication keeps its own pace.
 const HURRY_COMMITS_MAX: u64 = 2;
-/// How long sent rows stay. A backup copies queues just before streams, and needs the rows that were sent in between.
+/// How long sent rows stay. A backup copies queues before streams, and relies on this time for the rows sent in between.
 const KEEP_SENT_MS: u64 = 10_000;
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 2_000;

@@ -10,10 +10,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Limit on listed faults; further ones are only counted. A missing file is one fault per stream in it.
 const FAULTS_MAX: usize = 256;
 
+#[derive(Clone, Copy)]
+struct Seen {
+    /// The last pass that found the fault.
+    pass: u64,
+    /// The object whose bytes are corrupt, if that is known.
+    object: Option<u64>,
+}
+
 struct Known {
     status: ScrubStatus,
-    /// For each listed fault, the last pass that found it.
-    last_seen: Vec<u64>,
+    /// One for each listed fault.
+    seen: Vec<Seen>,
     pass: u64,
     /// The last complete scrub of each group.
     groups: BTreeMap<u32, ScrubPass>,
@@ -23,14 +31,13 @@ struct Known {
 pub(crate) struct Faults(Mutex<Known>);
 
 impl Known {
-    /// Keeps the faults for which `keep` holds, given the fault and the last pass that found it.
-    fn retain(&mut self, keep: impl Fn(&StorageFault, u64) -> bool) {
+    /// Keeps the faults for which `keep` holds.
+    fn retain(&mut self, keep: impl Fn(&StorageFault, Seen) -> bool) {
         let faults = std::mem::take(&mut self.status.faults);
-        let passes = std::mem::take(&mut self.last_seen);
-        for (fault, pass) in faults.into_iter().zip(passes) {
-            if keep(&fault, pass) {
+        for (fault, seen) in faults.into_iter().zip(std::mem::take(&mut self.seen)) {
+            if keep(&fault, seen) {
                 self.status.faults.push(fault);
-                self.last_seen.push(pass);
+                self.seen.push(seen);
             }
         }
     }
@@ -39,7 +46,7 @@ impl Known {
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
-        Self(Mutex::new(Known { status, last_seen: Vec::new(), pass: 0, groups: BTreeMap::new() }))
+        Self(Mutex::new(Known { status, seen: Vec::new(), pass: 0, groups: BTreeMap::new() }))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -58,6 +65,11 @@ impl Faults {
     /// Drops the faults of a group whose files were replaced.
     pub fn forget(&self, group: u32) {
         self.known().retain(|fault, _| fault.group != group);
+    }
+
+    /// Drops the faults of objects that were deleted or replaced, since nothing reads their bytes any more.
+    pub fn forget_removed(&self, is_removed: impl Fn(GroupId, u64) -> bool) {
+        self.known().retain(|fault, seen| !seen.object.is_some_and(|object| is_removed(GroupId(fault.group), object)));
     }
 
     pub fn began(&self, wall_ms: u64) {
@@ -90,7 +102,7 @@ impl Faults {
     pub fn ended(&self, wall_ms: u64) -> Option<ScrubPass> {
         let mut known = self.known();
         let pass = known.pass;
-        known.retain(|_, last_seen| last_seen == pass);
+        known.retain(|_, seen| seen.pass == pass);
         let mut ended = known.status.running.take()?;
         ended.ended_ms = Some(wall_ms);
         ended.faults = known.status.faults.len() as u64 + known.status.faults_unlisted;
@@ -100,6 +112,11 @@ impl Faults {
 
     /// Records a fault, and logs it if it is new.
     pub fn note(&self, fault: StorageFault) {
+        self.note_in(None, fault);
+    }
+
+    /// Like [`Self::note`], for a fault that ends with its object.
+    pub fn note_in(&self, object: Option<u64>, fault: StorageFault) {
         let mut known = self.known();
         let pass = known.pass;
         // WAL faults have no position here, so their descriptions distinguish them.
@@ -108,7 +125,7 @@ impl Faults {
                 && (fault.position > 0 || known.what == fault.what)
         };
         if let Some(index) = known.status.faults.iter().position(same) {
-            known.last_seen[index] = pass;
+            known.seen[index] = Seen { pass, object: object.or(known.seen[index].object) };
             return;
         }
         let StorageFault { group, file, position, what, stream, snapshot, from, to } = &fault;
@@ -131,7 +148,7 @@ impl Faults {
             known.status.faults_unlisted += 1;
         } else {
             known.status.faults.push(fault);
-            known.last_seen.push(pass);
+            known.seen.push(Seen { pass, object });
         }
     }
 }
@@ -197,17 +214,20 @@ fn report(id: GroupId, source: &dyn ScrubSource, known: &Faults, found: &mut Vec
     let objects = found.iter().map(|fault| fault.object.as_ref().map(|(key, _)| *key)).collect();
     let streams = source.streams(id, objects)?;
     for (fault, stream) in found.drain(..).zip(streams) {
-        let range = fault.object.map(|(_, range)| range);
-        known.note(StorageFault {
-            group: id.0,
-            file: fault.path.display().to_string(),
-            position: fault.position,
-            what: fault.what,
-            snapshot: stream.as_ref().is_some_and(|(_, snapshot)| *snapshot),
-            stream: stream.map(|(path, _)| path),
-            from: range.as_ref().map(|range| range.start),
-            to: range.as_ref().map(|range| range.end),
-        });
+        let (object, range) = fault.object.unzip();
+        known.note_in(
+            object,
+            StorageFault {
+                group: id.0,
+                file: fault.path.display().to_string(),
+                position: fault.position,
+                what: fault.what,
+                snapshot: stream.as_ref().is_some_and(|(_, snapshot)| *snapshot),
+                stream: stream.map(|(path, _)| path),
+                from: range.as_ref().map(|range| range.start),
+                to: range.as_ref().map(|range| range.end),
+            },
+        );
     }
     Some(())
 }

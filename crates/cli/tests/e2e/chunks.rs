@@ -221,8 +221,11 @@ fn corrupt_chunk_index_or_manifest_is_replaced_on_the_same_stream() {
         server.restart();
         let copy = &folder.path().join("copy.db");
         highwater(["db", "restore", url, text(copy)]).fails(1, &["snapshot is unreadable", "db snapshot"]);
+        let is_healthy = || highwater(["status", "--url", &format!(":{}", server.port)]).status == 0;
+        assert!(!is_healthy());
         snapshot(file);
         assert_eq!(restored(url, &[]), expected);
+        wait_for("the fault to leave the status", || is_healthy().then_some(()));
     }
 }
 

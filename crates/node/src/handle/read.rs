@@ -207,6 +207,7 @@ impl Handle {
             let group = located.group.0;
             let start = located.start.0;
             let next = located.next.0;
+            let object = located.plan.as_ref().map(highwater_store::ReadPlan::object);
             let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
             let permit = self.cold_read_permit(located.plan.as_ref(), located.group).await?;
             let reservation =
@@ -216,16 +217,19 @@ impl Handle {
                 Err(ReadError::Moved) => {}
                 Err(ReadError::Damaged { path, position, fault }) => {
                     let why = format!("{}, byte {position}: {fault}", path.display());
-                    self.shared.storage.note(StorageFault {
-                        group,
-                        file: path.display().to_string(),
-                        position,
-                        what: fault.to_string(),
-                        stream: Some(request.path),
-                        snapshot: false,
-                        from: Some(start),
-                        to: Some(next),
-                    });
+                    self.shared.storage.note_in(
+                        object,
+                        StorageFault {
+                            group,
+                            file: path.display().to_string(),
+                            position,
+                            what: fault.to_string(),
+                            stream: Some(request.path),
+                            snapshot: false,
+                            from: Some(start),
+                            to: Some(next),
+                        },
+                    );
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(ReadError::LogDamaged(why)) => {

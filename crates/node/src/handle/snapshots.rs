@@ -151,16 +151,19 @@ impl Handle {
                 Err(ReadError::Damaged { path: file, position, fault }) => {
                     let file = file.display().to_string();
                     let why = format!("{file}, byte {position}: {fault}");
-                    self.shared.storage.note(StorageFault {
-                        group,
-                        file,
-                        position,
-                        what: fault.to_string(),
-                        stream: Some(path.to_owned()),
-                        snapshot,
-                        from: Some(range.start),
-                        to: Some(range.end),
-                    });
+                    self.shared.storage.note_in(
+                        Some(object),
+                        StorageFault {
+                            group,
+                            file,
+                            position,
+                            what: fault.to_string(),
+                            stream: Some(path.to_owned()),
+                            snapshot,
+                            from: Some(range.start),
+                            to: Some(range.end),
+                        },
+                    );
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(ReadError::LogDamaged(why)) => {

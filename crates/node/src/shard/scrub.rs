@@ -3,7 +3,7 @@
 use super::{Answer, Output, Partition, ShardCore, Token};
 use crate::api::Unavailable;
 use highwater_base::GroupId;
-use highwater_store::{ColdPlan, IndexSlice, ScrubCursor, ScrubSlice};
+use highwater_store::{ColdPlan, IndexSlice, Residence, ScrubCursor, ScrubSlice};
 
 /// Bytes of payload in one slice of a scrub.
 const SLICE_BYTES: u64 = 8 << 20;
@@ -36,6 +36,12 @@ impl<T: Token> ShardCore<T> {
     pub fn stream_of(&self, id: GroupId, object: u64) -> Option<(String, bool)> {
         let holder = self.slots.get(&id.0)?.streams()?.state.machine.holder_of(object)?;
         Some((holder.path.to_owned(), holder.snapshot))
+    }
+
+    /// Whether an object of a running group is known not to exist.
+    #[must_use]
+    pub fn is_removed(&self, id: GroupId, object: u64) -> bool {
+        self.group(id).is_some_and(|group| group.store.residence(object) == Residence::Absent)
     }
 
     /// A backup must hold every acknowledged write, so the leadership is confirmed first.

@@ -477,6 +477,7 @@ impl Engine {
             if self.ticks.is_multiple_of(SPACE_TICKS) {
                 core.set_disk_free(shard.shared.disk.free_bytes(&shard.shared.data).unwrap_or(u64::MAX));
             }
+            shard.shared.storage.forget_removed(|group, object| core.is_removed(group, object));
             if core.is_member() && self.ticks.is_multiple_of(5) {
                 for fault in shard.shared.storage.status().faults {
                     core.step(now, Input::Corrupt(GroupId(fault.group), fault.file.into()), out);

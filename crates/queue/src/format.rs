@@ -1,7 +1,7 @@
-//! The two versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
+//! The versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
 //!
-//! Both use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
-//! leaves those fields out, at any depth.
+//! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
+//! leaves those fields out, at any depth. Version 3 changes only how a send is applied.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -18,6 +18,8 @@ pub enum Version {
     One = 1,
     /// Needs peer protocol 4 on every node.
     Two = 2,
+    /// Needs peer protocol 6 on every node.
+    Three = 3,
 }
 
 impl Version {
@@ -25,6 +27,7 @@ impl Version {
         match number {
             1 => Ok(Self::One),
             2 => Ok(Self::Two),
+            3 => Ok(Self::Three),
             other => Err(DecodeError::Version(other)),
         }
     }
@@ -32,14 +35,14 @@ impl Version {
     pub(crate) fn encode<T: Serialize>(self, prefix: &[u8], value: &T) -> Vec<u8> {
         match self {
             Self::One => with_version_1(|| wire::encode(prefix, value)),
-            Self::Two => wire::encode(prefix, value),
+            Self::Two | Self::Three => wire::encode(prefix, value),
         }
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, DecodeError> {
         match self {
             Self::One => with_version_1(|| wire::decode(bytes)),
-            Self::Two => wire::decode(bytes),
+            Self::Two | Self::Three => wire::decode(bytes),
         }
     }
 }

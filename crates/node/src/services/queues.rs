@@ -8,7 +8,7 @@ use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request as ServiceRequest;
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::V4;
+use highwater_cluster::version::{V4, V6};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -140,7 +140,12 @@ impl<T> Queues<T> {
 
     /// Sets the protocol version that every node supports.
     fn set_protocol(&mut self, protocol: u16) {
-        self.machine.set_cluster_version(if protocol >= V4 { Version::Two } else { Version::One });
+        let version = match protocol {
+            ..V4 => Version::One,
+            V4..V6 => Version::Two,
+            V6.. => Version::Three,
+        };
+        self.machine.set_cluster_version(version);
     }
 }
 

@@ -11,7 +11,7 @@ impl Machine {
     /// Why it changed nothing.
     pub fn apply(&mut self, record: Record) -> Result<Response, Error> {
         if record.version > self.version {
-            self.upgrade();
+            self.upgrade(record.version);
         }
         self.meta.time = self.meta.time.max(record.at);
         let queue = self.writable(&record.queue);

@@ -87,9 +87,11 @@ impl Machine {
         Digest(*blake3::hash(&self.version.encode(&[], &state)).as_bytes())
     }
 
-    /// Converts the state to version 2. The next checkpoint rewrites every object whose encoding changes.
-    pub(super) fn upgrade(&mut self) {
-        self.version = Version::Two;
+    /// Converts the state to a later version. The next checkpoint rewrites every object whose encoding changes.
+    pub(super) fn upgrade(&mut self, version: Version) {
+        if std::mem::replace(&mut self.version, version) > Version::One {
+            return;
+        }
         // Checkpoints of version 1 dropped these fields, so only copies that have not restarted still have them.
         self.meta = without_version_2_fields(&self.meta);
         for (number, queue) in &mut self.queues {

@@ -110,12 +110,13 @@ impl Machine {
             if !added.advances_watermark(queue, item)? || !added.has_new_key(queue, index, item, self.meta.time)? {
                 continue;
             }
+            let bytes_before = stored.bytes + added.bytes;
             added.messages += 1;
             added.bytes += u64::from(item.length);
             if stored.settings.max_messages.is_some_and(|limit| counted + added.messages > limit) {
                 return Err(Error::QueueFull("maxMessages".to_owned()));
             }
-            if stored.settings.max_bytes.is_some_and(|limit| stored.bytes + added.bytes > limit) {
+            if stored.settings.max_bytes.is_some_and(|limit| !self.fits(item, bytes_before, limit)) {
                 return Err(Error::QueueFull("maxBytes".to_owned()));
             }
             if self.move_of(queue).is_some_and(|task| matches!(task.kind, TaskKind::Move(_))) {
@@ -123,6 +124,16 @@ impl Machine {
             }
         }
         Ok(())
+    }
+
+    /// Whether a queue that holds `bytes` takes this message under its `maxBytes`.
+    fn fits(&self, item: &Item, bytes: u64, limit: u64) -> bool {
+        let length = u64::from(item.length);
+        // An outbox message that can never fit would hold up all later ones, so it needs only a queue that is not full.
+        if length > limit && item.origin.is_some() && self.version >= Version::Three {
+            return bytes < limit;
+        }
+        bytes + length <= limit
     }
 
     /// Returns the message's ID, and whether it is a duplicate.

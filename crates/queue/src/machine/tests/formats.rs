@@ -48,6 +48,31 @@ fn version_2_keeps_its_bytes() {
 }
 
 #[test]
+fn version_3_takes_an_outbox_message_above_max_bytes_unless_the_queue_is_full() {
+    let mut spool = Spool::new(Settings { max_bytes: Some(100), ..Settings::default() });
+    let message = |bytes, row: Option<u64>| {
+        let origin = row.map(|row| Box::new(Origin { source: "shop".into(), sequence: (7, row) }));
+        [with(Content { body: vec![b'x'; bytes].into(), origin, ..Content::default() })]
+    };
+    let full = Err(Error::QueueFull("maxBytes".to_owned()));
+    spool.send(&message(1, Some(1))).expect("it fits");
+    assert_eq!(spool.send(&message(200, Some(2))), full, "version 2 must replay as it did");
+    spool.version = Version::Three;
+    spool.fail_over();
+    assert_eq!(spool.send(&message(200, None)), full);
+    spool.send(&message(200, Some(2))).expect("the queue is not full");
+    assert_eq!(spool.send(&message(200, Some(3))), full);
+    for received in spool.receive("q", 2) {
+        assert!(spool.settle(&received, Settle::Ack));
+    }
+    spool.send(&message(1, Some(3))).expect("later messages follow");
+
+    let file = include_bytes!("../../../golden/spool-3.bin");
+    assert!(wire::encode(&[], &golden_of(&mut spool)) == file);
+    assert_eq!(replay(file).primary.version, Version::Three);
+}
+
+#[test]
 fn request_of_version_1_keeps_its_bytes() {
     let receive = Request::Receive(Receive { max: 3, wait_seconds: 20, ..Receive::default() });
     assert_eq!(wire::encode(&[], &Version1(&receive)), [1, 3, 20, 0, 0, 0]);

@@ -155,6 +155,20 @@ fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
     order_until_pruned(&shop, &mut session, "body != 'later'");
 }
 
+#[test]
+fn a_row_above_max_bytes_is_delivered_in_its_turn() {
+    let (shop, mut session) = Shop::start();
+    shop.api.call("PUT queues/small", json!({"maxBytes": 1_000})).is(201);
+    let large = "x".repeat(5_000);
+    for name in ["before", &large, "after"] {
+        order(&mut session, "small", name);
+    }
+    outbox_until(&shop.file, "only the last row to wait", |outbox| outbox["queues"][0]["oldest_id"] == 3);
+    assert_eq!(jobs(&shop.api, "small"), ["before", &large]);
+    highwater(["queue", "purge", "--yes", "small", "--url", &format!(":{}", shop.server.port)]).ok();
+    wait_for("the last row", || (jobs(&shop.api, "small") == ["after"]).then_some(()));
+}
+
 /// Sent rows stay for up to 20 s, and then each insert deletes some.
 fn order_until_pruned(shop: &Shop, session: &mut Session, condition: &str) {
     let started = Instant::now();

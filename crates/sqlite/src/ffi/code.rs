@@ -56,7 +56,7 @@ pub const IOERR_SHMMAP: c_int = IOERR | (21 << 8);
 pub const OPEN_READONLY: c_int = 0x0000_0001;
 /// `xOpen`: open for reading and writing.
 pub const OPEN_READWRITE: c_int = 0x0000_0002;
-/// `xOpen`: make the file if there is none.
+/// `xOpen`: create the file if there is none.
 pub const OPEN_CREATE: c_int = 0x0000_0004;
 /// `sqlite3_open_v2`: the name may be a URI.
 pub const OPEN_URI: c_int = 0x0000_0040;

@@ -23,7 +23,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A function's result.
-enum Answer {
+enum FunctionResult {
     Text(String),
     Integer(i64),
 }
@@ -100,7 +100,7 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
     ]
 }
 
-type Body = fn(&Arguments<'_>) -> Result<Answer, Failure>;
+type Body = fn(&Arguments<'_>) -> Result<FunctionResult, Failure>;
 
 /// The outbox's functions: name, number of arguments, flags, implementation.
 const OUTBOX: [(&CStr, c_int, c_int, Body); 9] = [
@@ -155,11 +155,11 @@ pub unsafe fn define(host: &'static Host, connection: *mut Connection) -> Result
 ///
 /// # Safety
 /// As SQLite calls a function: `context` is its context, and `values` points to `count` arguments.
-unsafe fn answer<const HOST: usize>(
+unsafe fn run_function<const HOST: usize>(
     context: *mut Context,
     count: c_int,
     values: *mut *mut Value,
-    body: impl FnOnce(&'static Host, &Arguments<'_>) -> Result<Answer, Failure>,
+    body: impl FnOnce(&'static Host, &Arguments<'_>) -> Result<FunctionResult, Failure>,
 ) {
     let Some(host) = Host::numbered(HOST) else { return };
     let api = host.api;
@@ -169,8 +169,8 @@ unsafe fn answer<const HOST: usize>(
     // SAFETY: the caller's promise.
     unsafe {
         match result {
-            Ok(Ok(Answer::Text(text))) => api.result_text(context, &text),
-            Ok(Ok(Answer::Integer(number))) => api.result_integer64(context, number),
+            Ok(Ok(FunctionResult::Text(text))) => api.result_text(context, &text),
+            Ok(Ok(FunctionResult::Integer(number))) => api.result_integer64(context, number),
             Ok(Err(failure)) => api.result_error(context, failure.code, &failure.text),
             Err(_) => api.result_error(context, code::ERROR, "internal: the extension panicked"),
         }
@@ -185,94 +185,94 @@ unsafe extern "C" fn x_outbox<const HOST: usize, const AT: usize>(
     values: *mut *mut Value,
 ) {
     let (.., body) = OUTBOX[AT];
-    unsafe { answer::<HOST>(context, count, values, |_, arguments| body(arguments)) }
+    unsafe { run_function::<HOST>(context, count, values, |_, arguments| body(arguments)) }
 }
 
 unsafe extern "C" fn x_bind<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
             let url = arguments.required(1, "the URL")?;
             let options = bind::Options::parse(&arguments.text(2).unwrap_or_default())?;
-            bind::bind(Path::new(&path), &url, options).map(Answer::Text)
+            bind::bind(Path::new(&path), &url, options).map(FunctionResult::Text)
         });
     }
 }
 
 unsafe extern "C" fn x_branch<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let source = arguments.required(0, "the source URL")?;
             let new = arguments.required(1, "the new URL")?;
-            branch::branch(&source, &new, &arguments.text(2).unwrap_or_default()).map(Answer::Text)
+            branch::branch(&source, &new, &arguments.text(2).unwrap_or_default()).map(FunctionResult::Text)
         });
     }
 }
 
 unsafe extern "C" fn x_synced<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
             synced::synced(Path::new(&path), arguments.timeout(1)?, &|| arguments.api.is_interrupted(context))?;
-            Ok(Answer::Integer(1))
+            Ok(FunctionResult::Integer(1))
         });
     }
 }
 
 unsafe extern "C" fn x_sync_point<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
-            synced::point(Path::new(&path)).map(Answer::Text)
+            synced::point(Path::new(&path)).map(FunctionResult::Text)
         });
     }
 }
 
 unsafe extern "C" fn x_sync_wait<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
             let point = arguments.required(1, "the sync point")?;
             let timeout = arguments.timeout(2)?;
             let reached = synced::wait(Path::new(&path), &point, timeout, &|| arguments.api.is_interrupted(context))?;
-            Ok(Answer::Integer(reached.into()))
+            Ok(FunctionResult::Integer(reached.into()))
         });
     }
 }
 
 unsafe extern "C" fn x_detach<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
-            Ok(Answer::Integer(host::registry().detach(Path::new(&path), true).into()))
+            Ok(FunctionResult::Integer(host::registry().detach(Path::new(&path), true).into()))
         });
     }
 }
 
 unsafe extern "C" fn x_notices<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |_, arguments| {
+        run_function::<HOST>(context, count, values, |_, arguments| {
             let exiting = arguments.integer(0).unwrap_or(0) != 0;
-            Ok(Answer::Text(serde_json::json!(host::registry().notices(exiting)).to_string()))
+            Ok(FunctionResult::Text(serde_json::json!(host::registry().notices(exiting)).to_string()))
         });
     }
 }
 
 unsafe extern "C" fn x_status<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |host, arguments| {
-            status(host, Path::new(&arguments.required(0, "the path")?)).map(Answer::Text)
+        run_function::<HOST>(context, count, values, |host, arguments| {
+            status(host, Path::new(&arguments.required(0, "the path")?)).map(FunctionResult::Text)
         });
     }
 }
 
 unsafe extern "C" fn x_default_vfs<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
-        answer::<HOST>(context, count, values, |host, arguments| {
+        run_function::<HOST>(context, count, values, |host, arguments| {
             let default = arguments.integer(0).unwrap_or(0) != 0;
             let failed = |code| Failure::new(code, "internal: the default VFS could not be changed");
             host.set_default(default).map_err(failed)?;
-            Ok(Answer::Integer(default.into()))
+            Ok(FunctionResult::Integer(default.into()))
         });
     }
 }

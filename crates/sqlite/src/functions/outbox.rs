@@ -1,6 +1,6 @@
 //! The outbox's SQL functions: those that the application calls, and those that the table's triggers call.
 
-use super::{Answer, Arguments};
+use super::{Arguments, FunctionResult};
 use crate::engine::wall;
 use crate::ffi::api::{OwnConnection, SqlError};
 use crate::ffi::{SqlValue, code};
@@ -12,14 +12,14 @@ use crate::vfs::file;
 use crate::vfs::main_file::{FCNTL_SELF, MainFile};
 
 /// `highwater_create_outbox()`.
-pub(super) fn create(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn create(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let connection = arguments.connection();
     main_file(&connection)?;
     atomically(&connection, schema::CREATE)
 }
 
 /// `highwater_enable_outbox()`. The choice is stored in the database, so that it holds on every machine.
-pub(super) fn enable(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn enable(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let connection = arguments.connection();
     let outbox = main_file(&connection)?.outbox();
     let stream = outbox.stream_path().replace('\'', "''");
@@ -37,36 +37,36 @@ pub(super) fn enable(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
 }
 
 /// `highwater_outbox_is_enabled()`.
-pub(super) fn is_enabled(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn is_enabled(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let connection = arguments.connection();
     let branch = main_file(&connection)?.outbox().branch_path();
     let enabled = table::is_enabled(&connection, branch.as_deref()).map_err(failed)?;
-    Ok(Answer::Integer(enabled.into()))
+    Ok(FunctionResult::Integer(enabled.into()))
 }
 
 fn failed(error: SqlError) -> Failure {
     Failure::new(error.code, error.text)
 }
 
-fn atomically(connection: &OwnConnection, sql: &str) -> Result<Answer, Failure> {
+fn atomically(connection: &OwnConnection, sql: &str) -> Result<FunctionResult, Failure> {
     connection.execute("SAVEPOINT highwater_outbox").map_err(failed)?;
     if let Err(error) = connection.execute(sql).and_then(|()| connection.execute("RELEASE highwater_outbox")) {
         // It fails only if the error has already rolled back the transaction.
         drop(connection.execute("ROLLBACK TO highwater_outbox; RELEASE highwater_outbox"));
         return Err(failed(error));
     }
-    Ok(Answer::Integer(1))
+    Ok(FunctionResult::Integer(1))
 }
 
 /// `highwater_stamp()`.
-pub(super) fn stamp(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
-    Ok(Answer::Text(current_stamp(arguments)?))
+pub(super) fn stamp(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
+    Ok(FunctionResult::Text(current_stamp(arguments)?))
 }
 
 fn current_stamp(arguments: &Arguments<'_>) -> Result<String, Failure> {
     let connection = arguments.connection();
     let file = main_file(&connection)?;
-    // A function is not told which database's trigger calls it, and another database's stamp would lose messages.
+    // A function cannot find out which database's trigger calls it, and another database's stamp would lose messages.
     if !file.is_writing() || connection.writes_attached_table(c"highwater_outbox") {
         let text = "usage: only the main database's outbox takes rows, and not while an attached one is being written";
         return Err(Failure::new(code::ERROR, text));
@@ -78,7 +78,7 @@ fn current_stamp(arguments: &Arguments<'_>) -> Result<String, Failure> {
 }
 
 /// `highwater_check_message(id, highest ID, stamp, the message's columns...)`.
-pub(super) fn check_message(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn check_message(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let rejected = |invalid: Invalid| Failure::new(code::CONSTRAINT, invalid.to_string());
     let id = arguments.value(0).integer().filter(|id| (1..=ID_MAX).contains(id));
     if id.is_none() || id != arguments.value(1).integer() {
@@ -89,37 +89,37 @@ pub(super) fn check_message(arguments: &Arguments<'_>) -> Result<Answer, Failure
     }
     let message = Message::parse(std::array::from_fn(|at| arguments.value(3 + at))).map_err(rejected)?;
     message.check_due((wall().0 / 1_000) as i64).map_err(rejected)?;
-    Ok(Answer::Integer(1))
+    Ok(FunctionResult::Integer(1))
 }
 
 /// `highwater_sent(id, queue, stamp)`.
-pub(super) fn sent(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn sent(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let stamp = arguments.value(2).text().and_then(Stamp::parse);
     let (SqlValue::Integer(id), Some(queue), Some(stamp)) = (arguments.value(0), arguments.value(1).text(), stamp)
     else {
-        return Ok(Answer::Integer(0));
+        return Ok(FunctionResult::Integer(0));
     };
     with_outbox(arguments, |outbox| outbox.machine().is_sent(id, queue, &stamp).into())
 }
 
 /// `highwater_prune_due(id)`.
-pub(super) fn prune_due(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn prune_due(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     with_outbox(arguments, |outbox| outbox.is_prune_due(arguments.integer(0).unwrap_or(0)).into())
 }
 
 /// `highwater_prune_from()`.
-pub(super) fn prune_from(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn prune_from(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     with_outbox(arguments, |outbox| outbox.machine().prunable_ids().map_or(i64::MAX, |ids| *ids.start()))
 }
 
 /// `highwater_prune_to()`.
-pub(super) fn prune_to(arguments: &Arguments<'_>) -> Result<Answer, Failure> {
+pub(super) fn prune_to(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     with_outbox(arguments, |outbox| outbox.machine().prunable_ids().map_or(0, |ids| *ids.end()))
 }
 
-fn with_outbox(arguments: &Arguments<'_>, query: impl FnOnce(&Outbox) -> i64) -> Result<Answer, Failure> {
+fn with_outbox(arguments: &Arguments<'_>, query: impl FnOnce(&Outbox) -> i64) -> Result<FunctionResult, Failure> {
     let connection = arguments.connection();
-    Ok(Answer::Integer(query(main_file(&connection)?.outbox())))
+    Ok(FunctionResult::Integer(query(main_file(&connection)?.outbox())))
 }
 
 fn main_file(connection: &OwnConnection) -> Result<&MainFile, Failure> {

@@ -61,7 +61,7 @@ impl MetaFile {
         Ok(new)
     }
 
-    /// Reads the newest whole slot.
+    /// Reads the newest intact slot.
     /// # Errors
     /// See [`MetaError`].
     pub fn open(file: Arc<dyn File>) -> Result<(Self, Meta), MetaError> {
@@ -164,7 +164,7 @@ fn write_slot(generation: u64, body: &[u8]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The generation and body of a whole slot, `None` for anything else, an error for a whole slot of another version.
+/// The generation and body of an intact slot, `None` for anything else, an error for an intact slot of another version.
 fn read_slot(bytes: &[u8]) -> Result<Option<(u64, Bytes)>, MetaError> {
     if bytes.len() < HEAD_BYTES || bytes[..8] != MAGIC {
         return Ok(None);

@@ -22,7 +22,7 @@ pub(super) fn split_url(url: &str) -> (&str, &str) {
     url.split_at(url.find("/v1/stream/").unwrap_or_else(end_of_host))
 }
 
-/// A connection, and the stream URL for which it was made.
+/// A connection, and the stream URL for which it was opened.
 #[derive(Default)]
 pub(super) struct Sender(Option<(String, Queues)>);
 

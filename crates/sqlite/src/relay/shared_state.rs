@@ -74,7 +74,7 @@ impl Outbox {
         }
     }
 
-    /// The latest state. An older one stands in if the file cannot be read.
+    /// The latest state. An older one is used if the file cannot be read.
     pub fn machine(&self) -> Arc<Machine> {
         let version = self.engine.shared.get(Word::OutboxVersion);
         let mut cached = lock(&self.cached);

@@ -251,7 +251,7 @@ impl Driver {
             self.step(core, if wanted { Event::Wanted } else { Event::Timer });
         }
         let sends = !core.todo.is_empty();
-        self.carry_out(core);
+        self.perform_actions(core);
         let now = self.clock.monotonic();
         match core.machine.deadline() {
             _ if !core.todo.is_empty() => now,
@@ -364,7 +364,7 @@ impl Driver {
     }
 
     /// Performs actions in order, and stops before a second request.
-    fn carry_out(&self, core: &mut Core) {
+    fn perform_actions(&self, core: &mut Core) {
         let mut sent = false;
         while let Some(action) = core.todo.pop_front_if(|action| !sent || !matches!(action, Action::Send(_))) {
             let leading = lock(&self.leading);

@@ -126,13 +126,13 @@ impl Pool {
         }
     }
 
-    /// Asks for a turn of `task`, soon.
+    /// Requests a turn of `task`, soon.
     pub(super) fn wake(&'static self, task: &Arc<dyn Task>) {
         let mut state = self.lock();
         self.enqueue(&mut state, task);
     }
 
-    /// Asks for a turn of `task` no later than `at`. Usually that wakes no thread.
+    /// Requests a turn of `task` no later than `at`. Usually that wakes no thread.
     pub(super) fn wake_by(&'static self, task: &Arc<dyn Task>, at: Instant) {
         let mut state = self.lock();
         let mut task_state = task.schedule().lock();
@@ -179,7 +179,7 @@ impl Pool {
         }
         if std::mem::replace(&mut task_state.queued, true) {
             drop(task_state);
-            self.staff(state);
+            self.ensure_thread(state);
             return;
         }
         if let Some(timer) = task_state.timer.take() {
@@ -199,15 +199,15 @@ impl Pool {
         }
     }
 
-    /// Asks for a thread once more if the system had none for a task that is queued.
+    /// Tries again to start a thread for a queued task.
     pub(super) fn retry(&'static self) {
         let mut state = self.lock();
         if !state.ready.is_empty() {
-            self.staff(&mut state);
+            self.ensure_thread(&mut state);
         }
     }
 
-    fn staff(&'static self, state: &mut State) {
+    fn ensure_thread(&'static self, state: &mut State) {
         if state.threads == 0 {
             self.spawn(state);
         }
@@ -430,7 +430,7 @@ mod tests {
             timed.timed.store(1, Ordering::SeqCst);
             let started = Instant::now();
             Pool::shared().wake(&(Arc::clone(&timed) as Arc<dyn Task>));
-            eventually("the turn that the timer asks for", || timed.turns.load(Ordering::SeqCst) >= 2);
+            eventually("the turn that the timer requests", || timed.turns.load(Ordering::SeqCst) >= 2);
             assert!(started.elapsed() < THREAD_IDLE / 2, "{:?}", started.elapsed());
         }
     }

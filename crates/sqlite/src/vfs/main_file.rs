@@ -144,22 +144,22 @@ impl MainFile {
     /// # Safety
     /// `arguments` are the four pointers of `SQLITE_FCNTL_PRAGMA`.
     unsafe fn pragma_control(&self, arguments: *mut *mut c_char) -> Result<(), Failure> {
-        // SAFETY: the caller's promise: name and value are null or end in NUL, and the first pointer takes the answer.
+        // SAFETY: the caller's promise: name and value are null or end in NUL, and the first pointer takes the result.
         let text = |at: usize| unsafe {
             let text = *arguments.add(at);
             (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
         };
         let name = text(1).unwrap_or_default();
-        let answer = match self.pragma(&name, text(2).as_deref()) {
+        let result = match self.pragma(&name, text(2).as_deref()) {
             Ok(None) => return Ok(()),
-            Ok(Some(answer)) => Ok(answer),
+            Ok(Some(result)) => Ok(result),
             Err(failure) if failure.code == code::NOTFOUND => return Err(failure),
             Err(failure) => Err(failure),
         };
-        let shown = answer.as_ref().map_or_else(|failure| failure.text.as_str(), String::as_str);
+        let shown = result.as_ref().map_or_else(|failure| failure.text.as_str(), String::as_str);
         // SAFETY: as above; SQLite frees the text.
         unsafe { *arguments = self.api.allocate_text(shown) };
-        answer.map(|_| ())
+        result.map(|_| ())
     }
 }
 

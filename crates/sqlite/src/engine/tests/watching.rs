@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Asks only for what the status is made of, which hits the moment between two locks more often.
+/// Reads only the positions in the status, which hits the moment between two locks more often.
 fn watch_progress(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
-    let mut answers = 0;
+    let mut polls = 0;
     while !over.load(Ordering::Relaxed) {
         let progress = engine.progress();
         assert!(progress.acknowledged_lsn <= progress.last_lsn, "{progress:?}");
         assert!(progress.acknowledged <= progress.confirmed_end, "{progress:?}");
-        answers += 1;
+        polls += 1;
     }
-    answers
+    polls
 }
 
 /// Polls the status until `over` is set. Returns the number of polls.
 fn watch(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
-    let (mut answers, mut logged_before) = (0, 0);
+    let (mut polls, mut logged_before) = (0, 0);
     while !over.load(Ordering::Relaxed) {
         let status = engine.status();
         let number = |group: &str, name: &str| status[group][name].as_u64().expect("a number");
@@ -34,9 +34,9 @@ fn watch(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
             assert!(number(group, name) < bytes_max, "{group}.{name} is below zero: {status}");
         }
         logged_before = logged;
-        answers += 1;
+        polls += 1;
     }
-    answers
+    polls
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_status_beside_commits_never_shows_more_acknowledged_than_logged() {
     bind_new(&disk);
     let mut host = Host::fresh(&disk, 5);
     let database = host.engine.database();
-    let (over, answers) = (AtomicBool::new(false), AtomicU64::new(0));
+    let (over, polls) = (AtomicBool::new(false), AtomicU64::new(0));
     let (engine, mut commits) = (Arc::clone(&host.engine), 0);
     thread::scope(|scope| {
         let watchers = [scope.spawn(|| watch(&engine, &over)), scope.spawn(|| watch_progress(&engine, &over))];
@@ -63,8 +63,8 @@ fn a_status_beside_commits_never_shows_more_acknowledged_than_logged() {
         }
         over.store(true, Ordering::Relaxed);
         for watcher in watchers {
-            answers.fetch_add(watcher.join().expect("the watcher is content"), Ordering::Relaxed);
+            polls.fetch_add(watcher.join().expect("no panic"), Ordering::Relaxed);
         }
     });
-    assert!(commits > 100 && answers.load(Ordering::Relaxed) > 100, "{commits} commits, {answers:?} answers");
+    assert!(commits > 100 && polls.load(Ordering::Relaxed) > 100, "{commits} commits, {polls:?} polls");
 }

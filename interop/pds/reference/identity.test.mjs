@@ -1,7 +1,7 @@
 // did:plc accounts against the real directory server, email through SMTP, and moves to and from @atproto/pds.
 
 import assert from "node:assert/strict"
-import { mkdirSync } from "node:fs"
+import { globSync, mkdirSync, rmSync } from "node:fs"
 import { after, test } from "node:test"
 import { Secp256k1Keypair } from "@atproto/crypto"
 import { verifyRepoCar } from "@atproto/repo"
@@ -78,7 +78,8 @@ test("a repeated import restores a lost account, and never replaces newer record
   await frank.post("identity.updateHandle", { handle: "grace.localhost" })
 
   await world.restore(`${folder}/backup`)
-  assert.match(world.server.log, new RegExp(`handle_mismatch.*${frank.did}`))
+  assert.equal((await frank.get("server.getSession")).handle, "grace.localhost")
+  assert.equal((await grace.get("server.getSession")).handle, "frank.localhost")
   const body = JSON.stringify({ did: old.did, from: "https://other.test", password: PASSWORD })
   assert.match(await (await fetch(`${world.server.baseUrl}/v1/pds/reclaim`, { method: "POST", body })).text(), /moved here from/)
   const again = await world.cli(command)
@@ -91,6 +92,31 @@ test("a repeated import restores a lost account, and never replaces newer record
   assert.match((await world.cli(command)).stderr, /nothing was copied/)
   const { activated, indexedRecords } = await here.get("server.checkAccountStatus")
   assert.deepEqual([activated, indexedRecords], [false, 2])
+})
+
+test("a move resumes after a password reset, and a repeat reports the blobs that it lacks", async () => {
+  const folder = `${world.folder}/hana`
+  mkdirSync(folder)
+  const from = await startReference(world.network, folder, "admin", { emailSmtpUrl: world.smtp, emailFromAddress: "old@owner.test", crawlers: [] })
+  const [email, password] = ["hana@owner.test", "another password"]
+  const old = new Account(from, await new Account(from).post("server.createAccount", { handle: "hana.test", email, password: PASSWORD }))
+  const { blob } = await old.raw("repo.uploadBlob", {}, "a file", "text/plain")
+  await old.post("repo.createRecord", { repo: old.did, collection: NOTE, record: { file: blob } })
+  for (const file of globSync(`${folder}/**/${blob.ref.$link}`)) rmSync(file)
+  const command = ["account", "import", "hana.test", "--from", from.replace("127.0.0.1", "localhost"), "--skip-missing-blobs"]
+  assert.equal((await world.cli(command)).status, 5)
+  const here = await Account.logIn(world.url, email)
+  const wanted = { ...(await here.get("identity.getRecommendedDidCredentials")), token: await world.code(email) }
+  await here.post("identity.submitPlcOperation", await old.post("identity.signPlcOperation", wanted))
+  await old.post("server.deactivateAccount", {})
+  await here.post("server.resetPassword", { password, token: (await world.cli(["account", "token", email, "reset-password"])).json.token })
+
+  const resumed = await world.cli(command)
+  assert.equal(resumed.status, 6, resumed.stderr)
+  const moved = await Account.logIn(world.url, email, password)
+  assert.equal((await verifiedRecords(moved)).length, 1)
+  await moved.post("server.resetPassword", { password: PASSWORD, token: (await world.cli(["account", "token", email, "reset-password"])).json.token })
+  assert.equal((await world.cli(command)).status, 6)
 })
 
 test(`${RECORDS} records and ${BLOBS} blobs move from @atproto/pds, killed at each step, and back`, async () => {

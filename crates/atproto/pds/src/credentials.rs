@@ -128,11 +128,12 @@ impl Credentials {
         }
     }
 
-    /// Ends the OAuth sessions. Returns whether there were any.
-    pub(crate) fn end_oauth_sessions(&mut self) -> bool {
-        let before = self.sessions.len();
+    /// Ends the OAuth sessions, and voids the refresh tokens of the others.
+    pub(crate) fn void_refresh_tokens(&mut self, at: Micros) {
         self.sessions.retain(|_, session| !matches!(session.grant, Grant::OAuth(_)));
-        self.sessions.len() < before
+        for session in self.sessions.values_mut() {
+            session.void_refresh_tokens(at);
+        }
     }
 
     /// Forgets sessions whose newest refresh token has expired.

@@ -296,12 +296,11 @@ impl State {
     }
 
     /// Ends everything that may have been spent or revoked after the backup was taken.
-    fn void_grants(&mut self) {
+    fn void_grants(&mut self, at: Micros) {
         self.values.void_single_use();
-        for account in self.accounts.values_mut() {
-            if account.credentials.end_oauth_sessions() {
-                self.changed.insert(account.id);
-            }
+        for account in self.accounts.values_mut().filter(|account| !account.credentials.sessions.is_empty()) {
+            account.credentials.void_refresh_tokens(at);
+            self.changed.insert(account.id);
         }
     }
 
@@ -368,7 +367,7 @@ impl State {
 
     fn restore(&mut self, step: Restore, at: Micros) -> Result<(), Contradiction> {
         if matches!(step, Restore::Begun { .. }) {
-            self.void_grants();
+            self.void_grants(at);
         }
         match (step, &mut self.restore) {
             (Restore::Begun { id, rev_min }, restore) => {

@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
-use crate::{directory, response, takedown};
+use crate::{directory, invites, response, takedown};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, credentials};
 use highwater_repo::Cid;
@@ -29,9 +29,9 @@ fn info(call: &Call, account: &Account) -> Json {
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
         "indexedAt": account.created.to_string(),
-        "invitesDisabled": true,
+        "invitesDisabled": call.context.private_text(account.id, invites::DISABLED).is_some(),
     });
-    for (field, name) in [("email", EMAIL), ("emailConfirmedAt", EMAIL_CONFIRMED)] {
+    for (field, name) in [("email", EMAIL), ("emailConfirmedAt", EMAIL_CONFIRMED), ("inviteNote", invites::NOTE)] {
         if let Some(text) = call.context.private_text(account.id, name) {
             info[field] = text.into();
         }

@@ -4,28 +4,24 @@
 //! transaction that announces the change. [`settle`] finishes whatever such values describe, so a crash or an
 //! unreachable directory only delays a change.
 
-use crate::call;
 use crate::context::Context;
-use crate::error::{Error, Name, Result};
-use crate::identity;
+use crate::error::{Error, Result};
+use crate::handles::{self, MISMATCH};
 use crate::plc::{self, Current};
+use crate::request::values::PendingKey;
+use crate::request::waiting::GENESIS;
 use crate::response;
 use bytes::Bytes;
 use highwater_pds::account::StoredKey;
 use highwater_pds::identity::{RESTORED, Update, WAS_ACTIVE};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, Caller};
-use highwater_repo::key::Curve;
-use highwater_repo::syntax::Handle;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The signed first operation of a new account.
-pub(crate) const GENESIS: &str = "plc.genesis";
-/// A [`NextKey`].
+/// The [`PendingKey`] that is being published.
 const NEXT_KEY: &str = "plc.key";
 /// The handle that is being published.
 const NEXT_HANDLE: &str = "plc.handle";
@@ -33,14 +29,8 @@ const NEXT_HANDLE: &str = "plc.handle";
 const IMPORTED: &str = "repo.imported";
 const PENDING: [&str; 4] = [GENESIS, NEXT_KEY, NEXT_HANDLE, RESTORED];
 const RETRY: Duration = Duration::from_secs(5);
-
-/// A k256 signing key that is being published.
-#[derive(Serialize, Deserialize)]
-struct NextKey {
-    public: String,
-    sealed: bool,
-    secret: Vec<u8>,
-}
+/// A handle mismatch may last, so the directory is asked about it only in one of this many rounds.
+const MISMATCH_ROUNDS: u64 = 120;
 
 /// Whether the account waits for the directory.
 pub(crate) fn is_pending(state: &highwater_pds::State, id: AccountId) -> bool {
@@ -61,35 +51,33 @@ pub(crate) async fn mark_imported(context: &Context, id: AccountId) -> Result<()
     context.store_private(id.into(), vec![(IMPORTED, "yes".into())]).await
 }
 
-async fn apply(context: &Context, caller: Caller, update: Update) -> Result<()> {
-    let host = context.host.clone();
-    Ok(call::blocking(move || host.update_identity(caller, update)).await??)
-}
-
 fn cleared(names: &[&str]) -> Vec<(String, Bytes)> {
     names.iter().map(|name| ((*name).to_owned(), Bytes::new())).collect()
 }
 
 async fn store_next_key(context: &Context, id: AccountId) -> Result<()> {
-    let StoredKey { public, sealed, secret, .. } = context.host.new_key()?;
-    let key = json!(NextKey { public, sealed, secret: secret.into() });
+    let key = json!(PendingKey::from(context.host.new_key()?));
     context.store_private(id.into(), vec![(NEXT_KEY, key.to_string())]).await
 }
 
 fn next_key(context: &Context, id: AccountId) -> Result<Option<StoredKey>> {
     let Some(text) = context.private_text(id, NEXT_KEY) else { return Ok(None) };
-    let NextKey { public, sealed, secret } = serde_json::from_str(&text).map_err(|error| response::damaged(&error))?;
-    Ok(Some(StoredKey { curve: Curve::K256, public, sealed, secret: secret.into() }))
+    let key: PendingKey = serde_json::from_str(&text).map_err(|error| response::damaged(&error))?;
+    Ok(Some(key.into()))
 }
 
 /// Finishes an account's pending changes.
 pub(crate) async fn settle(context: &Context, id: AccountId) -> Result<()> {
+    // Before the lock, because this takes that of another account.
+    if [RESTORED, MISMATCH].iter().any(|name| context.private_text(id, name).is_some()) {
+        handles::vacate(context, id).await?;
+    }
     let _exclusive = context.lock_account(id).await;
     settle_locked(context, id).await
 }
 
 async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
-    if !context.host.state(|state| is_pending(state, id)) {
+    if !context.host.state(|state| is_pending(state, id)) && context.private_text(id, MISMATCH).is_none() {
         return Ok(());
     }
     let (row, services) = (context.account(id)?, &context.services);
@@ -102,25 +90,12 @@ async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
     }
     let current = plc::current(services, did).await?;
     let mut update = Update { private: cleared(&PENDING), ..Update::default() };
+    update.private.extend(cleared(&[MISMATCH]));
     let mut is_ours = current.document.is_hosted_at(&context.options.public_url);
     if is_ours {
         update.key = publish_key(context, &row, &current).await?;
         is_ours = update.key.is_some() || current.document.key() == Some(&row.key.public);
-        let is_free = |handle: &Handle| *handle != row.handle && context.host.check_handle(handle).is_ok();
-        // The owner's own rotation key can put any handle in the document.
-        if let Some(handle) = current.document.handle().filter(is_free) {
-            update.handle = allowed_handle(context, handle.as_str(), Some(did)).await.ok();
-        }
-        let handle = update.handle.as_ref().unwrap_or(&row.handle);
-        if let Some(published) = current.document.handle().filter(|published| published != handle) {
-            tracing::warn!(
-                event = "handle_mismatch",
-                did,
-                handle = handle.as_str(),
-                published = published.as_str(),
-                "the DID document names a handle that is taken or unverified; run `highwater pds account set-handle`"
-            );
-        }
+        handles::follow(context, &row, &current.document, &mut update).await;
     }
     if genesis.is_some() || restored.is_some() {
         update.deactivated = Some(!is_ours || restored.is_some_and(|before| before != WAS_ACTIVE));
@@ -131,7 +106,7 @@ async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
             tracing::warn!(event = "account_left", did, "deactivated the account: its DID names another server or key");
         }
     }
-    apply(context, id.into(), update).await
+    context.update_identity(id.into(), update).await
 }
 
 /// Publishes the pending key, or a new one if a restore lost the key that the directory names.
@@ -179,34 +154,10 @@ pub(crate) async fn rotate_key(context: &Context, id: AccountId) -> Result<()> {
     settle_locked(context, id).await
 }
 
-/// Parses a handle as people type it. One outside the zone needs the DID that its domain must name.
-pub(crate) async fn allowed_handle(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
-    let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
-    if text.parse::<Handle>().is_err() {
-        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
-    }
-    let zone = context.host.zone();
-    if zone.is_reserved(&text) {
-        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
-    }
-    let (Some(handle), Some(did)) = (zone.custom_handle(&text), did) else {
-        let hint = "for a handle on your own domain, change it after the account is created";
-        return zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")));
-    };
-    context.identities.forget(&text);
-    let why = match identity::handle_at_domain(&context.services, &text).await {
-        Ok(found) if found == did => return Ok(handle),
-        Ok(found) => format!("it resolves to {found}"),
-        Err(why) => why,
-    };
-    let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
-    Err(Error::invalid(format!("cannot verify the handle {handle} ({why}). {advice}")))
-}
-
 /// Verifies, publishes, stores and announces a new handle.
 pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str) -> Result<()> {
     let id = caller.account;
-    let handle = allowed_handle(context, text, Some(context.account(id)?.did.as_str())).await?;
+    let handle = handles::allowed(context, text, Some(context.account(id)?.did.as_str())).await?;
     let _exclusive = context.lock_account(id).await;
     settle_locked(context, id).await?;
     let row = context.account(id)?;
@@ -218,14 +169,21 @@ pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str)
         context.store_private(caller.clone(), vec![(NEXT_HANDLE, handle.to_string())]).await?;
         plc::amend(&context.services, row.did.as_str(), &current, |document| document.set_handle(&handle)).await?;
     }
-    apply(context, caller, Update { handle: Some(handle), private: cleared(&[NEXT_HANDLE]), ..Update::default() }).await
+    context
+        .update_identity(
+            caller,
+            Update { handle: Some(handle), private: cleared(&[NEXT_HANDLE, MISMATCH]), ..Update::default() },
+        )
+        .await
 }
 
 /// Announces an account's handle again, after its document has changed.
 pub(crate) async fn announce_identity(context: &Context, caller: Caller) -> Result<()> {
     let _exclusive = context.lock_account(caller.account).await;
     let handle = context.account(caller.account)?.handle;
-    apply(context, caller, Update { handle: Some(handle), ..Update::default() }).await
+    context
+        .update_identity(caller, Update { handle: Some(handle), private: cleared(&[MISMATCH]), ..Update::default() })
+        .await
 }
 
 /// Checks that the directory names this server and the account's key.
@@ -256,18 +214,27 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
     }
     settle_locked(context, caller.account).await?;
     check_document(context, &context.account(caller.account)?).await?;
-    apply(context, caller, Update { deactivated: Some(false), private: cleared(&[IMPORTED]), ..Update::default() })
+    context
+        .update_identity(
+            caller,
+            Update { deactivated: Some(false), private: cleared(&[IMPORTED]), ..Update::default() },
+        )
         .await
 }
 
 /// Settles every account that waits for the directory, until the server stops.
 pub(crate) async fn upkeep(context: Arc<Context>) {
     let mut reported = BTreeSet::new();
-    loop {
-        let pending: BTreeSet<AccountId> = context.host.state(|state| {
+    for round in 0.. {
+        let mut pending: BTreeSet<AccountId> = context.host.state(|state| {
             let ids = PENDING.iter().flat_map(|name| state.private.all(name)).map(|(id, _)| id);
             ids.filter(|id| state.accounts.get(id).is_some_and(|row| !row.standing.decommissioned)).collect()
         });
+        for (row, published) in handles::mismatches(&context) {
+            if round % MISMATCH_ROUNDS == 0 || handles::is_free_in_zone(&context, &published) {
+                pending.insert(row.id);
+            }
+        }
         reported.retain(|id| pending.contains(id));
         for id in pending {
             if let Err(error) = settle(&context, id).await

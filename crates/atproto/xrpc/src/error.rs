@@ -74,7 +74,7 @@ names! {
     RateLimitExceeded 429 "Rate limit exceeded. Retry at `RateLimit-Reset`.";
     InternalServerError 500 "Internal error. A write may have been applied.";
     MethodNotImplemented 501 "The method is not implemented.";
-    NotEnoughResources 503 "The server is overloaded, shutting down or out of disk space. Nothing was written; retry later.";
+    NotEnoughResources 503 "The server is overloaded, shutting down or out of disk space, or the account waits for the PLC directory. Nothing was written; retry later.";
     InvalidMimeType 400 "A record gives a blob another media type than `uploadBlob` returned.";
     InvalidSize 400 "A record gives a blob another size than `uploadBlob` returned.";
     UnknownFeed 400 "The feed's generator record cannot be fetched.";

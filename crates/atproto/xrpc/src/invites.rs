@@ -6,6 +6,7 @@ use crate::error::{Error, Name, Result};
 use crate::passwords::app_password;
 use crate::request::values;
 use crate::response::{self, nothing};
+use highwater_pds::Account;
 use highwater_pds::values::{SINGLE_USE, ServerValue};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,6 +15,10 @@ use std::sync::Arc;
 /// The limit on codes per request, and on uses per code.
 const COUNT_MAX: usize = 1_000;
 const OPERATOR: &str = "admin";
+/// The private value that is set while an account may get no new codes.
+pub(crate) const DISABLED: &str = "invites.disabled";
+/// The private value with the operator's reason for the last change of that.
+pub(crate) const NOTE: &str = "invites.note";
 
 /// A code's stored state, in the form of `com.atproto.server.defs#inviteCode`.
 #[derive(Serialize, Deserialize)]
@@ -51,10 +56,20 @@ pub(crate) fn used(context: &Context, code: &str, by: &str) -> Result<ServerValu
     Ok(invite.stored())
 }
 
+/// Whether an account was created with this code.
+pub(crate) fn was_used_by(context: &Context, code: &str, row: &Account) -> bool {
+    let uses = context.value(&name(code)).map(|invite: Invite| invite.uses).unwrap_or_default();
+    uses.iter().any(|one| one["usedBy"] == row.did.as_str() || one["usedBy"] == row.handle.as_str())
+}
+
 /// Creates one code of 80 random bits for each entry of `owners`.
 pub(crate) async fn create(context: &Arc<Context>, owners: Vec<Option<String>>, uses: usize) -> Result<Vec<String>> {
     if !(1..=COUNT_MAX).contains(&uses) || !(1..=COUNT_MAX).contains(&owners.len()) {
         return Err(Error::invalid(format!("the numbers of codes and of uses must be 1 to {COUNT_MAX}")));
+    }
+    let mut accounts = owners.iter().flatten().filter_map(|owner| context.identified(owner));
+    if let Some(row) = accounts.find(|row| context.private_text(row.id, DISABLED).is_some()) {
+        return Err(Error::invalid(format!("invites are disabled for {}; call enableAccountInvites first", row.did)));
     }
     let new = |owner: Option<String>| Invite {
         code: app_password([context.draw(), context.draw()]),
@@ -139,4 +154,29 @@ pub async fn disable_invite_codes(mut call: Call) -> Result {
     });
     disabling.await?;
     Ok(nothing())
+}
+
+async fn set_disabled(mut call: Call, is_disabled: bool) -> Result {
+    #[derive(Deserialize)]
+    struct Input {
+        account: String,
+        note: Option<String>,
+    }
+    call.admin()?;
+    let Input { account, note } = call.json().await?;
+    let row = call.context.identified(&account).ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))?;
+    let disabled = if is_disabled { "yes" } else { "" };
+    let values = vec![(DISABLED, disabled.to_owned()), (NOTE, note.unwrap_or_default())];
+    call.context.store_private(row.id.into(), values).await?;
+    Ok(nothing())
+}
+
+/// `com.atproto.admin.disableAccountInvites`
+pub async fn disable_account_invites(call: Call) -> Result {
+    set_disabled(call, true).await
+}
+
+/// `com.atproto.admin.enableAccountInvites`
+pub async fn enable_account_invites(call: Call) -> Result {
+    set_disabled(call, false).await
 }

@@ -13,6 +13,7 @@
 //! - [`limits`]: rate limits; `quota`, `response_budget`: per-client shares of memory and concurrency
 //! - `server`, `admin`, `repo`, `sync`, `blobs`: the `com.atproto` methods; `bsky`: local `app.bsky` methods
 //! - `plc`, `directory`, `migration`: PLC operations, keeping accounts in agreement with them, and moving accounts
+//! - `handles`, `rotation`, `reserved_keys`: the choice of handles, the check of the rotation key, and keys for movers
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
 //! - `oauth`, `scope`, `dpop`: the authorization server, its scopes and proofs of possession
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
@@ -43,6 +44,7 @@ pub mod error;
 mod firehose;
 pub mod fuzz;
 pub mod gateway;
+mod handles;
 mod identity;
 mod invites;
 pub mod jose;
@@ -64,8 +66,10 @@ mod quota;
 mod read_after_write;
 mod repo;
 mod request;
+mod reserved_keys;
 mod response;
 mod response_budget;
+mod rotation;
 pub mod router;
 mod scope;
 mod server;
@@ -90,5 +94,5 @@ pub use sessions::{Auth, AuthError, AuthOptions};
 
 /// Runs the background work until the server stops: expiry of uploads, and changes that wait for the PLC directory.
 pub async fn upkeep(context: std::sync::Arc<Context>) {
-    tokio::join!(blobs::upkeep(context.clone()), directory::upkeep(context));
+    tokio::join!(blobs::upkeep(context.clone()), rotation::watch(context.clone()), directory::upkeep(context));
 }

@@ -108,6 +108,8 @@ methods! {
         "The account's status and content counts.";
     "com.atproto.server.createAccount" Procedure "an invite code, or the operator" crate::server::create_account,
         "Creates an account. With `did`, it starts deactivated and needs a service token of that DID.";
+    "com.atproto.server.reserveSigningKey" Procedure "anyone" crate::reserved_keys::reserve_signing_key,
+        "Reserves the signing key of an account that will move here, for 24 hours.";
     "com.atproto.server.createAppPassword" Procedure "the account's password" crate::server::create_app_password,
         "Creates an app password, shown only once.";
     "com.atproto.server.createSession" Procedure "anyone" crate::server::create_session,
@@ -157,6 +159,10 @@ methods! {
     "com.atproto.temp.checkSignupQueue" Query "the account" crate::server::check_signup_queue, "Always reports `activated`.";
     "com.atproto.admin.getInviteCodes" Query "the operator" crate::invites::get_invite_codes, "All invite codes and their uses.";
     "com.atproto.admin.disableInviteCodes" Procedure "the operator" crate::invites::disable_invite_codes, "Disables invite codes.";
+    "com.atproto.admin.disableAccountInvites" Procedure "the operator" crate::invites::disable_account_invites,
+        "Refuses new invite codes for an account. Its existing codes stay valid.";
+    "com.atproto.admin.enableAccountInvites" Procedure "the operator" crate::invites::enable_account_invites,
+        "Permits new invite codes for an account again.";
     "com.atproto.admin.sendEmail" Procedure "the operator" crate::email::send_email, "Sends plain text to an account's address.";
     "com.atproto.admin.updateAccountEmail" Procedure "the operator" crate::email::update_account_email, "Sets an account's address.";
     "com.atproto.admin.updateAccountHandle" Procedure "the operator" crate::migration::update_account_handle,
@@ -190,8 +196,6 @@ impl Method {
 
 /// Standard PDS methods that are not implemented, each with the reason.
 pub static LEFT_OUT: &[(&str, &str)] = &[
-    ("com.atproto.admin.disableAccountInvites", "Accounts do not earn invite codes."),
-    ("com.atproto.admin.enableAccountInvites", "As `disableAccountInvites`."),
     ("com.atproto.identity.refreshIdentity", "Cached identities expire after ten minutes."),
     ("com.atproto.identity.resolveDid", "Clients resolve DID documents directly."),
     ("com.atproto.identity.resolveIdentity", "As `resolveDid`."),
@@ -199,7 +203,6 @@ pub static LEFT_OUT: &[(&str, &str)] = &[
         "com.atproto.moderation.createReport",
         "Proxied to the service in `atproto-proxy`, or else to `pds.report_service`.",
     ),
-    ("com.atproto.server.reserveSigningKey", "`createAccount` creates the key."),
     ("com.atproto.sync.getHostStatus", "A relay's."),
     ("com.atproto.sync.listHosts", "A relay's."),
     ("com.atproto.sync.listReposByCollection", "A relay's."),

@@ -109,19 +109,7 @@ pub async fn submit_plc_operation(mut call: Call) -> Result {
     if !row.is_plc() {
         return Err(Error::invalid("a did:web account has no PLC operations"));
     }
-    let document = Document::of(&operation).ok_or_else(|| Error::invalid("invalid PLC operation"))?;
-    document.signer(services)?;
-    for (is_present, what) in [
-        (document.is_hosted_at(&context.options.public_url), "endpoint"),
-        (document.key() == Some(&row.key.public), "signing key"),
-        (document.handle().as_ref() == Some(&row.handle), "handle"),
-    ] {
-        if !is_present {
-            return Err(Error::invalid(format!(
-                "the operation must have the {what} from getRecommendedDidCredentials"
-            )));
-        }
-    }
+    plc::check_hosted(services, &operation, &context.options.public_url, &row.handle, &row.key.public)?;
     plc::submit(services, row.did.as_str(), &operation).await?;
     directory::announce_identity(context, caller).await?;
     Ok(nothing())
@@ -134,6 +122,7 @@ async fn write(mut import: Import, chunk: Bytes) -> Result<Import> {
 /// `com.atproto.repo.importRepo`
 pub async fn import_repo(mut call: Call) -> Result {
     let caller = charged(&call, Need::ImportRepo)?;
+    call.context.check_not_waiting(caller.account)?;
     call.check_uncompressed()?;
     let mut body = call.take_body(IMPORT_BYTES_MAX, Duration::MAX)?;
     let permit = call.context.imports.take(call.party(), 1)?;

@@ -154,6 +154,30 @@ pub(crate) fn rotation_key(services: &Services) -> Result<&SigningKey> {
     services.rotation_keys.first().ok_or_else(|| Error::invalid(disabled))
 }
 
+/// Checks that an operation leaves its account usable on this server. `key` is a multibase public key.
+pub(crate) fn check_hosted(
+    services: &Services,
+    operation: &Value,
+    url: &str,
+    handle: &Handle,
+    key: &str,
+) -> Result<()> {
+    let document = Document::of(operation).ok_or_else(|| Error::invalid("invalid PLC operation"))?;
+    document.signer(services)?;
+    for (is_present, what) in [
+        (document.is_hosted_at(url), "endpoint"),
+        (document.key() == Some(key), "signing key"),
+        (document.handle().as_ref() == Some(handle), "handle"),
+    ] {
+        if !is_present {
+            return Err(Error::invalid(format!(
+                "the operation must have the {what} that the account has on this server"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn encode(operation: &Value) -> Result<Vec<u8>> {
     let value = Bounded { bytes_max: LIMITS.response_bytes_max as usize }.deserialize(operation);
     let value = value.ok().and_then(std::result::Result::ok).ok_or_else(|| Error::invalid("invalid PLC operation"))?;

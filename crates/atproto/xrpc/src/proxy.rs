@@ -155,7 +155,7 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     };
     // Checked again, because the account may have been locked during a lookup.
     let row = call.row(&call.access_for(Need::Session)?)?;
-    row.may_act()?;
+    context.may_act(row.id)?;
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;
     let Some(merge) = Merge::new(&call, nsid, &row) else {

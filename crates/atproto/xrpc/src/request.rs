@@ -9,3 +9,4 @@ pub mod context;
 pub(crate) mod oauth;
 pub mod sessions;
 pub(crate) mod values;
+pub(crate) mod waiting;

@@ -38,7 +38,9 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     if let Some(code) = &arguments.login_code {
         login["authFactorToken"] = code.as_str().into();
     }
-    let session = old.post("server.createSession", &login).context("cannot log in to the old server")?;
+    let session = old
+        .post("server.createSession", &login)
+        .context("cannot log in to the old server; give the password that the account has there")?;
     old.token = session["accessJwt"].as_str().map(str::to_owned);
     let did = text(&session["did"]);
     if !did.starts_with("did:plc:") {
@@ -51,10 +53,9 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     let (login, handle) = (json!({ "identifier": did, "password": password }), arguments.handle.as_deref());
     let arrived = match new.post("server.createSession", &login) {
         Err(error) if rejection(&error).is_some_and(|rejected| rejected.name == "AuthenticationRequired") => {
-            if reclaim(&server, &old, &session, handle, password)? {
-                new.post("server.createSession", &login)?
-            } else {
-                create_account(&server, (&old, &new), &session, handle, password)?
+            match reclaim(&server, (&old, &new), &session, handle, password)? {
+                Some(arrived) => arrived,
+                None => create_account(&server, (&old, &new), &session, handle, password)?,
             }
         }
         other => other?,
@@ -66,6 +67,8 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     if status["activated"] != true || status["validDid"] != true {
         moving.check_replaceable()?;
         moving.run(arguments, &status).context("the move is not finished; run the same command again to resume it")?;
+    } else if status["importedBlobs"] != status["expectedBlobs"] {
+        moving.copy_blobs()?;
     }
     let status = moving.status()?;
     if arguments.target.json {
@@ -101,19 +104,28 @@ fn hosts_did(remote: &Remote) -> Result<bool> {
     Ok(remote.get("server.checkAccountStatus", &[])?["validDid"] == true)
 }
 
-/// Creates the account again if it has moved here before and a restore lost it. Returns whether that was the case.
-fn reclaim(server: &Server, old: &Remote, session: &Value, handle: Option<&str>, password: &str) -> Result<bool> {
+/// Returns a session if the DID already names this server, where the account has another password or was lost in a restore.
+fn reclaim(
+    server: &Server,
+    (old, new): (&Remote, &Remote),
+    session: &Value,
+    handle: Option<&str>,
+    password: &str,
+) -> Result<Option<Value>> {
     if hosts_did(old)? {
-        return Ok(false);
+        return Ok(None);
     }
     let lost = json!({ "did": session["did"], "from": old.url, "handle": handle, "email": session["email"], "password": password });
-    let reclaimed = server.change(Verb::Post, "/v1/pds/reclaim", &lost)?["reclaimed"] == true;
-    if reclaimed {
-        eprintln!(
-            "the DID already names this server, which lost the account; writes made here since the move are lost"
-        );
+    let response = server.change(Verb::Post, "/v1/pds/reclaim", &lost)?;
+    if response["session"].is_object() {
+        eprintln!("the account has another password here, and keeps it");
+        return Ok(Some(response["session"].clone()));
     }
-    Ok(reclaimed)
+    if response["reclaimed"] != true {
+        return Ok(None);
+    }
+    eprintln!("the DID already names this server, which lost the account; writes made here since the move are lost");
+    new.post("server.createSession", &json!({ "identifier": session["did"], "password": password })).map(Some)
 }
 
 fn create_account(

@@ -86,11 +86,7 @@ impl Outbound {
     }
 
     fn new_pool(&self, roots: RootCertStore) -> Pool {
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default TLS versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let tls = trusting(roots);
         Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE)
@@ -130,6 +126,20 @@ impl Outbound {
         let pace = Pace::within(limits.timeout.saturating_sub(started.elapsed()));
         Ok(Response::from_parts(head, Bounded::new(Body::new(body), limits.response_bytes_max, pace)?))
     }
+}
+
+/// The TLS settings of outgoing connections, for protocols other than HTTP.
+#[must_use]
+pub fn tls_config() -> ClientConfig {
+    trusting(highwater_client::trusted_roots())
+}
+
+fn trusting(roots: RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default TLS versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth()
 }
 
 fn root_cause(mut error: &(dyn Error + 'static)) -> OutboundError {

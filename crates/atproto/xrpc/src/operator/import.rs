@@ -4,11 +4,12 @@ use super::accounts::find;
 use super::{Failure, Operator, Outcome, json_response, read};
 use crate::quota::Party;
 use crate::request::values::EMAIL;
-use crate::{directory, email, plc};
+use crate::{directory, email, handles, plc};
 use axum::body::Body;
 use axum::extract::{Path, State};
 use highwater_host::identity::SignUp;
-use highwater_pds::AccountId;
+use highwater_pds::credentials::Grant;
+use highwater_pds::{AccountId, Authority};
 use highwater_repo::syntax::Did;
 use serde::Deserialize;
 use serde_json::json;
@@ -30,8 +31,8 @@ struct Lost {
     password: String,
 }
 
-/// `POST /v1/pds/reclaim`: creates a deactivated account for a DID that moved here and was lost in a restore. Does
-/// nothing if the DID names another server.
+/// `POST /v1/pds/reclaim`: creates a deactivated account for a DID that moved here and was lost in a restore. If
+/// the account exists and its move is unfinished, it opens a session instead. Does nothing if the DID names another server.
 pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
     let lost: Lost = read(body).await?;
     let (services, url) = (&context.services, &context.options.public_url);
@@ -43,7 +44,8 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     if !current.document.is_hosted_at(url) {
         return Ok(json_response(&json!({ "reclaimed": false })));
     }
-    if let Some(row) = context.identified(&lost.did) {
+    let existing = context.identified(&lost.did);
+    if let Some(row) = existing.as_ref().filter(|row| row.standing.erased || !directory::is_copy(&context, row)) {
         let what = if row.standing.erased { "its account was erased" } else { "its account has another password" };
         return Err(Failure::new("ALREADY_EXISTS", format!("{did} has already moved here, and {what}")));
     }
@@ -53,9 +55,14 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
         Some(previous) => return Err(invalid(format!("{did} moved here from {previous}; import it from there"))),
         None => return Err(invalid(format!("{did} has never been on another server"))),
     }
+    if let Some(row) = existing {
+        let (_, tokens) = context.open_session(&lost.did, Grant::Full, Authority::Server).await?;
+        let session = json!({ "handle": row.handle.as_str(), "accessJwt": tokens.access });
+        return Ok(json_response(&json!({ "reclaimed": false, "session": session })));
+    }
     let handle = lost.handle.or_else(|| current.document.handle().map(|handle| handle.to_string())).unwrap_or_default();
     let handle = super::accounts::handle(&context.host, &handle)?;
-    let handle = directory::allowed_handle(&context, handle.as_str(), Some(lost.did.as_str())).await?;
+    let handle = handles::allowed(&context, handle.as_str(), Some(lost.did.as_str())).await?;
     context.host.check_handle(&handle)?;
     let password_hash =
         context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;

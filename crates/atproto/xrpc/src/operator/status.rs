@@ -2,7 +2,7 @@
 
 use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, json_response, read};
 use crate::context::Context;
-use crate::directory;
+use crate::{directory, handles};
 use axum::body::Body;
 use axum::extract::State;
 use highwater_host::{Host, Refused, Subscriber};
@@ -43,9 +43,13 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let handle = busiest.and_then(|(id, _)| host.state(|state| Some(state.accounts.get(&id)?.handle.to_string())));
     let scrub = host.last_scrub().unwrap_or_default();
     let report = status.restore.map(|restore| host.paths().report(restore.id).display().to_string());
+    let mut warnings = Vec::from_iter(context.rotation_key_warning.borrow().clone());
+    let mismatches = handles::mismatches(context);
+    warnings.extend(mismatches.iter().take(LISTED_MAX).map(|(row, published)| handles::warning(row, published)));
     json!({
         "serving": status.ended.is_none(),
         "failed": status.ended,
+        "warnings": warnings,
         "zone": host.zone().to_string(),
         "public_url": context.options.public_url,
         "accounts": {

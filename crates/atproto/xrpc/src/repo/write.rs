@@ -106,6 +106,7 @@ async fn commit(
             .map(|row| row.did.clone())
     });
     let did = named.ok_or_else(|| Error::new(Name::Forbidden, "the session belongs to another account"))?;
+    context.check_not_waiting(access.account)?;
     let points = writes.iter().map(|write| match write.action {
         Action::Create => Points::Create,
         Action::Put | Action::Update => Points::Update,

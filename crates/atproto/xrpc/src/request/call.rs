@@ -115,6 +115,7 @@ impl Call {
         if account.owner_reads() && shows && self.access_for(Need::Session)?.account == account.id {
             return Ok(host.for_owner());
         }
+        self.context.check_not_waiting(account.id)?;
         Err(unserved.into())
     }
 

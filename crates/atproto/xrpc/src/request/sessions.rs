@@ -20,6 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use highwater_host::{CommitError, Host};
 use highwater_pds::credentials::{Change, Grant, Issued, SessionId};
+use highwater_pds::identity::Update;
 use highwater_pds::{AccessError, Account, Authority, Caller, Fact, lifecycle};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
@@ -332,6 +333,12 @@ impl Context {
             .collect();
         let host = self.host.clone();
         Ok(call::blocking(move || host.facts(caller, facts)).await?.await?)
+    }
+
+    /// Applies and announces a change that the account's DID document already shows.
+    pub(crate) async fn update_identity(&self, caller: Caller, update: Update) -> Result<()> {
+        let host = self.host.clone();
+        Ok(call::blocking(move || host.update_identity(caller, update)).await??)
     }
 
     /// Changes an account's status, on a blocking thread because it signs and may read from disk.

@@ -4,10 +4,12 @@ use crate::call;
 use crate::context::Context;
 use crate::error::Result;
 use bytes::Bytes;
+use highwater_pds::account::StoredKey;
 use highwater_pds::values::ServerValue;
 use highwater_pds::{Account, AccountId, Micros, Unserved};
-use serde::Serialize;
+use highwater_repo::key::Curve;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::MutexGuard;
 
@@ -15,6 +17,26 @@ use tokio::sync::MutexGuard;
 pub(crate) const EMAIL: &str = "email";
 /// The private value with the time at which that address was confirmed.
 pub(crate) const EMAIL_CONFIRMED: &str = "email.confirmed";
+
+/// A k256 signing key that no account uses yet.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PendingKey {
+    public: String,
+    sealed: bool,
+    secret: Vec<u8>,
+}
+
+impl From<StoredKey> for PendingKey {
+    fn from(StoredKey { public, sealed, secret, .. }: StoredKey) -> Self {
+        Self { public, sealed, secret: secret.into() }
+    }
+}
+
+impl From<PendingKey> for StoredKey {
+    fn from(PendingKey { public, sealed, secret }: PendingKey) -> Self {
+        Self { curve: Curve::K256, public, sealed, secret: secret.into() }
+    }
+}
 
 pub(crate) fn stored(name: String, value: &impl Serialize, expires: Option<Micros>) -> ServerValue {
     ServerValue { name, bytes: serde_json::json!(value).to_string().into(), expires }

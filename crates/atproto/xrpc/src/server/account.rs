@@ -33,6 +33,7 @@ async fn change_status(call: Call, change: Change) -> Result {
 /// `com.atproto.server.checkAccountStatus`, which account migration tools use.
 pub async fn check_account_status(call: Call) -> Result {
     let row = call.row(&call.access_for(Need::Session)?)?;
+    call.context.check_not_waiting(row.id)?;
     let is_valid = !row.is_plc() || directory::check_document(&call.context, &row).await.is_ok();
     let counting = (call.context.host.for_owner(), row.id);
     let counting = call::reading(&call.context, move || {

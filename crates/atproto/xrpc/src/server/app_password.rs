@@ -25,7 +25,7 @@ pub async fn create_app_password(mut call: Call) -> Result {
         )));
     }
     let row = call.row(&access)?;
-    row.may_act()?;
+    call.context.may_act(row.id)?;
     let taken = || Error::invalid(format!("an app password named {name} already exists"));
     if row.credentials.app_passwords.contains_key(&name) {
         return Err(taken());

@@ -56,7 +56,7 @@ pub(crate) fn is_audience(text: &str) -> bool {
 pub async fn get_service_auth(call: Call) -> Result {
     let access = call.access_for(Need::Session)?;
     let row = call.row(&access)?;
-    row.may_act()?;
+    call.context.may_act(row.id)?;
     let audience = call.query.required("aud")?;
     if !is_audience(audience) {
         return Err(Error::invalid("the parameter aud must be a DID with an optional service fragment"));

@@ -18,18 +18,19 @@ use std::collections::BTreeMap;
 
 /// The fields common to session responses: the account's names and status.
 fn session_json(call: &Call, account: &Account) -> Json {
+    let is_active = !account.standing.deactivated || call.context.is_active_after_wait(account);
     let mut body = json!({
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
         "didDoc": names::document(account, &call.context.options),
-        "active": !account.standing.deactivated,
+        "active": is_active,
     });
     if let Some(email) = call.context.private_text(account.id, EMAIL).filter(|_| call.require(Need::ReadEmail).is_ok())
     {
         body["email"] = email.into();
         body["emailConfirmed"] = call.context.private_text(account.id, EMAIL_CONFIRMED).is_some().into();
     }
-    if account.standing.deactivated {
+    if !is_active {
         body["status"] = "deactivated".into();
     }
     body
@@ -104,7 +105,7 @@ pub async fn refresh_session(call: Call) -> Result {
     let (auth, host) = (call.auth()?, &call.context.host);
     let claims = auth.refresh_claims(&call.context, &call.head)?;
     let over =
-        || Error::new(Name::ExpiredToken, "the session has ended, or the token was replaced long ago: log in again");
+        || Error::new(Name::ExpiredToken, "the session has ended, or the token is no longer valid: log in again");
     let row = || host.state(|state| state.by_did(&claims.subject).cloned()).ok_or_else(over);
     let mut account = row()?;
     account.may_have_sessions()?;

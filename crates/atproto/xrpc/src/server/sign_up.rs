@@ -2,18 +2,20 @@
 
 use super::session::session_response;
 use crate::call::{Call, Received};
+use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::jose::{ServiceExpected, parse_service};
 use crate::plc::{self, Document};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::request::waiting::GENESIS;
 use crate::sessions::bearer;
-use crate::{directory, email, invites, response};
+use crate::{directory, email, handles, invites, reserved_keys, response};
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
 use highwater_pds::{AccountId, Authority, Fact};
 use highwater_repo::key::PublicKey;
-use highwater_repo::syntax::Did;
+use highwater_repo::syntax::{Did, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -43,20 +45,39 @@ pub async fn create_account(mut call: Call) -> Result {
         call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
     }
     let received = call.received();
-    let id = match unfinished(&received, &new).await {
+    let operation = new.plc_op.clone();
+    let id = match earlier_attempt(&received, &new).await {
         Some(id) => id,
         None => create(&received, new).await?,
     };
     directory::settle(&call.context, id).await?;
-    let did = call.context.account(id)?.did;
-    let (account, tokens) = call.context.open_session(did.as_str(), Grant::Full, Authority::Server).await?;
+    let row = call.context.account(id)?;
+    if let Some(operation) = operation {
+        check_operation(&call.context, &operation, &row.handle, &row.key.public)?;
+        plc::submit(&call.context.services, row.did.as_str(), &operation).await?;
+    }
+    let (account, tokens) = call.context.open_session(row.did.as_str(), Grant::Full, Authority::Server).await?;
     session_response(&call, &account, &tokens)
 }
 
-/// The account of an earlier attempt by the same person, whose DID could not be published.
-async fn unfinished(call: &Received, new: &New) -> Option<AccountId> {
-    let row = call.context.identified(&new.handle)?;
-    call.context.private_text(row.id, directory::GENESIS)?;
+fn check_operation(context: &Context, operation: &Value, handle: &Handle, key: &str) -> Result<()> {
+    let checked = plc::check_hosted(&context.services, operation, &context.options.public_url, handle, key);
+    checked.map_err(|error| Error::new(Name::IncompatibleDidDoc, format!("plcOp: {}", error.message())))
+}
+
+/// The account that the same request has already created, although its sender got an error or no response.
+async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
+    let context = &call.context;
+    let row = context.identified(&new.handle)?;
+    let has_used_code = new.invite_code.as_ref().is_some_and(|code| invites::was_used_by(context, code, &row));
+    let is_repeat = match &new.did {
+        // An account that has been active here is returning instead, and must be deactivated.
+        Some(did) => has_used_code && did == row.did.as_str() && directory::is_copy(context, &row),
+        None => has_used_code || context.private_text(row.id, GENESIS).is_some(),
+    };
+    if !is_repeat {
+        return None;
+    }
     Some(call.verify_password(&new.handle, new.password.as_deref()?).await.ok()?.account)
 }
 
@@ -83,8 +104,8 @@ async fn verify_mover(call: &Received, did: &str) -> Result<Did> {
 
 async fn create(call: &Received, new: New) -> Result<AccountId> {
     let (context, services) = (&call.context, &call.context.services);
-    if new.plc_op.is_some() {
-        return Err(Error::invalid("plcOp is not supported; use submitPlcOperation afterwards"));
+    if new.plc_op.is_some() && new.did.is_none() {
+        return Err(Error::invalid("plcOp needs the did that it changes"));
     }
     // Checked before the costly steps, and again when it is spent.
     if let Some(code) = &new.invite_code {
@@ -94,7 +115,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         Some(did) => Some(verify_mover(call, did).await?),
         None => None,
     };
-    let handle = directory::allowed_handle(context, &new.handle, new.did.as_deref()).await?;
+    let handle = handles::allowed(context, &new.handle, new.did.as_deref()).await?;
     let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
     let hash = context.auth()?.passwords.hash(call.party, &password, context.random_16_bytes()).await;
     let password_hash = hash.map_err(|error| match error.name() {
@@ -110,9 +131,10 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         }
         let genesis = document.sign(None, rotation_key)?;
         did = Some(plc::did_of(&genesis)?);
-        private.push((directory::GENESIS.to_owned(), genesis.to_string().into()));
+        private.push((GENESIS.to_owned(), genesis.to_string().into()));
     }
     let (code, address) = (new.invite_code, new.email.filter(|email| !email.is_empty()));
+    let operation = new.plc_op;
     let creating = context.exclusively(move |context| {
         let returning =
             did.as_ref().and_then(|did| context.identified(did.as_str())).filter(|row| !row.standing.erased);
@@ -123,8 +145,17 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         // A did:web is allocated only by the transaction itself.
         let user = did.as_ref().map_or(handle.as_str(), Did::as_str);
         let invite = code.map(|code| invites::used(context, &code, user)).transpose()?;
+        let named = operation.as_ref().and_then(Document::of);
+        let holders = [did.as_ref().map(Did::as_str), named.as_ref().and_then(Document::key)];
+        let reserved = holders.map(|holder| reserved_keys::find(context, holder?));
+        let is_named = |key: &str| named.as_ref().is_none_or(|named| named.key() == Some(key));
+        let (reserved, spent) = reserved.into_iter().flatten().find(|(key, _)| is_named(&key.public)).unzip();
+        let key = returning.as_ref().map(|row| row.key.clone()).or(reserved).unwrap_or(key);
+        if let Some(operation) = &operation {
+            check_operation(context, operation, &handle, &key.public)?;
+        }
         let Some(row) = returning else {
-            let values = invite.into_iter().collect();
+            let values = invite.into_iter().chain(spent).collect();
             return Ok(context.host.sign_up(SignUp { did, handle, key, password_hash, private, values })?);
         };
         // The DID proved control, and is hosted elsewhere: it gets its old account back, deactivated.

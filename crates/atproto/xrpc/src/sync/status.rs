@@ -52,6 +52,7 @@ fn with_status(mut body: Json, position: Position) -> Json {
 /// `com.atproto.sync.getRepoStatus`
 pub async fn get_repo_status(call: Call) -> Result {
     let account = account(&call)?;
+    call.context.check_not_waiting(account.id)?;
     let position = account.position();
     let position = position.ok_or_else(|| Error::new(Name::RepoNotFound, "the account is not active yet"))?;
     let mut body = json!({ "did": account.did.as_str() });

@@ -1,7 +1,7 @@
 //! Sign-ups, `did:plc` documents, handles and keys.
 
 use crate::auth_server::{AuthServer, PASSWORD, refused};
-use crate::network::{Network, Person, rotation_key, text};
+use crate::network::{Network, Person, rotation_key, text, wait_until};
 use highwater_repo::Commit;
 use highwater_repo::key::PublicKey;
 use serde_json::{Value, json};
@@ -78,6 +78,43 @@ fn sign_up_survives_a_directory_outage_and_a_lost_response() {
     let alice = Person::of(&home.try_sign_up("alice", &code));
     assert_eq!(network.contents().logs[&alice.did].len(), 1);
     assert_eq!(home.events(&alice.did), ["#identity", "#account", "#sync"]);
+    assert_eq!(Person::of(&home.try_sign_up("alice", &code)).did, alice.did, "also once the account is active");
+    let guess = json!({ "handle": "alice.pds.test", "password": "another password", "inviteCode": code });
+    let guessed = home.send("com.atproto.server.createAccount", &[], Some(guess));
+    assert_eq!(guessed.refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(home.try_sign_up("alice", &home.invite()).status, 400, "another code makes it another request");
+}
+
+#[test]
+fn account_with_disabled_invites_gets_no_new_codes() {
+    let network = Network::start();
+    let home = network.server();
+    let did = home.sign_up("alice").did;
+    let admin = |method: &str, input: Value| home.admin(&format!("com.atproto.{method}"), Some(input));
+    let create = || admin("server.createInviteCode", json!({ "useCount": 1, "forAccount": did }));
+    let info = || home.admin(&format!("com.atproto.admin.getAccountInfo?did={did}"), None).ok();
+    let earlier = text(&create().ok()["code"]);
+    admin("admin.disableAccountInvites", json!({ "account": did, "note": "spam" })).ok_empty();
+    assert_eq!((&info()["invitesDisabled"], &info()["inviteNote"]), (&json!(true), &json!("spam")));
+    assert_eq!(create().refused(), refused(400, "InvalidRequest"));
+    assert_eq!(admin("server.createInviteCodes", json!({ "useCount": 1, "forAccounts": [did] })).status, 400);
+    home.try_sign_up("bob", &earlier).ok();
+    admin("admin.enableAccountInvites", json!({ "account": did })).ok_empty();
+    assert_eq!(info()["invitesDisabled"], false);
+    create().ok();
+    assert_eq!(home.send("com.atproto.admin.disableAccountInvites", &[], Some(json!({ "account": did }))).status, 401);
+}
+
+#[test]
+fn absent_or_wrong_rotation_key_is_reported() {
+    let network = Network::start();
+    let mut home = network.server();
+    home.sign_up("alice");
+    for (keys, warning) in [(&[][..], "pds.plc_rotation_key_file is not set"), (&[2], "1 of 1 DID documents")] {
+        home = AuthServer::placed(home.server.stop(), "https://pds.test", network.services(keys));
+        home.start_upkeep();
+        wait_until("the status warns", || home.warnings().contains(warning));
+    }
 }
 
 #[test]

@@ -185,3 +185,70 @@ fn import_is_atomic_and_counts_legacy_blobs() {
     put(&new, &here, "old", &json!({ "text": "no image" }));
     assert!(new.server.host.state(|state| state.blobs.values().all(|blobs| blobs.0.is_empty())));
 }
+
+fn reserve(home: &AuthServer, input: Value) -> Value {
+    home.send("com.atproto.server.reserveSigningKey", &[], Some(input)).ok()["signingKey"].clone()
+}
+
+#[test]
+fn account_that_moves_here_gets_the_key_reserved_for_its_did() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    let key = reserve(&new, json!({ "did": there.did }));
+    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    assert_eq!(reserve(&new, json!({ "did": there.did })), key);
+    let here = arrive(&old, &new, &there);
+    assert_eq!(reserve(&new, json!({ "did": there.did })), key);
+    switch((&old, &there), (&new, &here));
+    assert_eq!(network.document(&here.did)["verificationMethods"]["atproto"], key);
+    assert!(is_signed_by_published_key(&network, &new, &here.did));
+    assert_eq!(new.send("com.atproto.server.reserveSigningKey", &[], Some(json!({ "did": "x" }))).status, 400);
+}
+
+#[test]
+fn sign_up_publishes_an_operation_with_a_reserved_key() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    let wanted = json!({
+        "token": old.token(&there.did, "plc-operation"),
+        "rotationKeys": [rotation_key(2).public().did_key()],
+        "verificationMethods": { "atproto": reserve(&new, json!({})) },
+        "alsoKnownAs": ["at://mover.pds.test"],
+        "services": { "atproto_pds": { "type": "AtprotoPersonalDataServer", "endpoint": "https://new.test" } },
+    });
+    let operation = old.ask(&there, "identity.signPlcOperation", wanted).ok()["operation"].clone();
+    let query = format!("server.getServiceAuth?aud={}&lxm=com.atproto.server.createAccount", audience());
+    let (token, code) = (text(&old.ask(&there, &query, Value::Null).ok()["token"]), new.invite());
+    let create = |operation: &Value| {
+        let input = json!({ "did": there.did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": code, "plcOp": operation });
+        new.call("com.atproto.server.createAccount", &token, Some(input))
+    };
+    let mut unreserved = operation.clone();
+    unreserved["verificationMethods"]["atproto"] = rotation_key(3).public().did_key().into();
+    assert_eq!(create(&unreserved).refused(), refused(400, "IncompatibleDidDoc"));
+    create(&operation).ok();
+    let here = Person::of(&create(&operation));
+    assert_eq!(network.document(&here.did), operation);
+    new.ask(&here, "server.activateAccount", json!({})).ok_empty();
+    assert!(is_signed_by_published_key(&network, &new, &here.did));
+}
+
+#[test]
+fn operator_resumes_an_unfinished_move_without_its_password() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let there = old.sign_up("alice");
+    let here = arrive(&old, &new, &there);
+    let mut wanted = new.ask(&here, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    wanted["token"] = old.token(&there.did, "plc-operation").into();
+    new.ask(&here, "identity.submitPlcOperation", old.ask(&there, "identity.signPlcOperation", wanted).ok()).ok_empty();
+    let resume =
+        |from| new.manage("reclaim", &json!({ "did": here.did, "from": from, "password": "another password" }));
+    assert_eq!(resume("https://other.test").status, 400);
+    let token = text(&resume("https://pds.test").ok()["session"]["accessJwt"]);
+    new.call("com.atproto.server.activateAccount", &token, Some(json!({}))).ok_empty();
+    new.login(&here.did, PASSWORD);
+    assert_eq!(resume("https://pds.test").status, 409, "the move is finished");
+}

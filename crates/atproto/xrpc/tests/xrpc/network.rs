@@ -13,6 +13,7 @@ use highwater_xrpc::{AppView, Services};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -44,6 +45,10 @@ async fn last(State(contents): Shared, Path(did): Path<String>) -> Result<Json<V
     contents.logs.get(&did).and_then(|log| log.last()).cloned().map(Json).ok_or(StatusCode::NOT_FOUND)
 }
 
+async fn log(State(contents): Shared, Path(did): Path<String>) -> Json<Vec<Value>> {
+    Json(contents.lock().expect("a lock").logs[&did].clone())
+}
+
 async fn append(State(contents): Shared, Path(did): Path<String>, Json(operation): Json<Value>) -> StatusCode {
     let mut contents = contents.lock().expect("a lock");
     contents.logs.entry(did).or_default().push(operation);
@@ -66,6 +71,7 @@ impl Network {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
         let (url, contents) = (format!("http://{}", listener.local_addr().expect("an address")), Arc::default());
         let routes = Router::new()
+            .route("/{did}/log", get(log))
             .route("/{did}/log/last", get(last))
             .route("/{did}", post(append))
             .route("/xrpc/{method}", any(view));
@@ -125,6 +131,15 @@ pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is not text")).to_owned()
 }
 
+#[track_caller]
+pub fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 struct NoRelays;
 
 impl Announcer for NoRelays {
@@ -159,21 +174,29 @@ impl AuthServer {
 
     /// Posts to `/v1/pds/accounts/{did}/{what}`.
     pub fn operate(&self, did: &str, what: &str, input: &Value) -> Response {
+        self.manage(&format!("accounts/{did}/{what}"), input)
+    }
+
+    /// Posts to `/v1/pds/{path}`.
+    pub fn manage(&self, path: &str, input: &Value) -> Response {
         let listener = self.server.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
         let address = listener.local_addr().expect("an address");
         let routes = operator::router(Arc::clone(&self.server.context), Arc::new(NoRelays));
         self.server.runtime.spawn(async move { axum::serve(listener, routes).await });
-        crate::wire::ask(
-            address,
-            "POST",
-            &format!("/v1/pds/accounts/{did}/{what}"),
-            &[],
-            Some(input.to_string().as_bytes()),
-        )
+        crate::wire::ask(address, "POST", &format!("/v1/pds/{path}"), &[], Some(input.to_string().as_bytes()))
     }
 
     pub fn unannounced(&self) -> Value {
         operator::status(&self.server.context, &NoRelays)["accounts"]["unannounced"].clone()
+    }
+
+    /// The warnings of `pds status`, as one text.
+    pub fn warnings(&self) -> String {
+        operator::status(&self.server.context, &NoRelays)["warnings"].to_string()
+    }
+
+    pub fn start_upkeep(&self) {
+        self.server.runtime.spawn(highwater_xrpc::upkeep(self.server.context.clone()));
     }
 
     pub fn token(&self, did: &str, purpose: &str) -> String {

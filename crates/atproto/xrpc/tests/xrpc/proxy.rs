@@ -175,7 +175,7 @@ fn nothing_is_proxied_without_permission() {
         it.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).refused(),
         refused(401, "AuthMissing")
     );
-    assert_eq!(it.call(SERVICE, "com.atproto.server.reserveSigningKey", None).refused(), refused(400, "InvalidToken"));
+    assert_eq!(it.call(SERVICE, "com.atproto.server.unknownMethod", None).refused(), refused(400, "InvalidToken"));
     assert_eq!(it.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
     assert_eq!(it.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], it.account.did.as_str());
     it.token = it.home.app_token(&it.account, &it.token);

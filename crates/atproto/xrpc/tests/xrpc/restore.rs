@@ -2,11 +2,10 @@
 
 use crate::auth_server::{AuthServer, PASSWORD, refused};
 use crate::identity::is_signed_by_published_key;
-use crate::network::Network;
+use crate::network::{Network, Person, wait_until};
 use crate::oauth_client::Client;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 fn copy(from: &Path, to: &Path) {
@@ -28,18 +27,82 @@ fn back_up(network: &Network, home: AuthServer) -> (AuthServer, TempDir) {
     (network.server_in(directory), backup)
 }
 
+/// Clients are told to retry, and never that the account is deactivated or unknown.
+fn assert_waits(home: &AuthServer, person: &Person) {
+    let did = &person.did;
+    let session = home.try_login(did, PASSWORD).ok();
+    assert_eq!((&session["active"], &session["status"]), (&json!(true), &Value::Null));
+    for response in [
+        home.post(&home.row(did), &person.token),
+        home.server.get(&format!("/xrpc/com.atproto.sync.getRepoStatus?did={did}")),
+        home.server.get(&format!("/xrpc/com.atproto.sync.getRepo?did={did}")),
+        home.server.get(&format!("/xrpc/com.atproto.repo.describeRepo?repo={did}")),
+        home.ask(person, "server.getServiceAuth?aud=did:web:other.test", Value::Null),
+        home.ask(person, "server.createAppPassword", json!({ "name": "bot" })),
+        home.ask(person, "server.checkAccountStatus", Value::Null),
+        home.ask(person, "repo.importRepo", json!({})),
+        home.call("app.bsky.feed.getTimeline", &person.token, None),
+    ] {
+        assert_eq!(response.refused(), refused(503, "NotEnoughResources"));
+        assert!(response.header("retry-after").is_some());
+    }
+}
+
+fn rename(home: &AuthServer, person: &Person, name: &str) {
+    home.ask(person, "identity.updateHandle", json!({ "handle": format!("{name}.pds.test") })).ok_empty();
+}
+
 #[test]
-fn restore_voids_invites_tokens_codes_and_oauth_sessions() {
+fn restore_adopts_swapped_and_reused_handles() {
+    let network = Network::start();
+    let home = network.server();
+    let [ann, ben, cy, di, ed] = ["ann", "ben", "cy", "di", "ed"].map(|name| home.sign_up(name));
+    let (home, backup) = back_up(&network, home);
+    for (person, name) in [(&ann, "spare"), (&ben, "ann"), (&cy, "ben"), (&ann, "cy"), (&ed, "eddy"), (&di, "ed")] {
+        rename(&home, person, name);
+    }
+    let restored = network.server_in(backup);
+    restored.start_upkeep();
+    wait_until("the accounts are announced", || restored.unannounced() == 0);
+    for Person { did, .. } in [&ann, &ben, &cy, &di, &ed] {
+        assert_eq!(restored.row(did).handle, home.row(did).handle);
+        assert_eq!(restored.events(did)[3..], ["#identity", "#account", "#sync"]);
+    }
+    assert_eq!(restored.warnings(), "[]");
+}
+
+#[test]
+fn handle_that_two_documents_name_is_adopted_once_it_is_free() {
+    let network = Network::start();
+    let home = network.server();
+    let [erin, dave] = ["erin", "dave"].map(|name| home.sign_up(name));
+    let (home, backup) = back_up(&network, home);
+    home.operate(&dave.did, "erase", &json!({})).ok();
+    rename(&home, &erin, "dave");
+    let restored = network.server_in(backup);
+    restored.start_upkeep();
+    wait_until("the accounts are announced", || restored.unannounced() == 0);
+    assert_eq!(restored.row(&dave.did).handle.as_str(), "dave.pds.test", "any owner could claim it in a document");
+    assert!(restored.warnings().contains(&format!("{} names dave.pds.test", erin.did)), "{}", restored.warnings());
+    restored.operate(&dave.did, "erase", &json!({})).ok();
+    wait_until("the handle is adopted", || restored.row(&erin.did).handle.as_str() == "dave.pds.test");
+    assert_eq!(restored.warnings(), "[]");
+}
+
+#[test]
+fn restore_voids_invites_tokens_and_codes() {
     let network = Network::start();
     let home = network.server();
     let alice = home.sign_up("alice");
     let (invite, reset) = (home.invite(), home.token("alice@mail.test", "reset-password"));
     let client = Client::local(&home, "atproto");
     let (tokens, code, (pushed, _)) = (client.log_in(), client.code(&Value::Null), client.push(&Value::Null));
+    let session = home.login(&alice.did, PASSWORD);
     let (home, backup) = back_up(&network, home);
     let attempts = |home: &AuthServer| {
         let client = Client::local(home, "atproto");
         [
+            home.try_refresh(&session.refresh).status,
             client.page(&pushed).status,
             client.refresh(&tokens).status,
             client.proven("/oauth/token", &code).status,
@@ -48,10 +111,17 @@ fn restore_voids_invites_tokens_codes_and_oauth_sessions() {
                 .status,
         ]
     };
-    assert_eq!(attempts(&home), [200; 5], "a restart keeps them");
+    assert_eq!(attempts(&home), [200; 6], "a restart keeps them");
     let restored = network.server_in(backup);
-    assert_eq!(attempts(&restored), [400; 5]);
-    assert_eq!(restored.row(&alice.did).credentials.sessions.len(), 1, "only the password session is left");
+    assert_eq!(attempts(&restored), [400; 6]);
+    assert_eq!(restored.row(&alice.did).credentials.sessions.len(), 2, "only the password sessions are left");
+    let restored = network.server_in(restored.server.stop());
+    assert_eq!(restored.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
+    restored.call("com.atproto.server.getSession", &session.access, None).ok();
+    restored.try_refresh(&restored.login(&alice.did, PASSWORD).refresh).ok();
+    restored.clock.advance_seconds(2 * 3_600);
+    restored.login(&alice.did, PASSWORD);
+    assert_eq!(restored.row(&alice.did).credentials.sessions.len(), 2, "they end with their access tokens");
 }
 
 #[test]
@@ -70,21 +140,17 @@ fn restore_follows_the_directory_before_announcing() {
     assert_eq!(restored.events(&same.did).len(), 3, "nothing is announced yet");
     assert_eq!(restored.unannounced(), 4);
     assert_eq!(restored.ask(&same, "server.activateAccount", json!({})).refused(), refused(502, "UpstreamFailure"));
-    assert_ne!(restored.post(&restored.row(&same.did), &same.token).status, 200);
+    assert_waits(&restored, &same);
+    assert_eq!(restored.try_login(&resting.did, PASSWORD).ok()["status"], "deactivated");
 
     network.contents().is_down = false;
     let restored = network.server_in(restored.server.stop());
-    restored.server.runtime.spawn(highwater_xrpc::upkeep(restored.server.context.clone()));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while [&same, &changed, &left, &resting].iter().any(|person| restored.row(&person.did).position().is_none()) {
-        assert!(Instant::now() < deadline, "the accounts were not compared with the directory");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    restored.start_upkeep();
+    wait_until("the accounts are announced", || restored.unannounced() == 0);
     for person in [&same, &changed] {
         assert_eq!(restored.events(&person.did)[3..], ["#identity", "#account", "#sync"]);
         assert!(is_signed_by_published_key(&network, &restored, &person.did));
     }
-    assert_eq!(restored.unannounced(), 0);
     assert_eq!(restored.row(&changed.did).handle.as_str(), "renamed.pds.test");
     assert_eq!(restored.events(&left.did)[3..], ["#account"]);
     assert!([left, resting].iter().all(|person| restored.row(&person.did).standing.deactivated));

@@ -1,0 +1,105 @@
+//! Which handle an account may take, and how it follows the one in its DID document.
+
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::identity;
+use crate::plc::{self, Document};
+use highwater_pds::identity::Update;
+use highwater_pds::{Account, AccountId};
+use highwater_repo::syntax::Handle;
+
+/// The private value with a handle that the DID document names, and that the account could not take.
+pub(crate) const MISMATCH: &str = "plc.mismatch";
+
+/// Parses a handle as people type it. One outside the zone needs the DID that its domain must name.
+pub(crate) async fn allowed(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
+    let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
+    if text.parse::<Handle>().is_err() {
+        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
+    }
+    let zone = context.host.zone();
+    if zone.is_reserved(&text) {
+        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
+    }
+    let (Some(handle), Some(did)) = (zone.custom_handle(&text), did) else {
+        let hint = "for a handle on your own domain, change it after the account is created";
+        return zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")));
+    };
+    context.identities.forget(&text);
+    let why = match identity::handle_at_domain(&context.services, &text).await {
+        Ok(found) if found == did => return Ok(handle),
+        Ok(found) => format!("it resolves to {found}"),
+        Err(why) => why,
+    };
+    let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
+    Err(Error::invalid(format!("cannot verify the handle {handle} ({why}). {advice}")))
+}
+
+/// Adds the document's handle to `update`, or else records the mismatch.
+pub(crate) async fn follow(context: &Context, row: &Account, document: &Document, update: &mut Update) {
+    let Some(published) = document.handle().filter(|published| *published != row.handle) else { return };
+    // The owner's own rotation key can put any handle in the document.
+    let is_free = context.host.check_handle(&published).is_ok();
+    if is_free && allowed(context, published.as_str(), Some(row.did.as_str())).await.is_ok() {
+        update.handle = Some(published);
+        return;
+    }
+    if context.private_text(row.id, MISMATCH).as_deref() != Some(published.as_str()) {
+        tracing::warn!(event = "handle_mismatch", did = row.did.as_str(), "{}", warning(row, published.as_str()));
+    }
+    update.private.push((MISMATCH.to_owned(), published.to_string().into()));
+}
+
+/// Frees the handle in an account's document, if another account has it and that account's document no longer names
+/// it. That account gets a placeholder until it takes its own handle, so any chain of changes can be followed.
+pub(crate) async fn vacate(context: &Context, id: AccountId) -> Result<()> {
+    let (row, services, url) = (context.account(id)?, &context.services, &context.options.public_url);
+    let document = plc::current(services, row.did.as_str()).await?.document;
+    let Some(wanted) = document.handle().filter(|_| document.is_hosted_at(url)) else { return Ok(()) };
+    let holder = context.host.state(|state| state.by_handle(wanted.as_str()).map(|holder| holder.id));
+    let Some(holder) = holder.filter(|holder| *holder != id) else { return Ok(()) };
+    if allowed(context, wanted.as_str(), Some(row.did.as_str())).await.is_err() {
+        return Ok(());
+    }
+    let _exclusive = context.lock_account(holder).await;
+    let holder = context.account(holder)?;
+    // The document of an account that is still moving here does not name its handle yet.
+    if holder.handle != wanted || !holder.is_plc() || holder.announced.is_none() || holder.standing.decommissioned {
+        return Ok(());
+    }
+    let theirs = plc::current(services, holder.did.as_str()).await?.document;
+    if theirs.handle().as_ref() == Some(&wanted) {
+        return Ok(());
+    }
+    let placeholder = format!("renamed-{:08x}.{}", context.draw() as u32, context.host.zone().host());
+    let mut update = Update { handle: Some(allowed(context, &placeholder, None).await?), ..Update::default() };
+    if let Some(published) = theirs.handle().filter(|_| theirs.is_hosted_at(url)) {
+        update.private.push((MISMATCH.to_owned(), published.to_string().into()));
+    }
+    context.update_identity(holder.id.into(), update).await
+}
+
+/// The accounts that lack the handle of their document, each with that handle.
+pub(crate) fn mismatches(context: &Context) -> Vec<(Account, String)> {
+    context.host.state(|state| {
+        let rows = state.private.all(MISMATCH).filter_map(|(id, published)| {
+            let row = state.accounts.get(&id).filter(|row| !row.standing.decommissioned)?;
+            Some((row.clone(), String::from_utf8_lossy(published).into_owned()))
+        });
+        rows.collect()
+    })
+}
+
+/// Whether a handle can be taken without asking another host.
+pub(crate) fn is_free_in_zone(context: &Context, text: &str) -> bool {
+    let zone = context.host.zone();
+    !zone.is_reserved(text) && zone.handle(text).is_ok_and(|handle| context.host.check_handle(&handle).is_ok())
+}
+
+pub(crate) fn warning(row: &Account, published: &str) -> String {
+    format!(
+        "{} has an invalid handle: the document of {} names {published}, which is taken or unverified. Erase or \
+         rename the account that has it, or run `highwater pds account set-handle`",
+        row.handle, row.did
+    )
+}

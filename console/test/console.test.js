@@ -244,7 +244,12 @@ test("with two of three nodes down, every page shows the outage until they retur
   lab("kill", "2");
   const outage = page.getByRole("alert").filter({ hasText: "Outage" });
   await outage.getByText("node 2 is down").waitFor();
+  await outage.getByText("this node cannot reach a majority").waitFor();
+  await see("node 2: unreachable");
+  assert.equal(await outage.getByRole("listitem").count(), 3, await outage.innerText());
+  assert.equal(await page.getByText("node 1: unreachable").count(), 0);
   await shot("outage");
+  assert.throws(() => highwater("stream", "copy", "shop/orders", "shop/copy"), /503 NO_LEADER/);
   for (const name of ["Databases", "Queues", "Spools", "Streams", "PDS", "Keys"]) {
     await click(name, "link");
     await outage.waitFor();

@@ -28,7 +28,7 @@ export function Nodes(): VNode {
         <Badge tone={node.up ? "good" : "bad"}>{node.up ? node.state : "down"}</Badge>,
         node.url || node.peer_address || location.host,
         `${replicas.length}, leads ${groups.filter((group) => group.leader === node.id).length}`,
-        count(replicas.reduce((sum, replica) => sum + replica.lag, 0)),
+        node.up ? count(replicas.reduce((sum, replica) => sum + replica.lag, 0)) : "unknown",
         node.up ? <Verdicts of={risks.length ? risks : [["good", "Nothing lost; service continues."]]} /> : node.error,
       ];
     });

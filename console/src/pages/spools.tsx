@@ -8,6 +8,14 @@ export function Verdicts({ of }: { of: Verdict[] }): VNode {
   return <ul class="verdicts">{of.map(([tone, text]) => <li class={tone}><span>{text}</span></li>)}</ul>;
 }
 
+function describeCopy(copy: Spool["copies"][number], spool: Spool): string {
+  const parts = copy.state === "active" ? [] : [copy.state];
+  if (copy.node === spool.primary) parts.push("primary");
+  // Only a primary knows the lag.
+  else if (spool.primary !== null) parts.push(`lag ${count(copy.lag)}`);
+  return parts.join(", ") || copy.state;
+}
+
 export function SpoolTable({ spools }: { spools: Loaded<{ spools: Spool[] }> }): VNode {
   const rows = spools.data?.spools.map((spool) => [
     <b>{spool.name}</b>,
@@ -22,7 +30,7 @@ export function SpoolTable({ spools }: { spools: Loaded<{ spools: Spool[] }> }):
     spool.copies.length
       ? spool.copies.map((copy) => (
           <Badge tone={copy.state === "active" ? "good" : "bad"}>
-            node {copy.node}: {copy.state !== "active" && `${copy.state}, `}{copy.node === spool.primary ? "primary" : `lag ${count(copy.lag)}`}
+            node {copy.node}: {describeCopy(copy, spool)}
           </Badge>
         ))
       : <span class="muted">Placed with its first queue</span>,

@@ -4,6 +4,7 @@ use crate::exit::{self, Status};
 use crate::values;
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{IsTerminal as _, stderr, stdin};
 
 /// Commands that ask only at a terminal, each with its question. `{}` stands for the first argument.
@@ -48,8 +49,24 @@ pub fn at_terminal(matches: &ArgMatches) -> Result<()> {
 }
 
 /// Requires `word` on standard input, also from a script. Otherwise it fails with `nothing_done`.
-pub fn by_typing(word: &str, nothing_done: &str) -> Result<()> {
-    if read_answer()? == word { Ok(()) } else { Err(exit::with(Status::Failed, nothing_done)) }
+pub fn by_typing(prompt: &str, word: &str, nothing_done: &str) -> Result<()> {
+    // A person can also be behind a pipe, as with `ssh HOST COMMAND`.
+    let is_person = stdin().is_terminal() || !has_input();
+    if is_person {
+        eprintln!("{prompt}");
+    }
+    if read_answer()? == word {
+        return Ok(());
+    }
+    let advice = if is_person { String::new() } else { format!(". Type {word} on standard input, or pass --yes") };
+    Err(exit::with(Status::Failed, format!("{nothing_done}{advice}")))
+}
+
+/// Whether standard input has data, or ends, within a second.
+fn has_input() -> bool {
+    let input = stdin();
+    let mut polled = [PollFd::new(&input, PollFlags::IN)];
+    poll(&mut polled, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
 }
 
 fn read_answer() -> Result<String> {

@@ -53,8 +53,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
 
 /// Waits for `word` on standard input.
 fn confirm(word: &str, nothing: &str) -> Result<()> {
-    eprintln!("Type {word} to continue:");
-    crate::confirm::by_typing(word, nothing)
+    crate::confirm::by_typing(&format!("Type {word} to continue:"), word, nothing)
 }
 
 fn new_key(file: &Path, json: bool) -> Result<()> {
@@ -112,6 +111,9 @@ fn status(target: &Target) -> Result<()> {
     ])?;
     if let Some(failure) = status["failed"].as_str() {
         eprintln!("highwater: the PDS has stopped accepting writes: {failure}");
+    }
+    for warning in status["warnings"].as_array().into_iter().flatten() {
+        eprintln!("highwater: {}", text(warning));
     }
     lists(&status)
 }

@@ -29,6 +29,11 @@ pub fn list(name: &str, items: &Value, columns: &[&str], json: bool) -> Result<(
     if json {
         return output::json(&json!({name: items}));
     }
+    let mut columns = columns.to_vec();
+    let has_binary = items.as_array().into_iter().flatten().any(|item| item["encoding"] == "base64");
+    if let Some(body) = columns.iter().position(|path| *path == "body").filter(|_| has_binary) {
+        columns.insert(body, "encoding");
+    }
     let row =
         |item: &Value| columns.iter().map(|path| cell(path.split('/').fold(item, |at, name| &at[name]))).collect();
     let heading = Vec::from_iter(columns.iter().filter_map(|path| path.rsplit('/').next()));

@@ -14,7 +14,7 @@ use crate::exit::{self, Status};
 use crate::{confirm, output};
 use anyhow::{Context as _, Result};
 use highwater_client::{
-    Answer, Append, Client, Create, Expiry, Head, Nodes, Options, Outcome, Refusal, Stream, StreamUrl,
+    Answer, Append, Client, Create, Expiry, From, Head, Nodes, Options, Outcome, Read, Refusal, Stream, StreamUrl,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
         StreamCommand::Tail { url, offset, last, json } => {
             let stream = open(&url)?;
             let start = last.map(|count| last::offset(&stream, count)).transpose()?;
-            read::tail(&stream, start.map(highwater_client::From::At).or(offset), json)
+            read::tail(&stream, start.map(From::At).or(offset), json)
         }
         StreamCommand::Head { url, json } => head(&open(&url)?, json),
         StreamCommand::Close { url, json } => close(&open(&url)?, json),
@@ -171,7 +171,13 @@ fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<(
 
 fn fetch_head(stream: &Stream) -> Result<Head> {
     let (_, head) = stream.head();
-    done(stream, head.answer)
+    if head.answer.status != 503 {
+        return done(stream, head.answer);
+    }
+    // The reason is in the body, which the response to a HEAD lacks.
+    let read = Read { from: From::Now, bytes_max: None, leader: true, incarnation: None, wait_ms: None };
+    done(stream, stream.read(&read).1)?;
+    done(stream, stream.head().1.answer)
 }
 
 /// Whether a stream of this content type holds messages of JSON.
@@ -240,6 +246,6 @@ fn delete(stream: &Stream, nodes: &Nodes, yes: bool) -> Result<()> {
 fn confirm_deletion(stream: &Stream, head: &Head) -> Result<()> {
     let url = stream.url().as_str();
     let name = url.rsplit('/').next().unwrap_or(url);
-    eprintln!("{url} holds {}. Type {name} to delete it:", output::bytes(head.next.0));
-    confirm::by_typing(name, "nothing was deleted")
+    let prompt = format!("{url} holds {}. Type {name} to delete it:", output::bytes(head.next.0));
+    confirm::by_typing(&prompt, name, "nothing was deleted")
 }

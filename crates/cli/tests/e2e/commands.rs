@@ -70,6 +70,7 @@ fn a_stream_is_made_written_read_closed_and_deleted() {
     highwater_with(["stream", "append", url], b"three\n").fails(1, &["STREAM_CLOSED"]);
 
     highwater_with(["stream", "delete", url], b"tomorrow\n").fails(1, &["nothing was deleted", "Type today"]);
+    assert_eq!(highwater(["stream", "delete", url]).fails(1, &["--yes"]).lines().count(), 1, "a script sees no prompt");
     assert_eq!(highwater_with(["stream", "delete", url], b"today\n").status, 0);
     highwater(["stream", "read", url]).fails(3, &["STREAM_NOT_FOUND"]);
     highwater(["stream", "head", url]).fails(3, &["404"]);

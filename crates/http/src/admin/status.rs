@@ -118,19 +118,21 @@ pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>, head: Part
     let mut warnings = Vec::new();
     let mut outage = !app.service.ready() || status["disk_pressure"] == true;
     if let Some(node) = app.of_node() {
+        let mut has_majority = true;
         match node.service.cluster_status().await {
             Ok(cluster) => {
+                has_majority = problems::member::has_majority(&cluster);
+                outage |= !has_majority;
                 outage |= cluster.groups.iter().chain([&cluster.control]).any(|group| group.leader.is_none());
                 outage |= cluster.spools.iter().any(|spool| spool.primary.is_none());
-                problems.extend(problems::cluster::problems(&cluster));
-                warnings = problems::cluster::warnings_of_others(cluster);
+                (problems, warnings) = problems::member::describe(&status, cluster);
             }
             Err(error) => problems.push(format!("no cluster status: {error}")),
         }
         let spools = node.service.active_spools().await.unwrap_or_default();
         let waiting =
             spools.values().filter(|status| status.primary.is_some() && status.have_copies < status.need_copies);
-        for status in waiting.take(SPOOLS_SHOWN) {
+        for status in waiting.filter(|_| has_majority).take(SPOOLS_SHOWN) {
             outage = true;
             problems.push(format!("writes to spool {} wait for a missing copy", status.spool.name));
         }

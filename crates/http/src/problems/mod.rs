@@ -1,6 +1,7 @@
 //! What an operator must know about a server, in words. The console and `highwater status` both show it.
 
 pub mod cluster;
+pub(crate) mod member;
 pub mod node;
 
 use std::time::Duration;

@@ -25,6 +25,11 @@ fn text(value: &Value) -> &str {
 /// `status` is the response of `/v1/admin/status`.
 #[must_use]
 pub fn problems(status: &Value) -> Vec<String> {
+    problems_given(status, true)
+}
+
+/// Without a majority, this omits the problems that follow from that.
+pub(super) fn problems_given(status: &Value, has_majority: bool) -> Vec<String> {
     let (node, pds) = (&status["node"], &status["pds"]);
     let conditions = [
         (status["disk_pressure"] == true, "the disk or the WAL is full, so writes are rejected"),
@@ -40,11 +45,11 @@ pub fn problems(status: &Value) -> Vec<String> {
     problems.extend(conditions.iter().filter(|(holds, _)| *holds).map(|(_, problem)| (*problem).to_owned()));
     // A server of version 0.1.0 reports no health.
     if let Ok(health) = NodeHealth::deserialize(node) {
-        problems.extend(health_problems(&health));
+        problems.extend(health_problems(&health, has_majority));
     }
     let groups = || list(&node["groups"]).chain([&node["control"]]);
     let leaderless = groups().filter(|group| group["state"] == "no_leader").count();
-    if leaderless > 0 {
+    if leaderless > 0 && has_majority {
         problems.push(format!("this node reaches no leader of {leaderless} groups, and rejects their requests"));
     }
     for group in groups().filter(|group| group["state"] != "serving" && group["state"] != "no_leader") {
@@ -66,7 +71,10 @@ pub fn problems(status: &Value) -> Vec<String> {
     }
     // A PDS that runs on another member, or has no zone, is absent by configuration.
     let reason = text(&pds["reason"]);
-    if pds["serving"] == false && !["the PDS runs on node", NO_ZONE].iter().any(|why| reason.contains(why)) {
+    if has_majority
+        && pds["serving"] == false
+        && !["the PDS runs on node", NO_ZONE].iter().any(|why| reason.contains(why))
+    {
         problems.push(format!("the PDS is unavailable: {reason}"));
     }
     if let Some(why) = pds["cannot_lead"].as_str() {
@@ -75,10 +83,12 @@ pub fn problems(status: &Value) -> Vec<String> {
     problems
 }
 
-fn health_problems(health: &NodeHealth) -> Vec<String> {
+fn health_problems(health: &NodeHealth, has_majority: bool) -> Vec<String> {
     let mut problems = Vec::new();
     // A full disk has its own message.
-    if let Some(impairment) = health.impairment.filter(|impairment| *impairment != Impairment::DiskFull) {
+    let is_covered =
+        |impairment| impairment == Impairment::DiskFull || impairment == Impairment::Isolated && !has_majority;
+    if let Some(impairment) = health.impairment.filter(|impairment| !is_covered(*impairment)) {
         problems.push(format!("this node {impairment}"));
     }
     let skew = skew(health.clock.skew_ms);
@@ -86,7 +96,9 @@ fn health_problems(health: &NodeHealth) -> Vec<String> {
         ClockState::Jumped => problems.push(format!(
             "the system clock jumped and is {skew}, so deletions are held. Correct it, or run `highwater clock accept`"
         )),
-        ClockState::Unconfirmed => problems.push("no majority agrees on the time, so deletions are held".to_owned()),
+        ClockState::Unconfirmed if has_majority => {
+            problems.push("no majority agrees on the time, so deletions are held".to_owned())
+        }
         _ if health.clock.skew_ms.unsigned_abs() > SKEW_MS_MAX => {
             problems.push(format!("this node's system clock is {skew}, and is ignored"));
         }

@@ -166,6 +166,10 @@ impl<T: Token> ShardCore<T> {
         &self.cluster.routes
     }
 
+    pub(crate) fn own_node(&self) -> u64 {
+        self.cluster.node
+    }
+
     /// What each node last reported, this one included.
     #[must_use]
     pub fn peers(&self) -> &Peers {

@@ -44,6 +44,8 @@ fn a_worker_extends_acks_nacks_and_stops_cleanly() {
     let (api, file) = (Api::of(&server), |name| folder.path().join(name));
     api.call("PUT queues/q", json!({"leaseSeconds": 2, "retryDelay": {"min": 0, "max": 0}})).is(201);
     Ran::of(&mut queue(&server, "send q"), b"\xff\0").ok();
+    let table = Ran::of(&mut queue(&server, "browse q"), b"").ok();
+    assert!(table.split_whitespace().rev().take(2).eq(["/wA=", "base64"]), "{table}");
     Ran::of(&mut queue(&server, "work q -- ./missing"), b"").fails(1, &["cannot run"]);
     let script = "cat >> seen; test $HIGHWATER_ATTEMPTS = 2";
     Ran::of(queue(&server, "work q --until-empty -- sh -c").arg(script), b"").ok();

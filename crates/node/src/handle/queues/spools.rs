@@ -64,13 +64,15 @@ impl<T: Token> ShardCore<T> {
         let primary = self.routes().leaders.get(&partition).copied();
         let leader = peers.leader(partition);
         let works = |node: u64| peers.is_up(node) && !peers.health(node).is_some_and(Health::is_unable);
+        // A node without a majority still reaches its own copy.
+        let is_here = |node: u64| node == self.own_node() && !peers.health(node).is_some_and(|health| health.stalled);
         let copy = |node: u64| {
             let known = peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id));
             let confirmed_lsn = known.map_or(0, |copy| {
                 leader.and_then(|leader| leader.confirmed.get(&copy.id)).map_or(copy.commit, |lsn| *lsn)
             });
             let state = match known {
-                _ if !works(node) => CopyState::Unreachable,
+                _ if !works(node) && !is_here(node) => CopyState::Unreachable,
                 None => CopyState::Rebuilding,
                 Some(copy) if copy.corrupt => CopyState::Corrupt,
                 Some(_) => CopyState::Active,

@@ -231,10 +231,14 @@ test("the overview opens with its history, says what a lost node would cost, and
   await page.getByRole("alert").waitFor({ state: "detached" });
   await see("Spool ledger: nothing lost, but writes would wait");
   await see("Spool events: the latest writes can be lost");
+  await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
+  assert.equal(await page.getByRole("cell", { name: "replica", exact: true }).count(), 2);
+  assert.equal(await page.getByText("PDS:").count(), 0);
   await shot("overview");
   lab("kill", "3");
   await see("node 3: unreachable");
   await see("Streams: no majority would be left");
+  await see("PDS: no majority would be left");
   await page.getByRole("alert").getByText("node 3 is down").waitFor();
   await page.getByRole("alert").filter({ hasText: "Outage" }).getByText("writes to spool ledger wait").waitFor();
   await shot("node-down");

@@ -123,7 +123,12 @@ pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>, head: Part
             Ok(cluster) => {
                 has_majority = problems::member::has_majority(&cluster);
                 outage |= !has_majority;
-                outage |= cluster.groups.iter().chain([&cluster.control]).any(|group| group.leader.is_none());
+                outage |= cluster
+                    .groups
+                    .iter()
+                    .chain([&cluster.control])
+                    .chain(&cluster.pds)
+                    .any(|group| group.leader.is_none());
                 outage |= cluster.spools.iter().any(|spool| spool.primary.is_none());
                 (problems, warnings) = problems::member::describe(&status, cluster);
             }

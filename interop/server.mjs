@@ -15,7 +15,7 @@ const ROOT = fileURLToPath(new URL("..", import.meta.url))
 export const TARGET = process.env.CARGO_TARGET_DIR ?? join(ROOT, "target")
 
 /** The program under test, as cargo built it. */
-export const HIGHWATER = join(TARGET, "debug", "highwater")
+export const HIGHWATER = process.env.HIGHWATER_BIN ?? join(TARGET, "debug", "highwater")
 
 /** The Python whose environment holds `requirements.txt`. */
 export const PYTHON = join(TARGET, "interop-venv", "bin", "python")

@@ -1,6 +1,6 @@
 //! Builds the tarball, the wheel and the npm package from one executable and one extension.
 
-use crate::interop::{install_packages, install_python, target};
+use crate::interop::{self, install_packages, install_python, target};
 use crate::process::{checked, command, root, run};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
@@ -36,8 +36,18 @@ pub fn bench(arguments: &[&str]) -> Result<()> {
     if arguments.first() == Some(&"queues") {
         install_job_benchmarks()?;
     }
-    artifacts(&[])?;
-    run("cargo", &[&["run", "--profile=dist", "--locked", "--package", "highwater-bench", "--"], arguments].concat())
+    let built = artifacts(&[])?;
+    let is_identity_only = arguments == ["pds", "--only", "identity"];
+    if !is_identity_only {
+        run(
+            "cargo",
+            &[&["run", "--profile=dist", "--locked", "--package", "highwater-bench", "--"], arguments].concat(),
+        )?;
+    }
+    if is_identity_only || arguments.first() == Some(&"pds") && !arguments.contains(&"--only") {
+        interop::bench_pds_identity(&built.join("highwater"))?;
+    }
+    Ok(())
 }
 
 /// Installs RQ, `BullMQ` and what our own clients need to run from the checkout.

@@ -1,7 +1,7 @@
 //! Tests the server with the published conformance suite and the published clients, unmodified.
 
 use crate::process::{self, root, run};
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 
 /// A program that takes longer is stuck.
@@ -54,6 +54,17 @@ pub fn pds_identity() -> Result<()> {
     install_reference_pds()?;
     let tests = text(&folder().join("pds/reference/*.test.mjs"))?;
     run("node", &["--test", "--test-force-exit", &tests])
+}
+
+/// Measures what DPoP costs, and the time and memory of large imports.
+pub fn bench_pds_identity(binary: &Path) -> Result<()> {
+    let reference = folder().join("pds/reference");
+    install_packages(&folder())?;
+    install_packages(&reference)?;
+    let status = process::command("node").arg(reference.join("measure.mjs")).env("HIGHWATER_BIN", binary).status();
+    let status = status.context("cannot start node")?;
+    ensure!(status.success(), "measure.mjs ended with {status}");
+    Ok(())
 }
 
 fn install_reference_pds() -> Result<()> {

@@ -1,5 +1,5 @@
 // Measures createRecord with DPoP beside a password session, and the time and memory of imports. Linux only.
-// Usage: node measure.mjs [RECORDS...]
+// Usage: [HIGHWATER_BIN=PROGRAM] node measure.mjs [RECORDS...]
 
 import assert from "node:assert/strict"
 import { createHash, generateKeyPairSync, randomUUID, sign } from "node:crypto"
@@ -42,8 +42,14 @@ async function oauthHeaders(account) {
   return () => ({ authorization: `DPoP ${access_token}`, dpop: proof("/xrpc/com.atproto.repo.createRecord", sha256(access_token).toString("base64url")) })
 }
 
-/** Proofs are signed beforehand, so that the client's signing is not measured. */
-async function writesPerSecond(account, headersOfOne) {
+/** The server's CPU time, which Linux counts in hundredths of a second. */
+function cpuMicroseconds() {
+  const [user, system] = readFileSync(`/proc/${world.server.process.pid}/stat`, "utf8").split(" ").slice(13, 15)
+  return (Number(user) + Number(system)) * 10_000
+}
+
+/** Proofs are signed beforehand, so that the client's signing is not measured. The CPU time shows the cost if the client limits the rate. */
+async function measureWrites(account, headersOfOne) {
   const queue = Array.from({ length: WRITES }, () => ({ ...headersOfOne(), "content-type": "application/json" }))
   const body = JSON.stringify({ repo: account.did, collection: NOTE, record: { text: "hello" } })
   const client = async () => {
@@ -52,7 +58,9 @@ async function writesPerSecond(account, headersOfOne) {
       assert.equal(response.status, 200, await response.text())
     }
   }
-  return Math.round(WRITES / (await seconds(() => Promise.all(Array.from({ length: CLIENTS }, client)))))
+  const cpuBefore = cpuMicroseconds()
+  const took = await seconds(() => Promise.all(Array.from({ length: CLIENTS }, client)))
+  return { rate: Math.round(WRITES / took), cpu: Math.round((cpuMicroseconds() - cpuBefore) / WRITES) }
 }
 
 /** A CAR file of records of about 250 bytes. The tree is built bottom-up, since inserting a million keys takes too long. */
@@ -95,9 +103,15 @@ function repository(did, count) {
 
 const writer = await world.signUp("writer")
 const kinds = { password: () => ({ authorization: `Bearer ${writer.token}` }), dpop: await oauthHeaders(writer) }
+const totals = { password: 0, dpop: 0 }
+// A warm-up, which would otherwise count against the first kind.
+await measureWrites(writer, kinds.password)
 for (const kind of ["password", "dpop", "dpop", "password"]) {
-  console.log(`createRecord, ${kind}: ${await writesPerSecond(writer, kinds[kind])} per second`)
+  const { rate, cpu } = await measureWrites(writer, kinds[kind])
+  totals[kind] += rate
+  console.log(`createRecord, ${kind}: ${rate} per second, ${cpu} µs of server CPU each`)
 }
+console.log(`createRecord, dpop over password: ${(totals.dpop / totals.password).toFixed(2)} (target: at least 0.5)`)
 for (const count of process.argv.length > 2 ? process.argv.slice(2).map(Number) : [250_000, 1_000_000]) {
   const { did } = await world.signUp(`mover-${count}`)
   const archive = repository(did, count)
@@ -107,6 +121,6 @@ for (const count of process.argv.length > 2 ? process.argv.slice(2).map(Number) 
   await account.post("server.deactivateAccount", {})
   const took = await seconds(() => account.raw("repo.importRepo", {}, archive, "application/vnd.ipld.car"))
   const peak = readFileSync(`/proc/${world.server.process.pid}/status`, "utf8").match(/VmHWM:\s*(\d+)/)[1] >> 10
-  console.log(`importRepo, ${count} records in ${archive.length >> 20} MiB: ${took} s, peak memory ${peak} MiB`)
+  console.log(`importRepo, ${count} records in ${archive.length >> 20} MiB: ${took} s, ${(took * 1e6 / count).toFixed(1)} µs each, peak memory ${peak} MiB (target: under 256)`)
 }
 process.exit(0)

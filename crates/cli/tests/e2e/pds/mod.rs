@@ -3,6 +3,8 @@
 mod backup;
 pub mod cluster;
 pub mod consumer;
+mod directory;
+mod failover;
 mod follow;
 mod operator;
 mod relays;

@@ -17,11 +17,16 @@ const DIVERGED: &str = "its history differs from its group's, so it must not vot
 impl<T: Token> ShardCore<T> {
     /// Checks every replica against a node's latest report.
     pub(super) fn compare_histories(&mut self, node: u64) {
+        // The reports are of the cluster's lineage. A replica that a restore has replaced differs from them on purpose.
+        let replaced_pds = self.shared_pds().is_none().then(|| self.pds_number());
         let stores = &self.opener.stores;
         let peers = &self.cluster.peers;
         let mut outvoted = Vec::new();
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
             let number = partition.id.0;
+            if Some(number) == replaced_pds {
+                continue;
+            }
             let Some(other) = peers.replica(node, number).filter(|_| partition.leaving.is_none()) else { continue };
             let comparison =
                 Comparison { partition: number, spool: stores.id(number).is_spool(), id: partition.replica, peers };

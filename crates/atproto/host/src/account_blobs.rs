@@ -67,7 +67,7 @@ impl Host {
                     .fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
                 Ok(Built { draft, handed: Submission::default(), answer: Ok(()) })
             });
-        let row = row.wait();
+        let row = self.shared.storage.wait(row);
         // A blob that records already refer to keeps the media type they name.
         let kept = self.state(|state| state.blobs.get(&account)?.0.get(&cid).map(|blob| blob.media_type.clone()));
         self.shared.end_upload(upload);

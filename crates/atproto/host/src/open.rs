@@ -96,7 +96,7 @@ impl Host {
                 let lineage = Lineage::new(dependencies.random.next_u64());
                 link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
                 // With an older topology, the node would give the new replica up at once.
-                if !poll(|| link.membership().is_some_and(|membership| membership.lineage == lineage)) {
+                if !poll(link, || link.membership().is_some_and(|membership| membership.lineage == lineage)) {
                     return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));
                 }
                 adopt(link, lineage);
@@ -124,12 +124,12 @@ fn check_settings(link: &Link, options: &Options, dependencies: &Dependencies) -
     checked.unwrap_or(Ok(()))
 }
 
-fn poll(is_done: impl Fn() -> bool) -> bool {
+fn poll(link: &Link, is_done: impl Fn() -> bool) -> bool {
     for _ in 0..ELECTION_POLLS {
         if is_done() {
             return true;
         }
-        std::thread::sleep(POLL_PAUSE);
+        link.sleep(POLL_PAUSE);
     }
     false
 }
@@ -137,9 +137,9 @@ fn poll(is_done: impl Fn() -> bool) -> bool {
 fn adopt(link: &Link, lineage: Lineage) {
     link.adopt(lineage);
     while link.phase() == Phase::Changing {
-        std::thread::sleep(POLL_PAUSE);
+        link.sleep(POLL_PAUSE);
     }
-    poll(|| link.phase() != Phase::Following);
+    poll(link, || link.phase() != Phase::Following);
 }
 
 fn key_id(dependencies: &Dependencies) -> Option<u64> {

@@ -178,7 +178,7 @@ impl Shared {
             if batch.is_multiple_of(2) || self.committing.load(Ordering::Acquire) != batch {
                 return;
             }
-            std::thread::sleep(CATCH_UP_PAUSE);
+            self.storage.sleep(CATCH_UP_PAUSE);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Access to the PDS partition: proposing entries and reading its store.
 
 use crate::error::CommitError;
+use crate::pending::Pending;
 use crate::slot::lock;
 use highwater_node::Unavailable;
 use highwater_node::pds::{Link, PdsRequest, PdsState, Session, Space};
@@ -45,6 +46,27 @@ impl Storage {
         if let Self::Attached(link, _) = self { Some(link) } else { None }
     }
 
+    /// Blocks for this much of the node's time.
+    pub fn sleep(&self, duration: Duration) {
+        match self.link() {
+            Some(link) => link.sleep(duration),
+            None => std::thread::sleep(duration),
+        }
+    }
+
+    /// Blocks until the writer delivers a result.
+    pub fn wait<T>(&self, mut pending: Pending<T>) -> T {
+        if !self.link().is_some_and(Link::is_simulated) {
+            return pending.wait();
+        }
+        loop {
+            match pending.try_take() {
+                Some(result) => return result,
+                None => self.sleep(BUSY_PAUSE),
+            }
+        }
+    }
+
     /// Calls `look` with the replica. `None` once the session is over, because its store may have been replaced.
     pub fn inspect<R>(&self, look: impl FnOnce(&PdsState, &Store) -> R) -> Option<R> {
         match self {
@@ -65,7 +87,7 @@ impl Storage {
             return match link.call(PdsRequest::Commit { session: *session, entries: entries(), space }) {
                 Ok(_) => Ok(()),
                 Err(Unavailable::RaftUncommittedBackpressure) => {
-                    std::thread::sleep(BUSY_PAUSE);
+                    link.sleep(BUSY_PAUSE);
                     continue;
                 }
                 Err(Unavailable::WalDiskPressure) => Err(ProposeError::Rejected(CommitError::Full)),

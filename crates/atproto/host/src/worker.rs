@@ -8,6 +8,7 @@ use crate::ring::Sent;
 use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use bytes::Bytes;
+use highwater_base::planted::{Bug, active};
 use highwater_node::pds::{Command, Space};
 use highwater_pds::state::Effect;
 use highwater_pds::{AccountId, Draft, Entry, Record, Sequence};
@@ -193,6 +194,11 @@ impl Worker {
             tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
             CommitError::Numbers
         })?;
+        if active(Bug::PublishUncommitted) {
+            for record in payloads.iter().filter_map(|payload| Record::decode(payload.clone()).ok()) {
+                self.publish(record);
+            }
+        }
         let space = if urgent { Space::Urgent } else { self.shared.ordinary_space() };
         self.shared.propose(|| payloads.iter().map(|payload| Command::Record.entry(payload)).collect(), space)?;
         self.sequence = sequence;
@@ -261,6 +267,17 @@ impl Worker {
         for (account, offset, sections) in sections {
             self.shared.slots.note_blocks(account, offset, &sections);
         }
+        if !active(Bug::PublishUncommitted) {
+            self.publish(record);
+        }
+        for (account, cid) in removed {
+            self.dispatch(Job::RemoveBlobFile(account, cid));
+        }
+        Ok(())
+    }
+
+    /// Sends a record's events to the subscribers.
+    fn publish(&self, record: Record) {
         let mut sent = Vec::new();
         for entry in record.entries {
             if let Entry::Event(event) = entry {
@@ -269,10 +286,6 @@ impl Worker {
             }
         }
         self.shared.ring.push(sent);
-        for (account, cid) in removed {
-            self.dispatch(Job::RemoveBlobFile(account, cid));
-        }
-        Ok(())
     }
 
     /// Warns at half the budget, so that the warning comes in time even if the relay's hour straddles two of ours.

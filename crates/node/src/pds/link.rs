@@ -1,6 +1,7 @@
 //! The writer's handle to the PDS partition. Methods that are not `async` block.
 
 use super::embedded::Embedded;
+use super::simulated::SimulatedNode;
 use crate::api::config::Config;
 use crate::api::pds::{PdsRequest, Session};
 use crate::api::{ScrubPass, StorageFault, Unavailable};
@@ -14,11 +15,12 @@ use crate::threads::{PeerHandler, Reply, ShardMessage};
 use bytes::Bytes;
 use highwater_base::{GroupId, Millis, Random};
 use highwater_cluster::version::V6;
-use highwater_cluster::{Change, Lineage, PartitionId};
+use highwater_cluster::{Change, Lineage, PartitionId, Topology};
 use highwater_disk::Disk;
 use highwater_store::{IndexSlice, Pin, ScrubCursor, ScrubSlice, StoreReader};
 use highwater_wal::{Log, Metrics, Recovered};
 use std::sync::{Arc, PoisonError, mpsc};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A handle to the PDS partition of a node.
@@ -29,6 +31,7 @@ pub struct Link(Driver);
 enum Driver {
     Node(Handle),
     Embedded(Arc<Embedded>),
+    Simulated(Arc<dyn SimulatedNode>),
 }
 
 /// Why a forwarded request has no response.
@@ -41,12 +44,16 @@ pub enum PeerError {
     Lost,
 }
 
-/// Evaluates an expression with the core of either driver, whose reply handles differ.
+/// Evaluates an expression with the core of any driver, whose reply handles differ.
 macro_rules! with_core {
     ($link:expr, |$core:ident| $body:expr) => {
         match &$link.0 {
             Driver::Node(handle) => handle.shard.inspect(|$core| $body),
             Driver::Embedded(embedded) => embedded.inspect(|$core| $body),
+            Driver::Simulated(node) => node.with_node(|node| {
+                let $core = node.core();
+                $body
+            }),
         }
     };
 }
@@ -81,10 +88,41 @@ impl Link {
         Self(Driver::Embedded(Arc::new(Embedded::open(config, disk, log, random))))
     }
 
+    /// The PDS partition of a simulated node.
+    pub fn simulated(node: Arc<dyn SimulatedNode>) -> Self {
+        Self(Driver::Simulated(node))
+    }
+
+    /// Whether time is virtual, so that a thread must wait with [`Self::sleep`] and nothing else.
+    #[must_use]
+    pub fn is_simulated(&self) -> bool {
+        matches!(self.0, Driver::Simulated(_))
+    }
+
+    /// Blocks for this much of the node's time.
+    pub fn sleep(&self, duration: Duration) {
+        match &self.0 {
+            Driver::Simulated(node) => node.sleep(duration),
+            _ => std::thread::sleep(duration),
+        }
+    }
+
     /// The time that a majority of the cluster's clocks supports; `None` on a single node.
     #[must_use]
     pub fn cluster_time(&self) -> Option<Millis> {
-        self.handle().filter(|handle| handle.is_member()).map(Handle::wall)
+        match &self.0 {
+            Driver::Node(handle) => handle.is_member().then(|| handle.wall()),
+            Driver::Embedded(_) => None,
+            Driver::Simulated(node) => node.with_node(|node| node.core().pds_membership().map(|_| node.time()))?,
+        }
+    }
+
+    /// The topology as this node knows it.
+    fn topology(&self) -> Option<Arc<Topology>> {
+        match &self.0 {
+            Driver::Node(handle) => Some(Arc::clone(&handle.routes().topology)),
+            _ => with_core!(self, |core| Arc::clone(&core.routes().topology)),
+        }
     }
 
     fn handle(&self) -> Option<&Handle> {
@@ -120,6 +158,7 @@ impl Link {
         match &self.0 {
             Driver::Node(handle) => handle.shared.writer.metrics(),
             Driver::Embedded(embedded) => embedded.metrics(),
+            Driver::Simulated(node) => node.with_node(|node| node.log().metrics()).unwrap_or_default(),
         }
     }
 
@@ -143,12 +182,16 @@ impl Link {
         let answer = match &self.0 {
             Driver::Node(handle) => handle.call_blocking(|token| Input::Pds { token, request })?,
             Driver::Embedded(embedded) => embedded.call(|token| Input::Pds { token, request })?,
+            Driver::Simulated(node) => node.call(Box::new(|token| Input::Pds { token, request }))?,
         };
         if let Answer::Pds(result) = answer { result } else { Err(wrong_answer()) }
     }
 
     /// Whether a session is still the only one, as of some moment after this call.
     pub async fn confirm(&self, session: Session) -> bool {
+        if self.is_simulated() {
+            return self.call(PdsRequest::Confirm(session)).is_ok_and(|confirmed| confirmed == session);
+        }
         let Some(handle) = self.handle().filter(|handle| handle.is_member()) else { return true };
         let (sender, receiver) = oneshot::channel();
         let token = Reply::Callback(Box::new(move |answer| drop(sender.send(answer))));
@@ -164,6 +207,7 @@ impl Link {
         let answer = match &self.0 {
             Driver::Node(handle) => handle.call_blocking(|token| Input::Export { token, group })?,
             Driver::Embedded(embedded) => embedded.call(|token| Input::Export { token, group })?,
+            Driver::Simulated(node) => node.call(Box::new(move |token| Input::Export { token, group }))?,
         };
         if let Answer::Pin(result) = answer { result } else { Err(wrong_answer()) }
     }
@@ -191,6 +235,7 @@ impl Link {
                 receiver.recv().unwrap_or_default();
             }
             Driver::Embedded(embedded) => embedded.post(Input::AdoptPds(lineage)),
+            Driver::Simulated(node) => node.post(Input::AdoptPds(lineage)),
         }
     }
 
@@ -198,36 +243,47 @@ impl Link {
     /// # Errors
     /// Not every node supports that yet, the cluster has another lineage, or it has no majority.
     pub fn set_lineage(&self, lineage: Lineage, replaces: Lineage) -> Result<(), String> {
+        let change = Change::SetPds { lineage, replaces };
+        if let Driver::Simulated(node) = &self.0 {
+            return node.change_topology(change);
+        }
         let handle = self.handle().ok_or("this is not a cluster")?.clone();
         let network = Arc::clone(handle.forwarding().ok_or("this is not a cluster")?);
         let node = handle.identity().node_id;
-        let change = async move { Ok(handle.change_topology(Change::SetPds { lineage, replaces }).await) };
+        let change = async move { Ok(handle.change_topology(change).await) };
         block_on(&network, node, change).map_err(|error| error.to_string())?.map(drop).map_err(|why| why.to_string())
     }
 
     /// Whether this is a cluster in which every node can hold a replica.
     #[must_use]
     pub fn may_replicate(&self) -> bool {
-        self.handle().is_some_and(|handle| handle.is_member() && handle.routes().topology.supports(V6))
+        let is_member = self.handle().map_or_else(|| self.membership().is_some(), Handle::is_member);
+        is_member && self.topology().is_some_and(|topology| topology.supports(V6))
     }
 
     /// Whether the cluster replicates the PDS, as far as this node knows.
     #[must_use]
     pub fn is_replicated(&self) -> bool {
-        self.handle().is_some_and(|handle| handle.routes().topology.replicates_pds())
+        self.topology().is_some_and(|topology| topology.replicates_pds())
     }
 
     /// Says whether this node can serve the PDS. If not, its replica lets another lead.
     pub fn set_hosting(&self, hosts: bool) {
-        if let Some(handle) = self.handle() {
-            handle.shard.post(ShardMessage::Input(Input::HostsPds(hosts)));
+        match &self.0 {
+            Driver::Node(handle) => handle.shard.post(ShardMessage::Input(Input::HostsPds(hosts))),
+            Driver::Embedded(_) => {}
+            Driver::Simulated(node) => node.post(Input::HostsPds(hosts)),
         }
     }
 
     /// This node's ID.
     #[must_use]
     pub fn node(&self) -> u64 {
-        self.handle().map_or(1, |handle| handle.identity().node_id)
+        match &self.0 {
+            Driver::Node(handle) => handle.identity().node_id,
+            Driver::Embedded(_) => 1,
+            Driver::Simulated(node) => node.id(),
+        }
     }
 
     /// The node that leads the PDS, as far as this one knows.
@@ -258,7 +314,7 @@ impl Link {
     /// Whether the node has no threads, so that its owner must call [`Self::maintain`] and [`Self::close`].
     #[must_use]
     pub fn is_embedded(&self) -> bool {
-        self.handle().is_none()
+        matches!(self.0, Driver::Embedded(_))
     }
 
     /// Runs an embedded node's timers and checkpoints.

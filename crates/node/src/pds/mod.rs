@@ -2,6 +2,7 @@
 
 mod embedded;
 mod link;
+mod simulated;
 mod stopped;
 
 pub use crate::api::pds::{Command, Identity, PdsRequest, Session, Space};
@@ -11,4 +12,5 @@ pub use crate::shard::pds::{Membership, Phase, Replica};
 pub use crate::threads::PeerHandler;
 pub use highwater_cluster::Lineage;
 pub use link::{Link, PeerError};
+pub use simulated::{BuildRequest, SimulatedNode};
 pub use stopped::{Stopped, is_continued_by, store_directory};

@@ -84,7 +84,9 @@ impl<T: Token> ShardCore<T> {
         if let Some(Slot::Pds(pds)) = self.slots.get(&self.pds_number()) { Some(pds) } else { None }
     }
 
-    pub(crate) fn pds_replica(&self) -> Option<Replica<'_>> {
+    /// This node's replica of the PDS, if it is open.
+    #[must_use]
+    pub fn pds_replica(&self) -> Option<Replica<'_>> {
         let pds = self.pds_service()?;
         Some(Replica {
             machine: &pds.state,

@@ -10,6 +10,7 @@ use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::StateMachine;
 use crate::runtime::request::Request;
 use crate::runtime::service::{Applied, Context, Service};
+use highwater_base::planted::{Bug, active};
 use highwater_consensus::{Entry, ReadConfirmed};
 use highwater_wal::Location;
 use machine::PdsState;
@@ -44,6 +45,9 @@ impl<T> Pds<T> {
 
     /// The session that may propose.
     pub fn session(&self) -> Option<Session> {
+        if active(Bug::AcceptStaleSession) {
+            return self.leading_term().map(|_| self.latest);
+        }
         Some(self.latest).filter(|latest| self.leading_term() == Some(latest.term))
     }
 

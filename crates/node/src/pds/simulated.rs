@@ -1,0 +1,44 @@
+//! What a simulator provides, so that a PDS writer can run on one of its nodes.
+
+use crate::api::Unavailable;
+use crate::shard::{Answer, Input};
+use crate::threadless::Solo;
+use highwater_cluster::Change;
+use std::time::Duration;
+
+/// Builds a request from its reply handle.
+pub type BuildRequest = Box<dyn FnOnce(u64) -> Input<u64> + Send>;
+
+/// A node that a simulator drives. Methods that block do so in virtual time.
+pub trait SimulatedNode: Send + Sync {
+    /// The node's ID.
+    fn id(&self) -> u64;
+
+    /// Calls `look` with the node, unless it has stopped.
+    fn inspect(&self, look: &mut dyn FnMut(&Solo<u64>));
+
+    /// Sends a request and blocks for its response.
+    /// # Errors
+    /// The node has stopped.
+    fn call(&self, request: BuildRequest) -> Result<Answer, Unavailable>;
+
+    /// Blocks until the node has taken an input that has no response.
+    fn post(&self, input: Input<u64>);
+
+    /// Sends a change to the leader of the control group, and blocks for the result.
+    /// # Errors
+    /// It was rejected, or its outcome is unknown.
+    fn change_topology(&self, change: Change) -> Result<(), String>;
+
+    /// Blocks for this long.
+    fn sleep(&self, duration: Duration);
+}
+
+impl dyn SimulatedNode {
+    pub(super) fn with_node<R>(&self, look: impl FnOnce(&Solo<u64>) -> R) -> Option<R> {
+        let mut look = Some(look);
+        let mut result = None;
+        self.inspect(&mut |node| result = look.take().map(|look| look(node)));
+        result
+    }
+}

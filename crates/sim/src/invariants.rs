@@ -110,6 +110,10 @@ pub enum Invariant {
     JobsArrive,
     /// An inbox worker acks a message only after the stream holds its marker.
     AckFollowsMarker,
+    /// Firehose sequence numbers are consecutive, except across a restore.
+    SequenceHasNoGap,
+    /// An acknowledged blob keeps its bytes until its last record is deleted.
+    BlobsAreThere,
 }
 
 impl Invariant {
@@ -128,6 +132,8 @@ impl Invariant {
             Self::PrunedIsStored => "an outbox row is pruned only after its queue has stored it",
             Self::JobsArrive => "every outbox row of the stream reaches its queue",
             Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
+            Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
+            Self::BlobsAreThere => "an acknowledged blob can be downloaded with its bytes",
             Self::OneLease => "a message has at most one live lease",
             Self::AckIsFinal => "an acked message is not delivered again",
             Self::DeliveryInOrder => "messages are delivered in order",

@@ -16,13 +16,13 @@
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
 //! - [`oracle`], [`invariants`]: the checks
 //! - [`trace`]: what happened, and its hash
-//! - [`cluster`]: a world of three or five nodes
+//! - [`cluster`]: a world of one to nine nodes, which also runs the PDS
 //! - [`outbox`]: the outbox relay and a queue, between a database's machines
-//! - [`pds`]: a separate world, with a PDS and its firehose consumers
+//! - [`pds`]: the PDS workload, its firehose consumers and its oracles
 //!
 //! # Invariants
-//! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own, starts a
-//! thread or depends on an order of addresses or hashes. The oracle sees what clients see, and no machine's insides.
+//! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own or depends on
+//! an order of addresses or hashes. The PDS's blocking code has threads, but only one thread runs at a time. The oracle sees what clients see, and no machine's insides.
 //!
 //! This crate's tests enable `highwater-base/planted` to plant one bug in their own thread. Only dev-dependencies
 //! enable that feature, so a build without tests contains no planted bug.

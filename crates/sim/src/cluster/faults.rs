@@ -1,14 +1,29 @@
 //! What happens to a cluster. It loses at most one disk between two healthy states.
 
-use super::world::{Cluster, DATA, Event, GROUPS, Workload};
+use super::world::{Cluster, DATA, Event, GROUPS, PDS, Workload};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
 use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::{Change, Node, NodeState};
 use highwater_disk::SimDisk;
+use highwater_disk::sim::{EIO, Operation};
 use highwater_node::member::{Invitation, Member};
 use highwater_node::shard::{Answer, Input, Proposal};
 use std::path::Path;
+
+/// The disk operations that can fail, repeated to weight them.
+const FAILING: [Operation; 10] = [
+    Operation::Write,
+    Operation::Write,
+    Operation::Sync,
+    Operation::Sync,
+    Operation::Read,
+    Operation::Open,
+    Operation::Reserve,
+    Operation::SyncDirectory,
+    Operation::Rename,
+    Operation::Remove,
+];
 
 pub(super) fn info(node: u64) -> Node {
     Node { peer_address: format!("node{node}:4439"), ..Node::default() }
@@ -83,7 +98,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         0 | 1 => {
             // While one replica lags, so that the lost disk held one of only two copies of the latest writes. Often the
             // holder of the other is then cut off.
-            let placed = cluster.up[&node].solo.core().placement(GROUPS + 1).voters;
+            let placed = cluster.up[&node].solo.core().placement(cluster.target(GROUPS + 1)).voters;
             let [holder, node, lagging] = placed.first_chunk().copied().filter(|_| cluster.chance(70)).unwrap_or([
                 victim(cluster),
                 node,
@@ -108,6 +123,15 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             cluster.crash(node, true, 1);
             if marked {
                 highwater_node::restored::mark(&old, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+                if let Some(options) = &cluster.pds.options {
+                    // As `mark-restored` does. It fails on a node that has never led the PDS, which needs no marker.
+                    drop(highwater_host::mark_restored(
+                        &old,
+                        &options.directory,
+                        cluster.random.next_u64(),
+                        (None, None),
+                    ));
+                }
             } else {
                 // Only peers that stay up can notice it.
                 cluster.run_for(3_000, workload)?;
@@ -129,7 +153,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             // A leader is left with a long uncommitted tail, and returns just as its successor fails.
             let partition = if cluster.chance(70) { GROUPS + 1 } else { GROUPS + 2 };
             for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
-                let leader = cluster.leader(partition).unwrap_or(node);
+                let leader = cluster.leader(cluster.target(partition)).unwrap_or(node);
                 cluster.cuts.clear();
                 isolate(cluster, leader);
                 cluster.run_for(duration_ms, workload)?;
@@ -137,7 +161,8 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         }
         _ => {
             // A primary is deposed without hearing of it, and still reaches its copies.
-            let [control, primary] = [GROUPS, GROUPS + 1].map(|partition| cluster.leader(partition).unwrap_or(node));
+            let [control, primary] =
+                [GROUPS, cluster.target(GROUPS + 1)].map(|partition| cluster.leader(partition).unwrap_or(node));
             cluster.cuts.extend([(control, primary), (primary, control)]);
             cluster.run_for(3_500, workload)?;
         }
@@ -149,6 +174,8 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
 /// Half of the time a leader.
 pub(super) fn victim(cluster: &mut Cluster) -> u64 {
     let partition = cluster.random.below(u64::from(GROUPS) + 2) as u32;
+    // The stream groups of a PDS run are idle.
+    let partition = if cluster.pds.options.is_some() && partition != GROUPS { PDS } else { partition };
     let leader = cluster.leader(partition).filter(|node| cluster.chance(50) && cluster.disks.contains_key(node));
     leader.or_else(|| cluster.pick(cluster.disks.keys().copied().collect())).expect("a cluster has nodes")
 }
@@ -191,31 +218,65 @@ pub(super) fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
     Ok(())
 }
 
+/// One of a node's next disk operations fails. Only one, because two failed reads would be a lost sector.
+pub(super) fn fail_disk(cluster: &mut Cluster, node: u64) {
+    let operation = FAILING[cluster.random.below(FAILING.len() as u64) as usize];
+    let disk = &cluster.disks[&node];
+    if !disk.stopped() {
+        disk.clear_faults();
+        disk.fail(operation, "", cluster.random.below(20), 1, EIO);
+        cluster.failing.insert(node);
+    }
+}
+
+/// Stops a node's PDS and closes its WAL, and starts it again.
+pub(super) fn shut_down(cluster: &mut Cluster, workload: &mut dyn Workload, node: u64) -> Checked {
+    for _ in 0..50 {
+        let Some(server) = cluster.pds.running.get(&node).filter(|server| !server.has_stopped()) else { break };
+        server.begin_shutdown();
+        cluster.wake_writer(node);
+        cluster.run_for(20, workload)?;
+    }
+    if let Some(mut process) = cluster.up.remove(&node) {
+        cluster.note("shut down", node);
+        process.solo.sync();
+        // A failed shutdown shows at the next start.
+        drop(process.solo.close());
+    }
+    cluster.crash(node, false, 10);
+    Ok(())
+}
+
 pub(super) fn black_out(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     Vec::from_iter(cluster.disks.keys().copied()).into_iter().for_each(|node| cluster.crash(node, true, 10));
     heal(cluster, workload)
 }
 
-/// Ends all faults. The cluster must become healthy by itself.
-pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn end_faults(cluster: &mut Cluster) {
     cluster.note("faults end", 0);
     (cluster.chaos, cluster.cuts) = (0, Default::default());
     for (node, disk) in cluster.disks.clone() {
-        if disk.stopped() {
+        if disk.stopped() || cluster.failing.contains(&node) {
             cluster.crash(node, true, 1);
         }
         disk.clear_faults();
         disk.set_capacity(None);
     }
+}
+
+/// Ends all faults. The cluster must become healthy by itself.
+pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    end_faults(cluster);
     let (mut healthy, mut why) = (0, String::new());
     for _ in 0..200 {
         cluster.run_for(400, workload)?;
         let nodes = cluster.up.values().flat_map(|process| &process.solo.core().routes().topology.nodes);
         for node in Vec::from_iter(nodes.filter(|(_, node)| node.state == NodeState::Removed).map(|(id, _)| *id)) {
             cluster.up.remove(&node);
+            cluster.pds.running.remove(&node);
             cluster.disks.remove(&node);
         }
-        match unhealthy(cluster) {
+        match unhealthy(cluster).or_else(|| (!workload.is_served()).then(|| "the clients are not served".to_owned())) {
             Some(reason) => (healthy, why) = (0, reason),
             None if healthy == 1 => {
                 cluster.tampered.clear();
@@ -236,7 +297,11 @@ fn unhealthy(cluster: &Cluster) -> Option<String> {
             return Some(format!("node {node}: still growing: {spool:?}"));
         }
         let numbers = (0..=GROUPS).chain(spools.active().map(|(spool, _)| GROUPS + spool));
-        let mut statuses = numbers.map(|number| core.partition_status(number));
+        let needs_pds = cluster.pds.options.is_some() && cluster.size > 1;
+        if needs_pds && !topology.replicates_pds() {
+            return Some(format!("node {node}: the PDS is not replicated"));
+        }
+        let mut statuses = numbers.chain(needs_pds.then_some(PDS)).map(|number| core.partition_status(number));
         let status =
             statuses.find(|status| !status.healthy || status.replicas.iter().any(|replica| replica.lag > 20))?;
         let reports = Vec::from_iter(cluster.disks.keys().map(|node| core.peers().replica(*node, status.id)));

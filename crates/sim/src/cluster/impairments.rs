@@ -3,7 +3,7 @@
 //! Two happen at a time. Wherever enough replicas are unaffected, the work must have moved to them after ten seconds.
 
 use super::faults::{self, heal, victim};
-use super::world::{Cluster, DATA, EPOCH, GROUPS, Workload};
+use super::world::{Cluster, DATA, EPOCH, GROUPS, PDS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
@@ -78,7 +78,9 @@ fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     // Leaderships that are still to return to their preferred nodes would change the terms too.
     let settled = cluster.up.values().all(|process| {
         let core = process.solo.core();
-        partitions(core).all(|number| core.routes().leaders.get(&number) == core.placement(number).voters.first())
+        // The PDS has no preferred node.
+        let mut preferring = partitions(core).filter(|number| *number != PDS);
+        preferring.all(|number| core.routes().leaders.get(&number) == core.placement(number).voters.first())
     });
     if !settled {
         return Ok(());
@@ -169,7 +171,7 @@ fn set_wrong_clock(cluster: &mut Cluster, node: u64, error: i64) {
 }
 
 fn partitions(core: &ShardCore<u64>) -> impl Iterator<Item = u32> {
-    (0..=GROUPS).chain(core.routes().topology.spools.active().map(|(spool, _)| GROUPS + spool))
+    core.routes().topology.partitions(GROUPS).map(|id| id.number(GROUPS))
 }
 
 /// Every partition that has enough unaffected replicas is served by one of them, and the status shows the trouble.

@@ -5,11 +5,15 @@
 
 mod failover;
 mod faults;
+mod fiber;
 mod forks;
 mod growth;
 mod impairments;
 mod manifests;
 mod operations;
+mod pds_scenarios;
+mod pds_server;
+mod pds_workload;
 mod queues;
 mod recovery;
 mod rotation;
@@ -18,6 +22,7 @@ mod streams;
 mod world;
 
 pub use forks::{Branches, Forks};
+pub use pds_workload::Pds;
 pub use queues::Queues;
 pub use streams::Streams;
 pub use world::{Cluster, Workload};
@@ -91,6 +96,24 @@ pub fn run_rotation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<Streams>(seed, print, rotation::phases, "rotation")
 }
 
+/// Runs one seed of a replicated PDS with restores, clean restarts and a writer that outlives its term.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_pds(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, pds_scenarios::replicated, replay(seed, "pds"))
+}
+
+/// Runs one seed of a PDS on a single node.
+pub(crate) fn run_single_pds(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let replay =
+        format!("replay: HIGHWATER_SIM_PDS_SEED={seed} cargo test -p highwater-sim --test sim random -- --nocapture");
+    run_workload(seed, print, pds_scenarios::single_node, replay)
+}
+
+fn replay(seed: u64, tests: &str) -> String {
+    format!("replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim {tests} -- --nocapture")
+}
+
 /// `tests` is the prefix of the tests that run these phases.
 fn run_phases<W: Workload + Default>(
     seed: u64,
@@ -98,12 +121,32 @@ fn run_phases<W: Workload + Default>(
     phases: fn(&mut Cluster, &mut dyn Workload) -> Checked,
     tests: &str,
 ) -> Result<Report, Box<Failure>> {
-    let mut cluster = Cluster::new(seed, print);
-    let result = phases(&mut cluster, &mut W::default());
+    let phases = |cluster: &mut Cluster, workload: &mut W| phases(cluster, workload);
+    run_workload(seed, print, phases, replay(seed, &format!("cluster::{tests}")))
+}
+
+/// Prints the command that replays a run, if that panics.
+struct ReplayOnPanic(String);
+
+impl Drop for ReplayOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.0);
+        }
+    }
+}
+
+fn run_workload<W: Workload + Default>(
+    seed: u64,
+    print: bool,
+    phases: impl FnOnce(&mut Cluster, &mut W) -> Checked,
+    replay: String,
+) -> Result<Report, Box<Failure>> {
+    let _on_panic = ReplayOnPanic(replay.clone());
+    let (mut cluster, mut workload) = (Cluster::new(seed, print), W::default());
+    workload.configure(&mut cluster);
+    let result = phases(&mut cluster, &mut workload);
     let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
-    let replay = format!(
-        "replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim cluster::{tests} -- --nocapture"
-    );
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
     Ok(Report {
         seed,

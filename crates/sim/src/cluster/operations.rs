@@ -1,7 +1,7 @@
 //! Operator commands and other changes. After each, the power fails and only a majority starts again.
 
 use super::faults::{change, episode, grow, heal, provision, victim};
-use super::world::{Cluster, DATA, GROUPS, Workload};
+use super::world::{Cluster, DATA, GROUPS, PDS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
@@ -52,9 +52,15 @@ fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked
     cluster.crash(node, true, 100);
     member::set_addresses(&cluster.disks[&node], Path::new(DATA), &address, &address, &[]).expect("a stopped member");
     heal(cluster, workload)?;
-    let mut views = cluster.up.values().map(|process| &process.solo.core().routes().topology);
-    let recorded = views.all(|topology| topology.nodes[&node].peer_address == address);
-    hold(Invariant::Heals, recorded, || format!("node {node} is not listed at {address}"))
+    // The partitions can be healthy before the change is committed.
+    for _ in 0..10 {
+        let mut views = cluster.up.values().map(|process| &process.solo.core().routes().topology);
+        if views.all(|topology| topology.nodes[&node].peer_address == address) {
+            return Ok(());
+        }
+        cluster.run_for(500, workload)?;
+    }
+    Err(Invariant::Heals.broken(format!("node {node} is not listed at {address}")))
 }
 
 /// A node stays down. Its groups must become healthy on the others, and take it back when it returns.
@@ -66,7 +72,8 @@ fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(OUTAGE_MS, workload)?;
     let core = cluster.up.values().next().expect("the other nodes run").solo.core();
     let spools = core.routes().topology.spools.active().filter(|(_, spool)| spool.replicas < cluster.size);
-    for number in (0..GROUPS).chain(spools.map(|(spool, _)| GROUPS + spool)) {
+    let pds = core.routes().topology.replicates_pds().then_some(PDS);
+    for number in (0..GROUPS).chain(spools.map(|(spool, _)| GROUPS + spool)).chain(pds) {
         let status = core.partition_status(number);
         hold(Invariant::Heals, status.healthy, || format!("without node {node}: {status:?}"))?;
     }
@@ -110,7 +117,8 @@ fn partitions_that_survive(cluster: &Cluster, down: &BTreeSet<u64>) -> Vec<u32> 
     let core = cluster.up.values().next().expect("a healthy cluster").solo.core();
     let left = |number| core.placement(number).voters.iter().filter(|node| !down.contains(node)).count();
     let has_majority = |number: &u32| left(*number) > core.placement(*number).voters.len() / 2;
-    let mut numbers = Vec::from_iter((0..=GROUPS).filter(has_majority));
+    let pds = core.routes().topology.replicates_pds().then_some(PDS);
+    let mut numbers = Vec::from_iter((0..=GROUPS).chain(pds).filter(has_majority));
     for (number, spool) in core.routes().topology.spools.active() {
         if has_majority(&GROUPS) && left(GROUPS + number) >= spool.seals_needed() {
             numbers.push(GROUPS + number);

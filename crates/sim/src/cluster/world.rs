@@ -1,6 +1,7 @@
 //! The nodes, the network between them, and the invariants that hold for any workload.
 
 use super::impairments::Impairments;
+use super::pds_server::PdsServers;
 use super::snapshot::{Snapshot, scrub};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
@@ -19,6 +20,8 @@ use std::sync::Arc;
 
 /// Stream groups, and so the number of the control group.
 pub(super) const GROUPS: u32 = 2;
+/// The partition number of the PDS.
+pub(super) const PDS: u32 = 1 << 31;
 pub(super) const DATA: &str = "/data";
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
@@ -31,6 +34,9 @@ pub(super) fn config() -> Config {
 
 /// Clients, with an oracle of what they were promised.
 pub trait Workload {
+    /// No node has started yet.
+    fn configure(&mut self, _cluster: &mut Cluster) {}
+
     /// The cluster has all its nodes.
     /// # Errors
     /// A broken invariant.
@@ -47,6 +53,18 @@ pub trait Workload {
     /// # Errors
     /// A broken invariant.
     fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked;
+
+    /// A thread of a node's PDS has run.
+    /// # Errors
+    /// A broken invariant.
+    fn poll(&mut self, _cluster: &mut Cluster) -> Checked {
+        Ok(())
+    }
+
+    /// Whether the clients have what they need beyond healthy partitions.
+    fn is_served(&self) -> bool {
+        true
+    }
 
     /// Checks the final state of a healthy cluster.
     /// # Errors
@@ -73,6 +91,8 @@ pub(super) enum Local {
     Tick,
     Sync,
     Input(Box<Input<u64>>),
+    /// Ends the wait of the PDS thread that has this token, with a response or without.
+    Resume(u64, Option<Box<Answer>>),
 }
 
 pub(super) struct Process {
@@ -90,7 +110,9 @@ pub struct Cluster {
     pub(super) random: SplitMix,
     pub(super) trace: Trace,
     pub(super) schedule: Schedule<Event>,
+    pub(super) config: Config,
     pub(super) disks: BTreeMap<u64, SimDisk>,
+    pub(super) pds: PdsServers,
     pub(super) up: BTreeMap<u64, Process>,
     /// Directions in which nothing arrives.
     pub(super) cuts: BTreeSet<(u64, u64)>,
@@ -98,6 +120,10 @@ pub struct Cluster {
     pub(super) chaos: u64,
     /// Nodes whose replicas may be found corrupt or rolled back.
     pub(super) tampered: BTreeSet<u64>,
+    /// Nodes whose disks may have returned an error since their process started.
+    pub(super) failing: BTreeSet<u64>,
+    /// Whether a disk that stops at a scheduled operation means a power cut, or else a killed process.
+    pub(super) stop_cuts_power: bool,
     pub(super) impairments: Impairments,
     pub(super) size: usize,
     token: u64,
@@ -120,7 +146,11 @@ impl Cluster {
             random,
             trace,
             schedule,
+            config: config(),
             disks,
+            pds: PdsServers::default(),
+            failing: BTreeSet::new(),
+            stop_cuts_power: true,
             up,
             cuts,
             chaos: 0,
@@ -160,9 +190,24 @@ impl Cluster {
 
     /// Sends a request to a node and returns its token. It may never get a response.
     pub(super) fn request(&mut self, node: u64, input: impl FnOnce(u64) -> Input<u64>) -> u64 {
+        let token = self.next_token();
+        self.later(0, node, Local::Input(Box::new(input(token))));
+        token
+    }
+
+    pub(super) fn next_token(&mut self) -> u64 {
         self.token += 1;
-        self.later(0, node, Local::Input(Box::new(input(self.token))));
         self.token
+    }
+
+    /// The partition at which to aim a fault that is meant for a spool: the PDS, if the run has one.
+    pub(super) fn target(&self, partition: u32) -> u32 {
+        if self.pds.options.is_some() && partition > GROUPS { PDS } else { partition }
+    }
+
+    /// A restore of a single node begins a new history, in which terms repeat.
+    pub(super) fn forget_terms(&mut self) {
+        self.leaders.clear();
     }
 
     /// Repeats a request to a partition's leader until `accept` takes the response.
@@ -187,7 +232,7 @@ impl Cluster {
         Err(Invariant::Heals.broken(format!("no response to {:?}", input(0))))
     }
 
-    fn later(&mut self, delay_ms: u64, node: u64, event: Local) {
+    pub(super) fn later(&mut self, delay_ms: u64, node: u64, event: Local) {
         if let Some(process) = self.up.get(&node) {
             self.schedule.after(delay_ms, Event::Local(node, process.id, event));
         }
@@ -200,6 +245,8 @@ impl Cluster {
         // First, so that dropping the process writes nothing.
         disk.stop_at(disk.operations());
         self.up.remove(&node);
+        self.pds.running.remove(&node);
+        self.failing.remove(&node);
         if power {
             disk.power_loss();
         } else {
@@ -218,13 +265,21 @@ impl Cluster {
         let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
         let wall = EPOCH.plus(self.now() + self.random.below(5_000));
         let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
-        let solo = Solo::open_at(&config(), &disk, &mut self.random, wall)
-            .map_err(|error| Invariant::RestartAgrees.broken(format!("node {node}: {error}")))?;
+        let solo = match Solo::open_at(&self.config, &disk, &mut self.random, wall) {
+            Ok(solo) => solo,
+            Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) => {
+                self.note("start interrupted", node);
+                self.crash(node, self.stop_cuts_power && self.disks[&node].stopped(), 10);
+                return Ok(());
+            }
+            Err(error) => return Err(Invariant::RestartAgrees.broken(format!("node {node}: {error}"))),
+        };
         let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
         let clock = (rate, self.now() * rate / 1_000);
         self.up.insert(node, Process { solo, id, paused_until: 0, syncing: false, clock, answers: Vec::new() });
         self.note("started", node);
         self.later(0, node, Local::Tick);
+        self.start_pds(node);
         self.check(node)
     }
 
@@ -268,6 +323,10 @@ impl Cluster {
         let stalled = self.impairments.stalled.contains(&node);
         match event {
             Local::Input(input) => process.solo.turn([*input]),
+            Local::Resume(token, response) => {
+                self.resume(node, token, response);
+                workload.poll(self)?;
+            }
             Local::Sync if stalled => self.later(100, node, Local::Sync),
             Local::Sync => {
                 process.syncing = false;
@@ -326,7 +385,14 @@ impl Cluster {
     fn collect(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
         let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
         if self.disks[&node].stopped() {
-            self.crash(node, true, 300);
+            self.trace.count("crash in a disk operation");
+            // A single node's runs are short.
+            self.crash(node, self.stop_cuts_power, if self.size == 1 { 10 } else { 300 });
+            return Ok(());
+        }
+        if self.failing.contains(&node) && process.solo.failed().is_some() {
+            self.note("WAL failed", node);
+            self.crash(node, false, 10);
             return Ok(());
         }
         hold(Invariant::Heals, process.solo.failed().is_none(), || {
@@ -340,7 +406,7 @@ impl Cluster {
             self.later(delay_ms, node, Local::Sync);
         }
         for (to, packet) in packets {
-            for (group, bytes) in packet.messages().filter(|(group, _)| *group <= GROUPS) {
+            for (group, bytes) in packet.messages().filter(|(group, _)| *group <= GROUPS || *group >= PDS) {
                 voted |=
                     self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
             }
@@ -354,7 +420,10 @@ impl Cluster {
         for (token, answer) in answers {
             match &mut self.awaited {
                 Some((awaited, slot)) if *awaited == token => *slot = Some(answer),
-                _ => workload.response(self, node, token, answer)?,
+                _ => match self.pds.waiting_for(token) {
+                    Some(caller) => self.later(0, caller, Local::Resume(token, Some(Box::new(answer)))),
+                    None => workload.response(self, node, token, answer)?,
+                },
             }
         }
         if voted && self.chance(self.chaos * 2) {
@@ -371,10 +440,14 @@ impl Cluster {
     }
 
     fn check(&mut self, node: u64) -> Checked {
-        let (process, tampered) = (&self.up[&node], self.tampered.contains(&node) || self.disks[&node].stopped());
+        let tampered = self.tampered.contains(&node) || self.failing.contains(&node) || self.disks[&node].stopped();
+        let process = &self.up[&node];
         let core = process.solo.core();
+        let lineage = core.pds_replica().map(|replica| replica.machine.group.lineage);
         for (group, replica) in core.peers().get(node).iter().flat_map(|own| &own.report.replicas).filter(|_| !tampered)
         {
+            // Each lineage of the PDS has terms of its own.
+            let group = &lineage.filter(|_| *group == PDS).map_or(*group, |lineage| lineage.wire_number());
             let voted =
                 self.votes.get(&(*group, replica.id.0)).and_then(|votes| votes.keys().last().copied()).unwrap_or(0);
             hold(Invariant::VotesAreDurable, replica.term >= voted, || {
@@ -390,8 +463,8 @@ impl Cluster {
                 format!("node {node}, partition {number}: {state:?}")
             })?;
             // A replica whose removal a crash interrupted is retired too.
-            let broken =
-                matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !why.contains("older copy"));
+            let is_retired = |why: &str| why.contains("older copy") || why.contains("PDS was restored");
+            let broken = matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !is_retired(why));
             hold(Invariant::RestartAgrees, tampered || !broken, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;

@@ -4,37 +4,45 @@
 //! sequence numbers and revisions above those of all lost runs. The external witness supplies them. Without one, and
 //! where the backup alone is not enough, the simulated operator gets them from a relay.
 
+use super::blobs::Blobs;
+use super::clients::Clients;
 use super::model::{Known, Shape};
 use super::seen::History;
-use super::world::World;
-use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::server::Death;
+use crate::trace::Trace;
+use bytes::Bytes;
 use highwater_base::Random;
 use highwater_disk::SimDisk;
-use highwater_host::files;
 use highwater_pds::AccountId;
-use highwater_pds::restore::{MARKER_NAME, Marker};
+use highwater_pds::restore::Marker;
 use highwater_repo::Tid;
 use highwater_repo::syntax::Did;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of backups retained.
-const COPIES_MAX: usize = 3;
-/// The minimum duration of a restore.
-const PUT_BACK_MS_MIN: u64 = 120_000;
-/// The greatest clock lag with which a restore succeeds: the relays' limit less a margin.
-const CLOCK_LAG_MS_MAX: u64 = 240_000;
-/// The greatest clock lag used to make a restore fail.
-const CLOCK_LAG_MS_EXCESSIVE: u64 = 3_600_000;
+const BACKUPS_MAX: usize = 3;
 
-/// A backup, with the model's state at the time.
-pub(crate) struct Backup {
-    /// Its creation order.
-    number: u64,
-    disk: SimDisk,
+/// What a backup holds.
+#[derive(Clone)]
+pub(crate) enum Files {
+    /// The whole disk of a stopped server.
+    Volume(SimDisk),
+    /// What `pds backup` writes, by path in the PDS directory.
+    Directory(Vec<(String, Bytes)>),
+}
+
+/// The model's state at the time of a backup.
+pub(crate) struct Contents {
     accounts: BTreeMap<AccountId, Known>,
     creating: Vec<Shape>,
     history: History,
+    blobs: Blobs,
+}
+
+struct Backup {
+    /// Its creation order.
+    number: u64,
+    files: Files,
+    contents: Contents,
 }
 
 /// The backups and the history of restores.
@@ -45,7 +53,7 @@ pub(crate) struct Backups {
     /// The numbers of the restored backups, in order.
     restored: Vec<u64>,
     /// Whether the operator ever supplied a minimum sequence number.
-    told: bool,
+    had_minimum: bool,
     /// The highest revisions of the lost runs.
     revs: BTreeMap<Did, Tid>,
 }
@@ -61,7 +69,11 @@ impl Backups {
     /// backup or runs that were given a minimum.
     fn needs_min_seq(&self, has_time: bool) -> bool {
         let Some((last, before)) = self.restored.split_last() else { return false };
-        before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.told)
+        before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.had_minimum)
+    }
+
+    pub fn count(&self) -> usize {
+        self.kept.len()
     }
 
     /// Whether any backup has been restored.
@@ -70,114 +82,78 @@ impl Backups {
     }
 }
 
-impl World {
-    /// Takes a backup of the stopped server, or restores and marks an earlier one.
-    pub(crate) fn old_files(&mut self) -> Checked {
-        if self.server.process.is_some() {
-            let death = [Death::Process, Death::Power][self.random.below(2) as usize];
-            match self.random.below(2) {
-                0 => self.stop()?,
-                _ => self.die(death)?,
-            }
+impl Clients {
+    /// What a backup must hold if it is taken now.
+    pub fn backup_contents(&self) -> Contents {
+        Contents {
+            accounts: self.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect(),
+            creating: self.creating.iter().map(|(shape, _)| shape.clone()).collect(),
+            history: self.seen.history.clone(),
+            blobs: self.blobs.clone(),
         }
-        if self.backups.kept.is_empty() || self.random.below(3) == 0 {
-            // Do not back up a restored directory that has not started yet.
-            if !self.restoring {
-                self.take_backup();
-            }
-            return Ok(());
-        }
-        let index = self.random.below(self.backups.kept.len() as u64) as usize;
-        self.restore_backup(index)?;
-        let repeated =
-            self.backups.restored.iter().rev().skip(1).any(|number| *number == self.backups.kept[index].number);
-        self.trace.meet(if repeated {
-            "a copy of accounts was put back again"
-        } else {
-            "a copy of accounts was put back"
-        });
-        self.mark()
     }
 
-    /// Backs up the stopped server, dropping an older backup if necessary.
-    pub(crate) fn take_backup(&mut self) {
-        if self.backups.kept.len() == COPIES_MAX {
-            let index = self.random.below(COPIES_MAX as u64) as usize;
+    /// Retains a backup, dropping an older one if necessary.
+    pub fn keep_backup(&mut self, files: Files, contents: Contents) {
+        if self.backups.kept.len() == BACKUPS_MAX {
+            let index = self.random.below(BACKUPS_MAX as u64) as usize;
             self.backups.kept.remove(index);
         }
         self.backups.made += 1;
-        let accounts = self.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
-        let creating = self.creating.iter().map(|(shape, _)| shape.clone()).collect();
-        let (number, history, disk) = (self.backups.made, self.seen.history.clone(), self.server.copy());
-        self.backups.kept.push(Backup { number, disk, accounts, creating, history });
+        self.backups.kept.push(Backup { number: self.backups.made, files, contents });
     }
 
-    /// Replaces the files with a backup. Consumers still remember the lost events.
-    pub(crate) fn restore_backup(&mut self, index: usize) -> Checked {
-        self.trace.mix(self.server.disk.trace_hash());
-        let copied = &self.backups.kept[index];
-        let latest = self.backups.restored.iter().max();
-        if latest.is_some_and(|latest| *latest > copied.number) {
-            self.trace.meet("a copy was put back that is older than one put back before");
+    /// Returns the model to a backup, and gives its files. The clients must have left; consumers remember the lost events.
+    pub fn begin_restore(&mut self, index: usize, trace: &mut Trace) -> Files {
+        let Backup { number, files, contents } = &self.backups.kept[index];
+        if self.backups.restored.iter().any(|earlier| earlier > number) {
+            trace.meet("older backup restored after a newer one");
         }
-        self.backups.restored.push(copied.number);
-        let accounts = copied.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
-        let creating = copied.creating.iter().map(|shape| (shape.clone(), None)).collect();
+        trace.meet(if self.backups.restored.contains(number) {
+            "same backup restored again"
+        } else {
+            "backup restored"
+        });
+        self.backups.restored.push(*number);
+        let files = files.clone();
+        let accounts = contents.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
         let lost = std::mem::replace(&mut self.accounts, accounts);
-        self.creating = creating;
-        self.seen.history = copied.history.clone();
-        let witness = self.server.restore_backup(&copied.disk);
+        self.creating = contents.creating.iter().map(|shape| (shape.clone(), None)).collect();
+        self.seen.history = contents.history.clone();
+        self.blobs = contents.blobs.clone();
         self.restoring = true;
+        self.previous = None;
+        self.deposed_taps.clear();
         let erased = |known: &Known| known.ahead().standing.erased;
         let revived = lost.iter().filter(|(id, known)| erased(known) && !self.accounts.get(id).is_some_and(erased));
         let revived: BTreeSet<Did> = revived.map(|(_, known)| known.did.clone()).collect();
+        if !revived.is_empty() {
+            trace.count("erased account restored");
+        }
         self.observers.iter_mut().for_each(|observer| observer.revive(&revived));
         for Known { did, rev, .. } in lost.into_values() {
-            let newest = rev.max(self.seen.newest_rev(&did)).max(self.backups.lost_rev(&did));
-            self.backups.revs.extend(newest.map(|newest| (did, newest)));
+            if let Some(newest) = rev.max(self.seen.newest_rev(&did)).max(self.backups.lost_rev(&did)) {
+                self.backups.revs.insert(did, newest);
+            }
         }
-        hold(Invariant::Heals, witness.is_ok(), || format!("what lies outside the volume: {witness:?}"))?;
-        let ms = PUT_BACK_MS_MIN + self.random.below(CLOCK_LAG_MS_EXCESSIVE);
-        self.server.clocks.pass(ms);
-        Ok(())
+        files
     }
 
-    /// Marks the restore as an operator would. The new machine's clock may differ.
-    fn mark(&mut self) -> Checked {
-        let clock_lag_ms = match self.random.below(5) {
-            0 => self.random.below(CLOCK_LAG_MS_MAX),
-            1 => CLOCK_LAG_MS_MAX + self.random.below(CLOCK_LAG_MS_EXCESSIVE),
-            _ => 0,
-        };
-        self.server.clocks.set_clock_lag(clock_lag_ms);
-        if clock_lag_ms > 0 {
-            self.clock_lagged = true;
-            self.trace.meet("a restored server's clock was behind");
-        }
-        let newest = self.backups.revs.values().copied().max().max(self.seen.rev_max());
+    /// The highest revision of any run.
+    pub fn newest_rev(&self) -> Option<Tid> {
+        self.backups.revs.values().copied().max().max(self.seen.rev_max())
+    }
+
+    /// The restore marker that an operator would write, for a machine whose clock may be behind.
+    pub fn draw_marker(&mut self, is_clock_behind: bool) -> Marker {
+        let newest = self.newest_rev();
         let id = (self.random.below(2) == 0).then(|| self.random.next_u64());
-        let rev_min = newest.filter(|_| clock_lag_ms > 0 || self.random.below(3) == 0);
+        let rev_min = newest.filter(|_| is_clock_behind || self.random.below(3) == 0);
+        let is_needed =
+            !self.swarm.witness && self.backups.needs_min_seq(!is_clock_behind && !self.accounts.is_empty());
         // The operator may supply a minimum even when none is needed.
-        let untold = !self.swarm.witness && self.backups.needs_min_seq(clock_lag_ms == 0 && !self.accounts.is_empty());
-        let told = untold || self.random.below(4) == 0;
-        let seq_min = self.seen.newest_ever().filter(|_| told);
-        self.backups.told |= told;
-        self.write_marker(&Marker { id, rev_min, seq_min })?;
-        if self.random.below(2) == 0 {
-            let death = [Death::Process, Death::Power][self.random.below(2) as usize];
-            self.crash(death)?;
-        }
-        Ok(())
-    }
-
-    /// Writes the restore marker.
-    pub(crate) fn write_marker(&mut self, marker: &Marker) -> Checked {
-        let clock_lag_ms = self.server.clocks.clock_lag_ms();
-        self.note(format_args!("a copy is put back, the clock is {clock_lag_ms} ms behind, the marker is {marker:?}"));
-        let path = self.server.options().directory.join(MARKER_NAME);
-        match files::replace(&self.server.disk, &path, marker.to_string().as_bytes()) {
-            Ok(()) => Ok(()),
-            Err(error) => violated(Invariant::Heals, format!("the marker cannot be written: {error}")),
-        }
+        let has_minimum = is_needed || self.random.below(4) == 0;
+        self.backups.had_minimum |= has_minimum;
+        Marker { id, rev_min, seq_min: self.seen.newest_ever().filter(|_| has_minimum) }
     }
 }

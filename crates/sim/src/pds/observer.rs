@@ -156,8 +156,11 @@ impl Observer {
     /// # Errors
     /// [`Invariant::FollowersFindNoFault`].
     pub fn read(&mut self, server: &Server, most: usize) -> Checked<usize> {
-        let now = Millis(server.clocks.true_ms());
-        server.host().into_iter().for_each(|host| self.note_erased(host));
+        self.read_from(server.host(), Millis(server.clocks.true_ms()), most)
+    }
+
+    pub(crate) fn read_from(&mut self, host: Option<&Host>, now: Millis, most: usize) -> Checked<usize> {
+        host.into_iter().for_each(|host| self.note_erased(host));
         let mut read = 0;
         while read < most {
             if self.socket.is_empty() {
@@ -174,7 +177,7 @@ impl Observer {
                 }
             }
             let Some(message) = self.socket.pop_front() else { break };
-            self.take(server.host(), message, now)?;
+            self.take(host, message, now)?;
             read += 1;
         }
         Ok(read)

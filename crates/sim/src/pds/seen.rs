@@ -113,6 +113,14 @@ impl Seen {
         Ok(seq)
     }
 
+    /// Checks an event that a deposed leader sent, after its successor started with the events up to `seq_max`.
+    pub(crate) fn check_late(&self, message: Bytes, seq_max: u64) -> Checked {
+        let (seq, shown) = read(message)?;
+        hold(Invariant::FramesStay, seq <= seq_max, || format!("a deposed leader sent {seq}, beyond {seq_max}"))?;
+        let is_same = self.ever.get(&seq).is_none_or(|known| *known == shown.bytes);
+        hold(Invariant::NumbersOnce, is_same, || format!("a deposed leader sent another event as {seq}"))
+    }
+
     fn note(&mut self, seq: u64, shown: Shown) -> Checked {
         if let Some(known) = self.ever.insert(seq, shown.bytes.clone()) {
             hold(Invariant::NumbersOnce, known == shown.bytes, || {

@@ -10,10 +10,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The PDS directory.
-const DATA: &str = "/data/pds";
-/// The external witness, which survives a restore.
-const WITNESS: &str = "/outside/pds.witness";
 /// Wall-clock milliseconds at the start of a run.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
@@ -94,19 +90,7 @@ impl Server {
     /// A server that was never started.
     #[must_use]
     pub fn new(swarm: &Swarm, seed: u64) -> Self {
-        let mut options = Options::new(DATA, "pds.example");
-        options.announce = swarm.announce;
-        options.retention_seconds = swarm.retention_seconds;
-        options.events_bytes_max = swarm.events_bytes_max;
-        options.checkpoint_bytes = swarm.checkpoint_bytes;
-        options.checkpoint_seconds = swarm.checkpoint_seconds;
-        options.memory_bytes_max = swarm.memory_bytes_max;
-        options.log.segment_bytes = swarm.segment_bytes;
-        options.log.log_bytes_max = swarm.log_segments * swarm.segment_bytes;
-        options.log.spare_segments_max = 1;
-        options.store.file_bytes_max = 128 << 10;
-        options.store.index_delta_bytes_min = 4 << 10;
-        options.witness_path = swarm.witness.then(|| WITNESS.into());
+        let options = swarm.options();
         let disk = SimDisk::new(seed);
         if let Some(outside) = options.witness_path.as_ref().and_then(|path| path.parent()) {
             create_directory_durably(&disk, outside).expect("a new disk works");
@@ -200,20 +184,27 @@ impl Server {
     /// I/O errors.
     pub fn restore_backup(&mut self, copy: &SimDisk) -> io::Result<()> {
         self.process = None;
-        let lost = std::mem::replace(&mut self.disk, copy.fork(self.random.next_u64()));
-        self.disk.set_capacity(None);
-        let Some(path) = &self.options.witness_path else { return Ok(()) };
-        lost.clear_faults();
-        match files::read(&lost, path)? {
-            Some(witness) => files::replace(&self.disk, path, &witness),
-            None => files::remove(&self.disk, path),
-        }
+        self.disk = restore_volume(&self.disk, copy.fork(self.random.next_u64()), &self.options)?;
+        Ok(())
     }
 
     #[doc(hidden)]
     pub fn put_back(&mut self, copy: &SimDisk) -> io::Result<()> {
         self.restore_backup(copy)
     }
+}
+
+/// Gives a restored disk the external witness of the lost one.
+pub(crate) fn restore_volume(lost: &SimDisk, restored: SimDisk, options: &Options) -> io::Result<SimDisk> {
+    restored.set_capacity(None);
+    lost.clear_faults();
+    if let Some(path) = &options.witness_path {
+        match files::read(lost, path)? {
+            Some(witness) => files::replace(&restored, path, &witness)?,
+            None => files::remove(&restored, path)?,
+        }
+    }
+    Ok(restored)
 }
 
 /// Takes a result if it is available.

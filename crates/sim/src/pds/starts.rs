@@ -1,24 +1,22 @@
 //! Checks of what startup must and must not do.
 
-use super::observer::{account_of, repository};
+use super::clients::{Clients, Tap};
+use super::model::PendingRequest;
+use super::observer::repository;
 use super::seen::{Keeping, Kind};
 use super::swarm::EVENTS_BYTES_UNBOUND;
-use super::world::World;
 use crate::invariants::{Checked, Invariant, hold, violated};
+use crate::trace::Trace;
 use bytes::Bytes;
-use highwater_base::Millis;
+use highwater_base::Random as _;
 use highwater_consumer::Frame;
 use highwater_consumer::follower::{Follower, Input, Options, Output};
 use highwater_consumer::frame::{Position as Told, Status as ToldStatus};
-use highwater_disk::Disk;
 use highwater_host::{Boot, CursorRefused, Delivery, Host};
-use highwater_pds::{Account, AccountId, Micros, Position, State, Status};
+use highwater_pds::{Account, AccountId, Micros, Position, Status};
 use highwater_repo::key::PublicKey;
 use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The allowed disorder of event timestamps after a clock lag.
-const DISORDER_MS: u64 = 600_000;
 
 /// Converts an account status to the consumer's type.
 #[must_use]
@@ -62,56 +60,103 @@ pub struct Before {
     stored: (Micros, u64),
 }
 
-impl World {
-    /// Checks a successful startup.
-    /// # Errors
-    /// A violated invariant.
-    pub(crate) fn check_start(&mut self, boot: &Boot) -> Checked {
-        let now = Millis(self.server.clocks.true_ms());
-        let Some(host) = self.server.host().cloned() else { return Ok(()) };
+impl Before {
+    fn of(host: &Host) -> Self {
+        host.state(|state| {
+            let heads = state.accounts.values().filter_map(|row| Some((row.id, row.head?.commit))).collect();
+            Self { heads, stored: (state.newest, state.events.count) }
+        })
+    }
+}
+
+/// How the last session ended.
+pub(super) struct Previous {
+    state: Before,
+    /// Whether it had requests with an unknown outcome.
+    had_pending: bool,
+    /// Whether it may have stored a status change without its event, as on a full disk.
+    may_owe_events: bool,
+}
+
+/// Whether any account has an unannounced change.
+pub(crate) fn owes_events(host: &Host) -> bool {
+    host.state(|state| highwater_pds::boot::due(state).next().is_some())
+}
+
+impl Clients {
+    /// Moves the clients to a new session, and checks what it started with. Its writer must not have run yet.
+    pub fn begin_session(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
+        self.leave(trace)?;
+        self.note(trace, format_args!("a session starts, and adds {} events", boot.frames));
         let marked = std::mem::take(&mut self.restoring);
         let newest_ever = self.seen.newest_ever();
-        self.resolve(&host)?;
-        let frames = all_behind(&host, 0)?;
+        let frames = all_behind(host, 0)?;
         let announced_before = self.seen.history.told.clone();
         let erased: BTreeSet<_> = host.state(|state| {
             let erased = state.accounts.values().filter(|account| account.standing.erased);
             erased.map(|account| account.did.clone()).collect()
         });
+        self.resolve(host, trace)?;
         let keeping = self.keeping();
         let copied = self.seen.history.window.keys().next_back().copied();
         let new = self.seen.replayed(frames, &|did| erased.contains(did), keeping)?;
-        self.check_cursors(&host, copied, marked)?;
+        self.check_cursors(host, copied, marked)?;
         if marked {
-            self.check_restore(&host, newest_ever)?;
+            if boot.restored.as_ref().is_some_and(|restored| restored.resumed) {
+                trace.meet("restore resumed");
+            }
+            self.check_restore(host, newest_ever, trace)?;
         } else {
             self.check_news(boot, &new, &announced_before)?;
+            self.check_silence(host, boot, trace)?;
         }
-        self.check_rows()?;
-        self.check_blocks(&host, now)?;
-        self.tap = host.subscribe(None).ok();
+        self.check_rows(host)?;
+        self.check_contents(host, trace)?;
+        self.subscribe_tap(host, marked)?;
+        self.host = Some(host.clone());
+        Ok(())
+    }
+
+    pub(super) fn describe_end(&self, host: &Host) -> Previous {
+        let mut requests = self.accounts.values().flat_map(|known| &known.asked);
+        let was_changing = requests.any(|(request, _)| matches!(request, PendingRequest::Change(_)));
+        Previous {
+            state: Before::of(host),
+            had_pending: self.has_pending(),
+            may_owe_events: was_changing || owes_events(host),
+        }
+    }
+
+    /// Checks that the session continues the sequence numbers, and follows it from there.
+    fn subscribe_tap(&mut self, host: &Host, marked: bool) -> Checked {
+        let (seq, count) = host.state(|state| (state.sequence.ceiling(), state.events.count));
+        let before = self.skipped_numbers.replace(seq - count);
+        hold(Invariant::SequenceHasNoGap, marked || before.unwrap_or(0) == seq - count, || {
+            format!("{count} events have reached {seq}, and restores have skipped {before:?}")
+        })?;
+        for tap in &mut self.deposed_taps {
+            tap.seq = seq;
+        }
+        self.tap = host.subscribe(None).ok().map(|subscription| Tap { subscription, seq });
         Ok(())
     }
 
     fn keeping(&self) -> Keeping {
-        let options = self.server.options();
-        let disorder_ms = if self.clock_lagged { DISORDER_MS } else { 0 };
-        let before = self.server.clocks.true_ms() + disorder_ms;
-        let before = Micros(before.saturating_sub(options.retention_seconds * 1_000) * 1_000);
-        Keeping { before, capped: options.events_bytes_max < EVENTS_BYTES_UNBOUND }
+        let before_ms = (self.now.0 + self.clock_error_ms).saturating_sub(self.swarm.retention_seconds * 1_000);
+        Keeping { before: Micros(before_ms * 1_000), capped: self.swarm.events_bytes_max < EVENTS_BYTES_UNBOUND }
     }
 
     /// Checks that exactly the expected accounts exist, in their acknowledged states.
-    fn resolve(&mut self, host: &Host) -> Checked {
+    fn resolve(&mut self, host: &Host, trace: &mut Trace) -> Checked {
         let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
         for row in &rows {
             if let Some(known) = self.accounts.get_mut(&row.id) {
                 let asked = known.asked.len();
                 let survived = known.resolve(row)?;
                 if survived > 0 {
-                    self.trace.meet("a turn survived without its answer");
+                    trace.meet("unacknowledged transaction committed");
                 } else if asked > 0 {
-                    self.trace.meet("a turn was lost without its answer");
+                    trace.meet("unacknowledged transaction lost");
                 }
                 continue;
             }
@@ -137,7 +182,7 @@ impl World {
         let floor = host.state(|state| state.sequence.floor);
         // The latest event in the backup, whether or not it was seen.
         let held = self.seen.history.window.range(..=floor).next_back().map(|(seq, _)| *seq).max(copied);
-        let any = numbers[self.random_below(numbers.len() as u64) as usize];
+        let any = numbers[self.random.below(numbers.len() as u64) as usize];
         for cursor in [*newest, any] {
             let frames = all_behind(host, cursor)?;
             let outdated = frames.first().map(|frame| Frame::decode(frame.clone()));
@@ -150,10 +195,10 @@ impl World {
         Ok(())
     }
 
-    fn check_restore(&mut self, host: &Host, newest_ever: Option<u64>) -> Checked {
+    fn check_restore(&mut self, host: &Host, newest_ever: Option<u64>, trace: &mut Trace) -> Checked {
         let broken = |what: String| violated(Invariant::RestoreTellsOnce, what);
         let (floor, restore) = host.state(|state| (state.sequence.floor, state.restore.clone()));
-        let marker = self.server.disk.exists(&host.paths().marker()).unwrap_or_default();
+        let marker = host.disk().exists(&host.paths().marker()).unwrap_or_default();
         hold(Invariant::RestoreTellsOnce, !marker, || "the marker is still there".to_owned())?;
         let Some(restore) = restore.filter(|restore| restore.done) else {
             return broken("no restore was done".to_owned());
@@ -188,7 +233,10 @@ impl World {
                 ));
             }
             if row.position().is_some() && !active {
-                self.trace.meet("a restore told of an account that is not active");
+                trace.meet("inactive account announced by a restore");
+            }
+            if row.standing.decommissioned {
+                trace.count("decommissioned account restored");
             }
             let newest = self.backups.lost_rev(&row.did);
             if let Some(rev) = syncs.first().filter(|rev| newest.is_some_and(|newest| **rev <= newest)) {
@@ -225,19 +273,12 @@ impl World {
         Ok(())
     }
 
-    /// Checks that every active account exports completely, with its acknowledged records.
-    fn check_blocks(&mut self, host: &Host, now: Millis) -> Checked {
+    /// Checks that every active account exports completely, with its acknowledged records and blobs.
+    pub(super) fn check_contents(&self, host: &Host, trace: &mut Trace) -> Checked {
+        self.check_blobs(host, trace)?;
+        let now = self.now;
         for (id, known) in &self.accounts {
-            let archive = match repository(host, *id) {
-                // An injected failure is not corruption, so retry once.
-                Err(_) if self.server.disk.stopped() => return Ok(()),
-                Err(_) => {
-                    self.server.disk.clear_faults();
-                    repository(host, *id)?
-                }
-                archive => archive?,
-            };
-            let Some(archive) = archive else { continue };
+            let Some(archive) = repository(host, *id)? else { continue };
             let key = host.state(|state| state.accounts.get(id).map(|row| row.key.public.clone()));
             let key = key.and_then(|key| PublicKey::parse(&key).ok());
             let mut reader = Follower::new(Options::default());
@@ -256,10 +297,7 @@ impl World {
     }
 
     /// Checks the rows of accounts that have no pending request.
-    /// # Errors
-    /// A violated invariant.
-    pub(crate) fn check_rows(&mut self) -> Checked {
-        let Some(host) = self.server.host().cloned() else { return Ok(()) };
+    pub(super) fn check_rows(&mut self, host: &Host) -> Checked {
         let changed: Vec<AccountId> =
             self.accounts.iter().filter(|(_, known)| known.changed).map(|(id, _)| *id).collect();
         for id in changed {
@@ -271,15 +309,16 @@ impl World {
                 self.seen.rev(&row.did, head.rev, head.commit)?;
                 known.rev = Some(head.rev);
             }
-            if known.asked.is_empty() {
-                known.changed = false;
-                if let Err(why) = known.settled.is(&row) {
-                    let invariant = match row.standing == known.settled.standing {
-                        true => Invariant::AccountsStay,
-                        false => Invariant::PositionIsTheRow,
-                    };
-                    return violated(invariant, format!("{}: {why}", row.did));
-                }
+            known.changed = false;
+            if !known.asked.is_empty() {
+                continue;
+            }
+            if let Err(why) = known.settled.is(&row) {
+                let invariant = match row.standing == known.settled.standing {
+                    true => Invariant::AccountsStay,
+                    false => Invariant::PositionIsTheRow,
+                };
+                return violated(invariant, format!("{}: {why}", row.did));
             }
             let newest = self.seen.history.told.get(&row.did).copied();
             let announced = row.announced.map(told);
@@ -290,33 +329,17 @@ impl World {
         Ok(())
     }
 
-    /// Captures the server's state.
-    pub(crate) fn standing(&self) -> Option<Before> {
-        let host = self.server.host()?;
-        let heads = |state: &State| {
-            let rows = state.accounts.values();
-            rows.filter_map(|row| Some((row.id, row.head?.commit))).collect()
-        };
-        let stored = host.state(|state| (state.newest, state.events.count));
-        Some(Before { heads: host.state(heads), stored })
-    }
-
-    /// Checks that a restart without changes stores, signs and sends nothing.
-    /// # Errors
-    /// [`Invariant::StartTellsOnlyNews`].
-    pub(crate) fn check_silence(&mut self, before: &Before, boot: &Boot) -> Checked {
-        let Some(now) = self.standing() else { return Ok(()) };
-        // With a witness, startup logs its nonce. That changes the latest timestamp but adds no event.
-        let stored = if self.swarm.witness { now.stored.1 == before.stored.1 } else { now.stored == before.stored };
-        let silent = boot.frames == 0 && now.heads == before.heads && stored;
-        self.trace.meet("a start where nothing changed was silent");
-        hold(Invariant::StartTellsOnlyNews, silent, || {
-            format!("{} frames, and {:?} became {:?}", boot.frames, before.stored, now.stored)
+    /// Checks that a restart, a failover or a rebuilt replica sends nothing. After an idle session, it also signs nothing.
+    fn check_silence(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
+        let Some(previous) = self.previous.take().filter(|previous| !previous.may_owe_events) else { return Ok(()) };
+        hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
+        trace.meet("silent start");
+        // With a witness, a start logs its nonce. That changes the latest timestamp but adds no event.
+        let must_not_write = std::mem::take(&mut self.expects_idle_start) && !self.swarm.witness;
+        let (before, now) = (previous.state, Before::of(host));
+        let is_stored_same = if must_not_write { now.stored == before.stored } else { now.stored.1 == before.stored.1 };
+        hold(Invariant::StartTellsOnlyNews, previous.had_pending || is_stored_same && now.heads == before.heads, || {
+            format!("{:?} became {:?}", before.stored, now.stored)
         })
-    }
-
-    /// Finds an account by DID.
-    pub(crate) fn account_of(&self, did: &highwater_repo::syntax::Did) -> Option<AccountId> {
-        account_of(self.server.host()?, did)
     }
 }

@@ -1,13 +1,16 @@
 //! Short scenarios that crash at each disk operation in turn, so that coverage does not depend on chance.
 
-use super::phases::{converge, heal, read_everything, scan};
+use super::backups::Files;
+use super::clients::Clients;
+use super::convergence::{Driver as _, converge, settle, write_everywhere};
 use super::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
 use super::world::World;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Death;
+use highwater_host::files;
 use highwater_pds::AccountId;
 use highwater_pds::lifecycle::{Announce, Change};
-use highwater_pds::restore::Marker;
+use highwater_pds::restore::MARKER_NAME;
 use highwater_repo::key::Curve;
 
 /// Rounds per scenario.
@@ -18,6 +21,8 @@ const ROUND_MS: u64 = 2_000;
 const WRITES_MAX: usize = 400;
 /// Writes after the compaction.
 const WRITES_AFTER: u64 = 3;
+/// The time between the crash and the start of a restored server.
+const RESTORE_MS: u64 = 120_000;
 /// The limit on startup attempts.
 const STARTS_MAX: usize = 3;
 
@@ -52,10 +57,19 @@ impl World {
             if self.server.process.is_some() {
                 return Ok(());
             }
-            self.start_once()?;
+            self.start()?;
         }
         self.stop_at(last);
         hold(Invariant::Heals, self.server.process.is_some(), || format!("it does not start, having died at {last:?}"))
+    }
+
+    /// Ends the faults, checks convergence, and checks everything that was acknowledged after a power cut.
+    fn finish(&mut self) -> Checked {
+        self.end_if_failed()?;
+        self.server.disk.clear_faults();
+        self.up(None)?;
+        converge(self)?;
+        self.restart_idle(Death::Power)
     }
 
     fn stop_at(&mut self, last: Option<u64>) {
@@ -78,23 +92,21 @@ pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
         world.up(last)?;
         world.server.clocks.pass(ROUND_MS);
         if round < 3 {
-            world.create();
+            world.with_clients(Clients::create);
         }
-        for _ in 0..world.accounts.len() {
-            world.write()?;
+        for _ in 0..world.clients.accounts.len() {
+            world.with_clients(Clients::write)?;
         }
-        if round > 2 && !world.accounts.is_empty() {
-            world.change()?;
+        if round > 2 && !world.clients.accounts.is_empty() {
+            world.with_clients(Clients::change)?;
         }
-        world.pump()?;
-        world.observe()?;
-        world.observe()?;
+        world.work()?;
+        world.with_clients(Clients::observe)?;
+        world.with_clients(Clients::observe)?;
         world.end_if_failed()?;
     }
     let operations = world.server.disk.operations() - begin;
-    heal(&mut world)?;
-    converge(&mut world)?;
-    scan(&mut world)?;
+    world.finish()?;
     Ok(operations)
 }
 
@@ -111,12 +123,12 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
     let (mut together, mut left) = (None, WRITES_AFTER);
     for _ in 0..WRITES_MAX {
         world.up(last)?;
-        world.create();
-        world.pump()?;
-        if !world.accounts.is_empty() {
-            world.write()?;
+        world.with_clients(Clients::create);
+        world.work()?;
+        if !world.clients.accounts.is_empty() {
+            world.with_clients(Clients::write)?;
         }
-        world.pump()?;
+        world.work()?;
         let written = world.server.host().is_some_and(|host| host.status().compactions > 0);
         together = together.or(written.then(|| world.server.disk.operations() - begin));
         world.end_if_failed()?;
@@ -125,9 +137,7 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
             break;
         }
     }
-    heal(&mut world)?;
-    converge(&mut world)?;
-    scan(&mut world)?;
+    world.finish()?;
     match together {
         Some(operations) => Ok(operations),
         None => violated(Invariant::Heals, "the blocks were not written together"),
@@ -141,53 +151,54 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
 /// A violated invariant.
 pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
     let mut world = World::with(shape(active as usize + 4, true), 9, false);
-    world.start_once()?;
+    world.start()?;
     accounts(&mut world, active)?;
-    read_everything(&mut world)?;
+    world.with_clients(|clients, _| clients.read_everything())?;
     world.stop()?;
-    world.take_backup();
-    world.start_once()?;
-    go_on(&mut world)?;
-    read_everything(&mut world)?;
+    let (volume, contents) = (world.server.copy(), world.clients.backup_contents());
+    world.clients.keep_backup(Files::Volume(volume.clone()), contents);
+    world.start()?;
+    lost_run(&mut world)?;
+    world.with_clients(|clients, _| clients.read_everything())?;
     world.die(Death::Power)?;
-    world.restore_backup(0)?;
-    world.write_marker(&Marker::default())?;
+    world.with_clients(|clients, trace| clients.begin_restore(0, trace));
+    world.server.restore_backup(&volume).expect("a healthy disk");
+    world.server.clocks.pass(RESTORE_MS);
+    files::replace(&world.server.disk, &world.server.options().directory.join(MARKER_NAME), b"")
+        .expect("a healthy disk");
     for operation in dying {
         world.server.death_at_stop = death;
         world.server.disk.stop_at(world.server.disk.operations() + operation);
-        world.start_once()?;
+        world.start()?;
         hold(Invariant::Heals, world.server.process.is_none(), || format!("a start did not come to {operation}"))?;
     }
-    world.start_once()?;
+    world.start()?;
     let operations = world.server.start_operations;
-    world.start_again(Some(death))?;
-    converge(&mut world)?;
-    scan(&mut world)?;
+    world.restart_idle(death)?;
+    world.finish()?;
     Ok(operations)
 }
 
 fn accounts(world: &mut World, active: u64) -> Checked {
-    let Some(host) = world.server.host().cloned() else { return violated(Invariant::Heals, "it does not run") };
     for number in 0..active + 4 {
-        world.make(&host, number > 0, Curve::K256);
-        world.pump()?;
+        world.with_clients(|clients, trace| clients.create_account(trace, number > 0, Curve::K256));
+        world.work()?;
     }
     for _ in 0..active + 4 {
-        world.write()?;
+        world.with_clients(Clients::write)?;
     }
-    let ids: Vec<AccountId> = world.accounts.keys().copied().collect();
+    let ids: Vec<AccountId> = world.clients.accounts.keys().copied().collect();
     for (id, change) in ids.into_iter().skip(1).zip([Change::Lock, Change::Erase, Change::Decommission]) {
-        world.submit_change(&host, id, change)?;
+        world.with_clients(|clients, trace| clients.submit_change(trace, id, change))?;
     }
-    world.settle()
+    settle(world)
 }
 
 /// The lost run: every account writes, and the locked one is lifted.
-fn go_on(world: &mut World) -> Checked {
-    let Some(host) = world.server.host().cloned() else { return violated(Invariant::Heals, "it does not run") };
-    for id in world.accounts.keys().copied().collect::<Vec<_>>() {
-        world.submit_change(&host, id, Change::Lift)?;
+fn lost_run(world: &mut World) -> Checked {
+    for id in Vec::from_iter(world.clients.accounts.keys().copied()) {
+        world.with_clients(|clients, trace| clients.submit_change(trace, id, Change::Lift))?;
     }
-    world.write_everywhere()?;
-    world.settle()
+    settle(world)?;
+    write_everywhere(world)
 }

@@ -2,7 +2,13 @@
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
+use highwater_host::Options;
 use highwater_pds::lifecycle::Announce;
+
+/// The PDS directory.
+const DIRECTORY: &str = "/data/pds";
+/// The external witness, which survives a restore.
+const WITNESS: &str = "/outside/pds.witness";
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +70,23 @@ pub struct Swarm {
 pub const EVENTS_BYTES_UNBOUND: u64 = 1 << 40;
 
 impl Swarm {
+    pub(crate) fn options(&self) -> Options {
+        let mut options = Options::new(DIRECTORY, "pds.example");
+        options.announce = self.announce;
+        options.retention_seconds = self.retention_seconds;
+        options.events_bytes_max = self.events_bytes_max;
+        options.checkpoint_bytes = self.checkpoint_bytes;
+        options.checkpoint_seconds = self.checkpoint_seconds;
+        options.memory_bytes_max = self.memory_bytes_max;
+        options.log.segment_bytes = self.segment_bytes;
+        options.log.log_bytes_max = self.log_segments * self.segment_bytes;
+        options.log.spare_segments_max = 1;
+        options.store.file_bytes_max = 128 << 10;
+        options.store.index_delta_bytes_min = 4 << 10;
+        options.witness_path = self.witness.then(|| WITNESS.into());
+        options
+    }
+
     /// Derives the parameters from a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {

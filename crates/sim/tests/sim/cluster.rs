@@ -42,7 +42,7 @@ fn random(run: Run, seeds: u64, expected: &[&str]) {
     explore(run, seeds, &[&FAULTS, expected].concat());
 }
 
-fn explore(run: Run, seeds: u64, expected: &[&str]) {
+pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
     if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
@@ -59,7 +59,7 @@ fn explore(run: Run, seeds: u64, expected: &[&str]) {
 }
 
 /// The search begins at `first`, a seed that is known to find the bug, to keep the test short.
-fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
+pub fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
     plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.
     let mut failures = (first..first + 300).filter_map(|seed| run(seed, false).err());

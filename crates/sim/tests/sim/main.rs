@@ -4,6 +4,7 @@ mod cluster;
 mod corpus;
 mod determinism;
 mod outbox;
+mod pds;
 mod planted;
 mod random;
 mod relay;

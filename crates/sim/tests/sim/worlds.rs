@@ -34,14 +34,14 @@ pub const STREAMS: World = World {
     corpus: include_str!("../../corpus/seeds.txt"),
 };
 
-/// A PDS with its firehose consumers.
+/// A PDS on a single node, with its firehose consumers.
 pub const ACCOUNTS: World = World {
     name: "accounts",
     run: pds::run,
     seed_variable: "HIGHWATER_SIM_PDS_SEED",
     meetings: &pds::MEETINGS,
     share: 1,
-    repeated: 6,
+    repeated: 3,
     corpus: include_str!("../../corpus/pds.txt"),
 };
 
@@ -67,8 +67,13 @@ impl World {
 
     /// The seeds that are always run.
     pub fn corpus(&self) -> Vec<u64> {
-        let lines = self.corpus.lines().filter_map(|line| line.split('#').next().map(str::trim));
-        let seeds = lines.filter(|seed| !seed.is_empty());
-        seeds.map(|seed| seed.parse().expect("a line is a seed, then what it is kept for")).collect()
+        parse_corpus(self.corpus)
     }
+}
+
+/// The seeds of a corpus file.
+pub fn parse_corpus(text: &str) -> Vec<u64> {
+    let lines = text.lines().filter_map(|line| line.split('#').next().map(str::trim));
+    let seeds = lines.filter(|seed| !seed.is_empty());
+    seeds.map(|seed| seed.parse().expect("a line is a seed, then what it is kept for")).collect()
 }

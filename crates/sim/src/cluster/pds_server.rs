@@ -1,0 +1,329 @@
+//! The PDS of each process: the production writer on a fiber, with a new session whenever its node leads.
+
+use super::fiber::{Fiber, Killed, Wait, suspend};
+use super::world::{Cluster, EPOCH, GROUPS, Local, Process};
+use crate::trace::Trace;
+use highwater_base::random::SplitMix;
+use highwater_base::{Clock, Millis, Random as _};
+use highwater_cluster::{Change, Lineage};
+use highwater_disk::SimDisk;
+use highwater_host::{Boot, Dependencies, Host, OpenError, Options, Worker, witness};
+use highwater_node::Unavailable;
+use highwater_node::pds::{BuildRequest, Link, SimulatedNode};
+use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::solo::Solo;
+use std::collections::BTreeMap;
+use std::future::Future as _;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// How often a node's role is checked.
+const POLL_MS: u64 = 100;
+/// The pause after a node has failed to serve.
+const RETRY_MS: u64 = 5_000;
+/// How often a follower writes its witness files.
+const WITNESS_MS: u64 = 10_000;
+/// How long a change of the topology waits for its response.
+const TIMEOUT_MS: u64 = 3_000;
+
+/// A session that has started and is confirmed. Its writer has not run yet.
+pub(super) struct Session {
+    pub host: Host,
+    pub boot: Boot,
+    pub lineage: Lineage,
+    /// When it was requested. Of two confirmed sessions of a lineage, the later one has the later term.
+    pub began_ms: u64,
+}
+
+pub(super) enum PdsEvent {
+    Started(Box<Session>),
+    Failed(OpenError),
+}
+
+/// A node as its PDS sees it. It holds the process only while PDS code runs.
+struct LentNode {
+    id: u64,
+    process: Mutex<Option<Process>>,
+    wall_ms: AtomicU64,
+    monotonic_ms: AtomicU64,
+    is_stopping: AtomicBool,
+}
+
+impl LentNode {
+    fn process(&self) -> MutexGuard<'_, Option<Process>> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clock for LentNode {
+    fn wall(&self) -> Millis {
+        Millis(self.wall_ms.load(Ordering::Relaxed))
+    }
+
+    fn monotonic(&self) -> u64 {
+        self.monotonic_ms.load(Ordering::Relaxed)
+    }
+}
+
+impl SimulatedNode for LentNode {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn inspect(&self, look: &mut dyn FnMut(&Solo<u64>)) {
+        if let Some(process) = &*self.process() {
+            look(&process.solo);
+        }
+    }
+
+    fn call(&self, request: BuildRequest) -> Result<Answer, Unavailable> {
+        suspend(Wait::Call(request)).ok().flatten().ok_or(Unavailable::OutcomeUnknown { leadership_lost: false })
+    }
+
+    fn post(&self, input: Input<u64>) {
+        drop(suspend(Wait::Post(Box::new(input))));
+    }
+
+    fn change_topology(&self, change: Change) -> Result<(), String> {
+        match suspend(Wait::Topology(change)).ok().flatten() {
+            Some(Answer::Topology(Ok(Ok(_)))) => Ok(()),
+            other => Err(format!("the change failed: {other:?}")),
+        }
+    }
+
+    fn sleep(&self, duration: Duration) {
+        drop(suspend(Wait::Sleep(duration.as_millis() as u64)));
+    }
+}
+
+/// Follows the node's leadership, as the server's supervisor does.
+struct Supervisor {
+    node: Arc<LentNode>,
+    link: Link,
+    options: Options,
+    disk: SimDisk,
+    random: SplitMix,
+    events: mpsc::Sender<PdsEvent>,
+}
+
+impl Supervisor {
+    fn is_stopping(&self) -> bool {
+        self.node.is_stopping.load(Ordering::Relaxed)
+    }
+
+    fn run(mut self) -> Result<(), Killed> {
+        self.link.set_hosting(true);
+        let mut witnessed_ms = self.node.monotonic();
+        while !self.is_stopping() {
+            if self.node.monotonic() >= witnessed_ms + WITNESS_MS && self.link.is_replicated() {
+                witness::record_replica(&self.link, &self.disk, &self.options);
+                witnessed_ms = self.node.monotonic();
+            }
+            let dependencies = Dependencies {
+                disk: Arc::new(self.disk.clone()),
+                clock: Arc::clone(&self.node) as Arc<dyn Clock>,
+                random: Box::new(SplitMix::new(self.random.next_u64())),
+                sealer: None,
+            };
+            let began_ms = self.node.monotonic();
+            match Host::join(&self.link, self.options.clone(), dependencies) {
+                Ok(Some((host, worker, boot))) => {
+                    let lineage = self.link.inspect(|replica| replica.machine.group.lineage).unwrap_or_default();
+                    self.serve(Session { host, boot, lineage, began_ms }, worker)?;
+                }
+                Ok(None) => drop(suspend(Wait::Sleep(POLL_MS))?),
+                Err(error) => {
+                    drop(self.events.send(PdsEvent::Failed(error)));
+                    self.link.set_hosting(false);
+                    suspend(Wait::Sleep(RETRY_MS))?;
+                    self.link.set_hosting(true);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&self, session: Session, mut worker: Worker) -> Result<(), Killed> {
+        let host = session.host.clone();
+        while !is_confirmed(&host) {
+            suspend(Wait::Sleep(POLL_MS))?;
+            if !host.is_current() {
+                return Ok(());
+            }
+        }
+        drop(self.events.send(PdsEvent::Started(Box::new(session))));
+        suspend(Wait::Sleep(0))?;
+        loop {
+            // The writer does not wait for the supervisor, and so proposes even if the session is over.
+            let was_busy = worker.run_once();
+            if self.is_stopping() || !host.is_current() {
+                break;
+            }
+            // A failure is retried.
+            drop(host.replicate());
+            suspend(if was_busy { Wait::Sleep(0) } else { Wait::Work(POLL_MS) })?;
+        }
+        // A failed shutdown shows at the next start.
+        drop(worker.stop());
+        suspend(Wait::Sleep(0)).map(drop)
+    }
+}
+
+/// On a simulated node, the first poll blocks the fiber until the result is there.
+fn is_confirmed(host: &Host) -> bool {
+    std::pin::pin!(host.confirm()).poll(&mut Context::from_waker(Waker::noop())) == Poll::Ready(true)
+}
+
+struct Thread {
+    fiber: Fiber,
+    /// Names its current wait. A response or a timer with another token is outdated.
+    token: u64,
+    waits_for_work: bool,
+}
+
+/// The PDS of one process.
+pub(super) struct PdsServer {
+    /// The supervisor is first, so that it is killed first and fails the requests that the others wait for.
+    threads: Vec<Thread>,
+    node: Arc<LentNode>,
+    events: mpsc::Receiver<PdsEvent>,
+    /// Whether its threads get no CPU time, while the node goes on.
+    pub is_stalled: bool,
+}
+
+impl PdsServer {
+    pub fn link(&self) -> Link {
+        Link::simulated(Arc::clone(&self.node) as Arc<dyn SimulatedNode>)
+    }
+
+    pub fn begin_shutdown(&self) {
+        self.node.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.threads.is_empty()
+    }
+}
+
+/// The PDS of every process.
+#[derive(Default)]
+pub(super) struct PdsServers {
+    /// `None` if the run has no PDS.
+    pub options: Option<Options>,
+    pub running: BTreeMap<u64, PdsServer>,
+    /// Time that has passed only for the PDS and its clients, so that a short run reaches the retention of events.
+    pub skipped_ms: u64,
+    /// How far the PDS's system clock is behind.
+    pub clock_lag_ms: u64,
+}
+
+impl PdsServers {
+    /// The node on which a thread waits for this token.
+    pub fn waiting_for(&self, token: u64) -> Option<u64> {
+        let waits = |server: &PdsServer| server.threads.iter().any(|thread| thread.token == token);
+        self.running.iter().find(|(_, server)| waits(server)).map(|(node, _)| *node)
+    }
+
+    pub fn take_event(&self) -> Option<(u64, PdsEvent)> {
+        self.running.iter().find_map(|(node, server)| Some((*node, server.events.try_recv().ok()?)))
+    }
+}
+
+impl Cluster {
+    /// The true time for the PDS and its clients.
+    pub(super) fn pds_time(&self) -> Millis {
+        EPOCH.plus(self.now() + self.pds.skipped_ms)
+    }
+
+    pub(super) fn start_pds(&mut self, node: u64) {
+        let Some(options) = self.pds.options.clone() else { return };
+        let lent = Arc::new(LentNode {
+            id: node,
+            process: Mutex::default(),
+            wall_ms: AtomicU64::default(),
+            monotonic_ms: AtomicU64::default(),
+            is_stopping: AtomicBool::default(),
+        });
+        let (sender, events) = mpsc::channel();
+        let server = PdsServer { threads: Vec::new(), node: Arc::clone(&lent), events, is_stalled: false };
+        let (disk, random) = (self.disks[&node].clone(), SplitMix::new(self.random.next_u64()));
+        let supervisor = Supervisor { node: lent, link: server.link(), options, disk, random, events: sender };
+        self.pds.running.insert(node, server);
+        self.spawn(node, move || _ = supervisor.run());
+    }
+
+    /// Runs blocking PDS code on a node, if that is up.
+    pub(super) fn spawn(&mut self, node: u64, body: impl FnOnce() + Send + 'static) {
+        let token = self.next_token();
+        let Some(server) = self.pds.running.get_mut(&node) else { return };
+        server.threads.push(Thread { fiber: Fiber::new(body), token, waits_for_work: false });
+        self.later(0, node, Local::Resume(token, None));
+    }
+
+    /// Calls `run` while the PDS code of a node can see that node.
+    pub(super) fn lend<R>(&mut self, node: u64, run: impl FnOnce(&mut Trace) -> R) -> R {
+        let Some(lent) = self.pds.running.get(&node).map(|server| Arc::clone(&server.node)) else {
+            return run(&mut self.trace);
+        };
+        let wall_ms = self.pds_time().0.saturating_add_signed(self.impairments.clock_error(node));
+        lent.wall_ms.store(wall_ms - self.pds.clock_lag_ms, Ordering::Relaxed);
+        lent.monotonic_ms.store(self.now() + self.pds.skipped_ms, Ordering::Relaxed);
+        *lent.process() = self.up.remove(&node);
+        let result = run(&mut self.trace);
+        if let Some(process) = lent.process().take() {
+            self.up.insert(node, process);
+        }
+        result
+    }
+
+    /// Tells a node's writer that it may have work.
+    pub(super) fn wake_writer(&mut self, node: u64) {
+        let writer = self.pds.running.get_mut(&node).and_then(|server| server.threads.first_mut());
+        let Some(writer) = writer.filter(|writer| writer.waits_for_work) else { return };
+        writer.waits_for_work = false;
+        let (token, delay_ms) = (writer.token, self.random.below(3));
+        self.later(delay_ms, node, Local::Resume(token, None));
+    }
+
+    /// Runs the thread that waits for `token` until it waits again.
+    pub(super) fn resume(&mut self, node: u64, token: u64, response: Option<Box<Answer>>) {
+        let Some(server) = self.pds.running.get_mut(&node) else { return };
+        let Some(index) = server.threads.iter().position(|thread| thread.token == token) else { return };
+        if server.is_stalled {
+            return self.later(POLL_MS, node, Local::Resume(token, response));
+        }
+        let mut thread = server.threads.remove(index);
+        let Some(wait) = self.lend(node, |_| thread.fiber.resume(response.map(|response| *response))) else { return };
+        let token = self.next_token();
+        thread.token = token;
+        thread.waits_for_work = matches!(wait, Wait::Work(_));
+        self.pds.running.get_mut(&node).expect("the process still runs").threads.insert(index, thread);
+        let (input, timer_ms) = match wait {
+            Wait::Call(request) => (Some(request(token)), None),
+            Wait::Post(input) => (Some(*input), Some(0)),
+            Wait::Topology(change) => {
+                self.forward_change(node, token, &change);
+                (None, Some(TIMEOUT_MS))
+            }
+            Wait::Sleep(milliseconds) | Wait::Work(milliseconds) => (None, Some(milliseconds)),
+        };
+        if let (Some(input), Some(process)) = (input, self.up.get_mut(&node)) {
+            process.solo.turn([input]);
+        }
+        if let Some(timer_ms) = timer_ms {
+            self.later(timer_ms, node, Local::Resume(token, None));
+        }
+        if index > 0 {
+            self.wake_writer(node);
+        }
+    }
+
+    fn forward_change(&mut self, node: u64, token: u64, change: &Change) {
+        let leader = self.up[&node].solo.core().routes().leaders.get(&GROUPS).copied();
+        if let Some(leader) = leader.filter(|leader| !self.cuts.contains(&(node, *leader))) {
+            self.later(1, leader, Local::Input(Box::new(Input::Write { token, proposal: Proposal::topology(change) })));
+        }
+    }
+}

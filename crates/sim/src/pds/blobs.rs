@@ -1,0 +1,108 @@
+//! Acknowledged blobs. Each gets a record of its own that refers to it, and is deleted with that record.
+
+use super::clients::{COLLECTION, Clients};
+use crate::invariants::{Checked, Invariant, hold};
+use crate::trace::Trace;
+use bytes::Bytes;
+use highwater_base::Random as _;
+use highwater_host::Host;
+use highwater_host::blobs::Kept;
+use highwater_pds::AccountId;
+use highwater_repo::data::{Map, Value, encode};
+
+#[derive(Clone)]
+struct Blob {
+    account: AccountId,
+    kept: Kept,
+    bytes: Bytes,
+    /// Whether the deletion of its record was requested.
+    is_released: bool,
+}
+
+impl Blob {
+    fn rkey(&self) -> String {
+        self.kept.cid.to_string()
+    }
+
+    fn path(&self) -> String {
+        format!("{COLLECTION}/{}", self.rkey())
+    }
+
+    fn record(&self) -> Bytes {
+        let mut reference = Map::new();
+        reference.insert("$type", Value::Text("blob".into()));
+        reference.insert("ref", Value::Link(self.kept.cid));
+        reference.insert("mimeType", Value::Text(self.kept.media_type.clone()));
+        reference.insert("size", Value::Integer(self.kept.bytes.cast_signed()));
+        let mut record = Map::new();
+        record.insert("$type", Value::Text(COLLECTION.into()));
+        record.insert("file", Value::Map(reference));
+        encode(&Value::Map(record)).into()
+    }
+
+    fn download(&self, host: &Host) -> Result<Vec<u8>, String> {
+        let opened = host.open_blob(self.account, &self.kept.cid).map_err(|error| error.to_string())?;
+        let (mut reader, ..) = opened.ok_or("not found")?;
+        let mut bytes = Vec::new();
+        while let Some(chunk) = reader.read().map_err(|error| error.to_string())? {
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
+    }
+}
+
+/// The blobs whose uploads were acknowledged.
+#[derive(Clone, Default)]
+pub(crate) struct Blobs(Vec<Blob>);
+
+impl Blobs {
+    pub fn acknowledge(&mut self, account: AccountId, kept: Kept, bytes: Bytes) {
+        self.0.push(Blob { account, kept, bytes, is_released: false });
+    }
+}
+
+impl Clients {
+    /// Refers to a blob that has no record, or sometimes deletes a blob's record.
+    pub(super) fn write_blob_record(&mut self, trace: &mut Trace) -> Checked {
+        let index = self.random.below(self.blobs.0.len() as u64) as usize;
+        let Some(blob) = self.blobs.0.get(index).cloned().filter(|_| self.serving().is_some()) else { return Ok(()) };
+        if !self.accounts[&blob.account].ahead().records.contains_key(&blob.path()) {
+            return self.refer_to(&blob);
+        }
+        if self.random.below(3) > 0 {
+            return Ok(());
+        }
+        trace.count("blob released");
+        self.blobs.0[index].is_released = true;
+        self.put(blob.account, &blob.rkey(), None)
+    }
+
+    /// Gives every blob a record, so that it can be downloaded.
+    pub(super) fn refer_to_all_blobs(&mut self) -> Checked {
+        self.blobs.0.clone().iter().try_for_each(|blob| self.refer_to(blob))
+    }
+
+    fn refer_to(&mut self, blob: &Blob) -> Checked {
+        if blob.is_released { Ok(()) } else { self.put(blob.account, &blob.rkey(), Some(blob.record())) }
+    }
+
+    /// Checks that each blob has its bytes if a record refers to it, and otherwise its row. No request may be pending.
+    pub(super) fn check_blobs(&self, host: &Host, trace: &mut Trace) -> Checked {
+        for blob in &self.blobs.0 {
+            let (account, cid) = (&self.accounts[&blob.account].settled, blob.kept.cid);
+            if account.standing.erased {
+                continue;
+            }
+            if account.records.contains_key(&blob.path()) {
+                trace.count("blob downloaded");
+                let downloaded = blob.download(host).map(|bytes| bytes == blob.bytes);
+                hold(Invariant::BlobsAreThere, downloaded == Ok(true), || format!("{cid} matches: {downloaded:?}"))?;
+            } else if !blob.is_released {
+                let has_row =
+                    host.state(|state| state.blobs.get(&blob.account).is_some_and(|blobs| blobs.0.contains_key(&cid)));
+                hold(Invariant::BlobsAreThere, has_row, || format!("{cid} of account {} is gone", blob.account.0))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -50,7 +50,7 @@ impl LogSource for Memory {
 #[derive(Clone, Default)]
 struct Object {
     bytes: Vec<u8>,
-    /// Below this nothing is asked for any more.
+    /// Bytes below this offset are no longer read.
     front: usize,
     /// The step that touched it last.
     touched: usize,

@@ -1,4 +1,4 @@
-//! Every target over the kept corpus and the golden files, whole, cut and with flipped bits.
+//! Runs every target on the corpus and the golden files: intact, truncated and with flipped bits.
 
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -58,7 +58,7 @@ const TARGETS: &[Target] = &[
     ("queue_checkpoint", crate::queue_checkpoint, &[]),
 ];
 
-/// Variants of each seed; `HIGHWATER_SEEDS` asks for so many times more.
+/// Variants of each seed. `HIGHWATER_SEEDS` multiplies this.
 const VARIANTS: u64 = 200;
 
 /// Seeds longer than this are left to the fuzzer: the log's golden segments are mostly zeros.
@@ -95,7 +95,7 @@ fn variant(seed: &[u8], random: &mut SplitMix) -> Vec<u8> {
         }
     }
     if random.below(4) == 0 {
-        // The rest is made up.
+        // The remaining inputs are generated.
         let from = usize::try_from(random.below(bytes.len() as u64 + 1)).expect("a position");
         bytes[from..].iter_mut().for_each(|byte| *byte = random.next_u64() as u8);
     }

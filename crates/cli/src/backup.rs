@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Takes a backup, or checks one.
+/// Creates or verifies a backup.
 pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if let Some(BackupCommand::Verify { backup, json }) = arguments.command {
         return verify(&backup, json);
@@ -196,7 +196,7 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
     copied
 }
 
-/// Copies from the directory of a stopped server, which is opened as a server would open it.
+/// Copies from a stopped server's directory, after the same recovery as at startup.
 fn of_directory(
     data: &Path,
     cold: Option<ColdOptions>,

@@ -1,4 +1,5 @@
-//! The server's settings: one table of keys gives the flags, the environment, the file, the help and the reference.
+//! The server's settings. One table of keys defines the flags, environment variables, file keys, help and reference
+//! page.
 
 mod listeners;
 mod pds;
@@ -367,7 +368,7 @@ impl Settings {
 /// The prefix of the PDS settings, which have their own table.
 const TABLE_PDS: &str = "pds.";
 
-/// The values that a file gives to keys, and its tables of listeners.
+/// The key values and the listener tables in a configuration file.
 type FileContent = (BTreeMap<&'static str, String>, Vec<toml::Table>);
 
 fn read_file(table: &toml::Table) -> Result<FileContent> {
@@ -403,7 +404,7 @@ fn known(name: &str) -> Result<&'static Key> {
     })
 }
 
-/// A value as a flag would give it.
+/// A TOML value as the text of the equivalent flag.
 fn value_text(name: &str, value: &toml::Value) -> Result<String> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),

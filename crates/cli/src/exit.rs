@@ -48,7 +48,7 @@ pub fn wrong(error: anyhow::Error) -> anyhow::Error {
     if error.downcast_ref::<WithStatus>().is_some() { error } else { with(Status::Wrong, format!("{error:#}")) }
 }
 
-/// Gives an error of the extension's library the exit status that its code stands for.
+/// Maps an error code of the extension's library to an exit status.
 pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) -> impl Fn(E) -> anyhow::Error {
     move |error| {
         let status = match code(&error) {
@@ -81,7 +81,7 @@ pub fn quiet_on_closed_output() {
     }));
 }
 
-/// Prints the error and its causes on standard error and gives the exit status.
+/// Prints the error and its causes on standard error, and returns the exit status.
 pub fn report(error: &anyhow::Error) -> ExitCode {
     let broken = error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe);
     if broken && output_closed() {

@@ -9,7 +9,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-/// How long the server may take to answer.
+/// The timeout of the health check.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The response size limit. A reason is only one line.
@@ -65,7 +65,7 @@ pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     }
 }
 
-/// As [`ask`], over TLS. No key is sent: none is needed.
+/// As [`get_ready`], over TLS. The endpoint needs no key, so none is sent.
 fn get_over_tls(host: &str) -> Result<(u16, String)> {
     let options = Options { token: TokenSource::none(), patience: TIMEOUT, ..Options::from_environment() };
     let client = Client::new(options).context("cannot set up the HTTP client")?;

@@ -23,7 +23,7 @@ struct Report {
     pds: Option<String>,
 }
 
-/// Marks the directory, or notes that it was moved.
+/// Marks the directory as restored, or records that it was moved.
 pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
     let data = arguments.data.as_path();
     let disk = OsDisk::private_in(data);

@@ -75,7 +75,7 @@ pub fn bytes(count: u64) -> String {
     indicatif::HumanBytes(count).to_string()
 }
 
-/// Progress in bytes: a bar on a terminal, a line every few seconds elsewhere, nothing for work that is done at once.
+/// Progress in bytes. It is a bar on a terminal, and a line every few seconds elsewhere. Quick work prints nothing.
 pub struct Progress {
     bar: ProgressBar,
     what: &'static str,

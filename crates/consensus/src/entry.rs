@@ -14,7 +14,7 @@ pub const ENTRY_HEADER_BYTES: usize = 10;
 /// Limit on the length of a member list, so that a corrupt length cannot cause a huge allocation.
 const MEMBERS_MAX: u32 = 64;
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
     /// A command of the state machine.
@@ -32,7 +32,7 @@ pub struct Entry {
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
-    /// What it is for.
+    /// Its type.
     pub kind: EntryKind,
     /// The stored form: a header of [`ENTRY_HEADER_BYTES`], then the data. Shared, not copied, from the proposal to
     /// the write-ahead log.

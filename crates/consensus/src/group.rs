@@ -89,7 +89,7 @@ pub struct Ready {
     pub messages: Vec<Message>,
     /// Messages to send only once the latest batch is durable: this one or, if there is none, the previous one.
     pub messages_persisted: Vec<Message>,
-    /// Reads confirmed since the last time.
+    /// Reads confirmed since the previous [`Ready`].
     pub reads: Vec<ReadConfirmed>,
     /// Contexts of reads that will never be confirmed.
     pub reads_lost: Vec<u64>,
@@ -122,10 +122,10 @@ pub struct Group {
     proposals_lost: Vec<u64>,
     /// The term in which this replica leads. Pending proposals and reads depend on it.
     leads: Option<u64>,
-    /// The hard state of the latest [`Ready`] that held one, and whether it is still to be handed out.
+    /// The hard state of the latest [`Ready`] that had one, and whether it has yet to be returned.
     hard_state: HardState,
     hard_state_dirty: bool,
-    /// Numbers of the batches that were handed out and are not yet durable, oldest first.
+    /// Numbers of the batches that were returned to the caller and are not yet durable, oldest first.
     batches: VecDeque<u64>,
     /// The number of the latest batch, durable or not, empty or not.
     batch_latest: u64,
@@ -256,7 +256,7 @@ impl Group {
         Ok(())
     }
 
-    /// Proposes a command; returns the (term, index) under which it will be committed, if it is.
+    /// Proposes a command. Returns the term and index that it will have if it commits.
     ///
     /// `record` begins with [`ENTRY_HEADER_BYTES`] bytes of any value, which become the entry's header; the command
     /// follows. So a body is encoded once and never copied again.
@@ -308,7 +308,7 @@ impl Group {
         Ok(())
     }
 
-    /// Whether this replica leads and has committed an entry of its own term: from then on it can confirm reads.
+    /// Whether this replica leads and has committed an entry of its own term, which it needs to confirm reads.
     #[must_use]
     pub fn reads_possible(&self) -> bool {
         self.leads.is_some() && self.raw.raft.commit_to_current_term()
@@ -427,7 +427,7 @@ impl Group {
         }
     }
 
-    /// Notes that the batch `number`, and every one before it, is durable.
+    /// Records that batch `number` and all earlier batches are durable.
     pub fn persisted(&mut self, number: u64) {
         while self.batches.front().is_some_and(|&n| n <= number) {
             self.batches.pop_front();

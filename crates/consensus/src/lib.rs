@@ -14,9 +14,9 @@
 //! - [`recovery`]: a log as it was found on disk, validated before `raft` sees it
 //!
 //! # Invariants
-//! Everything that the crate `raft` would panic about is checked before it is handed over, and is a typed error.
-//! A message that promises durability leaves only after [`Group::persisted`]. Election timeouts follow from the
-//! injected seed. A read that cannot be confirmed is reported, never forgotten.
+//! Input that would make the `raft` crate panic is rejected first, with a typed error. A message that promises
+//! durability is sent only after [`Group::persisted`]. Election timeouts come from the injected seed. A read that
+//! cannot be confirmed is reported, never dropped.
 //!
 //! # Must not depend on
 //! Clocks, randomness of its own, threads, I/O; no type of the crate `raft` is part of the interface.

@@ -1,4 +1,4 @@
-//! The entries that are not yet applied, in memory, as the crate `raft` reads them.
+//! The in-memory log of unapplied entries, which the `raft` crate reads.
 
 use crate::entry::{ConfState, HardState};
 use raft::eraftpb::{Entry, Snapshot};
@@ -128,7 +128,7 @@ impl Storage for MemoryLog {
         for index in low..high {
             let entry = self.entry(index).ok_or(Error::Store(StorageError::Compacted))?;
             let bytes = entry.data.len() as u64;
-            // At least one entry, whatever its size, or the log could never move on.
+            // Always return at least one entry, or a large one would stall replication.
             if bytes > left && !entries.is_empty() {
                 break;
             }

@@ -31,12 +31,12 @@ pub enum StepError {
     /// The leader expects entries that this replica has lost.
     #[error("the leader expects entry {commit} here, but the log ends at {last}")]
     CommitBeyondLog {
-        /// What the leader says is committed here.
+        /// The leader's commit index.
         commit: u64,
         /// The last entry.
         last: u64,
     },
-    /// A term or an index that no group will ever reach.
+    /// A term or an index is implausibly large.
     #[error("the message has a number that is out of range")]
     Range,
     /// The entries are not contiguous, or replace a committed entry.

@@ -15,7 +15,7 @@ pub enum RecoveryError {
     /// The index and term of the base (the snapshot metadata that the log starts from) must be at least 1.
     #[error("the log's base is at index 0 or term 0")]
     BaseUnset,
-    /// A term or an index that no group will ever reach.
+    /// A term or an index is implausibly large.
     #[error("the log has a term or an index that is out of range")]
     Range,
     /// The log has a gap.

@@ -70,7 +70,7 @@ pub enum Refusal {
     InUse {
         /// What was to be removed.
         what: String,
-        /// What needs it, and what to do about that.
+        /// What still uses it, and the remedy.
         by: String,
     },
     /// The request ID was already used for a key with other settings.

@@ -5,11 +5,10 @@ use highwater_base::{Clock, Millis, Random};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Where the kernel says which boot of the machine this is.
+/// The file that holds the kernel's boot ID.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The running system's boot id, drawn by the kernel at each boot: as long as it stays, the machine did not go down.
-/// `None` where there is none.
+/// The kernel's random boot ID, which changes at every reboot. `None` if the system has none.
 #[must_use]
 pub fn boot_id(disk: &dyn Disk) -> Option<[u8; 16]> {
     let file = disk.open(Path::new(BOOT_ID), OpenMode::Read).ok()?;
@@ -18,13 +17,13 @@ pub fn boot_id(disk: &dyn Disk) -> Option<[u8; 16]> {
     parse_boot_id(std::str::from_utf8(&text[..length]).ok()?)
 }
 
-/// The same as text, in hexadecimal digits; empty where there is none.
+/// The boot ID in hexadecimal; empty if the system has none.
 #[must_use]
 pub fn boot_id_text(disk: &dyn Disk) -> String {
     boot_id(disk).map_or(String::new(), |id| id.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The kernel's spelling: 32 hexadecimal digits with hyphens among them.
+/// Parses the kernel's format: 32 hexadecimal digits with hyphens.
 fn parse_boot_id(text: &str) -> Option<[u8; 16]> {
     let digits: String = text.trim().chars().filter(|digit| *digit != '-').collect();
     let whole = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -80,8 +79,8 @@ pub struct SystemRandom;
 
 impl Random for SystemRandom {
     /// # Panics
-    /// If the kernel has no entropy to give, which it has from early boot on; going on with numbers that can be
-    /// guessed would let two histories of a stream share a token.
+    /// If the kernel has no entropy, which happens only in early boot. Predictable numbers could give two incarnations
+    /// of a stream the same ID.
     fn next_u64(&mut self) -> u64 {
         getrandom::u64().expect("the operating system provides entropy")
     }

@@ -27,7 +27,7 @@ names! {
     PRODUCER_EXPECTED_SEQ = "producer-expected-seq";
     /// The number that was received instead.
     PRODUCER_RECEIVED_SEQ = "producer-received-seq";
-    /// Compare-and-set of key-less writers; request.
+    /// The compare-and-set sequence of writers without a producer ID; request.
     STREAM_SEQ = "stream-seq";
     /// The last accepted `Stream-Seq`.
     STREAM_LAST_SEQ = "stream-last-seq";
@@ -53,7 +53,7 @@ names! {
     STREAM_SNAPSHOT_PARTS = "stream-snapshot-parts";
     /// The response's bytes will never change.
     STREAM_IMMUTABLE = "stream-immutable";
-    /// Close it, or it is closed.
+    /// In a request, closes the stream. In a response, says that it is closed.
     STREAM_CLOSED = "stream-closed";
     /// The read reached the end of the stream.
     STREAM_UP_TO_DATE = "stream-up-to-date";
@@ -89,7 +89,7 @@ names! {
     URSULA_MAX_STAGED_BYTES = "ursula-max-staged-bytes";
     /// The node that leads the group.
     RAFT_LEADER_ID = "x-ursula-raft-leader-id";
-    /// The term in which it does.
+    /// The leader's term.
     RAFT_TERM = "x-ursula-raft-term";
     /// The group that has no leader here.
     RAFT_GROUP = "x-ursula-raft-group";
@@ -97,7 +97,7 @@ names! {
     HIGHWATER_DURABILITY = "highwater-durability";
     /// Which origins may embed a response.
     CROSS_ORIGIN_RESOURCE_POLICY = "cross-origin-resource-policy";
-    /// What a browser says about where a request comes from.
+    /// The browser's statement of where a request comes from.
     SEC_FETCH_SITE = "sec-fetch-site";
 }
 

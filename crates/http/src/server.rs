@@ -65,7 +65,7 @@ impl<S: Service> Server<S> {
         self.context.closing.clone()
     }
 
-    /// Serves its connections on threads of their own, rather than on the runtime that accepts them.
+    /// Serves connections on dedicated threads, instead of the runtime that accepts them.
     #[must_use]
     pub fn over(self, lanes: ConnectionThreads) -> Self {
         Self { lanes, ..self }

@@ -126,7 +126,7 @@ pub struct Receipt {
     pub had_body: bool,
 }
 
-/// An epoch that a claim ended: every write up to `last_seq` applied, none above it ever will.
+/// An epoch that a claim ended. Every write up to `last_seq` was applied, and no later one will be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedEpoch {
     /// The epoch.

@@ -46,7 +46,7 @@ pub enum Violation {
     /// The CAR root is not the commit.
     #[error("the CAR root is {found}, not the commit {told}")]
     Root {
-        /// What the message says.
+        /// The value in the message.
         told: Cid,
         /// The first root.
         found: Cid,
@@ -69,9 +69,9 @@ pub enum Violation {
     /// The commit has another revision than the message.
     #[error("the commit's rev is {signed}, but the event says {told}")]
     Rev {
-        /// What the message says.
+        /// The revision in the message.
         told: Tid,
-        /// What the commit says.
+        /// The revision in the signed commit.
         signed: Tid,
     },
     /// The commit's `prev` is not null.
@@ -118,7 +118,7 @@ pub enum Violation {
     /// Inverting the operations does not give the tree in `prevData`.
     #[error("inverting the operations gives {found}, expected {told}")]
     Undone {
-        /// What the message says: `prevData`, or the empty tree if there is none.
+        /// The message's `prevData`, or the empty tree if it has none.
         told: Cid,
         /// The result of the inversion.
         found: Cid,
@@ -128,7 +128,7 @@ pub enum Violation {
     Since {
         /// The last revision.
         held: Option<Tid>,
-        /// What the message says.
+        /// The value in the message.
         told: Option<Tid>,
     },
     /// `prevData` is not the previous tree.
@@ -136,7 +136,7 @@ pub enum Violation {
     PreviousData {
         /// The root of the tree.
         held: Cid,
-        /// What the message says.
+        /// The value in the message.
         told: Option<Cid>,
     },
     /// A fetched repository's tree is incomplete or invalid.

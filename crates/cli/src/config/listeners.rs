@@ -5,36 +5,36 @@ use anyhow::{Context as _, Result, bail};
 use highwater_http::{Network, Services};
 use std::path::PathBuf;
 
-/// A certificate and its key.
+/// The paths of a certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The file of certificates.
+    /// The certificate chain.
     pub certificate: PathBuf,
-    /// The file of the key.
+    /// The private key.
     pub key: PathBuf,
 }
 
 /// One listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerSettings {
-    /// How messages name it.
+    /// Its name in messages.
     pub name: String,
     /// Where it listens, `host:port`.
     pub address: String,
     /// What it serves.
     pub services: Services,
-    /// With TLS, or without.
+    /// Its TLS files, if it uses TLS.
     pub tls: Option<TlsFiles>,
     /// The reverse proxies that terminate TLS for it.
     pub proxies: Vec<Network>,
-    /// Where clients reach it, without a slash at the end.
+    /// Its public URL, without a trailing slash.
     pub url_public: Option<String>,
-    /// Origins of pages that may use it in open mode.
+    /// The web origins that may use it in open mode.
     pub origins: Vec<String>,
 }
 
 impl ListenerSettings {
-    /// The settings that describe the listener where the file has no tables.
+    /// The settings that define the listener if the file has no `[[listener]]` tables.
     pub const KEYS: [&str; 5] = ["listen", "tls_certificate", "tls_key", "behind_proxy", "public_url"];
 
     /// Keys of a table, besides the settings of the same name.

@@ -103,7 +103,7 @@ fn the_page_of_settings_has_every_key_of_the_table() {
     assert!(written == page, "docs/reference/settings.md is old; run this test with HIGHWATER_WRITE_DOCS=1");
 }
 
-/// The example is one that the server would take.
+/// The server must accept the example.
 #[test]
 fn the_example_on_the_page_has_no_unknown_keys() {
     let examples = BELOW.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());

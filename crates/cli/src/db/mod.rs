@@ -74,7 +74,7 @@ fn disk() -> Arc<dyn Disk> {
     Arc::new(DatabaseDisk::default())
 }
 
-/// The file's real path, whether or not the file is there: its directory must be.
+/// The file's canonical path. Its directory must exist, but the file need not.
 fn absolute(file: &Path) -> Result<PathBuf> {
     let file = Layout::of(file).database;
     let name = file.file_name().with_context(|| format!("{} is not a file path", file.display()))?;

@@ -11,7 +11,7 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// Sends what the last process of `file` left pending and waits for the stream to have it.
+/// Sends the pending commits of `file`, and waits until the stream has them.
 pub fn send(file: &Path, timeout_s: Option<u64>, client: ConnectOptions) -> Result<Pushed> {
     let mut progress = Progress::new("sending");
     let mut most = 0;

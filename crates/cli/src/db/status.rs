@@ -21,7 +21,7 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
     if json { output::json(&page(read)) } else { print(&read) }
 }
 
-/// The published page with what only an observer can add: how old it is, and whether its process lives.
+/// The published status page, plus its age and whether its process is still running.
 fn page(read: StatusRead) -> Value {
     let mut page = read.status;
     if let Some(object) = page.as_object_mut() {

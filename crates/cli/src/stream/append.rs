@@ -112,7 +112,7 @@ impl Sent {
     }
 }
 
-/// Sends one append until it has a definite answer.
+/// Retries one append until its outcome is known.
 fn repeat(
     stream: &Stream,
     append: &Append<'_>,

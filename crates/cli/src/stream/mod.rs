@@ -180,7 +180,7 @@ fn fetch_head(stream: &Stream) -> Result<Head> {
     done(stream, stream.head().1.answer)
 }
 
-/// Whether a stream of this content type holds messages of JSON.
+/// Whether a stream of this content type holds JSON messages.
 fn is_json(content_type: &str) -> bool {
     content_type.split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
 }
@@ -242,7 +242,7 @@ fn delete(stream: &Stream, nodes: &Nodes, yes: bool) -> Result<()> {
     Ok(())
 }
 
-/// Asks for the stream's name, because its bytes cannot be brought back.
+/// Makes the user type the stream's name, because deletion cannot be undone.
 fn confirm_deletion(stream: &Stream, head: &Head) -> Result<()> {
     let url = stream.url().as_str();
     let name = url.rsplit('/').next().unwrap_or(url);

@@ -81,7 +81,7 @@ struct Part<'a> {
     messages: Option<Vec<&'a RawValue>>,
 }
 
-/// Prints what a read found: the bytes of a stream as they are, or of a JSON stream a line for each message.
+/// Prints a read's bytes unchanged, or one line for each message of a JSON stream.
 fn print(chunk: &Piece, json: bool) -> Result<()> {
     if chunk.body.is_empty() {
         return Ok(());

@@ -20,8 +20,8 @@ fn data_file(folder: &Path) -> PathBuf {
     files.into_iter().find(is_data).expect("something is stored")
 }
 
-/// Write, back up, write more, lose the disk, restore: the stream is what the backup holds, under another token, and the
-/// database that had written more learns that the server went back in time.
+/// After a restore, the stream has the backup's contents and a new incarnation ID. A database that wrote after the
+/// backup learns that the server lost its commits.
 #[test]
 fn restore_from_backup_notifies_clients_that_wrote_later() {
     let folder = folder();
@@ -144,7 +144,7 @@ fn partial_backup_is_reported_by_every_command() {
     assert!((1..40).contains(&missing), "{missing} streams are refused, and none is said to be gone");
 }
 
-/// The keys of a server protect nothing from other users of its machine if they can read the files.
+/// API keys protect nothing if other local users can read the server's files.
 #[test]
 fn data_backup_and_restore_are_private_under_any_umask() {
     use std::os::unix::fs::PermissionsExt as _;

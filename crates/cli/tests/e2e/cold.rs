@@ -66,7 +66,7 @@ fn offload_to_a_folder_reports_and_survives_its_absence() {
     wait_for("it to go on", || status(&server)["failing_since_ms"].is_null().then_some(()));
     assert!(content(&server, 5));
 
-    // A backup contains everything, of a running server and of a stopped one.
+    // A backup includes offloaded data, whether the server is running or stopped.
     let (running, stopped) = (folder.path().join("running"), folder.path().join("stopped"));
     highwater(["backup", &format!("http://127.0.0.1:{}", server.port), text(&running)]).ok();
     server.kill();
@@ -85,7 +85,7 @@ fn offload_to_a_folder_reports_and_survives_its_absence() {
     check_rejections(&server, &store_url, folder.path());
 }
 
-/// A server does not start without what it needs, nor on what is another's.
+/// A server does not start without its object store, or with that of another cluster.
 fn check_rejections(server: &Server, store_url: &str, folder: &Path) {
     let data = text(&server.data);
     highwater(["serve", "--data", data, "--listen", "127.0.0.1:0"]).fails(1, &["none is configured"]);

@@ -8,8 +8,8 @@ use std::io::Read as _;
 use std::process::Stdio;
 use std::time::SystemTime;
 
-/// `--json` used to print other numbers than the stream holds, one of two members of one name, and to end in a panic where
-/// a message had a number that no float can hold.
+/// Regression test: `--json` changed numbers, dropped one of two members with the same name, and panicked on a number
+/// that no float can hold.
 #[test]
 fn json_stream_is_printed_byte_for_byte() {
     let folder = folder();

@@ -13,7 +13,7 @@ pub fn stock(path: &Path, sql: &str) -> String {
     Ran::of(program(SHELL).args(["-bail", &uri, sql]), b"").ok()
 }
 
-/// Runs `sql` on a file with the stock shell, as a person would who knows nothing of the extension.
+/// Runs `sql` on a file with the stock shell, without the extension.
 #[track_caller]
 pub fn stock_write(path: &Path, sql: &str) {
     Ran::of(program(SHELL).args(["-bail", text(path), sql]), b"").ok();

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Draws the moments of the kills; the same in every run, as far as processes allow.
+/// A seeded generator of the delays before kills.
 struct Draw(u64);
 
 impl Draw {
@@ -33,7 +33,7 @@ impl Writer {
     fn start(file: &Path, synchronous: &str, seed: u64) -> Self {
         let mut command = program(PYTHON);
         command.arg(script("writer.py")).arg(extension()).arg(file).args([synchronous, &seed.to_string()]);
-        // An interrupted Python shows where it was, which is of no interest here.
+        // Discards the traceback of an interrupted Python.
         command.stderr(if seed == 0 { Stdio::inherit() } else { Stdio::null() });
         let mut process = command.stdout(Stdio::piped()).spawn().expect("Python can be run");
         let lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
@@ -46,7 +46,7 @@ impl Writer {
         writer
     }
 
-    /// SIGKILL; the last commit that it reported before, or what it found.
+    /// Sends SIGKILL. Returns the last commit that the writer reported, or the rows that it started with.
     fn kill(self) -> u64 {
         self.end(Signal::KILL)
     }
@@ -70,7 +70,7 @@ fn assert_kept(round: u64, reported: u64, found: u64) {
     assert!(found <= reported + 1, "round {round}: only {reported} commits were reported, and {found} were found");
 }
 
-/// Kills the writer in every round, and the server in every other; returns how many commits were reported at the end.
+/// Kills the writer in every round, and the server in every second round. Returns the number of reported commits.
 fn rounds(file: &Path, server: &mut Server, synchronous: &str, count: u64, kill_server: bool) -> u64 {
     let mut draw = Draw(count.wrapping_mul(synchronous.len() as u64 + 7));
     let mut reported = 0;
@@ -90,7 +90,7 @@ fn rounds(file: &Path, server: &mut Server, synchronous: &str, count: u64, kill_
     reported
 }
 
-/// The last process's pending commits are pushed; then the stream holds the same as the file.
+/// After the pending commits are pushed, the stream must equal the file.
 fn assert_restored(folder: &Path, file: &Path, url: &str, reported: u64) {
     highwater(["db", "push", text(file)]).ok();
     highwater(["db", "verify", text(file), url]).ok();
@@ -182,7 +182,7 @@ fn multi_request_commit_is_atomic_across_crashes() {
     assert_same(file, &copy);
 }
 
-/// What `push` was sending when it was killed is settled by the next one's claim.
+/// The next `push` claims the stream, which resolves the batch that the killed one was sending.
 #[test]
 fn a_push_that_is_killed_is_finished_by_the_next_one() {
     let folder = folder();

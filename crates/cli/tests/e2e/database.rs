@@ -114,7 +114,7 @@ fn a_file_that_stock_sqlite_wrote_while_it_was_closed_is_explained_and_left_alon
     output_text.fails(1, &["foreign_write", "highwater db restore", "rename this file and bind it"]);
     assert!(std::fs::read(file).expect("the file is there") == bytes, "the file was touched");
 
-    // Both ways out work.
+    // Both remedies work.
     let copy = restored(folder.path(), url);
     assert_eq!(stock(&copy, "SELECT group_concat(n) FROM t"), "1\n");
     let kept = folder.path().join("kept.db");

@@ -93,7 +93,8 @@ fn each_listener_serves_its_configured_routes() {
     process.kill().and_then(|()| process.wait()).expect("it ends");
 }
 
-/// SIGTERM used to wait ten seconds for a long-poll, and a supervisor that waits less killed the server.
+/// Regression test: shutdown waited ten seconds for a long-poll, so a supervisor with a shorter timeout killed the
+/// server.
 #[test]
 fn sigterm_answers_a_waiting_reader_at_once() {
     let folder = folder();

@@ -83,7 +83,7 @@ fn new_file_has_the_requested_page_size_and_vacuum_mode() {
     highwater(["db", "verify", text(file), url]).ok();
 }
 
-/// A transaction of stock SQLite that was killed waits in a journal; binding without it would lose or break it.
+/// A killed stock SQLite leaves a hot journal. Binding the file before its recovery would corrupt the database.
 #[test]
 fn a_file_with_a_transaction_in_its_journal_is_not_bound_before_stock_sqlite_settled_it() {
     let folder = folder();

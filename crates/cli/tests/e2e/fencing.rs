@@ -5,7 +5,7 @@ use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::session::{Session, bound, published, uri};
 use std::path::{Path, PathBuf};
 
-/// A database with two acknowledged rows, its owner, and a copy restored while the owner lives.
+/// A database with two acknowledged rows, its owner, and a copy restored while the owner runs.
 struct Pair {
     folder: tempfile::TempDir,
     server: Server,
@@ -57,7 +57,7 @@ fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_file
     second.all(&["INSERT INTO t VALUES ('second')"]);
     second.synced(&pair.copy);
 
-    // It does not know yet, and synced() is what it asks before anyone outside relies on it.
+    // The old owner does not know yet that it is fenced, so synced() must check.
     let first = pair.owner.run("INSERT INTO t VALUES ('lost')");
     let synced = pair.owner.run(&format!("SELECT highwater_synced('{}', 20000)", pair.file.display()));
     let failed = synced.expect_err("another process owns the stream");
@@ -75,7 +75,7 @@ fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_file
     assert!(log(&pair.file) == before, "a fenced database's log is kept as it was");
     assert_eq!(stock(&pair.file, "SELECT group_concat(who) FROM t"), "first,first,lost\n", "for people to look at");
 
-    // It stays fenced, and says what to do.
+    // It stays fenced, and the error names the remedy.
     let mut again = Session::python();
     let refused = again.open("main", &uri(&pair.file)).expect_err("it is fenced");
     assert!(refused.message.contains("fenced") && refused.message.contains("highwater db restore"), "{refused:?}");
@@ -90,7 +90,7 @@ fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_file
     highwater(["db", "verify", text(&pair.copy), &pair.url]).ok();
 }
 
-/// The second owner dies and the server restarts in between: the fence is the stream's, not a process's.
+/// The second owner dies and the server restarts. The fence survives, because the stream stores it.
 #[test]
 fn a_fence_holds_through_the_death_of_the_owner_that_set_it_and_of_the_server() {
     let mut pair = pair("apps/fence-holds");

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a server, or anything else that must happen, may take on a busy machine.
+/// The timeout for anything that must happen, long enough for a busy machine.
 pub const SOON: Duration = Duration::from_secs(30);
 
 /// Variables that would change what the programs under test do.
@@ -41,7 +41,7 @@ const VARIABLES: [&str; 23] = [
     "HIGHWATER_PDS_RELAYS",
 ];
 
-/// A folder below the build's own, because `/tmp` may be memory.
+/// A temporary directory in the target directory, because `/tmp` may be in memory.
 pub fn folder() -> tempfile::TempDir {
     let parent = Path::new(env!("CARGO_TARGET_TMPDIR"));
     fs::create_dir_all(parent).expect("the build's folder for temporary files");
@@ -62,7 +62,7 @@ pub fn extension() -> PathBuf {
     library
 }
 
-/// A program that nothing of the caller's environment reaches.
+/// A command without the caller's `HIGHWATER_` variables.
 pub fn program(path: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(path);
     for variable in VARIABLES {
@@ -72,7 +72,7 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Looks every few milliseconds until `found` gives something; fails with `what` if it never does.
+/// Polls until `found` returns a value. Panics with `what` after [`SOON`].
 pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + SOON;
     loop {
@@ -84,8 +84,8 @@ pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// A port that nothing listens on. Below the range from which the system draws ports for outgoing connections: a client
-/// that keeps trying a port of that range, while its server is down, may one day reach itself.
+/// An unused port below the ephemeral range. A client that keeps dialling an ephemeral port while its server is down
+/// can connect to itself.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
@@ -123,9 +123,9 @@ pub fn signal(child: &Child, signal: Signal) {
 pub struct Server {
     pub data: PathBuf,
     pub port: u16,
-    /// Further words of its command line.
+    /// Extra command-line arguments.
     pub options: Vec<String>,
-    /// A file of settings that names its listeners, one of which takes the port.
+    /// A configuration file with listeners, one of which uses `port`.
     pub config: Option<PathBuf>,
     /// Its limits on open files, as `soft:hard`.
     pub open_files: Option<&'static str>,
@@ -200,7 +200,7 @@ impl Server {
         self.data.with_extension("log")
     }
 
-    /// What it said since its first start.
+    /// Its log since the first start.
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
@@ -217,14 +217,14 @@ impl Server {
         process.wait().expect("it ends");
     }
 
-    /// SIGTERM, and the status with which it ends.
+    /// Sends SIGTERM and returns the exit status.
     pub fn terminate(&mut self) -> ExitStatus {
         signal(self.process.as_ref().expect("it runs"), Signal::TERM);
         let mut process = self.process.take().expect("it runs");
         wait_for("the server to end", || process.try_wait().expect("the process status is readable"))
     }
 
-    /// Bytes of memory that it held at the most.
+    /// Its peak resident memory in bytes.
     pub fn memory_peak(&self) -> u64 {
         let id = self.process.as_ref().expect("it runs").id();
         let status = fs::read_to_string(format!("/proc/{id}/status")).expect("its state can be read");
@@ -238,7 +238,7 @@ impl Server {
         signal(self.process.as_ref().expect("it runs"), Signal::HUP);
     }
 
-    /// SIGSTOP: it keeps its connections and answers nothing.
+    /// Sends SIGSTOP. The server keeps its connections but does not respond.
     pub fn pause(&self) {
         signal(self.process.as_ref().expect("it runs"), Signal::STOP);
     }
@@ -276,7 +276,7 @@ impl Ran {
         let mut child = command.spawn().unwrap_or_else(|error| panic!("{line}: {error}"));
         let mut stdin = child.stdin.take().expect("it is piped");
         let output = std::thread::scope(|scope| {
-            // A program that ends without reading all of it is no failure of the test's.
+            // The program may exit without reading all of its input.
             scope.spawn(move || drop(stdin.write_all(input)));
             child.wait_with_output().expect("it ends")
         });
@@ -284,12 +284,12 @@ impl Ran {
         Self { status: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr, line }
     }
 
-    /// Runs a program that may not be there.
+    /// Runs a program, if it is installed.
     pub fn try_of(command: &mut Command) -> Option<Self> {
         Path::new(command.get_program()).exists().then(|| Self::of(command, b""))
     }
 
-    /// What it printed, if it succeeded.
+    /// Asserts success, and returns its standard output.
     #[track_caller]
     pub fn ok(&self) -> String {
         let text = String::from_utf8_lossy(&self.stdout).into_owned();
@@ -297,14 +297,15 @@ impl Ran {
         text
     }
 
-    /// The JSON value it printed, if it succeeded.
+    /// Asserts success, and parses its standard output as JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         let text = self.ok();
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}\n{error} in {text}", self.line))
     }
 
-    /// Its error, if it ended with `status` and says each of `words`.
+    /// Asserts that it exited with `status` and that its standard error contains each of `words`, and returns that
+    /// text.
     #[track_caller]
     pub fn fails(&self, status: i32, words: &[&str]) -> &str {
         let out = String::from_utf8_lossy(&self.stdout);

@@ -11,7 +11,7 @@ fn with<S: AsRef<OsStr>>(key: &str, arguments: impl IntoIterator<Item = S>) -> R
     Ran::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key).args(arguments), b"")
 }
 
-/// The condition of the database's replication, and of which code it is.
+/// The database's replication condition and its error code.
 fn condition(session: &mut Session, file: &Path) -> String {
     session.status(file)["replication"]["condition"].as_str().unwrap_or_default().to_owned()
 }
@@ -21,7 +21,7 @@ fn condition(session: &mut Session, file: &Path) -> String {
 fn a_database_waits_out_whatever_its_key_and_its_account_are_refused_for() {
     let folder = folder();
     let mut server = Server::new(folder.path());
-    // The first key, before the server ever ran.
+    // Create the first key before the server's first start.
     let made = with("", ["key", "create", "--data", text(&server.data), "--scopes", "admin"]);
     let admin = made.ok().trim().to_owned();
     server.restart();
@@ -59,7 +59,7 @@ fn a_database_waits_out_whatever_its_key_and_its_account_are_refused_for() {
     fs::write(&token, new("read")).expect("written");
     meet(&mut session, "forbidden");
     fs::write(&token, new("create,append,read,snapshot")).expect("written");
-    // A blocked database asks every half minute; a process that starts asks at once.
+    // A blocked database retries every 30 seconds, but a new process tries immediately.
     session.finish();
     let mut session = Session::start(PYTHON, "sqlite3", &[("HIGHWATER_TOKEN_FILE", text(&token))]);
     session.open("main", &uri(&file)).expect("the database opens");
@@ -81,7 +81,7 @@ fn a_database_waits_out_whatever_its_key_and_its_account_are_refused_for() {
     session.finish();
     with(&admin, ["db", "verify", text(&file), url]).ok();
 
-    // Keys and accounts are there again after a crash.
+    // Keys and accounts survive a crash.
     server.kill();
     server.restart();
     with("", ["stream", "head", url]).fails(1, &["401"]);

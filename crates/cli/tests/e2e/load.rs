@@ -81,7 +81,7 @@ impl Load {
         stream(&format!("{}/{name}", self.base))
     }
 
-    /// Waits for the next turn; `false` at the end.
+    /// Pauses before the next write. Returns `false` when the load should stop.
     fn turn(&self) -> bool {
         loop {
             if self.ended.load(Ordering::SeqCst) {

@@ -58,16 +58,16 @@ fn the_unit_is_one_that_systemd_takes_and_gives_the_server_time_to_stop() {
     let started = values(&unit, "ExecStart")[0];
     let words: Vec<&str> = started.split(' ').collect();
     assert_eq!(words[..3], ["/usr/local/bin/highwater", "serve", "--config"]);
-    // Of two state directories the variable would name both.
+    // With two state directories, the variable would contain both.
     assert_eq!(words[4..], ["--data", "%S/highwater"]);
-    // A witness where the service may not write is none.
+    // The service must be able to write the external high-water-mark file.
     for page in ["../docs/pds/deploy.md", "../docs/reference/settings.md"] {
         let page = read(page);
         let witness: Vec<&str> = page.lines().filter(|line| line.starts_with("witness_path")).collect();
         assert_eq!(witness, ["witness_path = \"/var/lib/highwater-witness/pds.witness\""]);
     }
     let drop_in = read("highwater.service.d/tls.conf");
-    // A variable would contradict a file with tables, and tables are what serves others.
+    // A listener variable would conflict with `[[listener]]` tables, which public servers need.
     assert_eq!(values(&drop_in, "Environment"), [""; 0]);
     for credential in values(&drop_in, "LoadCredential") {
         let name = credential.split(':').next().expect("a name");
@@ -85,7 +85,7 @@ fn the_unit_is_one_that_systemd_takes_and_gives_the_server_time_to_stop() {
 fn verified(unit: &str, drop_in: &str) -> Ran {
     let folder = folder();
     let file = folder.path().join("highwater.service");
-    // The program must be there for systemd to be content.
+    // systemd verifies that the executable exists.
     let here = unit.replace("/usr/local/bin/highwater", env!("CARGO_BIN_EXE_highwater"));
     fs::write(&file, here).expect("written");
     let more = folder.path().join("highwater.service.d");
@@ -128,7 +128,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     Ran::of(&mut command, b"").fails(5, &["is not ready"]);
 }
 
-/// What a service manager hears, played by a socket: ready once it serves, alive while it does, stopping at SIGTERM.
+/// A socket plays the service manager. It must receive readiness, watchdog pings and, at SIGTERM, the stop notice.
 #[test]
 fn a_service_manager_hears_that_the_server_is_ready_lives_and_stops() {
     let folder = folder();

@@ -56,7 +56,7 @@ fn the_page_of_the_command_line_has_every_command_and_flag() {
     }
 }
 
-/// The members that the page gives each command: name, and the types that it may have.
+/// The JSON members that the reference page lists for each command, with their permitted types.
 type Documented = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
 fn documented() -> Documented {
@@ -104,7 +104,7 @@ fn flatten(value: &Value, prefix: &str, out: &mut BTreeMap<String, &'static str>
     }
 }
 
-/// Which commands were held to the page.
+/// The commands that were compared with the page.
 struct Check {
     documented: Documented,
     seen: BTreeSet<String>,
@@ -127,7 +127,7 @@ impl Check {
         self.seen.insert(command.to_owned());
     }
 
-    /// Runs a command with `--json` and holds what it prints to the page.
+    /// Runs a command with `--json`, and compares its output with the page.
     #[track_caller]
     fn run(&mut self, command: &str, rest: &[&str], input: &[u8]) -> Ran {
         let arguments: Vec<&str> = command.split(' ').chain(rest.iter().copied()).chain(["--json"]).collect();
@@ -215,7 +215,7 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     check.run("db export-lost", &[text(&folder.join("copy.db"))], b"").ok();
 }
 
-/// The page of an owner, of one that is cut off, of one that is fenced, and of one that is closed.
+/// The status of a database that is owned, disconnected, fenced and closed.
 fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
     let mut first = Session::on(old);
     let mut hold = |what: &str, file: &Path, wanted: &dyn Fn(&Value) -> bool| {

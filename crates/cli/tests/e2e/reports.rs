@@ -18,7 +18,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
         let begun = Instant::now();
         let chunk = match stream.read(&read).1.outcome {
             Outcome::Done(chunk) => chunk,
-            // It is starting, or it died; a reader asks again.
+            // The server is starting or down, so the reader retries.
             Outcome::Unknown => continue,
             Outcome::Refused(rejection) if rejection.status == 503 => continue,
             other => panic!("a waiting reader was answered {other:?}"),
@@ -33,8 +33,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
     }
 }
 
-/// Ursula #152 and #168: waiting readers were cut off before their time and, after a change of the leader, sent to one
-/// that was no longer it.
+/// Ursula #152 and #168: long-polls ended before their timeout, and after a failover were sent to the former leader.
 #[test]
 fn a_waiting_reader_hears_every_append_through_restarts_of_the_server() {
     let folder = folder();

@@ -64,7 +64,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
 
     assert_eq!(stops(&mut owner, &file, 4)["ownership"]["reason"], "history");
     owner.finish();
-    // Nothing of the owner's later commits is on the stream: a restore gives the copy's state.
+    // The stream lacks the owner's later commits, so a restore gives the copy's state.
     let restored = folder.path().join("restored.db");
     highwater(["db", "restore", &url, text(&restored)]).ok();
     assert_eq!(stock(&restored, "SELECT group_concat(n) FROM t"), "1\n");
@@ -86,7 +86,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     assert!(!server.data.join("restored").exists(), "the mark is gone once it was acted on");
 }
 
-/// An owner whose commits are all on the restored stream cannot know that yet: it stops too, and has everything.
+/// An owner cannot know that the restored stream has all its commits. It also stops, and keeps its files.
 #[test]
 fn an_owner_that_lost_nothing_stops_with_history_too_and_keeps_everything() {
     let folder = folder();
@@ -100,7 +100,7 @@ fn an_owner_that_lost_nothing_stops_with_history_too_and_keeps_everything() {
     assert!(kept.starts_with("1,2"), "{kept}");
 }
 
-/// A directory that was copied is warned about, and nothing more: it may be the newest there is.
+/// A copied directory only causes a warning, because it may be the latest state.
 #[test]
 fn suspected_restore_warns_until_the_operator_resolves_it() {
     let folder = folder();

@@ -18,7 +18,7 @@ fn a_server_killed_again_and_again_loses_nothing_it_acknowledged_and_applies_not
             thread::sleep(Duration::from_millis(100 + round * 137 % 400));
             server.kill();
             load.pause();
-            // Some die again while they recover.
+            // Some rounds also kill the server during recovery.
             for again in 0..round % 3 {
                 server.launch();
                 thread::sleep(Duration::from_millis(10 + (round * 7 + again * 31) % 90));

@@ -14,7 +14,7 @@ fn shown(session: &mut Session, file: &Path) -> String {
     })
 }
 
-/// libsql 2122: one local database used with two servers in turns lost commits.
+/// libsql 2122: a local database that alternated between two servers lost commits.
 #[test]
 fn another_server_at_the_same_address_is_named_and_switching_back_loses_nothing() {
     let folder = folder();
@@ -37,7 +37,7 @@ fn another_server_at_the_same_address_is_named_and_switching_back_loses_nothing(
     server.kill();
     server.data = own;
     server.restart();
-    // The condition waits thirty seconds between two attempts; a new process tries at once.
+    // A blocked process retries every 30 seconds, but a new process tries immediately.
     session.finish();
     highwater(["db", "push", text(file)]).ok();
     let copy = folder.path().join("copy.db");
@@ -95,7 +95,7 @@ fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_ke
     let synced = session.run(&format!("SELECT highwater_synced('{}', 300)", file.display()));
     assert!(synced.expect_err("it is not acknowledged").message.contains("synced_timeout"));
     session.finish();
-    // The process is gone, and the page still says what it met.
+    // The status page keeps the error after the process has exited.
     let status = highwater(["db", "status", text(file)]).ok();
     assert!(status.contains("rejected") && status.contains("server_lost_data"), "{status}");
     let before = highwater(["stream", "head", url, "--json"]).json();

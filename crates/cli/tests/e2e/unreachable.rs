@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Opens, reads and commits; none of it may take the time that a network would.
+/// Opens, reads and commits. None of these may wait for the network.
 fn use_database(file: &Path) -> Session {
     let begun = Instant::now();
     let mut session = Session::on(file);
@@ -54,7 +54,7 @@ fn opening_reading_and_committing_need_no_server() {
     highwater(["db", "verify", text(file), url]).ok();
 }
 
-/// The only point where the stream's state stops a commit, and only the next one.
+/// The backlog limit is the only way in which the stream can block a commit, and it blocks only the next one.
 #[test]
 fn a_full_backlog_refuses_writes_until_the_stream_takes_some() {
     let folder = folder();
@@ -113,7 +113,7 @@ fn a_remote_that_accepts_and_never_answers_is_given_up_while_commits_go_on() {
     assert_same(file, &copy);
 }
 
-/// Accepts connections and reads what comes, and answers nothing.
+/// A server that accepts connections and reads requests, but never responds.
 struct Mute {
     ended: Arc<AtomicBool>,
     /// How long the first connection was kept by its client, in milliseconds.
@@ -173,7 +173,7 @@ fn slow_link(port: u16, to: u16) {
             }
             thread::sleep(Duration::from_millis(50));
         }
-        // The other direction notices by itself where this fails.
+        // If this fails, the thread for the other direction notices too.
         drop(to.shutdown(Shutdown::Both));
     };
     thread::spawn(move || {
@@ -186,7 +186,7 @@ fn slow_link(port: u16, to: u16) {
     });
 }
 
-/// The same report: what makes progress is not given up, however long it takes in all.
+/// From the same report: a transfer that makes progress must not time out, however long it takes.
 #[test]
 fn a_slow_link_that_accepts_bytes_is_not_given_up() {
     let folder = folder();

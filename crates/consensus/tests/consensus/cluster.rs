@@ -158,7 +158,7 @@ fn a_vote_leaves_only_after_it_is_durable() {
         let ready = cluster.group(1).ready();
         inbox.extend(ready.messages.into_iter().chain(ready.messages_persisted));
     }
-    // Pre-votes first; nothing of them is stored. Let them pass, and bring the votes that follow.
+    // Deliver the pre-votes, which are not stored, to get the votes that follow.
     for message in inbox {
         cluster.deliver(&message);
     }

@@ -45,13 +45,13 @@ impl Wire {
     }
 }
 
-/// Mostly small numbers, so that they mean something, and now and then the ends of the range.
+/// Mostly small numbers, which are likely to be valid, and sometimes extreme ones.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![20 => 0u64..8, 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1)]
 }
 
 fn wire() -> impl Strategy<Value = Wire> {
-    // Entries mostly follow their message's index, as honest ones do.
+    // Entries usually follow their message's index, as valid ones do.
     let entries = proptest::collection::vec((0u64..2, 1u64..6), 0..4);
     let numbers = [(); 6].map(|()| number());
     let from = prop_oneof![4 => 2u64..4, 1 => 0u64..5];

@@ -158,7 +158,7 @@ impl Model {
             Operation::SetSqsCredential { .. } => unreachable!("not generated"),
             Operation::DeletePlan { name } => {
                 let place = self.plans.iter().position(|plan| plan == name);
-                // Every account of these commands has the one plan that there is.
+                // All generated accounts use the only plan.
                 let Some(place) = place.filter(|_| self.accounts.is_empty()) else { return false };
                 self.plans.remove(place);
                 true

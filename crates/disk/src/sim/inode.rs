@@ -38,7 +38,7 @@ struct DirtyPage {
     forgotten: bool,
 }
 
-/// A file without its names.
+/// A file's contents, independent of its names.
 #[derive(Debug, Clone)]
 pub(super) struct Inode {
     /// Unique on this disk, and never reused.

@@ -118,7 +118,7 @@ fn direct(head: &Parts) -> Result<(), Error> {
     if let Some(name) = forwarded {
         return Err(misdirected(format!("the request came through a proxy ({name})")));
     }
-    // HTTP/2 names the host in the authority, HTTP/1.1 in Host, a request to a proxy in both: all must agree.
+    // HTTP/2 names the host in the authority, HTTP/1.1 in `Host`, and a proxy request in both. All must agree.
     let hosts = head.headers.get_all(header::HOST).iter().map(|value| value.to_str().unwrap_or_default());
     let mut named = head.uri.authority().map(|authority| authority.as_str()).into_iter().chain(hosts).peekable();
     if named.peek().is_none() {

@@ -51,7 +51,7 @@ pub struct Listener {
     pub socket: TcpListener,
     /// The TLS configuration, if any.
     pub tls: Option<Tls>,
-    /// What is served, and to whom.
+    /// The listener's access policy.
     pub front: ListenerPolicy,
 }
 

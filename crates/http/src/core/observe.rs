@@ -12,7 +12,7 @@ use axum::response::Response;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// What every key begins with.
+/// The prefix of every API key.
 const KEY_MARK: &str = "hw_";
 
 /// The path to log, with any API key in it removed.

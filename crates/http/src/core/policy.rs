@@ -27,7 +27,7 @@ impl Services {
     pub const NONE: Self = Self { streams: false, admin: false, xrpc: false };
 }
 
-/// A listener's policy: what it serves, and to whom.
+/// A listener's policy: which services it offers, and to which clients.
 #[derive(Debug, Clone)]
 pub struct ListenerPolicy {
     /// Whether requests need no key while no key exists. Allowed only on loopback.

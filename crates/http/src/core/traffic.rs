@@ -30,7 +30,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Counts a connection for as long as the result lives.
+    /// Counts a connection as open until the result is dropped.
     pub(crate) fn enter(self: &std::sync::Arc<Self>) -> OpenConnection {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         self.open.fetch_add(1, Ordering::Relaxed);

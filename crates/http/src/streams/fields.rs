@@ -132,7 +132,7 @@ fn is_label(text: &str) -> bool {
 fn producer_number(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let significant = text.trim_start_matches('0');
-    // Beyond 16 significant digits no number is below 2^53, and leading zeros are of no consequence.
+    // A number with more than 16 significant digits exceeds 2^53. Leading zeros do not count.
     if !digits || significant.len() > 16 {
         return None;
     }

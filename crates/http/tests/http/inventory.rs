@@ -246,7 +246,7 @@ fn is_shape(shape: ProducerShape, answer: &ProducerAnswer) -> bool {
     }
 }
 
-/// Drives the rows that a healthy server sends.
+/// Triggers the rows that a healthy server sends.
 pub struct Driver<'a> {
     pub server: &'a Server,
 }
@@ -315,7 +315,7 @@ impl Driver<'_> {
         self.server.ask("PUT", &format!("{PATH}/snapshot/0"), &headers, list.as_bytes())
     }
 
-    /// Provokes a row; `None` for one that needs a fault.
+    /// Triggers a row. Returns `None` if that needs a fault.
     pub fn drive(&self, id: &str) -> Option<Answer> {
         Some(match id {
             "append-applied" => self.keys(&[(1, 0)]),
@@ -405,7 +405,7 @@ impl Driver<'_> {
     }
 }
 
-/// Drives the rows that take a fault or a long time.
+/// Triggers the rows that need a fault or a long wait.
 fn play(server: &Server, fake: &Fake, id: &str) -> Answer {
     let driver = Driver { server };
     let token = driver.create();

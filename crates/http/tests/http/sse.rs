@@ -320,7 +320,7 @@ fn readers_with_different_encoder_states_get_their_own_events() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"line\r");
-    // One has seen the carriage return, the other begins behind it.
+    // One reader has seen the carriage return, and the other starts after it.
     let mut saw = open(&server, "offset=0");
     assert_eq!(saw.pair().0, "line\n");
     let mut begins = open(&server, "offset=5");
@@ -329,7 +329,7 @@ fn readers_with_different_encoder_states_get_their_own_events() {
     server.ask("POST", PATH, &[TEXT], b"\nmore");
     assert_eq!(saw.pair().0, "more", "the line feed belongs to the line that it ended");
     assert_eq!(begins.pair().0, "\nmore");
-    // From here on they are alike.
+    // From here on, both get the same events.
     until(&fake, 1);
     server.ask("POST", PATH, &[TEXT], b"!");
     assert_eq!((saw.pair().0, begins.pair().0), ("!".to_owned(), "!".to_owned()));

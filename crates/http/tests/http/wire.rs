@@ -1,4 +1,4 @@
-//! A server on a loopback port, and a client that sends exactly the bytes it is told to.
+//! A server on a loopback port, and a client that sends raw bytes.
 
 use highwater_http::{HttpOptions, Listener, ListenerPolicy, Service, Tls};
 use std::io::{Read, Write};
@@ -149,7 +149,7 @@ impl Answer {
         body["error"]["code"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Status and code at once, for tables.
+    /// The status and the error code, for table tests.
     pub fn told(&self) -> (u16, String) {
         (self.status, self.code())
     }

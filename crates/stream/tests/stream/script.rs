@@ -23,7 +23,9 @@
 //! limit  PRODUCERS [parts=N] [bytes=N] [snapshot=BYTES]
 //! reload
 //! ```
-//! Tokens and parts are spelled `tN`; a token that a history event made, in decimal. `sweep` asks whom to look at and proposes what follows; `touch` proposes one where it is worth it. `digest` states the body's own digest, `digest=TEXT` that of another body. `reload` stores the machine and loads it.
+//! Incarnation IDs and parts are written `tN`, and an ID from a history event in decimal. `sweep` finds due streams and
+//! proposes their expiry. `touch` proposes a touch if one is needed. `digest` states the body's own digest, and
+//! `digest=TEXT` that of another body. `reload` stores the machine and loads it again.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};

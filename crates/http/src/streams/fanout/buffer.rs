@@ -36,7 +36,7 @@ pub(crate) struct Event {
     pub cursor: u64,
     /// Whether `next` is the stream's end.
     pub up_to_date: bool,
-    /// Whether it is that of a closed stream.
+    /// Whether that end is final, because the stream is closed.
     pub closed: bool,
 }
 

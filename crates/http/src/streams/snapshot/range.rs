@@ -6,9 +6,9 @@ use std::ops::Range;
 /// A resolved range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ranged {
-    /// All of it, as 200.
+    /// The entire body, with status 200.
     Whole,
-    /// These, as 206; never empty.
+    /// A non-empty byte range, with status 206.
     Part(Range<u64>),
     /// No bytes match: 416.
     Unsatisfiable,

@@ -12,24 +12,24 @@ use std::sync::Arc;
 type Golden = (PathBuf, &'static [u8]);
 
 /// The input bytes that describe one corruption.
-const DAMAGE_BYTES: usize = 8;
+const MUTATION_BYTES: usize = 8;
 
 /// The most corruptions that are applied; more would only hit the same few files again.
-const DAMAGES_MAX: usize = 64;
+const MUTATIONS_MAX: usize = 64;
 
 /// Writes the files to a simulated disk, with one corruption for every eight bytes of `script`.
-fn damaged(files: &[Golden], script: &[u8]) -> SimDisk {
+fn corrupted_disk(files: &[Golden], script: &[u8]) -> SimDisk {
     let mut contents: Vec<Option<Vec<u8>>> = files.iter().map(|(_, bytes)| Some(bytes.to_vec())).collect();
-    for damage in script.chunks_exact(DAMAGE_BYTES).take(DAMAGES_MAX) {
-        let (which, how) = (usize::from(damage[0]) % files.len(), damage[1]);
-        let other = contents[usize::from(damage[2]) % files.len()].clone().unwrap_or_default();
+    for mutation in script.chunks_exact(MUTATION_BYTES).take(MUTATIONS_MAX) {
+        let (which, how) = (usize::from(mutation[0]) % files.len(), mutation[1]);
+        let other = contents[usize::from(mutation[2]) % files.len()].clone().unwrap_or_default();
         let Some(bytes) = &mut contents[which] else { continue };
-        let place = u32::from_le_bytes([damage[4], damage[5], damage[6], damage[7]]) as usize;
-        let at = place % (bytes.len() + 1);
+        let position = u32::from_le_bytes([mutation[4], mutation[5], mutation[6], mutation[7]]) as usize;
+        let at = position % (bytes.len() + 1);
         let sector = |length: usize| (at / 512 * 512).min(length)..(at / 512 * 512 + 512).min(length);
         match how % 16 {
             0 => bytes.truncate(at),
-            1 => bytes.resize(bytes.len() + place % 5_000, damage[3]),
+            1 => bytes.resize(bytes.len() + position % 5_000, mutation[3]),
             2 => contents[which] = None,
             3 => sector(bytes.len()).for_each(|at| bytes[at] = 0),
             // A sector of another file, or of this one from before.
@@ -39,8 +39,8 @@ fn damaged(files: &[Golden], script: &[u8]) -> SimDisk {
                 bytes[to.start..to.start + length].copy_from_slice(&other[from.start..from.start + length]);
             }
             _ if at == bytes.len() => {}
-            5..=9 => bytes[at] = damage[3],
-            _ => bytes[at] ^= 1 << (damage[3] % 8),
+            5..=9 => bytes[at] = mutation[3],
+            _ => bytes[at] ^= 1 << (mutation[3] % 8),
         }
     }
     let disk = SimDisk::new(0);
@@ -62,7 +62,7 @@ pub fn sqlite_folder(script: &[u8]) {
         (layout.meta.clone(), include_bytes!("../../crates/sqlite/golden/commit-log-1/meta")),
         (layout.segment(Default::default()), include_bytes!("../../crates/sqlite/golden/commit-log-1/0.log")),
     ];
-    let disk = damaged(&files, script);
+    let disk = corrupted_disk(&files, script);
     let kept = |disk: &SimDisk| {
         let of_it = |name: &Path| files.iter().any(|(path, _)| path == name);
         disk.files().into_iter().filter(|(name, _)| of_it(name)).collect::<Vec<_>>()
@@ -99,7 +99,7 @@ pub fn wal_folder(script: &[u8]) {
         golden!("0000000000000005.segment"),
         golden!("state"),
     ];
-    let disk = damaged(&files, script);
+    let disk = corrupted_disk(&files, script);
     let boot_id = "5e4ae5a5-0000-4000-8000-000000000001".to_owned();
     let options = WalOptions { segment_bytes: 16 << 10, log_bytes_max: 1 << 20, boot_id, ..WalOptions::default() };
     if let Ok((log, recovered)) = Log::open(Arc::new(disk.clone()), Path::new("/wal"), options.clone()) {
@@ -121,7 +121,7 @@ pub fn store_folder(script: &[u8]) {
             include_bytes!("../../crates/store/golden/v3/index-0000000000000002"),
         ),
     ];
-    let disk = Arc::new(damaged(&files, script));
+    let disk = Arc::new(corrupted_disk(&files, script));
     let options = StoreOptions { file_bytes_max: 256 << 10, ..StoreOptions::default() };
     let opened = Store::open(disk.clone(), Path::new("/store"), OwnerId::group(GroupId(3)), options);
     let Ok((store, loaded)) = opened else { return };

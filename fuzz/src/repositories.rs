@@ -10,10 +10,10 @@ use std::ops::Bound;
 
 type Contents = (Vec<Cid>, Vec<(Cid, Bytes)>);
 
-fn read(data: &[u8], piece_bytes: usize) -> Result<Contents, car::CarError> {
+fn read(data: &[u8], chunk_bytes: usize) -> Result<Contents, car::CarError> {
     let (mut reader, mut blocks) = (car::Reader::new(), Vec::new());
-    for piece in data.chunks(piece_bytes) {
-        reader.push(piece);
+    for chunk in data.chunks(chunk_bytes) {
+        reader.push(chunk);
         while let Some(block) = reader.block()? {
             blocks.push(block);
         }

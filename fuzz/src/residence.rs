@@ -33,7 +33,7 @@ struct Memory(Mutex<Vec<Bytes>>);
 
 impl Memory {
     fn append(&self, bytes: Vec<u8>) -> Location {
-        let mut frames = self.0.lock().expect("nobody panics with it");
+        let mut frames = self.0.lock().expect("not poisoned");
         let length = bytes.len() as u32;
         frames.push(bytes.into());
         Location { segment: frames.len() as u64, offset: 0, length }
@@ -42,7 +42,7 @@ impl Memory {
 
 impl LogSource for Memory {
     fn read(&self, location: Location) -> Result<Bytes, LogError> {
-        let frames = self.0.lock().expect("nobody panics with it");
+        let frames = self.0.lock().expect("not poisoned");
         Ok(frames[location.segment as usize - 1].clone())
     }
 }
@@ -203,16 +203,16 @@ impl World {
     }
 
     /// Corrupts one byte of a base index. A lookup must return the original data or nothing.
-    fn damage(&mut self, place: usize) {
+    fn corrupt(&mut self, position: usize) {
         let Some(pin) = self.store.pin() else { return };
         let path = Path::new(FOLDER).join(&pin.files()[0].name);
         let file = self.disk.open(&path, OpenMode::Write).expect("the index is there");
         let (lookup, keys) = (self.store.lookup(), (0..OBJECTS).collect::<Vec<_>>());
         let sound = lookup.find(&keys).expect("a sound base");
-        let at = (place * 97) as u64 % file.length().expect("a length");
+        let at = (position * 97) as u64 % file.length().expect("a length");
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).expect("within the file");
-        file.write_at(&[byte[0] ^ 1 << (place % 8)], at).expect("memory takes it");
+        file.write_at(&[byte[0] ^ 1 << (position % 8)], at).expect("memory takes it");
         for sound in &sound {
             match lookup.find(&[sound.key()]) {
                 Ok(found) => assert_eq!(&found[0], sound),
@@ -223,38 +223,38 @@ impl World {
         file.write_at(&byte, at).expect("memory takes it");
     }
 
-    fn take(&mut self, what: u8, which: u8, much: u8) {
-        let (key, much) = (u64::from(which) % OBJECTS, usize::from(much));
+    fn take(&mut self, what: u8, which: u8, amount: u8) {
+        let (key, amount) = (u64::from(which) % OBJECTS, usize::from(amount));
         match what % 16 {
-            0..=2 => self.append(key, 1 + much * 7),
-            3 => self.append(key, 1 + much * 300),
+            0..=2 => self.append(key, 1 + amount * 7),
+            3 => self.append(key, 1 + amount * 300),
             4 => self.remove(key),
-            5 => self.release(key, much),
+            5 => self.release(key, amount),
             6 => self.begin(0),
-            7 => self.begin(much as u64 * 1000),
+            7 => self.begin(amount as u64 * 1000),
             8 => self.end(),
-            9 => self.fail(much),
+            9 => self.fail(amount),
             10 | 11 => {
                 let free: Vec<u64> = (0..OBJECTS).filter(|key| !self.changed.contains(key)).collect();
-                free.iter().filter(|key| much >> (*key % 8) & 1 == 1).for_each(|key| {
+                free.iter().filter(|key| amount >> (*key % 8) & 1 == 1).for_each(|key| {
                     if self.store.evict(*key) {
                         assert_eq!(self.store.residence(*key), Residence::Stored);
                     }
                 });
             }
             12 => {
-                let keys = [key, much as u64 % OBJECTS, 1000 + much as u64];
+                let keys = [key, amount as u64 % OBJECTS, 1000 + amount as u64];
                 self.kept.extend(self.store.lookup().find(&keys).expect("a sound base"));
                 self.kept.drain(..self.kept.len().saturating_sub(KEPT_MAX));
             }
             13 if !self.kept.is_empty() => {
-                let found = self.kept[much % self.kept.len()].clone();
+                let found = self.kept[amount % self.kept.len()].clone();
                 if self.store.admit(&found) {
                     self.check_found(&found);
                 }
             }
-            14 => self.reopen(much as u8),
-            15 => self.damage(much * 256 + usize::from(which)),
+            14 => self.reopen(amount as u8),
+            15 => self.corrupt(amount * 256 + usize::from(which)),
             _ => {}
         }
         self.check(key);

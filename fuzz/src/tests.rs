@@ -103,7 +103,7 @@ fn variant(seed: &[u8], random: &mut SplitMix) -> Vec<u8> {
 }
 
 #[test]
-fn no_decoder_panics_on_damaged_input() {
+fn no_decoder_panics_on_corrupt_input() {
     let mut random = SplitMix::new(11);
     let more: u64 = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
     for (name, target, folders) in TARGETS.iter().copied() {

@@ -25,7 +25,7 @@ const YES: &str = "yes";
 /// Adds `--yes` to the commands that ask.
 pub fn add_flag(command: Command) -> Command {
     values::map_commands(command, &|name, command| {
-        if !QUESTIONS.iter().any(|(asks, _)| *asks == name) {
+        if !QUESTIONS.iter().any(|(command_name, _)| *command_name == name) {
             return command;
         }
         command
@@ -38,7 +38,7 @@ pub fn at_terminal(matches: &ArgMatches) -> Result<()> {
     let Some((group, matches)) = matches.subcommand() else { return Ok(()) };
     let Some((command, matches)) = matches.subcommand() else { return Ok(()) };
     let name = format!("{group} {command}");
-    let Some((_, question)) = QUESTIONS.iter().find(|(asks, _)| *asks == name) else { return Ok(()) };
+    let Some((_, question)) = QUESTIONS.iter().find(|(command_name, _)| *command_name == name) else { return Ok(()) };
     if matches.get_flag(YES) || !stdin().is_terminal() || !stderr().is_terminal() {
         return Ok(());
     }

@@ -37,7 +37,7 @@ pub fn run(url: &str, wait_seconds: u64, json: bool) -> Result<()> {
     };
     let started = Instant::now();
     let response = loop {
-        let response = if secure { get_over_tls(host) } else { ask(host) };
+        let response = if secure { get_over_tls(host) } else { get_ready(host) };
         if matches!(response, Ok((200, _))) || started.elapsed().as_secs() >= wait_seconds {
             break response;
         }
@@ -75,7 +75,7 @@ fn get_over_tls(host: &str) -> Result<(u16, String)> {
 }
 
 /// The status and the body of the response.
-pub fn ask(host: &str) -> Result<(u16, String)> {
+pub fn get_ready(host: &str) -> Result<(u16, String)> {
     let with_port = if host.rsplit(']').next().is_some_and(|rest| rest.contains(':')) {
         host.to_owned()
     } else {

@@ -2,7 +2,7 @@
 
 use crate::error_body::ErrorBody;
 use crate::headers::Headers;
-use crate::producer::{self, ProducerRefusal, Receipt};
+use crate::producer::{self, ProducerRejection, Receipt};
 use crate::retry_after::retry_after_ms;
 use highwater_base::{Digest, Incarnation, Offset};
 
@@ -49,13 +49,13 @@ pub enum Written {
 
 /// A definite rejection of one request. It says nothing about earlier attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// The HTTP status.
     pub status: u16,
     /// The code implied by the producer headers, else the body's code, else `INVALID_REQUEST`.
     pub code: String,
     /// The producer-specific details.
-    pub producer: Option<ProducerRefusal>,
+    pub producer: Option<ProducerRejection>,
     /// The current incarnation ID, if the response has one.
     pub incarnation: Option<Incarnation>,
     /// `Stream-Next-Offset`, if present: the tail, or with status 410 the first retained byte.
@@ -70,7 +70,7 @@ pub enum Outcome<T> {
     /// The request succeeded.
     Done(T),
     /// The request had no effect and never will.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The request had no effect, and the server named another target.
     Redirected,
     /// The request may have applied, or may still apply.
@@ -103,7 +103,7 @@ impl<T> Answer<T> {
     pub fn map<U>(self, each: impl FnOnce(T) -> U) -> Answer<U> {
         let outcome = match self.outcome {
             Outcome::Done(done) => Outcome::Done(each(done)),
-            Outcome::Refused(refusal) => Outcome::Refused(refusal),
+            Outcome::Refused(rejection) => Outcome::Refused(rejection),
             Outcome::Redirected => Outcome::Redirected,
             Outcome::Unknown => Outcome::Unknown,
         };
@@ -116,7 +116,7 @@ impl<T> Answer<T> {
     pub fn describe(&self) -> String {
         // A rejected HEAD has no body, and the fallback code would be misleading.
         let code = match &self.outcome {
-            Outcome::Refused(refusal) if refusal.producer.is_some() || !self.code.is_empty() => &refusal.code,
+            Outcome::Refused(rejection) if rejection.producer.is_some() || !self.code.is_empty() => &rejection.code,
             _ => &self.code,
         };
         match (self.status, code.is_empty(), self.message.is_empty()) {
@@ -149,7 +149,7 @@ fn reason(status: u16) -> Option<&'static str> {
 /// Classifies the response to a write.
 ///
 /// A success counts only if it has the headers required for `kind`. 307 and 308 are redirects. Any 4xx except 408 is a
-/// rejection. 408 and 5xx are rejections only if [`proves_refusal`] holds. Everything else is unknown.
+/// rejection. 408 and 5xx are rejections only if [`proves_rejection`] holds. Everything else is unknown.
 #[must_use]
 pub fn classify(kind: WriteKind, status: u16, headers: &Headers, body: &[u8]) -> Answer<Written> {
     read(status, headers, body, |status| written(kind, status, headers))
@@ -163,23 +163,23 @@ pub(crate) fn read<T>(status: u16, headers: &Headers, body: &[u8], done: impl Fn
     let outcome = match status {
         _ if success => done(status).map_or(Outcome::Unknown, Outcome::Done),
         307 | 308 => Outcome::Redirected,
-        408 | 500..=599 if proves_refusal(status, code) => Outcome::Refused(refusal(status, headers, code)),
-        400..=499 if status != 408 => Outcome::Refused(refusal(status, headers, code)),
+        408 | 500..=599 if proves_rejection(status, code) => Outcome::Refused(rejection(status, headers, code)),
+        400..=499 if status != 408 => Outcome::Refused(rejection(status, headers, code)),
         _ => Outcome::Unknown,
     };
     let (code, message) = said.map_or_else(Default::default, |said| (said.code, said.message));
     Answer { outcome, status, code, message, retry_after_ms: retry_after_ms(headers) }
 }
 
-fn refusal(status: u16, headers: &Headers, code: &str) -> Refusal {
-    let producer = producer::refusal(status, headers).ok().flatten();
+fn rejection(status: u16, headers: &Headers, code: &str) -> Rejection {
+    let producer = producer::rejection(status, headers).ok().flatten();
     let code = match producer {
         Some(producer) => producer.code(),
         // A fencing code without the producer headers did not come from the stream server.
         None if code.is_empty() || (status == 403 && producer::is_fence_code(code)) => "INVALID_REQUEST",
         None => code,
     };
-    Refusal {
+    Rejection {
         status,
         code: code.to_owned(),
         producer,
@@ -194,7 +194,7 @@ fn refusal(status: u16, headers: &Headers, code: &str) -> Refusal {
 /// A 503 can be sent before or after a write is proposed, and only the code says which. With another status the same
 /// code proves nothing, because an intermediary produced the response.
 #[must_use]
-pub fn proves_refusal(status: u16, code: &str) -> bool {
+pub fn proves_rejection(status: u16, code: &str) -> bool {
     const UNAVAILABLE: [&str; 15] = [
         "NO_LEADER",
         "WAL_DISK_PRESSURE",
@@ -251,6 +251,14 @@ fn written(kind: WriteKind, status: u16, headers: &Headers) -> Option<Written> {
         WriteKind::Delete | WriteKind::BucketCreate => Some(Written::Holds),
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `Rejection`"]
+pub use self::Rejection as Refusal;
+
+#[doc(hidden)]
+#[deprecated = "renamed to `proves_rejection`"]
+pub use self::proves_rejection as proves_refusal;
 
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,7 @@ pub use crate::roots::SetupError;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default timeout without progress. The attempt's outcome is then unknown.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connection options.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { patience: PATIENCE, token: TokenSource::none(), ca_file: None }
+        Self { patience: PROGRESS_TIMEOUT, token: TokenSource::none(), ca_file: None }
     }
 }
 
@@ -81,7 +81,7 @@ struct Agents {
 
 #[derive(Debug)]
 struct Connect {
-    patience: Duration,
+    timeout: Duration,
     extra_roots: Vec<CertificateDer<'static>>,
 }
 
@@ -91,7 +91,7 @@ impl Client {
     /// The certificate file is unusable.
     pub fn new(options: Options) -> Result<Self, SetupError> {
         let extra_roots = options.ca_file.as_deref().map(roots::read).transpose()?.unwrap_or_default();
-        let connect = Connect { patience: options.patience, extra_roots };
+        let connect = Connect { timeout: options.patience, extra_roots };
         Ok(Self {
             agent: Mutex::new(None),
             failover: Failover::default(),
@@ -134,8 +134,8 @@ impl Client {
         }
     }
 
-    pub(crate) fn patience(&self) -> Duration {
-        self.connect.patience
+    pub(crate) fn timeout(&self) -> Duration {
+        self.connect.timeout
     }
 
     /// Closes the connection and frees its buffers. The next request reconnects.
@@ -218,8 +218,8 @@ impl Client {
                 [] => shared_trust(),
                 extra => trust(extra),
             };
-            let probes = (!nodes.is_empty()).then(|| connect.agent(connect.patience.min(PROBE_TIMEOUT), None, &trust));
-            Agents { requests: connect.agent(connect.patience, probes.clone(), &trust), probes, secure }
+            let probes = (!nodes.is_empty()).then(|| connect.agent(connect.timeout.min(PROBE_TIMEOUT), None, &trust));
+            Agents { requests: connect.agent(connect.timeout, probes.clone(), &trust), probes, secure }
         };
         let mut agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
         agent.take_if(|agents| secure && !agents.secure);
@@ -228,7 +228,7 @@ impl Client {
 }
 
 impl Connect {
-    fn agent(&self, patience: Duration, probes: Option<Agent>, (roots, tls): &Trust) -> Agent {
+    fn agent(&self, timeout: Duration, probes: Option<Agent>, (roots, tls): &Trust) -> Agent {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
@@ -242,7 +242,7 @@ impl Connect {
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
             .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
             .build();
-        let connector = ProgressConnector::new(patience, Arc::clone(tls), probes);
+        let connector = ProgressConnector::new(timeout, Arc::clone(tls), probes);
         Agent::with_parts(config, connector, ResolveOnConnect)
     }
 }
@@ -296,6 +296,10 @@ fn certificate_advice(said: &str) -> Option<&'static str> {
         None
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `PROGRESS_TIMEOUT`"]
+pub use self::PROGRESS_TIMEOUT as PATIENCE;
 
 #[cfg(test)]
 mod tests {

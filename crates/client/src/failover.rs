@@ -46,7 +46,7 @@ impl Failover {
         // A write to a paused node could not be sent again, so an unconfirmed node is probed first.
         let turn = |step: usize| ((first + step) % origins.len(), !reads && (step > 0 || !confirmed));
         let mut queue: VecDeque<_> = (0..origins.len()).map(turn).collect();
-        let (mut refusal, mut causes, mut why) = (None, Vec::new(), Why::Refused);
+        let (mut rejection, mut causes, mut why) = (None, Vec::new(), Why::Refused);
         while let Some((index, probe_first)) = queue.pop_front() {
             let origin = origins[index];
             let result = match probe_first.then(|| probe(origin)) {
@@ -68,7 +68,7 @@ impl Failover {
             self.current.store(index + usize::from(!works), Relaxed);
             self.confirmed.store(works, Relaxed);
             match result {
-                Ok(reply) if !works && (reads || has_no_leader(&reply)) => refusal = Some(reply),
+                Ok(reply) if !works && (reads || has_no_leader(&reply)) => rejection = Some(reply),
                 Ok(reply) => return Ok(reply),
                 Err(failure) => {
                     causes.push(format!("{origin}: {failure}"));
@@ -76,14 +76,14 @@ impl Failover {
                         why = Why::Unknown;
                         if !reads {
                             // The write may have applied, which overrides any earlier rejection.
-                            refusal = None;
+                            rejection = None;
                             break;
                         }
                     }
                 }
             }
         }
-        refusal.ok_or_else(|| Unanswered { why, said: causes.join("; ") })
+        rejection.ok_or_else(|| Unanswered { why, said: causes.join("; ") })
     }
 
     /// Checks a further node's cluster id before it gets data. Only the HEAD of a stream reports that id.

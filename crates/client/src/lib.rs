@@ -49,16 +49,23 @@ pub mod url;
 pub mod websocket;
 
 pub use backup::{BackupClient, BackupRefused};
-pub use classify::{Answer, Outcome, Refusal, WriteKind, Written, classify};
+pub use classify::{Answer, Outcome, Rejection, WriteKind, Written, classify};
 pub use exchange::{Client, Options, SetupError, Unanswered, Why};
 pub use head::{Head, Identity, PROTOCOL};
 pub use highwater_base::{Incarnation, Offset};
 pub use manage::{Managed, Verb};
 pub use nodes::{Nodes, NodesError};
-pub use producer::{ClosedBy, ClosedEpoch, ProducerRefusal, Receipt};
+pub use producer::{ClosedBy, ClosedEpoch, ProducerRejection, Receipt};
 pub use queue::{QueueError, Queues};
 pub use roots::{trusted_certificates, trusted_roots};
-pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
+pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Read, ReadResponse, Stream};
 pub use token::{TokenId, TokenSource};
 pub use transport::with_deadline;
 pub use url::{StreamUrl, UrlError};
+
+// Old names. They are deprecated as well as hidden, because `cargo xtask semver` counts an item that is only hidden as removed.
+#[doc(hidden)]
+#[deprecated = "renamed to `Rejection`, `ProducerRejection` and `ReadResponse`"]
+pub use {
+    classify::Rejection as Refusal, producer::ProducerRejection as ProducerRefusal, stream::ReadResponse as Piece,
+};

@@ -42,7 +42,7 @@ pub enum ClosedBy {
 
 /// A rejection that concerns the producer key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProducerRefusal {
+pub enum ProducerRejection {
     /// The epoch is closed.
     EpochClosed {
         /// What closed it.
@@ -78,7 +78,7 @@ pub enum ProducerRefusal {
     EpochNotClaimed,
 }
 
-impl ProducerRefusal {
+impl ProducerRejection {
     /// The matching error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -140,11 +140,11 @@ pub fn receipt(status: u16, headers: &Headers) -> Result<Receipt, HeaderFault> {
 /// Parses the producer headers of a 4xx response. Returns `None` if there are none.
 /// # Errors
 /// A header is missing or malformed. The response is then not a producer rejection.
-pub fn refusal(status: u16, headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> {
+pub fn rejection(status: u16, headers: &Headers) -> Result<Option<ProducerRejection>, HeaderFault> {
     match status {
         400 => match headers.parsed("producer-expected-seq", producer_number)? {
             None => Ok(None),
-            Some(0) => Ok(Some(ProducerRefusal::EpochNotClaimed)),
+            Some(0) => Ok(Some(ProducerRejection::EpochNotClaimed)),
             Some(_) => Err(HeaderFault::Malformed("producer-expected-seq")),
         },
         409 => match headers.parsed("producer-expected-seq", producer_number)? {
@@ -152,7 +152,7 @@ pub fn refusal(status: u16, headers: &Headers) -> Result<Option<ProducerRefusal>
             None => Ok(None),
             Some(expected) => {
                 let received = headers.required("producer-received-seq", producer_number)?;
-                Ok(Some(ProducerRefusal::SeqGap { expected, received }))
+                Ok(Some(ProducerRejection::SeqGap { expected, received }))
             }
         },
         403 => forbidden(headers),
@@ -161,7 +161,7 @@ pub fn refusal(status: u16, headers: &Headers) -> Result<Option<ProducerRefusal>
 }
 
 /// Parses a 403. It must have the current epoch and one outcome, and the closed epoch only with `epoch-closed`.
-fn forbidden(headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> {
+fn forbidden(headers: &Headers) -> Result<Option<ProducerRejection>, HeaderFault> {
     const PRODUCER: [&str; 4] = ["producer-epoch", "producer-outcome", "producer-closed-epoch", "producer-closed-seq"];
     const FOREIGN: [&str; 3] = ["producer-seq", "producer-expected-seq", "producer-received-seq"];
     if !PRODUCER.iter().chain(&FOREIGN).any(|name| headers.has(name)) {
@@ -178,9 +178,9 @@ fn forbidden(headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> 
     };
     match headers.required("producer-outcome", outcome)? {
         Outcome::ReceiptEvicted => Err(HeaderFault::Stray("producer-outcome")),
-        Outcome::StaleEpoch => stray(ProducerRefusal::StaleEpoch { epoch }),
-        Outcome::KeyConflict => stray(ProducerRefusal::KeyConflict { epoch }),
-        Outcome::ProducerExpired => stray(ProducerRefusal::Expired { epoch }),
+        Outcome::StaleEpoch => stray(ProducerRejection::StaleEpoch { epoch }),
+        Outcome::KeyConflict => stray(ProducerRejection::KeyConflict { epoch }),
+        Outcome::ProducerExpired => stray(ProducerRejection::Expired { epoch }),
         Outcome::EpochClosed(by) => {
             let closed = closed.ok_or(HeaderFault::Missing("producer-closed-epoch"))?;
             // A claim closes an earlier epoch; a history event closes the current one.
@@ -191,7 +191,7 @@ fn forbidden(headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> 
             if !fits {
                 return Err(HeaderFault::Malformed("producer-closed-epoch"));
             }
-            Ok(Some(ProducerRefusal::EpochClosed { by, epoch, closed }))
+            Ok(Some(ProducerRejection::EpochClosed { by, epoch, closed }))
         }
     }
 }
@@ -316,6 +316,14 @@ fn is_byte_sequence(text: &str) -> bool {
             .is_some_and(|inner| inner.bytes().all(|b| b.is_ascii_alphanumeric() || b"+/=".contains(&b)))
 }
 
+#[doc(hidden)]
+#[deprecated = "renamed to `ProducerRejection`"]
+pub use self::ProducerRejection as ProducerRefusal;
+
+#[doc(hidden)]
+#[deprecated = "renamed to `rejection`"]
+pub use self::rejection as refusal;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -346,11 +354,11 @@ mod tests {
     #[test]
     fn stray_header_invalidates_a_producer_403() {
         let base = [("Producer-Epoch", "7"), ("Producer-Outcome", "stale-epoch")];
-        assert_eq!(refusal(403, &Headers::new(base)), Ok(Some(ProducerRefusal::StaleEpoch { epoch: 7 })));
+        assert_eq!(rejection(403, &Headers::new(base)), Ok(Some(ProducerRejection::StaleEpoch { epoch: 7 })));
         for stray in [("Producer-Seq", "1"), ("Producer-Closed-Epoch", "6"), ("Producer-Epoch", "7")] {
-            assert!(refusal(403, &Headers::new(base.into_iter().chain([stray]))).is_err(), "{stray:?}");
+            assert!(rejection(403, &Headers::new(base.into_iter().chain([stray]))).is_err(), "{stray:?}");
         }
-        assert_eq!(refusal(403, &Headers::new([("x", "y")])), Ok(None));
+        assert_eq!(rejection(403, &Headers::new([("x", "y")])), Ok(None));
     }
 
     proptest! {

@@ -296,7 +296,7 @@ impl Queues {
 
     /// The server must respond before the connection times out.
     fn wait_seconds(&self) -> u64 {
-        (self.client.patience().as_secs() / 2).max(1)
+        (self.client.timeout().as_secs() / 2).max(1)
     }
 
     fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &Repeat<'_>) -> Result<Value, QueueError> {

@@ -80,7 +80,7 @@ pub struct Read {
 
 /// A chunk of a stream, as returned by one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
+pub struct ReadResponse {
     /// The data, which is empty at the tail. For a JSON stream, an array of messages.
     pub body: Bytes,
     /// The content type, or empty if there is no data.
@@ -113,8 +113,8 @@ pub struct HeadAnswer {
 /// let client = Arc::new(Client::new(Options::from_environment())?);
 /// let stream = Stream::new(client, StreamUrl::parse("http://127.0.0.1:4437/v1/stream/demo")?);
 /// let (_, answer) = stream.read(&Read { from: From::Start, bytes_max: None, leader: true, incarnation: None, wait_ms: None });
-/// if let Outcome::Done(piece) = answer.outcome {
-///     println!("{} bytes, then {}", piece.body.len(), piece.next);
+/// if let Outcome::Done(response) = answer.outcome {
+///     println!("{} bytes, then {}", response.body.len(), response.next);
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -230,7 +230,7 @@ impl Stream {
 
     /// Reads a range, or waits at the tail. An empty result means that there was no new data.
     #[must_use]
-    pub fn read(&self, request: &Read) -> (TokenId, Answer<Piece>) {
+    pub fn read(&self, request: &Read) -> (TokenId, Answer<ReadResponse>) {
         let query = query(request);
         let headers: Vec<_> =
             request.incarnation.map(|token| ("stream-incarnation", token.to_string())).into_iter().collect();
@@ -241,7 +241,7 @@ impl Stream {
         let answer = match reply {
             Err(cause) => Answer::none(cause),
             Ok(Reply { status, headers, body }) => {
-                read(status, &headers, &body, |status| piece(status, &headers, body.clone()))
+                read(status, &headers, &body, |status| read_response(status, &headers, body.clone()))
             }
         };
         (token, answer)
@@ -295,11 +295,11 @@ fn query(request: &Read) -> String {
 }
 
 /// Parses a read response. Returns `None` if the required headers are missing.
-fn piece(status: u16, headers: &Headers, body: Bytes) -> Option<Piece> {
+fn read_response(status: u16, headers: &Headers, body: Bytes) -> Option<ReadResponse> {
     if !matches!(status, 200 | 204) || (status == 204 && !body.is_empty()) {
         return None;
     }
-    Some(Piece {
+    Some(ReadResponse {
         content_type: headers.text("content-type").ok()?.unwrap_or_default().to_owned(),
         next: headers.offset("stream-next-offset").ok()??,
         incarnation: headers.incarnation("stream-incarnation").ok()??,
@@ -319,3 +319,7 @@ impl<T> Answer<T> {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `ReadResponse`"]
+pub use self::ReadResponse as Piece;

@@ -97,7 +97,7 @@ impl ProgressConnector {
 
 impl fmt::Debug for ProgressConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PatientConnector").field("patience", &self.timeout).finish()
+        f.debug_struct("ProgressConnector").field("timeout", &self.timeout).finish()
     }
 }
 

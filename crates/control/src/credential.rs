@@ -58,8 +58,8 @@ impl KeyId {
 
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digit = |place: usize| char::from(DIGITS[(self.0 >> (5 * place) & 31) as usize]);
-        (0..ID_DIGITS).rev().try_for_each(|place| write!(f, "{}", digit(place)))
+        let digit = |index: usize| char::from(DIGITS[(self.0 >> (5 * index) & 31) as usize]);
+        (0..ID_DIGITS).rev().try_for_each(|index| write!(f, "{}", digit(index)))
     }
 }
 
@@ -151,8 +151,8 @@ impl fmt::Debug for SqsCredential {
 /// The first `digits` digits of these bits, padded with zeros.
 fn base32(words: &[u64], digits: usize) -> String {
     let bits: Vec<u8> = words.iter().flat_map(|word| word.to_be_bytes()).chain([0]).collect();
-    let digit = |place: usize| {
-        let (byte, shift) = (place * 5 / 8, place * 5 % 8);
+    let digit = |index: usize| {
+        let (byte, shift) = (index * 5 / 8, index * 5 % 8);
         let pair = u16::from(bits[byte]) << 8 | u16::from(bits[byte + 1]);
         char::from(DIGITS[usize::from(pair << shift >> 11)])
     };

@@ -33,8 +33,11 @@ pub mod view;
 pub use command::{Change, Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
 pub use credential::{Credential, KeyId, SqsCredential};
 pub use machine::{Applied, Machine};
-pub use outcome::{Outcome, Refusal};
+pub use outcome::{Outcome, Rejection};
 pub use record::{Account, Key, Plan, PlanLimits};
 pub use resource::{PerResource, Resource};
 pub use scope::{Scope, Scopes};
 pub use view::{Denied, View};
+
+#[doc(hidden)]
+pub use outcome::Refusal;

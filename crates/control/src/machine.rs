@@ -6,7 +6,7 @@ use crate::limits::{
     ACCOUNTS_MAX, BUCKETS_MAX, KEYS_MAX, NOTE_BYTES_MAX, PREFIXES_MAX, REQUEST_ID_BYTES_MAX, is_name, is_prefix,
     is_segment,
 };
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::record::{Account, Key, Plan, PlanLimits, Record, account_object, key_object, plan_object};
 use crate::resource::Resource;
 use crate::scope::Scope;
@@ -25,7 +25,7 @@ const NAMES_SHOWN: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The outcome or rejection.
-    pub result: Result<Outcome, Refusal>,
+    pub result: Result<Outcome, Rejection>,
     /// Whether the state changed.
     pub changed: bool,
 }
@@ -113,12 +113,12 @@ impl Machine {
         Applied { result, changed: self.updates != before }
     }
 
-    fn create_key(&mut self, create: &CreateKey, at: Millis) -> Result<Outcome, Refusal> {
+    fn create_key(&mut self, create: &CreateKey, at: Millis) -> Result<Outcome, Rejection> {
         check_key(create)?;
         if let Some(name) = &create.account
             && self.view.account(name).is_none()
         {
-            return Err(Refusal::AccountNotFound(name.clone()));
+            return Err(Rejection::AccountNotFound(name.clone()));
         }
         if let Some(id) = create.request.as_ref().and_then(|request| self.requests.get(request))
             && let Some(key) = self.view.key(*id)
@@ -126,17 +126,17 @@ impl Machine {
             return if matches_request(create, key) {
                 Ok(Outcome::KeyRepeated(Arc::clone(key)))
             } else {
-                Err(Refusal::RequestReused)
+                Err(Rejection::RequestReused)
             };
         }
         // A first key that has already expired would lock everyone out.
         if create.expires.is_some_and(|end| end <= at) {
-            return Err(Refusal::Invalid(
+            return Err(Rejection::Invalid(
                 "a new key's expiry must be in the future; times are milliseconds since 1970",
             ));
         }
         if !create.scopes.contains(Scope::Admin) && !self.has_admin_key(at, None) {
-            return Err(Refusal::AdminKeyFirst);
+            return Err(Rejection::AdminKeyFirst);
         }
         self.evict_revoked_key()?;
         let mut id = create.id;
@@ -163,12 +163,12 @@ impl Machine {
     }
 
     /// At the key limit, drops the key that was revoked longest ago.
-    fn evict_revoked_key(&mut self) -> Result<(), Refusal> {
+    fn evict_revoked_key(&mut self) -> Result<(), Rejection> {
         if self.view.keys.len() < KEYS_MAX {
             return Ok(());
         }
         let revoked = self.view.keys().filter_map(|key| key.revoked.map(|since| (since, key.id)));
-        let (_, id) = revoked.min().ok_or(Refusal::Full("keys"))?;
+        let (_, id) = revoked.min().ok_or(Rejection::Full("keys"))?;
         let view = Arc::make_mut(&mut self.view);
         if let Some(request) = view.keys.remove(&id).and_then(|key| key.request.clone()) {
             self.requests.remove(&request);
@@ -177,23 +177,23 @@ impl Machine {
         Ok(())
     }
 
-    fn revoke_key(&mut self, id: KeyId, last: bool, at: Millis) -> Result<Outcome, Refusal> {
-        let key = self.view.key(id).ok_or(Refusal::KeyNotFound)?;
+    fn revoke_key(&mut self, id: KeyId, last: bool, at: Millis) -> Result<Outcome, Rejection> {
+        let key = self.view.key(id).ok_or(Rejection::KeyNotFound)?;
         if key.revoked.is_some() {
             return Ok(Outcome::Key(Arc::clone(key)));
         }
         let (administers, only) = (key.scopes.contains(Scope::Admin), self.view.unrevoked == 1);
         if !last && (only || administers && !self.has_admin_key(at, Some(id))) {
-            return Err(Refusal::AdminKeyLast);
+            return Err(Rejection::AdminKeyLast);
         }
         let key = Key { revoked: Some(at), sqs: None, ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
     }
 
-    fn expire_key(&mut self, id: KeyId, expires: Option<Millis>, at: Millis) -> Result<Outcome, Refusal> {
-        let key = self.view.key(id).ok_or(Refusal::KeyNotFound)?;
+    fn expire_key(&mut self, id: KeyId, expires: Option<Millis>, at: Millis) -> Result<Outcome, Rejection> {
+        let key = self.view.key(id).ok_or(Rejection::KeyNotFound)?;
         if key.revoked.is_some() {
-            return Err(Refusal::KeyRevoked);
+            return Err(Rejection::KeyRevoked);
         }
         if key.expires == expires {
             return Ok(Outcome::Key(Arc::clone(key)));
@@ -201,19 +201,19 @@ impl Machine {
         // An expiry in the past is equivalent to a revocation.
         let ends = expires.is_some_and(|end| end <= at);
         if ends && key.scopes.contains(Scope::Admin) && !self.has_admin_key(at, Some(id)) {
-            return Err(Refusal::AdminKeyLast);
+            return Err(Rejection::AdminKeyLast);
         }
         let key = Key { expires, ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
     }
 
-    fn set_sqs_credential(&mut self, id: KeyId, credential: &SqsCredential) -> Result<Outcome, Refusal> {
-        let key = self.view.key(id).ok_or(Refusal::KeyNotFound)?;
+    fn set_sqs_credential(&mut self, id: KeyId, credential: &SqsCredential) -> Result<Outcome, Rejection> {
+        let key = self.view.key(id).ok_or(Rejection::KeyNotFound)?;
         if key.revoked.is_some() {
-            return Err(Refusal::KeyRevoked);
+            return Err(Rejection::KeyRevoked);
         }
         if self.view.access_keys.get(&credential.access_key_id).is_some_and(|owner| *owner != id) {
-            return Err(Refusal::Exists(format!("the access key ID {}", credential.access_key_id)));
+            return Err(Rejection::Exists(format!("the access key ID {}", credential.access_key_id)));
         }
         let key = Key { sqs: Some(credential.clone()), ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
@@ -225,29 +225,29 @@ impl Machine {
         self.view.keys().filter(other).any(|key| key.is_active(at))
     }
 
-    fn create_account(&mut self, create: &CreateAccount, at: Millis) -> Result<Outcome, Refusal> {
+    fn create_account(&mut self, create: &CreateAccount, at: Millis) -> Result<Outcome, Rejection> {
         let CreateAccount { number, name, plan, buckets } = create;
         check_name(name)?;
         let buckets = check_buckets(buckets)?;
         self.find_plan(plan)?;
         if let Some(account) = self.view.account(name) {
             if account.plan != *plan || account.buckets != buckets {
-                return Err(Refusal::Exists(format!("the account {name}")));
+                return Err(Rejection::Exists(format!("the account {name}")));
             }
             return Ok(Outcome::Account { account: Arc::clone(account), created: false });
         }
         self.check_owners(name, &buckets)?;
         if self.view.accounts.len() >= ACCOUNTS_MAX {
-            return Err(Refusal::Full("accounts"));
+            return Err(Rejection::Full("accounts"));
         }
         let object = self.new_object(*number, account_object);
         let account = Account { name: name.clone(), plan: plan.clone(), buckets, created: at, revoked: None, object };
         Ok(Outcome::Account { account: self.put_account(account), created: true })
     }
 
-    fn patch_account(&mut self, patch: &PatchAccount, at: Millis) -> Result<Outcome, Refusal> {
+    fn patch_account(&mut self, patch: &PatchAccount, at: Millis) -> Result<Outcome, Rejection> {
         let PatchAccount { name, plan, buckets, revoked } = patch;
-        let Some(before) = self.view.account(name) else { return Err(Refusal::AccountNotFound(name.clone())) };
+        let Some(before) = self.view.account(name) else { return Err(Rejection::AccountNotFound(name.clone())) };
         let mut account = before.as_ref().clone();
         if let Some(plan) = plan {
             self.find_plan(plan)?;
@@ -269,18 +269,18 @@ impl Machine {
     }
 
     /// The account's buckets must be removed first, so that the operator sees which streams become unowned.
-    fn delete_account(&mut self, name: &str) -> Result<Outcome, Refusal> {
-        let account = self.view.account(name).ok_or_else(|| Refusal::AccountNotFound(name.to_owned()))?;
+    fn delete_account(&mut self, name: &str) -> Result<Outcome, Rejection> {
+        let account = self.view.account(name).ok_or_else(|| Rejection::AccountNotFound(name.to_owned()))?;
         let what = || format!("the account {name}");
         if !account.buckets.is_empty() {
             let by = format!("it has the buckets {}; remove them from it first", summarize(&account.buckets));
-            return Err(Refusal::InUse { what: what(), by });
+            return Err(Rejection::InUse { what: what(), by });
         }
         let of_account = |key: &&Arc<Key>| key.revoked.is_none() && key.account.as_deref() == Some(name);
         let keys: Vec<String> = self.view.keys().filter(of_account).map(|key| key.id.to_string()).collect();
         if !keys.is_empty() {
             let by = format!("the keys {} belong to it; revoke them first", summarize(&keys));
-            return Err(Refusal::InUse { what: what(), by });
+            return Err(Rejection::InUse { what: what(), by });
         }
         let account = Arc::clone(account);
         self.updates += 1;
@@ -290,13 +290,13 @@ impl Machine {
         Ok(Outcome::AccountDeleted(account))
     }
 
-    fn delete_plan(&mut self, name: &str) -> Result<Outcome, Refusal> {
+    fn delete_plan(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let plan = Arc::clone(self.find_plan(name)?);
         let on_plan = self.view.accounts().filter(|account| account.plan == name);
         let accounts: Vec<String> = on_plan.map(|account| account.name.clone()).collect();
         if !accounts.is_empty() {
             let by = format!("the accounts {} use it; change their plan first", summarize(&accounts));
-            return Err(Refusal::InUse { what: format!("the plan {name}"), by });
+            return Err(Rejection::InUse { what: format!("the plan {name}"), by });
         }
         self.updates += 1;
         self.objects.remove(&plan.object);
@@ -305,24 +305,24 @@ impl Machine {
         Ok(Outcome::PlanDeleted(plan))
     }
 
-    fn create_plan(&mut self, number: u64, name: &str, limits: &PlanChanges, at: Millis) -> Result<Outcome, Refusal> {
+    fn create_plan(&mut self, number: u64, name: &str, limits: &PlanChanges, at: Millis) -> Result<Outcome, Rejection> {
         check_name(name)?;
         let limits = changed(PlanLimits::default(), limits);
         if let Some(plan) = self.view.plan(name) {
             if plan.limits != limits {
-                return Err(Refusal::Exists(format!("the plan {name}")));
+                return Err(Rejection::Exists(format!("the plan {name}")));
             }
             return Ok(Outcome::Plan { plan: Arc::clone(plan), created: false });
         }
         if self.view.plans.len() >= ACCOUNTS_MAX {
-            return Err(Refusal::Full("plans"));
+            return Err(Rejection::Full("plans"));
         }
         let object = self.new_object(number, plan_object);
         let plan = Plan { name: name.to_owned(), limits, created: at, object };
         Ok(Outcome::Plan { plan: self.put_plan(plan), created: true })
     }
 
-    fn patch_plan(&mut self, name: &str, limits: &PlanChanges) -> Result<Outcome, Refusal> {
+    fn patch_plan(&mut self, name: &str, limits: &PlanChanges) -> Result<Outcome, Rejection> {
         let before = self.find_plan(name)?;
         let limits = changed(before.limits, limits);
         if limits == before.limits {
@@ -332,15 +332,17 @@ impl Machine {
         Ok(Outcome::Plan { plan: self.put_plan(plan), created: false })
     }
 
-    fn find_plan(&self, name: &str) -> Result<&Arc<Plan>, Refusal> {
-        self.view.plan(name).ok_or_else(|| Refusal::PlanNotFound(name.to_owned()))
+    fn find_plan(&self, name: &str) -> Result<&Arc<Plan>, Rejection> {
+        self.view.plan(name).ok_or_else(|| Rejection::PlanNotFound(name.to_owned()))
     }
 
     /// Rejects buckets that belong to an account other than `name`.
-    fn check_owners(&self, name: &str, buckets: &[String]) -> Result<(), Refusal> {
+    fn check_owners(&self, name: &str, buckets: &[String]) -> Result<(), Rejection> {
         let owner = |bucket: &String| self.view.owners.get(bucket).filter(|owner| owner.name != name);
         match buckets.iter().find_map(|bucket| owner(bucket).map(|owner| (bucket, owner))) {
-            Some((bucket, owner)) => Err(Refusal::BucketTaken { bucket: bucket.clone(), account: owner.name.clone() }),
+            Some((bucket, owner)) => {
+                Err(Rejection::BucketTaken { bucket: bucket.clone(), account: owner.name.clone() })
+            }
             None => Ok(()),
         }
     }
@@ -421,8 +423,8 @@ fn matches_request(create: &CreateKey, key: &Key) -> bool {
         == (key.scopes, &key.prefixes, &key.account, key.expires, &key.note)
 }
 
-fn check_key(create: &CreateKey) -> Result<(), Refusal> {
-    let refuse = |why| Err(Refusal::Invalid(why));
+fn check_key(create: &CreateKey) -> Result<(), Rejection> {
+    let refuse = |why| Err(Rejection::Invalid(why));
     if create.scopes.is_empty() {
         return refuse("a key needs a scope");
     }
@@ -446,14 +448,14 @@ fn check_key(create: &CreateKey) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_name(name: &str) -> Result<(), Refusal> {
-    if is_name(name) { Ok(()) } else { Err(Refusal::Invalid("a name is 1 to 64 of a-z, 0-9, '-', '_' and '.'")) }
+fn check_name(name: &str) -> Result<(), Rejection> {
+    if is_name(name) { Ok(()) } else { Err(Rejection::Invalid("a name is 1 to 64 of a-z, 0-9, '-', '_' and '.'")) }
 }
 
 /// Validates, sorts and deduplicates buckets.
-fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Refusal> {
+fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Rejection> {
     if buckets.len() > BUCKETS_MAX || !buckets.iter().all(|bucket| is_segment(bucket)) {
-        return Err(Refusal::Invalid("an account has at most 256 buckets, each a single path segment"));
+        return Err(Rejection::Invalid("an account has at most 256 buckets, each a single path segment"));
     }
     Ok(buckets.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect())
 }

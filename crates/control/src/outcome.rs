@@ -38,7 +38,7 @@ pub enum Outcome {
 
 /// Why a command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum Rejection {
     /// A field is invalid.
     #[error("{0}")]
     Invalid(#[serde(deserialize_with = "intern")] StaticText),
@@ -168,3 +168,6 @@ fn with_counts(plan: PlanV1, counts: Counts) -> Arc<Plan> {
     let limits = PlanLimits { counts, ..plan.limits };
     Arc::new(Plan { limits, ..Arc::unwrap_or_clone(plan) })
 }
+
+#[doc(hidden)]
+pub use self::Rejection as Refusal;

@@ -176,7 +176,7 @@ impl Layer {
 }
 
 /// For each page that a byte range touches: its number, the offset within it, and the part of the range.
-fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn page_spans(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         if done >= length {
@@ -185,9 +185,9 @@ fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::
         let at = offset + done as u64;
         let within = (at % PAGE as u64) as usize;
         let end = length.min(done + PAGE - within);
-        let piece = (at / PAGE as u64, within, done..end);
+        let span = (at / PAGE as u64, within, done..end);
         done = end;
-        Some(piece)
+        Some(span)
     })
 }
 
@@ -199,7 +199,7 @@ impl File for Layer {
         if kept.pages.is_empty() && offset + length as u64 <= kept.below {
             return self.below.as_ref().map_or(Ok(0), |below| below.read_at(&mut buffer[..length], offset));
         }
-        for (number, within, range) in pieces(offset, length) {
+        for (number, within, range) in page_spans(offset, length) {
             let page = self.page(&kept, number)?;
             buffer[range.clone()].copy_from_slice(&page[within..within + range.len()]);
         }
@@ -208,7 +208,7 @@ impl File for Layer {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut kept = self.kept();
-        for (number, within, range) in pieces(offset, bytes.len()) {
+        for (number, within, range) in page_spans(offset, bytes.len()) {
             let mut page = self.page(&kept, number)?;
             let there = &mut page[within..within + range.len()];
             // WAL recovery rewrites its tail unchanged, which need not take memory.

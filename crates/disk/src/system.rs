@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_boot_id_is_read_as_the_kernel_spells_it_and_nothing_else_is() {
+    fn boot_id_parses_only_in_the_kernel_format() {
         let id = parse_boot_id("00112233-4455-6677-8899-aabbccddeeff\n").expect("a boot id");
         assert_eq!((id[0], id[1], id[15]), (0, 0x11, 0xff));
         for other in ["", "0011", "00112233-4455-6677-8899-aabbccddeefg", "+0112233-4455-6677-8899-aabbccddeeff"] {

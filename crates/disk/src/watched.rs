@@ -67,7 +67,8 @@ impl Disk for WatchedDisk {
         self.watcher.before(Call::Open, path, 0);
         let opened = self.disk.open(path, mode);
         self.watcher.after(Call::Open, path, 0);
-        let file = opened.inspect(|file| self.watcher.opened(file))?;
+        let file = opened?;
+        self.watcher.opened(&file);
         Ok(Arc::new(WatchedFile { file, path: path.to_owned(), watcher: Arc::clone(&self.watcher) }))
     }
 

@@ -63,4 +63,6 @@ pub use sqs::parse_sqs_request;
 pub use streams::databases::format as database_format;
 pub use streams::{json_anything, parse_anything};
 pub use threads::ConnectionThreads;
-pub use tls::{Reloaded, Standing, Tls, TlsError, Validity};
+#[doc(hidden)]
+pub use tls::Standing;
+pub use tls::{CertificateStatus, Reloaded, Tls, TlsError, Validity};

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 pub struct Server<S> {
     context: Context<S>,
     mounted: Option<Arc<Mounted>>,
-    lanes: ConnectionThreads,
+    threads: ConnectionThreads,
     webhooks: Outbound,
     databases: Option<Databases>,
 }
@@ -34,7 +34,7 @@ impl<S: Service> Server<S> {
         Self {
             context: Context::new(service, options),
             mounted: None,
-            lanes: ConnectionThreads::default(),
+            threads: ConnectionThreads::default(),
             webhooks: Outbound::new(Vec::new()),
             databases: None,
         }
@@ -67,8 +67,8 @@ impl<S: Service> Server<S> {
 
     /// Serves connections on dedicated threads, instead of the runtime that accepts them.
     #[must_use]
-    pub fn over(self, lanes: ConnectionThreads) -> Self {
-        Self { lanes, ..self }
+    pub fn over(self, threads: ConnectionThreads) -> Self {
+        Self { threads, ..self }
     }
 
     /// Serves until `shutdown` resolves. Waiting readers then get a response at once, active requests finish, and
@@ -77,7 +77,7 @@ impl<S: Service> Server<S> {
     /// # Errors
     /// `NotLoopback` or `Unprotected` before anything is accepted; `Listener` if a socket's address is unavailable.
     pub async fn serve(self, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
-        let Self { context, mounted, lanes, webhooks, databases } = self;
+        let Self { context, mounted, threads, webhooks, databases } = self;
         let acceptor =
             Arc::new(Acceptor::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));
         let certificates: Vec<_> = listeners.iter().filter_map(|listener| listener.tls.clone()).collect();
@@ -91,7 +91,7 @@ impl<S: Service> Server<S> {
         app.streams.spawn(&mut watching);
         app.admin.spawn(&mut watching);
         let routes = app.routes();
-        let served = listen(acceptor, Arc::new(lanes), listeners, routes, shutdown).await;
+        let served = listen(acceptor, Arc::new(threads), listeners, routes, shutdown).await;
         watching.shutdown().await;
         served
     }

@@ -9,7 +9,7 @@ use highwater_node::{
     Admission, ControlAnswer, Durability, Handle, Identity, PartsCommit, ReadAnswer, ReadRequest, Status, Unavailable,
     WriteAnswer,
 };
-use highwater_stream::{Head, Operation, Outcome, ProducerKey, Refusal, SnapshotHead, SnapshotScope};
+use highwater_stream::{Head, Operation, Outcome, ProducerKey, SnapshotHead, SnapshotScope, StreamRejection};
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// Returns a stream's current state, for HEAD.
     /// # Errors
     /// The group is unavailable.
-    fn head(&self, path: &str) -> impl Future<Output = Result<Result<Head, Refusal>, Unavailable>> + Send;
+    fn head(&self, path: &str) -> impl Future<Output = Result<Result<Head, StreamRejection>, Unavailable>> + Send;
 
     /// Checks a snapshot's offset and digest before its bytes are read. Returns `None` if the bytes are needed.
     /// # Errors
@@ -103,7 +103,7 @@ pub trait Service: Clone + Send + Sync + 'static {
         path: &str,
         incarnation: Option<Incarnation>,
         named: SnapshotHead,
-    ) -> impl Future<Output = Result<Result<Option<Outcome>, Refusal>, Unavailable>> + Send;
+    ) -> impl Future<Output = Result<Result<Option<Outcome>, StreamRejection>, Unavailable>> + Send;
 
     /// Publishes a snapshot from staged parts.
     /// # Errors
@@ -111,7 +111,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn commit_parts(
         &self,
         commit: PartsCommit,
-    ) -> impl Future<Output = Result<Result<WriteAnswer, Refusal>, Unavailable>> + Send;
+    ) -> impl Future<Output = Result<Result<WriteAnswer, StreamRejection>, Unavailable>> + Send;
 
     /// Removes a stream's staged parts.
     /// # Errors
@@ -130,7 +130,7 @@ pub trait Service: Clone + Send + Sync + 'static {
         path: &str,
         incarnation: Option<Incarnation>,
         offset: Offset,
-    ) -> impl Future<Output = Result<Result<SnapshotScope, Refusal>, Unavailable>> + Send;
+    ) -> impl Future<Output = Result<Result<SnapshotScope, StreamRejection>, Unavailable>> + Send;
 
     /// Reads a non-empty prefix of `range` from a snapshot part, or `None` if the part is gone.
     /// # Errors
@@ -148,7 +148,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn read(
         &self,
         request: ReadRequest,
-    ) -> impl Future<Output = Result<Result<ReadAnswer, Refusal>, Unavailable>> + Send;
+    ) -> impl Future<Output = Result<Result<ReadAnswer, StreamRejection>, Unavailable>> + Send;
 
     /// Starts a possibly large read. The result describes the whole range, but its `body` may hold only about the first
     /// `bytes`. Further calls read the rest. The bytes count against the client's memory share.
@@ -159,7 +159,7 @@ pub trait Service: Clone + Send + Sync + 'static {
         request: ReadRequest,
         _bytes: u64,
         _client: ClientId,
-    ) -> impl Future<Output = Result<Result<ReadAnswer, Refusal>, Unavailable>> + Send {
+    ) -> impl Future<Output = Result<Result<ReadAnswer, StreamRejection>, Unavailable>> + Send {
         self.read(request)
     }
 
@@ -262,7 +262,7 @@ impl Service for Handle {
         self.write_admitted(path, operation, admission)
     }
 
-    async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
+    async fn head(&self, path: &str) -> Result<Result<Head, StreamRejection>, Unavailable> {
         Self::head(self, path).await
     }
 
@@ -271,11 +271,11 @@ impl Service for Handle {
         path: &str,
         incarnation: Option<Incarnation>,
         named: SnapshotHead,
-    ) -> Result<Result<Option<Outcome>, Refusal>, Unavailable> {
+    ) -> Result<Result<Option<Outcome>, StreamRejection>, Unavailable> {
         Self::check_publish(self, path, incarnation, named).await
     }
 
-    async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
+    async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         Self::commit_parts(self, commit).await
     }
 
@@ -288,7 +288,7 @@ impl Service for Handle {
         path: &str,
         incarnation: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<Result<SnapshotScope, Refusal>, Unavailable> {
+    ) -> Result<Result<SnapshotScope, StreamRejection>, Unavailable> {
         Self::snapshot(self, path, incarnation, offset).await
     }
 
@@ -296,7 +296,7 @@ impl Service for Handle {
         Self::read_part(self, path, object, range).await
     }
 
-    async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         Self::read(self, request).await
     }
 
@@ -305,7 +305,7 @@ impl Service for Handle {
         request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         Self::read_begun(self, request, bytes, client).await
     }
 

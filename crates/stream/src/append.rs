@@ -3,7 +3,7 @@
 use crate::command::{Append, BodyFault, ProducerKey};
 use crate::history::Group;
 use crate::options::Options;
-use crate::outcome::{Outcome, Receipt, Refusal};
+use crate::outcome::{Outcome, Receipt, StreamRejection};
 use crate::producer::{KeyContext, Producer, Verdict, check_key};
 use crate::state::Stream;
 use highwater_base::{Incarnation, Millis, Offset};
@@ -31,7 +31,7 @@ pub(crate) fn append(
     options: &Options,
     at: Millis,
     append: &Append,
-) -> Result<(Outcome, bool), Refusal> {
+) -> Result<(Outcome, bool), StreamRejection> {
     match admit(stream, group, options, at, append)? {
         Admission::Known(outcome) => Ok((outcome, false)),
         Admission::Admitted(admitted) => {
@@ -52,7 +52,7 @@ fn admit<'a>(
     options: &Options,
     at: Millis,
     append: &'a Append,
-) -> Result<Admission<'a>, Refusal> {
+) -> Result<Admission<'a>, StreamRejection> {
     let incarnation = check_incarnation(stream, group, append.incarnation)?;
     let mut floor = stream.floor();
     let mut producer = None;
@@ -73,12 +73,12 @@ fn admit<'a>(
             None if append.close && append.body.is_empty() => {
                 Ok(Admission::Known(appended(stream, incarnation, stream.next)))
             }
-            _ => Err(Refusal::StreamClosed { next: stream.next }),
+            _ => Err(StreamRejection::StreamClosed { next: stream.next }),
         };
     }
     let evicts = opens && stream.producers.len() >= options.producers_max;
     if evicts && !stream.producers.iter().any(|p| at.since(p.last_applied) >= options.producer_evictable_ms_min) {
-        return Err(Refusal::ProducerLimit);
+        return Err(StreamRejection::ProducerLimit);
     }
     check_content(stream, append)?;
     let length = append.body.len() as u64;
@@ -95,40 +95,40 @@ pub(crate) fn key_context(stream: &Stream, group: &Group, conditional: bool, flo
 pub(crate) fn check_incarnation(
     stream: &Stream,
     group: &Group,
-    asked: Option<Incarnation>,
-) -> Result<Incarnation, Refusal> {
+    requested: Option<Incarnation>,
+) -> Result<Incarnation, StreamRejection> {
     let current = stream.identity(group).incarnation;
-    match asked {
-        Some(token) if token != current => Err(Refusal::IncarnationMismatch { current: Some(current) }),
+    match requested {
+        Some(token) if token != current => Err(StreamRejection::IncarnationMismatch { current: Some(current) }),
         _ => Ok(current),
     }
 }
 
-fn check_content(stream: &Stream, append: &Append) -> Result<(), Refusal> {
+fn check_content(stream: &Stream, append: &Append) -> Result<(), StreamRejection> {
     if append.body_fault == Some(BodyFault::DigestMismatch) {
-        return Err(Refusal::DigestMismatch);
+        return Err(StreamRejection::DigestMismatch);
     }
     // An invalid body still counts as a body, although the command does not carry it.
     let has_body = !append.body.is_empty() || append.body_fault.is_some();
     if !has_body && !append.close {
-        return Err(Refusal::EmptyAppend);
+        return Err(StreamRejection::EmptyAppend);
     }
     if has_body {
-        let asked = append.content_type.as_deref().ok_or(Refusal::MissingContentType)?;
+        let requested = append.content_type.as_deref().ok_or(StreamRejection::MissingContentType)?;
         let keyed = append.incarnation.is_some() || append.producer.as_ref().is_some_and(|key| key.digest.is_some());
-        if !stream.content_type_is(asked, keyed) {
+        if !stream.content_type_is(requested, keyed) {
             let expected = stream.content_type.as_ref().to_owned();
-            return Err(Refusal::ContentTypeMismatch { expected, next: stream.next });
+            return Err(StreamRejection::ContentTypeMismatch { expected, next: stream.next });
         }
     }
     match append.body_fault {
-        Some(BodyFault::InvalidJson) => return Err(Refusal::InvalidJson),
-        Some(BodyFault::EmptyArray) => return Err(Refusal::EmptyArray),
+        Some(BodyFault::InvalidJson) => return Err(StreamRejection::InvalidJson),
+        Some(BodyFault::EmptyArray) => return Err(StreamRejection::EmptyArray),
         Some(BodyFault::DigestMismatch) | None => {}
     }
     match (append.stream_seq.as_deref(), stream.stream_seq()) {
-        (Some(asked), Some(last)) if asked.as_bytes() <= last.as_bytes() => {
-            Err(Refusal::StreamSeqConflict { last: last.to_owned() })
+        (Some(requested), Some(last)) if requested.as_bytes() <= last.as_bytes() => {
+            Err(StreamRejection::StreamSeqConflict { last: last.to_owned() })
         }
         _ => Ok(()),
     }

@@ -47,8 +47,11 @@ pub use command::{
 pub use effect::Effect;
 pub use machine::{Due, Holder, Loading, Machine, Options, Resident, Swept};
 pub use outcome::{
-    Applied, ClosedEpoch, Created, ForkError, Head, Outcome, ReadFrom, ReadScope, Receipt, Refusal, SnapshotHead,
-    SnapshotPart, SnapshotScope, StagedLimit,
+    Applied, ClosedEpoch, Created, ForkError, Head, Outcome, ReadFrom, ReadScope, Receipt, SnapshotHead, SnapshotPart,
+    SnapshotScope, StagedLimit, StreamRejection,
 };
 pub use record::links;
 pub use usage::{Usage, bucket_of};
+
+#[doc(hidden)]
+pub use outcome::Refusal;

@@ -6,7 +6,7 @@ use crate::effect::Effect;
 use crate::fork::{Cleanup, Phase, Progress};
 use crate::history::Group;
 pub use crate::options::Options;
-use crate::outcome::{Applied, Created, ForkError, Outcome, Refusal, SnapshotPart};
+use crate::outcome::{Applied, Created, ForkError, Outcome, SnapshotPart, StreamRejection};
 use crate::record;
 use crate::state::{Lifetime, Stream};
 use crate::usage::{Usage, Usages};
@@ -140,11 +140,11 @@ impl Machine {
         };
         match done {
             Ok((outcome, effects)) => Applied { result: Ok(outcome), effects },
-            Err(refusal) => Applied { result: Err(refusal), effects: Vec::new() },
+            Err(rejection) => Applied { result: Err(rejection), effects: Vec::new() },
         }
     }
 
-    fn create(&mut self, path: &str, at: Millis, create: &Create) -> Result<Done, Refusal> {
+    fn create(&mut self, path: &str, at: Millis, create: &Create) -> Result<Done, StreamRejection> {
         if let Some((_, stream)) = self.find(path, at) {
             append::check_incarnation(stream, &self.group, create.incarnation)?;
             let whole = create.incarnation.is_some();
@@ -154,11 +154,11 @@ impl Machine {
             return if same {
                 Ok((Outcome::Matched(self.created(stream)), Vec::new()))
             } else {
-                Err(Refusal::AlreadyExists)
+                Err(StreamRejection::AlreadyExists)
             };
         }
         if create.incarnation.is_some() {
-            return Err(Refusal::IncarnationMismatch { current: None });
+            return Err(StreamRejection::IncarnationMismatch { current: None });
         }
         let incarnation = self.unused(create.new_incarnation);
         let object = incarnation.get();
@@ -184,16 +184,16 @@ impl Machine {
     }
 
     /// Deletes an expired stream that the expiry sweep has not reached.
-    fn free_path(&mut self, path: &str, at: Millis) -> Result<Vec<Effect>, Refusal> {
-        if self.absent(path) == Refusal::SoftDeleted {
+    fn free_path(&mut self, path: &str, at: Millis) -> Result<Vec<Effect>, StreamRejection> {
+        if self.absent(path) == StreamRejection::SoftDeleted {
             return Err(ForkError::PathReserved.into());
         }
         Ok(self.object_at(path).map(|expired| self.retire(expired, at)).unwrap_or_default())
     }
 
-    fn append(&mut self, path: &str, at: Millis, append: &Append) -> Result<Done, Refusal> {
+    fn append(&mut self, path: &str, at: Millis, append: &Append) -> Result<Done, StreamRejection> {
         let object = self.find(path, at).ok_or_else(|| self.absent(path))?.0;
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let start = stream.next;
         let (outcome, changed) = append::append(stream, &self.group, &self.options, at, append)?;
         if !changed {
@@ -206,8 +206,8 @@ impl Machine {
         Ok((outcome, vec![Effect::Append { object, start, length, closed }]))
     }
 
-    fn delete(&mut self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<Done, Refusal> {
-        let (object, _) = self.checked(path, at, asked)?;
+    fn delete(&mut self, path: &str, at: Millis, requested: Option<Incarnation>) -> Result<Done, StreamRejection> {
+        let (object, _) = self.checked(path, at, requested)?;
         let effects = self.retire(object, at);
         let cleanup = self.release_step(object).map(|step| Outcome::Fork(Progress::Cleanup(vec![step])));
         Ok((cleanup.unwrap_or(Outcome::Deleted), effects))
@@ -356,15 +356,20 @@ impl Machine {
     }
 
     /// Like [`Self::find`], with an incarnation precondition.
-    fn checked(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<(u64, Incarnation), Refusal> {
+    fn checked(
+        &self,
+        path: &str,
+        at: Millis,
+        requested: Option<Incarnation>,
+    ) -> Result<(u64, Incarnation), StreamRejection> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
-        Ok((object, append::check_incarnation(stream, &self.group, asked)?))
+        Ok((object, append::check_incarnation(stream, &self.group, requested)?))
     }
 
     /// The error for a path at which no live stream was found.
-    fn absent(&self, path: &str) -> Refusal {
+    fn absent(&self, path: &str) -> StreamRejection {
         let kept = self.object_at(path).is_some_and(|object| self.streams[&object].forks() > 0);
-        if kept { Refusal::SoftDeleted } else { Refusal::StreamNotFound }
+        if kept { StreamRejection::SoftDeleted } else { StreamRejection::StreamNotFound }
     }
 
     /// The first unused object key from `drawn` on. Collisions are rare, but would mix two streams' data.

@@ -137,7 +137,7 @@ pub struct ClosedEpoch {
 
 /// Why a write or read was rejected. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum StreamRejection {
     /// `STREAM_NOT_FOUND`, 404.
     #[error("there is no stream at this path")]
     StreamNotFound,
@@ -332,7 +332,7 @@ pub enum ForkError {
     Aborted,
 }
 
-impl From<ForkError> for Refusal {
+impl From<ForkError> for StreamRejection {
     fn from(error: ForkError) -> Self {
         Self::Fork(error)
     }
@@ -351,7 +351,7 @@ pub enum StagedLimit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The result.
-    pub result: Result<Outcome, Refusal>,
+    pub result: Result<Outcome, StreamRejection>,
     /// The effects on the store and on waiting readers, in order. Empty if nothing changed.
     pub effects: Vec<Effect>,
 }
@@ -430,3 +430,6 @@ pub struct SnapshotPart {
     /// Its length. An empty part has no object in the store.
     pub length: u64,
 }
+
+#[doc(hidden)]
+pub use self::StreamRejection as Refusal;

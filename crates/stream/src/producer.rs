@@ -4,7 +4,7 @@
 //! write. That suffices because a producer has at most one write with an unknown outcome.
 
 use crate::command::ProducerKey;
-use crate::outcome::{ClosedEpoch, Outcome, Receipt, Refusal};
+use crate::outcome::{ClosedEpoch, Outcome, Receipt, StreamRejection};
 use highwater_base::planted::{self, Bug};
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 
@@ -139,19 +139,23 @@ pub(crate) struct KeyContext {
 
 /// Checks a producer key. The first matching rule decides. The epoch is checked before retries are recognised, so a
 /// write of an older epoch is never reported as a retry.
-pub(crate) fn check_key(record: Option<&Producer>, key: &ProducerKey, context: KeyContext) -> Result<Verdict, Refusal> {
+pub(crate) fn check_key(
+    record: Option<&Producer>,
+    key: &ProducerKey,
+    context: KeyContext,
+) -> Result<Verdict, StreamRejection> {
     let KeyContext { conditional, floor, history, .. } = context;
     let Some(record) = record else {
         return match floor.filter(|floor| conditional && key.epoch <= *floor) {
-            Some(floor) => Err(Refusal::ProducerExpired { floor }),
+            Some(floor) => Err(StreamRejection::ProducerExpired { floor }),
             None if key.seq == 0 => Ok(Verdict::Claim { closes: None }),
-            None => Err(Refusal::SeqGap { expected: 0, received: key.seq }),
+            None => Err(StreamRejection::SeqGap { expected: 0, received: key.seq }),
         };
     };
     if let Some(floor) = floor.filter(|_| conditional && record.below_floor) {
         let claims_above = key.seq == 0 && key.epoch > floor && key.epoch > record.epoch;
         if !claims_above {
-            return Err(Refusal::ProducerExpired { floor });
+            return Err(StreamRejection::ProducerExpired { floor });
         }
     }
     let newest = ClosedEpoch { epoch: record.epoch, last_seq: record.seq };
@@ -160,35 +164,35 @@ pub(crate) fn check_key(record: Option<&Producer>, key: &ProducerKey, context: K
             return Ok(Verdict::Next);
         }
         return Err(match record.closed_epoch.filter(|closed| closed.epoch == key.epoch) {
-            Some(closed) => Refusal::EpochClosedByClaim { current: record.epoch, closed },
-            None => Refusal::EpochStale { current: record.epoch },
+            Some(closed) => StreamRejection::EpochClosedByClaim { current: record.epoch, closed },
+            None => StreamRejection::EpochStale { current: record.epoch },
         });
     }
     if key.epoch > record.epoch {
         return match key.seq {
             0 => Ok(Verdict::Claim { closes: Some(newest) }),
-            _ => Err(Refusal::EpochNotClaimed),
+            _ => Err(StreamRejection::EpochNotClaimed),
         };
     }
     if let Some(known) = known(record, key, context.incarnation) {
         return known.map(Verdict::Known);
     }
     if record.history != history {
-        return Err(Refusal::EpochClosedByHistory { closed: newest });
+        return Err(StreamRejection::EpochClosedByHistory { closed: newest });
     }
     let expected = record.seq.saturating_add(1);
-    if key.seq == expected { Ok(Verdict::Next) } else { Err(Refusal::SeqGap { expected, received: key.seq }) }
+    if key.seq == expected { Ok(Verdict::Next) } else { Err(StreamRejection::SeqGap { expected, received: key.seq }) }
 }
 
 /// The result for a key in the current epoch that has already applied.
-fn known(record: &Producer, key: &ProducerKey, incarnation: Incarnation) -> Option<Result<Outcome, Refusal>> {
+fn known(record: &Producer, key: &ProducerKey, incarnation: Incarnation) -> Option<Result<Outcome, StreamRejection>> {
     if key.seq > record.seq {
         return None;
     }
     let conflicts = (key.seq == 0 && key.digest != record.claim_digest)
         || (key.seq == record.seq && key.digest != record.newest_digest);
     Some(if conflicts {
-        Err(Refusal::KeyConflict { current: record.epoch })
+        Err(StreamRejection::KeyConflict { current: record.epoch })
     } else if key.seq == record.seq {
         Ok(Outcome::Repeated(record.receipt(incarnation)))
     } else {
@@ -198,10 +202,10 @@ fn known(record: &Producer, key: &ProducerKey, incarnation: Incarnation) -> Opti
 }
 
 /// Returns the result if the headers alone determine it, which holds for a retry or a key conflict.
-pub(crate) fn early(verdict: Result<Verdict, Refusal>) -> Option<Result<Outcome, Refusal>> {
+pub(crate) fn early(verdict: Result<Verdict, StreamRejection>) -> Option<Result<Outcome, StreamRejection>> {
     match verdict {
         Ok(Verdict::Known(outcome)) => Some(Ok(outcome)),
-        Err(refusal @ Refusal::KeyConflict { .. }) => Some(Err(refusal)),
+        Err(rejection @ StreamRejection::KeyConflict { .. }) => Some(Err(rejection)),
         _ => None,
     }
 }

@@ -235,14 +235,14 @@ impl Stream {
         holes
     }
 
-    /// Whether `asked` matches the content type, either exactly or by type and subtype.
+    /// Whether `requested` matches the content type, either exactly or by type and subtype.
     ///
     /// Browsers add a charset to text, so plain requests match by type and subtype. Both values are normalised.
-    pub fn content_type_is(&self, asked: &str, whole: bool) -> bool {
+    pub fn content_type_is(&self, requested: &str, whole: bool) -> bool {
         fn essence(value: &str) -> &str {
             value.split(';').next().unwrap_or_default().trim()
         }
-        *self.content_type == *asked || !whole && essence(&self.content_type) == essence(asked)
+        *self.content_type == *requested || !whole && essence(&self.content_type) == essence(requested)
     }
 
     /// The stream's incarnation in the current history. A stream not written since a history event gets a derived ID.

@@ -51,15 +51,15 @@ impl LogReader {
     pub fn read_into(&self, location: Location, out: &mut Vec<u8>, scratch: &mut Vec<u8>) -> Result<(), ReadError> {
         let Location { segment, offset, length } = location;
         let Readable { file, bytes } = self.readable(segment)?;
-        let damaged = ReadError::Damaged { segment, offset };
+        let corrupt = ReadError::Damaged { segment, offset };
         // Check the bounds before allocating.
         if offset % SECTOR >= DATA || offset >= bytes {
-            return Err(damaged);
+            return Err(corrupt);
         }
         let payload = data_offset(offset);
         let end = file_offset(payload + u64::from(length));
         if payload < PAGE_DATA + BATCH_HEADER + FRAME_HEADER || end > bytes {
-            return Err(damaged);
+            return Err(corrupt);
         }
         let start = file_offset(payload - FRAME_HEADER);
         let raw_bytes = (end - start) as usize;
@@ -78,7 +78,7 @@ impl LogReader {
             // The file may have been recycled during the read.
             _ => {
                 out.truncate(begun);
-                self.readable(segment).and(Err(damaged))
+                self.readable(segment).and(Err(corrupt))
             }
         }
     }
@@ -96,8 +96,8 @@ fn gather(bytes: &[u8], start: u64, payload: &mut Vec<u8>) -> [u8; FRAME_HEADER 
     while from < bytes.len() {
         let within = (start as usize + from) % SECTOR as usize;
         let data = (DATA as usize).saturating_sub(within).min(bytes.len() - from);
-        let piece = &bytes[from..from + data];
-        let (head, rest) = piece.split_at(piece.len().min(header.len() - headed));
+        let sector_data = &bytes[from..from + data];
+        let (head, rest) = sector_data.split_at(sector_data.len().min(header.len() - headed));
         header[headed..headed + head.len()].copy_from_slice(head);
         headed += head.len();
         payload.extend_from_slice(rest);

@@ -270,6 +270,6 @@ pub struct Metrics {
     pub segments_kept: u64,
     /// Bytes of the segments in use.
     pub log_bytes: u64,
-    /// As [`Log::room`](crate::Log::room).
+    /// As [`Log::free_bytes`](crate::Log::free_bytes).
     pub room: Option<u64>,
 }

@@ -127,8 +127,8 @@ impl Queue {
                     round.submissions.push(submission);
                 }
                 Work::Release(owner, first_needed) => {
-                    let noted = round.releases.entry(owner).or_insert(first_needed);
-                    *noted = (*noted).max(first_needed);
+                    let released = round.releases.entry(owner).or_insert(first_needed);
+                    *released = (*released).max(first_needed);
                 }
                 Work::Abandon(owner) => round.abandoned.push(owner),
                 Work::Forget(owner, done) => round.forgets.push((owner, done)),

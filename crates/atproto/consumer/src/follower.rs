@@ -308,11 +308,11 @@ impl Follower {
         if self.over {
             return out.push(violation(sequence, did, Violation::AfterError(frame.kind())));
         }
-        if let Some(told) = sequence {
-            if told <= self.last {
-                return out.push(violation(sequence, did, Violation::Sequence { last: self.last, told }));
+        if let Some(number) = sequence {
+            if number <= self.last {
+                return out.push(violation(sequence, did, Violation::Sequence { last: self.last, told: number }));
             }
-            (self.last, self.cursor) = (told, sequence);
+            (self.last, self.cursor) = (number, sequence);
         }
         match frame {
             Frame::Outdated(_) => {

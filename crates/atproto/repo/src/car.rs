@@ -50,12 +50,12 @@ fn varint_bytes(number: usize) -> usize {
 /// Decodes a varint and returns it with its size, or `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Result<Option<(usize, usize)>, CarError> {
     let mut number = 0u64;
-    for (place, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
-        number |= u64::from(byte & 0x7f) << (7 * place);
+    for (index, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             let number = usize::try_from(number).map_err(|_| CarError::Length)?;
-            let minimal = varint_bytes(number) == place + 1;
-            return if minimal { Ok(Some((number, place + 1))) } else { Err(CarError::Length) };
+            let minimal = varint_bytes(number) == index + 1;
+            return if minimal { Ok(Some((number, index + 1))) } else { Err(CarError::Length) };
         }
     }
     if bytes.len() >= VARINT_BYTES_MAX { Err(CarError::Length) } else { Ok(None) }

@@ -44,7 +44,9 @@ impl Export {
         blocks: &dyn Blocks,
         known: impl Fn(&Cid) -> bool,
     ) -> Result<bool, TreeError> {
-        out.extend(self.beginning.take().unwrap_or_default());
+        if let Some(beginning) = self.beginning.take() {
+            out.extend(beginning);
+        }
         while out.len() < bytes_min {
             if let Some(cid) = self.record {
                 car::put_block(out, &cid, &blocks.block(&cid).ok_or(TreeError::Missing(cid))?);

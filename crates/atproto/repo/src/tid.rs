@@ -62,7 +62,7 @@ impl Tid {
 
 impl fmt::Display for Tid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digit = |place: usize| char::from(ALPHABET[(self.0 >> (5 * (DIGITS - 1 - place)) & 31) as usize]);
+        let digit = |index: usize| char::from(ALPHABET[(self.0 >> (5 * (DIGITS - 1 - index)) & 31) as usize]);
         f.write_str(&(0..DIGITS).map(digit).collect::<String>())
     }
 }

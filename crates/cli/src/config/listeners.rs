@@ -95,9 +95,9 @@ impl ListenerSettings {
         };
         let proxies = list(setting("behind_proxy")).map(str::parse).collect::<Result<Vec<Network>, _>>();
         let proxies = proxies.with_context(|| format!("{name}: behind_proxy"))?;
-        if let Some(everybody) = proxies.iter().find(|network| network.is_everything()) {
+        if let Some(network) = proxies.iter().find(|network| network.is_everything()) {
             bail!(
-                "{name}: behind_proxy matches every address ({everybody}), so anyone could spoof client addresses \
+                "{name}: behind_proxy matches every address ({network}), so anyone could spoof client addresses \
                  and send keys unencrypted. List only the proxy's address"
             );
         }

@@ -37,7 +37,7 @@ fn print(read: &StatusRead) -> Result<()> {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
     };
-    let lives = if read.owner_lives { "open in" } else { "not open; last in" };
+    let state = if read.owner_lives { "open in" } else { "not open; last in" };
     let pending = read.status.pointer("/commits/pending_bytes").and_then(Value::as_u64).unwrap_or(0);
     let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
     let lost = Vec::from_iter(lost).join(", ");
@@ -46,7 +46,7 @@ fn print(read: &StatusRead) -> Result<()> {
         ("stream", at("/url")),
         (
             "process",
-            if read.pid == 0 && !read.owner_lives { "not open".into() } else { format!("{lives} {}", read.pid) },
+            if read.pid == 0 && !read.owner_lives { "not open".into() } else { format!("{state} {}", read.pid) },
         ),
         ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
         ("role", at("/role")),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// Whether a node is ready; `None` if it does not respond.
 pub fn readiness(node: &Node) -> Option<bool> {
-    health::ask(&loopback(node.http_port).to_string()).ok().map(|(status, _)| status == 200)
+    health::get_ready(&loopback(node.http_port).to_string()).ok().map(|(status, _)| status == 200)
 }
 
 pub fn server(node: &Node) -> Result<Server> {
@@ -24,7 +24,9 @@ pub fn print(states: &States, json: bool) -> Result<()> {
     let responding = probed.iter().filter(|(_, _, ready)| ready.is_some());
     let best = responding.max_by_key(|(_, state, ready)| (*state == State::Running, *ready));
     let view = best.map(|(node, ..)| server(node)?.get(cluster::status::PATH)).transpose();
-    let view = view.inspect_err(|error| eprintln!("groups and spools are unknown: {error:#}"));
+    if let Err(error) = &view {
+        eprintln!("groups and spools are unknown: {error:#}");
+    }
     let mut view = view.ok().flatten().unwrap_or_default();
     view["nodes"] = Value::from_iter(probed.iter().map(
         |(node, state, ready)| json!({ "id": node.id, "url": node.url(), "state": state, "ready": *ready == Some(true) }),

@@ -12,7 +12,10 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
     match command {
         AccountCommand::Create { name, plan, bucket, target } => {
             let body = json!({ "name": name, "plan": plan, "buckets": bucket });
-            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/accounts", &body)?, target.json)
+            print_account(
+                &Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/accounts", &body)?,
+                target.json,
+            )
         }
         AccountCommand::Set { name, plan, bucket, no_buckets, revoked, active, target } => {
             let mut body = json!({});
@@ -26,7 +29,7 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
                 body["revoked"] = revoked.into();
             }
             let path = format!("/v1/accounts/{}", segment(&name));
-            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?, target.json)
+            print_account(&Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?, target.json)
         }
         AccountCommand::Delete { name, target } => {
             let path = format!("/v1/accounts/{}", segment(&name));
@@ -67,7 +70,7 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
     }
 }
 
-fn tell(account: &Value, json: bool) -> Result<()> {
+fn print_account(account: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(account);
     }

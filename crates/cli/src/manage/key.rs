@@ -36,7 +36,7 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
             let query = if last { "?last=true" } else { "" };
             let server = Server::new(&target)?.with_nodes(nodes);
             let key = server.ask(Verb::Delete, &format!("/v1/keys/{}{query}", segment(id_of(&id))), None, None)?;
-            tell(&key, "is revoked", target.json)
+            print_change(&key, "is revoked", target.json)
         }
         KeyCommand::Expire { id, expires_in, never, target } => {
             let body = match expires_in {
@@ -45,7 +45,7 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
             };
             let path = format!("/v1/keys/{}", segment(id_of(&id)));
             let key = Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?;
-            tell(&key, if never { "does not expire" } else { "has a new expiry" }, target.json)
+            print_change(&key, if never { "does not expire" } else { "has a new expiry" }, target.json)
         }
     }
 }
@@ -228,7 +228,7 @@ fn list(target: &Target, nodes: &Nodes) -> Result<()> {
     columns(&["ID", "STATE", "SCOPES", "PREFIXES", "ACCOUNT", "EXPIRES", "SQS ACCESS KEY", "NOTE"], &rows)
 }
 
-fn tell(key: &Value, what: &str, json: bool) -> Result<()> {
+fn print_change(key: &Value, what: &str, json: bool) -> Result<()> {
     if json {
         return output::json(key);
     }
@@ -263,8 +263,8 @@ mod tests {
 
     #[test]
     fn lengths_of_time_are_a_number_and_a_unit() {
-        let told: Vec<_> = ["90d", "12h", "30m", "45s"].map(|text| seconds(text).ok()).into();
-        assert_eq!(told, [Some(7_776_000), Some(43_200), Some(1_800), Some(45)]);
+        let parsed: Vec<_> = ["90d", "12h", "30m", "45s"].map(|text| seconds(text).ok()).into();
+        assert_eq!(parsed, [Some(7_776_000), Some(43_200), Some(1_800), Some(45)]);
         for wrong in
             ["", "d", "5", "5é", "-1d", "1.5s", "99999999999999999999s", "18446744073709551615d", "0s", "99999999d"]
         {

@@ -19,11 +19,14 @@ pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
         PlanCommand::Create { name, limits, target } => {
             let mut body = limits.body()?;
             body["name"] = name.into();
-            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/plans", &body)?, target.json)
+            print_plan(&Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/plans", &body)?, target.json)
         }
         PlanCommand::Set { name, limits, target } => {
             let path = format!("/v1/plans/{}", segment(&name));
-            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &limits.body()?)?, target.json)
+            print_plan(
+                &Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &limits.body()?)?,
+                target.json,
+            )
         }
         PlanCommand::Delete { name, target } => {
             let path = format!("/v1/plans/{}", segment(&name));
@@ -80,7 +83,7 @@ fn changed_counts(plan: &Value) -> impl Iterator<Item = String> {
     })
 }
 
-fn tell(plan: &Value, json: bool) -> Result<()> {
+fn print_plan(plan: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(plan);
     }

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Bucket {
     bucket: AmazonS3,
     prefix: String,
-    place: String,
+    url: String,
     /// `None` only during drop.
     runtime: Option<Runtime>,
 }
@@ -35,11 +35,10 @@ pub struct Bucket {
 ///
 /// # Errors
 /// If the URL is invalid, or the environment lacks the connection settings.
-pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
-    let (name, prefix) =
-        place.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
+pub fn open(url: &str) -> Result<Arc<dyn ColdTier>> {
+    let (name, prefix) = url.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
     if name.is_empty() {
-        bail!("{place} has no bucket name; use s3://bucket/prefix");
+        bail!("{url} has no bucket name; use s3://bucket/prefix");
     }
     // The library is built without its own TLS crypto provider, so that the program has only one.
     if rustls::crypto::CryptoProvider::get_default().is_none() {
@@ -54,7 +53,7 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     Ok(Arc::new(Bucket {
         bucket: built.context("cannot configure the S3 client")?,
         prefix: prefix.trim_matches('/').to_owned(),
-        place: place.trim_end_matches('/').to_owned(),
+        url: url.trim_end_matches('/').to_owned(),
         runtime: Some(runtime.context("cannot start the runtime")?),
     }))
 }
@@ -121,6 +120,6 @@ impl ColdTier for Bucket {
     }
 
     fn place(&self) -> String {
-        self.place.clone()
+        self.url.clone()
     }
 }

@@ -16,14 +16,17 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     let path = |name: &str| format!("/v1/spools/{}", segment(name));
     let operate = |name: &str, action: &str, body| {
         let started = queues.request(Method::POST, &format!("/v1/admin/spools/{}/{action}", segment(name)), &body);
-        started.inspect(|_| eprintln!("Started. Follow it with `highwater spool show {name}`."))
+        if started.is_ok() {
+            eprintln!("Started. Follow it with `highwater spool show {name}`.");
+        }
+        started
     };
     let spool = match command {
         Command::Create { name, replicas, sync } => {
             let body = json!({"name": name, "numReplicas": replicas, "numSync": sync});
-            queues
-                .request(Method::POST, "/v1/spools", &body)
-                .inspect(|_| eprintln!("If a node is lost, {}.", promise(replicas, sync)))?
+            let created = queues.request(Method::POST, "/v1/spools", &body)?;
+            eprintln!("If a node is lost, {}.", promise(replicas, sync));
+            created
         }
         Command::List => {
             let columns = ["name", "numReplicas", "numSync", "state", "writable", "primary", "epoch"];

@@ -54,8 +54,17 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
     let worker = Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default) };
     watch_signals()?;
     thread::scope(|scope| {
-        let spawn = |_| scope.spawn(|| worker.run().inspect_err(|_| STOP.store(true, Relaxed)));
-        let threads = Vec::from_iter((0..work.concurrency).map(spawn));
+        let run = || {
+            let result = worker.run();
+            if result.is_err() {
+                STOP.store(true, Relaxed);
+            }
+            result
+        };
+        let mut threads = Vec::new();
+        for _ in 0..work.concurrency {
+            threads.push(scope.spawn(run));
+        }
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a worker panicked")?)
     })
 }
@@ -111,7 +120,9 @@ impl Worker<'_> {
                 Ok(settled) => (settled != [true]).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
-            why.inspect(|why| eprintln!("highwater: message {} may be delivered again: {why}", message.id));
+            if let Some(why) = why {
+                eprintln!("highwater: message {} may be delivered again: {why}", message.id);
+            }
             outcome.map(drop)
         })
     }

@@ -5,7 +5,7 @@ use super::{done, fetch_head, is_json, is_transient};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result, ensure};
-use highwater_client::{Create, From, Head, Offset, Piece, Read, Stream};
+use highwater_client::{Create, From, Head, Offset, Read, ReadResponse, Stream};
 use serde_json::json;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ fn create(stream: &Stream, like: &Head) -> Result<Head> {
 }
 
 /// A chunk with data. It may reach past `head`'s end if the stream has grown.
-fn read(stream: &Stream, head: &Head, at: Offset) -> Result<Piece> {
+fn read(stream: &Stream, head: &Head, at: Offset) -> Result<ReadResponse> {
     let request =
         Read { from: From::At(at), bytes_max: None, leader: true, incarnation: Some(head.incarnation), wait_ms: None };
     let started = Instant::now();

@@ -6,7 +6,7 @@
 
 use highwater_base::Random as _;
 use highwater_base::limits::PRODUCER_NUMBER_MAX;
-use highwater_client::{ClosedBy, Key, Outcome, ProducerRefusal, Written};
+use highwater_client::{ClosedBy, Key, Outcome, ProducerRejection, Written};
 use highwater_disk::{Disk as _, File, OpenMode, OsDisk, SystemRandom};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn lock_slot(directory: PathBuf) -> Option<(u64, Arc<dyn File>)> {
 
 /// The epoch and sequence number to try instead, given that this run has applied nothing under `key`.
 pub fn correction(key: &Key, outcome: &Outcome<Written>) -> Option<(u64, u64)> {
-    use ProducerRefusal::{EpochClosed, EpochNotClaimed, Expired, KeyConflict, SeqGap, StaleEpoch};
+    use ProducerRejection::{EpochClosed, EpochNotClaimed, Expired, KeyConflict, SeqGap, StaleEpoch};
     match outcome {
         // The last write of a killed run arrived late.
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat && !receipt.closes_stream => {

@@ -3,7 +3,7 @@
 use super::{done, is_json, is_transient};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_client::{Answer, From, Offset, Outcome, Piece, Read, Stream};
+use highwater_client::{Answer, From, Offset, Outcome, Read, ReadResponse, Stream};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::io::Write as _;
@@ -53,7 +53,7 @@ pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
 }
 
 /// Prints a response and moves `read` past it. An error after the first response says how far the output is complete.
-fn advance(stream: &Stream, read: &mut Read, answer: Answer<Piece>, json: bool) -> Result<Piece> {
+fn advance(stream: &Stream, read: &mut Read, answer: Answer<ReadResponse>, json: bool) -> Result<ReadResponse> {
     let printed = done(stream, answer).and_then(|chunk| print(&chunk, json).map(|()| chunk));
     let chunk = match (read.from, read.incarnation) {
         (From::At(at), Some(_)) => printed.with_context(|| format!("the output is complete up to offset {}", at.0))?,
@@ -64,7 +64,7 @@ fn advance(stream: &Stream, read: &mut Read, answer: Answer<Piece>, json: bool) 
 }
 
 /// The first retained offset, if a read was rejected for starting below it.
-fn gone_below(answer: &Answer<Piece>) -> Option<Offset> {
+fn gone_below(answer: &Answer<ReadResponse>) -> Option<Offset> {
     match &answer.outcome {
         Outcome::Refused(rejection) if rejection.status == 410 => rejection.next,
         _ => None,
@@ -82,7 +82,7 @@ struct Part<'a> {
 }
 
 /// Prints a read's bytes unchanged, or one line for each message of a JSON stream.
-fn print(chunk: &Piece, json: bool) -> Result<()> {
+fn print(chunk: &ReadResponse, json: bool) -> Result<()> {
     if chunk.body.is_empty() {
         return Ok(());
     }
@@ -97,7 +97,7 @@ fn print(chunk: &Piece, json: bool) -> Result<()> {
     output::data(&chunk.body)
 }
 
-fn print_messages(chunk: &Piece, json: bool) -> Result<()> {
+fn print_messages(chunk: &ReadResponse, json: bool) -> Result<()> {
     let messages: Vec<&RawValue> =
         serde_json::from_slice(&chunk.body).context("the server's response is not a valid JSON array of messages")?;
     if messages.is_empty() {

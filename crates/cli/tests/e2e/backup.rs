@@ -52,7 +52,7 @@ fn restore_from_backup_notifies_clients_that_wrote_later() {
     assert_ne!(after["incarnation"], before["incarnation"], "the token of before would hide the loss");
     owner.all(&["INSERT INTO t VALUES (3)"]);
     let stopped =
-        wait_for("the owner to be told", || published(&file).filter(|page| page["ownership"]["state"] == "stopped"));
+        wait_for("the owner to stop", || published(&file).filter(|page| page["ownership"]["state"] == "stopped"));
     assert_eq!(stopped["ownership"]["reason"], "history", "{stopped}");
     owner.finish();
     assert_eq!(stock(&file, "SELECT count(*) FROM t"), "3\n", "the database keeps every commit");

@@ -60,10 +60,10 @@ fn offload_to_a_folder_reports_and_survives_its_absence() {
     assert_eq!(read_at(&server, 5 * PART - 1).0, 200);
     assert_eq!(server.terminate().code(), Some(0), "{}", server.log());
     server.restart();
-    wait_for("the failure to be told", || status(&server)["failing_since_ms"].as_u64());
+    wait_for("the failure to be reported", || status(&server)["failing_since_ms"].as_u64());
     assert_eq!(read_at(&server, 0).0, 503);
     fs::rename(&away, &archive).expect("renamed");
-    wait_for("it to go on", || status(&server)["failing_since_ms"].is_null().then_some(()));
+    wait_for("offloading to resume", || status(&server)["failing_since_ms"].is_null().then_some(()));
     assert!(content(&server, 5));
 
     // A backup includes offloaded data, whether the server is running or stopped.

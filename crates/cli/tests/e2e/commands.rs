@@ -45,7 +45,7 @@ fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
 }
 
 #[test]
-fn a_stream_is_made_written_read_closed_and_deleted() {
+fn stream_is_created_written_read_closed_and_deleted() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("notes/today");

@@ -112,23 +112,23 @@ fn killed(name: &str, synchronous: &str, count: u64, kill_server: bool) {
 }
 
 #[test]
-fn a_writer_killed_again_and_again_keeps_every_commit_it_reported_with_synchronous_full() {
+fn reported_commits_survive_kills_with_synchronous_full() {
     killed("killed/full", "FULL", 7, false);
 }
 
 #[test]
-fn a_writer_killed_again_and_again_keeps_every_commit_it_reported_with_synchronous_normal() {
+fn reported_commits_survive_kills_with_synchronous_normal() {
     killed("killed/normal", "NORMAL", 7, false);
 }
 
 #[test]
-fn a_writer_and_its_server_killed_in_turns_lose_nothing_and_send_nothing_twice() {
+fn writer_and_server_kills_lose_and_duplicate_nothing() {
     killed("killed/both", "NORMAL", 8, true);
 }
 
 /// LiteFS 76 and 171: after a writer was terminated, the database could not be written for a while.
 #[test]
-fn a_writer_that_is_interrupted_leaves_a_database_that_serves_at_once() {
+fn database_opens_immediately_after_sigint() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("killed/interrupted");

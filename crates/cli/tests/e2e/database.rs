@@ -13,7 +13,7 @@ fn restored(folder: &Path, url: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn commits_go_on_while_the_server_is_dead_and_reach_it_once_after_its_restart() {
+fn commits_during_an_outage_are_sent_once_afterwards() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/outage");
@@ -76,7 +76,7 @@ fn frozen_server_does_not_block_commits() {
 }
 
 #[test]
-fn an_owner_that_is_killed_leaves_the_database_to_the_next_process_at_once() {
+fn next_process_takes_over_from_a_killed_owner() {
     let folder = folder();
     let server = Server::start(folder.path());
     let file = &bound(folder.path(), &server.url("apps/orphan"));
@@ -93,7 +93,7 @@ fn an_owner_that_is_killed_leaves_the_database_to_the_next_process_at_once() {
 }
 
 #[test]
-fn a_file_that_stock_sqlite_wrote_while_it_was_closed_is_explained_and_left_alone() {
+fn stock_write_to_a_closed_file_is_reported_and_kept() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/foreign");

@@ -104,7 +104,7 @@ fn every_snippet_of_the_readme_and_the_docs_runs() {
 }
 
 #[test]
-fn every_page_that_the_summary_names_is_there_and_no_other() {
+fn summary_lists_exactly_the_existing_pages() {
     let docs = root().join("docs");
     let summary = fs::read_to_string(docs.join("SUMMARY.md")).expect("the summary is there");
     let named = pages(&summary);

@@ -96,7 +96,7 @@ fn each_listener_serves_its_configured_routes() {
 /// Regression test: shutdown waited ten seconds for a long-poll, so a supervisor with a shorter timeout killed the
 /// server.
 #[test]
-fn sigterm_answers_a_waiting_reader_at_once() {
+fn sigterm_ends_a_long_poll_immediately() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     highwater(["stream", "create", &server.url("quiet")]).ok();
@@ -145,7 +145,7 @@ fn exposed_server_starts_with_tls_and_requires_a_key() {
 /// Regression: a hundred stalled readers of the largest response held 873 MB with a budget of 256 MiB, because data was
 /// fetched before memory was reserved.
 #[test]
-fn a_hundred_readers_who_take_nothing_stay_within_the_memory_for_answers() {
+fn stalled_readers_stay_within_the_response_budget() {
     const BUDGET: u64 = 256 << 20;
     const REST: u64 = 128 << 20;
     let folder = folder();

@@ -34,7 +34,7 @@ fn populate(file: &Path, page_size: u32, auto_vacuum: &str) {
 }
 
 #[test]
-fn a_file_of_any_page_size_and_vacuum_mode_is_bound_sent_and_restored_equal() {
+fn every_page_size_and_vacuum_mode_round_trips() {
     let folder = folder();
     let server = Server::start(folder.path());
     for (page_size, auto_vacuum) in SHAPES {
@@ -85,7 +85,7 @@ fn new_file_has_the_requested_page_size_and_vacuum_mode() {
 
 /// A killed stock SQLite leaves a hot journal. Binding the file before its recovery would corrupt the database.
 #[test]
-fn a_file_with_a_transaction_in_its_journal_is_not_bound_before_stock_sqlite_settled_it() {
+fn file_with_a_hot_journal_is_not_bound() {
     let folder = folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("existing/hot"), &folder.path().join("hot.db"));

@@ -51,7 +51,7 @@ fn reading_a_copy_does_not_fence_the_writer() {
 }
 
 #[test]
-fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_files() {
+fn former_owner_is_fenced_and_keeps_its_files() {
     let mut pair = pair("apps/fenced");
     let mut second = Session::on(&pair.copy);
     second.all(&["INSERT INTO t VALUES ('second')"]);
@@ -92,7 +92,7 @@ fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_file
 
 /// The second owner dies and the server restarts. The fence survives, because the stream stores it.
 #[test]
-fn a_fence_holds_through_the_death_of_the_owner_that_set_it_and_of_the_server() {
+fn fence_survives_owner_and_server_crashes() {
     let mut pair = pair("apps/fence-holds");
     let mut second = Session::on(&pair.copy);
     second.all(&["INSERT INTO t VALUES ('second')"]);

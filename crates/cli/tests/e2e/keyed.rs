@@ -18,7 +18,7 @@ fn condition(session: &mut Session, file: &Path) -> String {
 
 /// An application's key expires while in use and is replaced later. Replication resumes automatically, without loss.
 #[test]
-fn a_database_waits_out_whatever_its_key_and_its_account_are_refused_for() {
+fn replication_resumes_after_key_and_account_errors() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     // Create the first key before the server's first start.

@@ -23,7 +23,7 @@ fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn the_packaged_settings_are_ones_that_the_server_takes() {
+fn packaged_settings_are_valid() {
     let folder = folder();
     let check = |file: &Path| {
         let data = folder.path().join("data");
@@ -41,7 +41,7 @@ fn the_packaged_settings_are_ones_that_the_server_takes() {
 }
 
 #[test]
-fn the_unit_is_one_that_systemd_takes_and_gives_the_server_time_to_stop() {
+fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     let unit = read("highwater.service");
     for (key, value) in [
         ("Type", "notify"),
@@ -130,7 +130,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
 
 /// A socket plays the service manager. It must receive readiness, watchdog pings and, at SIGTERM, the stop notice.
 #[test]
-fn a_service_manager_hears_that_the_server_is_ready_lives_and_stops() {
+fn service_manager_gets_ready_watchdog_and_stop_notices() {
     let folder = folder();
     let path = folder.path().join("notify");
     notifies(text(&path), &SocketAddr::from_pathname(&path).expect("a path"));

@@ -142,7 +142,7 @@ impl Check {
 }
 
 #[test]
-fn every_command_prints_the_members_that_the_page_names_and_no_others() {
+fn json_output_matches_the_reference_page() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let mut check = Check { documented: documented(), seen: BTreeSet::new() };

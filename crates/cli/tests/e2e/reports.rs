@@ -35,7 +35,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
 
 /// Ursula #152 and #168: long-polls ended before their timeout, and after a failover were sent to the former leader.
 #[test]
-fn a_waiting_reader_hears_every_append_through_restarts_of_the_server() {
+fn long_poll_gets_every_append_across_restarts() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let load = Load::new(&server);
@@ -66,7 +66,7 @@ fn a_waiting_reader_hears_every_append_through_restarts_of_the_server() {
 
 /// electric #4703, followed by a crash: concurrently created streams must be durable.
 #[test]
-fn three_hundred_streams_created_at_once_are_all_there_after_a_kill() {
+fn concurrent_creates_survive_a_kill() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let urls: Vec<String> = (0..300).map(|number| server.url(&format!("at-once/{number}"))).collect();
@@ -89,7 +89,7 @@ fn three_hundred_streams_created_at_once_are_all_there_after_a_kill() {
 /// Ursula 0.11.5: without an object store, the server rejected all writes after 65 MiB in one group. Here only the disk
 /// limits capacity, because the WAL is reclaimed continuously. `HIGHWATER_REPORT_BYTES` overrides the amount written.
 #[test]
-fn more_than_the_log_holds_is_written_to_one_stream_without_an_object_store() {
+fn stream_outgrows_the_wal_without_an_object_store() {
     const CHUNK_BYTES: usize = 4 << 20;
     const LOG_BYTES_MAX: u64 = 256 << 20;
     let bytes: u64 = std::env::var("HIGHWATER_REPORT_BYTES")

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const DATABASE: &str = "apps/history";
 
 /// Replaces the data directory with an older copy, as an operator would.
-fn put_back(copy: &Path, data: &Path) {
+fn restore_directory(copy: &Path, data: &Path) {
     fs::remove_dir_all(data).expect("the newer directory is gone");
     copy_folder(copy, data);
 }
@@ -49,7 +49,7 @@ fn stops(owner: &mut Session, file: &Path, n: u32) -> Value {
 /// get acknowledgements. With it, the owner stops with `history` before writing to the older stream, and keeps its
 /// files.
 #[test]
-fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
+fn owner_stops_after_a_marked_restore() {
     let folder = folder();
     let (mut server, file, mut owner, copy) = copied(folder.path());
     let url = server.url(DATABASE);
@@ -57,7 +57,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     owner.all(&["INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (3)"]);
     owner.synced(&file);
     server.kill();
-    put_back(&copy, &server.data);
+    restore_directory(&copy, &server.data);
     let marked = highwater(["mark-restored", "--data", text(&server.data)]).ok();
     assert!(marked.contains("marked as restored"), "{marked}");
     server.restart();
@@ -88,10 +88,10 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
 
 /// An owner cannot know that the restored stream has all its commits. It also stops, and keeps its files.
 #[test]
-fn an_owner_that_lost_nothing_stops_with_history_too_and_keeps_everything() {
+fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
     let folder = folder();
     let (mut server, file, mut owner, copy) = copied(folder.path());
-    put_back(&copy, &server.data);
+    restore_directory(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
     assert_eq!(stops(&mut owner, &file, 2)["ownership"]["reason"], "history");
@@ -113,7 +113,7 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
     assert!(!server.log().contains("looks like a copy"), "{}", server.log());
     let copy = folder.path().join("backup");
     copy_folder(&server.data, &copy);
-    put_back(&copy, &server.data);
+    restore_directory(&copy, &server.data);
     server.restart();
     assert!(server.log().contains("looks like a copy") && server.log().contains("mark-restored"), "{}", server.log());
     assert_eq!(status(&server)["looks_restored"], true);
@@ -150,7 +150,7 @@ fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
     highwater_with(["stream", "append", &url], b" and lost").ok();
     let token = highwater(["stream", "head", &url, "--json"]).json()["incarnation"].clone();
     server.kill();
-    put_back(&copy, &server.data);
+    restore_directory(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
     let long_poll = ureq::get(format!("{url}?offset=4&live=long-poll"))

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_server_killed_again_and_again_loses_nothing_it_acknowledged_and_applies_nothing_twice() {
+fn repeated_kills_lose_and_duplicate_no_acknowledged_write() {
     const ROUNDS: u64 = 8;
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -65,7 +65,7 @@ fn sigterm_under_load_ends_cleanly_and_loses_nothing() {
 }
 
 #[test]
-fn a_server_killed_while_it_makes_its_directory_starts_the_next_time() {
+fn server_starts_after_a_kill_during_initialization() {
     for ms in [0, 3, 8, 15, 25, 40, 70, 120] {
         let folder = folder();
         let mut server = Server::new(folder.path());
@@ -97,7 +97,7 @@ fn a_port_that_is_taken_is_named() {
 }
 
 #[test]
-fn a_server_that_others_could_reach_does_not_start() {
+fn open_mode_refuses_a_public_address() {
     let folder = folder();
     let mut server = program(env!("CARGO_BIN_EXE_highwater"));
     server.args(["serve", "--listen", "0.0.0.0:0", "--data"]).arg(folder.path().join("data"));

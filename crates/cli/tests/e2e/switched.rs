@@ -16,7 +16,7 @@ fn shown(session: &mut Session, file: &Path) -> String {
 
 /// libsql 2122: a local database that alternated between two servers lost commits.
 #[test]
-fn another_server_at_the_same_address_is_named_and_switching_back_loses_nothing() {
+fn replaced_server_is_reported_and_switching_back_loses_nothing() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/switched");
@@ -47,7 +47,7 @@ fn another_server_at_the_same_address_is_named_and_switching_back_loses_nothing(
 }
 
 #[test]
-fn a_stream_that_was_deleted_and_made_again_stops_the_database_and_keeps_its_commits() {
+fn recreated_stream_stops_the_database_and_keeps_its_commits() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/recreated");
@@ -68,7 +68,7 @@ fn a_stream_that_was_deleted_and_made_again_stops_the_database_and_keeps_its_com
 
 /// Restores the server's directory from an older copy, so that it holds less than it acknowledged.
 #[test]
-fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_kept() {
+fn rolled_back_server_is_rejected_and_local_files_are_kept() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/older");
@@ -109,7 +109,7 @@ fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_ke
 
 /// Nothing is pending, but a push must still verify that the stream holds every commit.
 #[test]
-fn a_push_with_nothing_to_send_finds_a_stream_that_lost_what_it_acknowledged() {
+fn empty_push_detects_a_rolled_back_stream() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/nothing");

@@ -90,7 +90,7 @@ fn a_full_backlog_refuses_writes_until_the_stream_takes_some() {
 
 /// A remote that accepts connections and never answers must not be waited for (libsql, pull request 2247).
 #[test]
-fn a_remote_that_accepts_and_never_answers_is_given_up_while_commits_go_on() {
+fn silent_server_times_out_while_commits_continue() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/mute");
@@ -188,7 +188,7 @@ fn slow_link(port: u16, to: u16) {
 
 /// From the same report: a transfer that makes progress must not time out, however long it takes.
 #[test]
-fn a_slow_link_that_accepts_bytes_is_not_given_up() {
+fn slow_link_does_not_time_out() {
     let folder = folder();
     let server = Server::start(folder.path());
     let port = crate::fixture::free_port();

@@ -38,7 +38,7 @@ fn reading(answer: &Answer<Written>) -> (&'static str, String) {
     match &answer.outcome {
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat => ("repeat", String::new()),
         Outcome::Done(_) => ("applied", String::new()),
-        Outcome::Refused(refusal) => ("refused", refusal.code.clone()),
+        Outcome::Refused(rejection) => ("refused", rejection.code.clone()),
         Outcome::Redirected => ("redirected", String::new()),
         Outcome::Unknown => ("unknown", String::new()),
     }
@@ -90,7 +90,7 @@ fn fencing_requires_producer_headers() {
     let body = br#"{"error":{"code":"PRODUCER_EPOCH_CLOSED","message":"m"}}"#;
     let answer = classify(WriteKind::Keyed, 403, &Headers::default(), body);
     assert_eq!(reading(&answer), ("refused", "INVALID_REQUEST".to_owned()));
-    assert!(matches!(answer.outcome, Outcome::Refused(Refusal { producer: None, .. })));
+    assert!(matches!(answer.outcome, Outcome::Refused(Rejection { producer: None, .. })));
 }
 
 /// Regression: HEAD has no body, so a missing stream was reported as `INVALID_REQUEST`.
@@ -98,17 +98,17 @@ fn fencing_requires_producer_headers() {
 fn rejection_without_body_is_described_by_its_status() {
     let gone = classify(WriteKind::Delete, 404, &Headers::default(), b"");
     assert_eq!(gone.describe(), "HTTP 404 Not Found");
-    let told = classify(WriteKind::Delete, 404, &Headers::default(), br#"{"error":{"code":"STREAM_NOT_FOUND"}}"#);
-    assert_eq!(told.describe(), "HTTP 404 STREAM_NOT_FOUND");
+    let answer = classify(WriteKind::Delete, 404, &Headers::default(), br#"{"error":{"code":"STREAM_NOT_FOUND"}}"#);
+    assert_eq!(answer.describe(), "HTTP 404 STREAM_NOT_FOUND");
 }
 
 #[test]
 fn rejection_carries_size_limit_and_incarnation() {
     let headers = Headers::new([("Ursula-Max-Request-Bytes", "4096"), ("Stream-Incarnation", "4503599627370497")]);
     let answer = classify(WriteKind::Keyed, 413, &headers, br#"{"error":{"code":"REQUEST_TOO_LARGE"}}"#);
-    let Outcome::Refused(refusal) = answer.outcome else { panic!("a 413 refuses") };
-    assert_eq!(refusal.request_bytes_max, Some(4096));
-    assert_eq!(refusal.incarnation, Incarnation::new(4_503_599_627_370_497));
+    let Outcome::Refused(rejection) = answer.outcome else { panic!("a 413 refuses") };
+    assert_eq!(rejection.request_bytes_max, Some(4096));
+    assert_eq!(rejection.incarnation, Incarnation::new(4_503_599_627_370_497));
 }
 
 proptest! {

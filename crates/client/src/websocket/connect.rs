@@ -13,7 +13,7 @@ use tungstenite::protocol::WebSocketConfig;
 use tungstenite::{Error as Failure, HandshakeError, WebSocket};
 
 /// Bytes of a rejection's body kept for the error message.
-const REFUSAL_BYTES_MAX: usize = 1_024;
+const ERROR_BODY_BYTES_MAX: usize = 1_024;
 
 /// Connection options.
 #[derive(Debug, Clone)]
@@ -135,7 +135,7 @@ pub(super) fn connect(url: &str, options: &WebSocketOptions) -> Result<WebSocket
         }
         Err(HandshakeError::Failure(Failure::Http(response))) => {
             let body = response.body().as_deref().unwrap_or_default();
-            let body = String::from_utf8_lossy(&body[..body.len().min(REFUSAL_BYTES_MAX)]).into_owned();
+            let body = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
             Err(ConnectError::Refused { status: response.status().as_u16(), body })
         }
         Err(HandshakeError::Failure(_)) => {

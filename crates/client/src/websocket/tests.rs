@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::thread::{self, JoinHandle};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts one upgrade and sends `parts`. Returns what it received until the client disconnected.
 fn server(parts: Vec<Vec<u8>>) -> (String, JoinHandle<(String, Vec<u8>)>) {
@@ -69,7 +69,7 @@ fn messages_are_reassembled_and_pings_answered() {
         [&longest[1_000..], b"\x8a\x00\x88\x05\x03\xf0bye"].concat(),
     ]);
     let mut socket = connect(&url);
-    let mut read = || socket.read(PATIENCE).expect("it goes on").expect("in time");
+    let mut read = || socket.read(PROGRESS_TIMEOUT).expect("it goes on").expect("in time");
     assert_eq!(read(), Message::Binary(Bytes::from_static(b"one")));
     assert_eq!(read(), Message::Binary(Bytes::from_static(b"two")));
     assert_eq!(read(), Message::Text(Bytes::from_static(b"text")));
@@ -77,7 +77,7 @@ fn messages_are_reassembled_and_pings_answered() {
     assert_eq!(read(), Message::Binary(vec![8; 65_537].into()));
     assert_eq!(read(), Message::Pong);
     assert_eq!(read(), Message::Close { code: 1008, reason: "bye".into() });
-    assert!(socket.read(PATIENCE).is_err(), "nothing follows");
+    assert!(socket.read(PROGRESS_TIMEOUT).is_err(), "nothing follows");
     drop(socket);
     let (request, sent) = server.join().expect("it served");
     assert!(request.starts_with("GET /xrpc/stream?cursor=7 HTTP/1.1\r\nHost: 127.0.0.1:"), "{request}");
@@ -116,7 +116,7 @@ fn protocol_violations_are_rejected() {
         if expected == "connection failed" {
             socket.0.get_ref().tcp.shutdown(std::net::Shutdown::Both).expect("it is open");
         }
-        let error = socket.read(PATIENCE).expect_err(expected).to_string();
+        let error = socket.read(PROGRESS_TIMEOUT).expect_err(expected).to_string();
         assert!(error.contains(expected), "{error} does not say {expected}");
         drop(socket);
         server.join().expect("it served");

@@ -135,7 +135,7 @@ fn a_write_that_may_have_applied_is_never_resent() {
 #[test]
 fn a_write_is_refused_only_if_no_node_may_have_applied_it() {
     let (_, stream) = cluster(&[NO_LEADER; 2]);
-    assert!(matches!(append(&stream, b"four"), Outcome::Refused(refusal) if refusal.code == "NO_LEADER"));
+    assert!(matches!(append(&stream, b"four"), Outcome::Refused(rejection) if rejection.code == "NO_LEADER"));
     let (nodes, stream) = cluster(&[NO_LEADER, Mode::HangsUp, NO_LEADER]);
     assert_eq!(append(&stream, b"four"), Outcome::Unknown);
     assert_eq!(requests(&nodes), [1, 1, 0]);

@@ -62,8 +62,8 @@ pub const RECEIPT: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nProducer-Epoc
     Stream-Offset: 00000000000000000010\r\nStream-Next-Offset: 00000000000000000014\r\n\
     Stream-Incarnation: 4503599627370497\r\n\r\n";
 
-fn stream(url: &str, patience_ms: u64, token: TokenSource) -> Stream {
-    let options = Options { patience: Duration::from_millis(patience_ms), token, ca_file: None };
+fn stream(url: &str, timeout_ms: u64, token: TokenSource) -> Stream {
+    let options = Options { patience: Duration::from_millis(timeout_ms), token, ca_file: None };
     Stream::new(Arc::new(Client::new(options).expect("no file to read")), StreamUrl::parse(url).expect("an address"))
 }
 
@@ -160,10 +160,10 @@ fn slow_link_with_progress_does_not_time_out() {
     const BODY: usize = 40 << 20;
     let (url, _heads) = serve(|_, head, connection| {
         let mut left = body_length(head);
-        let mut piece = vec![0; 1 << 20];
+        let mut buffer = vec![0; 1 << 20];
         while left > 0 {
-            let want = left.min(piece.len());
-            connection.read_exact(&mut piece[..want]).expect("the body");
+            let want = left.min(buffer.len());
+            connection.read_exact(&mut buffer[..want]).expect("the body");
             left -= want;
             thread::sleep(Duration::from_millis(50));
         }
@@ -173,7 +173,7 @@ fn slow_link_with_progress_does_not_time_out() {
     let started = Instant::now();
     let answer = append_answer(&stream, &vec![7; BODY]);
     assert!(matches!(answer.outcome, Outcome::Done(_)), "{answer:?}");
-    assert!(started.elapsed() > Duration::from_millis(1_500), "slower than the patience: {:?}", started.elapsed());
+    assert!(started.elapsed() > Duration::from_millis(1_500), "slower than the timeout: {:?}", started.elapsed());
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn head_reports_the_cluster_even_on_404() {
     let stream = stream(&url, 5_000, TokenSource::none());
     let (_, missing) = stream.head();
     assert_eq!(missing.identity.expect("an identity").cluster_id, "c1");
-    assert!(matches!(missing.answer.outcome, Outcome::Refused(refusal) if refusal.status == 404));
+    assert!(matches!(missing.answer.outcome, Outcome::Refused(rejection) if rejection.status == 404));
     let (_, found) = stream.head();
     let head = found.answer.done().expect("a head");
     assert_eq!((head.next, head.request_bytes_max), (Offset(14), Some(32 << 20)));

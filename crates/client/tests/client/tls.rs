@@ -64,13 +64,9 @@ fn head(url: &str, options: Options) -> highwater_client::HeadAnswer {
 fn custom_root_is_trusted_only_when_configured() {
     let url = serve();
     let trusted = head(&url, options(Some(file("root.pem")))).answer;
-    assert!(matches!(&trusted.outcome, Outcome::Refused(refusal) if refusal.status == 402), "{trusted:?}");
+    assert!(matches!(&trusted.outcome, Outcome::Refused(rejection) if rejection.status == 402), "{trusted:?}");
     let unknown = head(&url, options(None)).answer;
-    assert_eq!(
-        (unknown.status, &unknown.outcome),
-        (0, &Outcome::Unknown),
-        "nothing is said to a server nobody vouches for"
-    );
+    assert_eq!((unknown.status, &unknown.outcome), (0, &Outcome::Unknown), "nothing is sent to an untrusted server");
     assert!(unknown.message.contains("HIGHWATER_CA_FILE"), "{} does not say what to do", unknown.message);
 }
 

@@ -125,7 +125,7 @@ fn a_follower_refuses_a_proposal_instead_of_passing_it_on() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_gives_up_its_proposals_and_its_reads() {
+fn isolated_leader_fails_its_proposals_and_reads() {
     // Raft thesis, section 6.2: a leader steps down when it hears from no majority for an election timeout.
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());
@@ -189,7 +189,7 @@ fn a_vote_leaves_only_after_it_is_durable() {
 }
 
 #[test]
-fn a_heartbeat_that_counts_on_a_lost_log_is_refused_instead_of_panicking() {
+fn heartbeat_beyond_a_lost_log_is_an_error() {
     // Unchecked, the library panics here with "to_commit is out of range".
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());

@@ -30,7 +30,7 @@ fn a_hole_in_the_log_is_named() {
 }
 
 #[test]
-fn a_commit_index_beyond_the_log_means_that_acknowledged_entries_are_gone() {
+fn commit_index_beyond_the_log_is_reported_as_loss() {
     // The library panics here: "hs.commit is out of range".
     let mut log = RecoveredLog::new(Base::bootstrap(US));
     log.hard_state(HardState { term: 1, vote: 1, commit: 9 });

@@ -4,7 +4,7 @@ use highwater_base::{Digest, Millis};
 use highwater_control::limits::KEYS_MAX;
 use highwater_control::{
     Change, Command, CreateAccount, CreateKey, Credential, Denied, KeyId, Machine, Operation, Outcome, PatchAccount,
-    PlanChanges, Refusal, Scope,
+    PlanChanges, Rejection, Scope,
 };
 
 fn key(id: u64, scope: Scope) -> CreateKey {
@@ -20,11 +20,11 @@ fn key(id: u64, scope: Scope) -> CreateKey {
     }
 }
 
-fn apply(machine: &mut Machine, at: u64, operation: Operation) -> Result<Outcome, Refusal> {
+fn apply(machine: &mut Machine, at: u64, operation: Operation) -> Result<Outcome, Rejection> {
     machine.apply(&Command { at: Millis(at), operation }).result
 }
 
-fn revoke(machine: &mut Machine, id: u64, last: bool) -> Result<Outcome, Refusal> {
+fn revoke(machine: &mut Machine, id: u64, last: bool) -> Result<Outcome, Rejection> {
     apply(machine, 9, Operation::RevokeKey { id: KeyId::new(id), last })
 }
 
@@ -38,7 +38,7 @@ fn expiry_never_opens_a_server() {
     assert_eq!(view.recheck(KeyId::new(1), Millis(10)), Err(Denied::Expired));
     assert!(view.is_keyed());
     let reader = apply(&mut machine, 11, Operation::CreateKey(key(2, Scope::Read)));
-    assert_eq!(reader, Err(Refusal::AdminKeyFirst), "no administrator is in force any more");
+    assert_eq!(reader, Err(Rejection::AdminKeyFirst), "no administrator is in force any more");
     apply(&mut machine, 11, Operation::CreateKey(key(3, Scope::Admin))).expect("a new one, made on the machine itself");
 }
 
@@ -50,11 +50,11 @@ fn last_admin_key_needs_explicit_revocation() {
     }
     revoke(&mut machine, 3, false).expect("another is left");
     let before = machine.fingerprint();
-    assert_eq!(revoke(&mut machine, 1, false), Err(Refusal::AdminKeyLast));
-    assert_eq!(machine.fingerprint(), before, "a refusal changes nothing");
+    assert_eq!(revoke(&mut machine, 1, false), Err(Rejection::AdminKeyLast));
+    assert_eq!(machine.fingerprint(), before, "a rejection changes nothing");
     revoke(&mut machine, 1, true).expect("on purpose");
     assert!(machine.view().is_keyed(), "the reader is left");
-    assert_eq!(revoke(&mut machine, 2, false), Err(Refusal::AdminKeyLast), "this would open the server");
+    assert_eq!(revoke(&mut machine, 2, false), Err(Rejection::AdminKeyLast), "this would open the server");
     revoke(&mut machine, 2, true).expect("on purpose");
     assert!(!machine.view().is_keyed());
     revoke(&mut machine, 2, false).expect("a repeat finds it revoked");
@@ -66,7 +66,7 @@ fn already_expired_key_is_rejected() {
     let mut machine = Machine::new();
     for end in [0, 5, 9] {
         let over = CreateKey { expires: Some(Millis(end)), ..key(1, Scope::Admin) };
-        assert!(matches!(apply(&mut machine, 9, Operation::CreateKey(over)), Err(Refusal::Invalid(_))), "{end}");
+        assert!(matches!(apply(&mut machine, 9, Operation::CreateKey(over)), Err(Rejection::Invalid(_))), "{end}");
     }
     assert!(!machine.view().is_keyed());
     let ahead = CreateKey { expires: Some(Millis(10)), ..key(1, Scope::Admin) };
@@ -84,9 +84,9 @@ fn last_admin_key_cannot_expire_in_the_past() {
         apply(machine, 9, Operation::ExpireKey { id: KeyId::new(id), expires: Some(Millis(end)) })
     };
     expire(&mut machine, 1, 9).expect("another is left");
-    assert_eq!(expire(&mut machine, 2, 9), Err(Refusal::AdminKeyLast));
-    assert_eq!(expire(&mut machine, 2, 0), Err(Refusal::AdminKeyLast));
-    expire(&mut machine, 2, 10).expect("an end that lies ahead leaves time to make another");
+    assert_eq!(expire(&mut machine, 2, 9), Err(Rejection::AdminKeyLast));
+    assert_eq!(expire(&mut machine, 2, 0), Err(Rejection::AdminKeyLast));
+    expire(&mut machine, 2, 10).expect("a future expiry leaves time to create another key");
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn deleting_a_used_item_names_its_dependants() {
         Operation::CreateAccount(CreateAccount { number: 7, name: name.to_owned(), plan: "p".to_owned(), buckets })
     };
     let (plan, gone) = (Operation::DeletePlan { name: name("p") }, Operation::DeleteAccount { name: name("a") });
-    assert_eq!(apply(&mut machine, 1, plan.clone()), Err(Refusal::PlanNotFound(name("p"))));
-    assert_eq!(apply(&mut machine, 1, gone.clone()), Err(Refusal::AccountNotFound(name("a"))));
+    assert_eq!(apply(&mut machine, 1, plan.clone()), Err(Rejection::PlanNotFound(name("p"))));
+    assert_eq!(apply(&mut machine, 1, gone.clone()), Err(Rejection::AccountNotFound(name("a"))));
     let limits = PlanChanges::default();
     apply(&mut machine, 1, Operation::CreatePlan { number: 7, name: name("p"), limits }).expect("made");
     apply(&mut machine, 1, account("a", &["app", "logs"])).expect("made");
@@ -118,7 +118,7 @@ fn deleting_a_used_item_names_its_dependants() {
     );
     let buckets = "the account a is still used: it has the buckets app, logs; remove them from it first";
     assert_eq!(refused(&mut machine, &gone), buckets);
-    assert_eq!(machine.fingerprint(), before, "a refusal changes nothing");
+    assert_eq!(machine.fingerprint(), before, "a rejection changes nothing");
     let patch = PatchAccount { name: name("a"), plan: None, buckets: Some(Vec::new()), revoked: Some(true) };
     apply(&mut machine, 2, Operation::PatchAccount(patch)).expect("changed");
     assert_eq!(
@@ -127,7 +127,7 @@ fn deleting_a_used_item_names_its_dependants() {
     );
     revoke(&mut machine, 2, false).expect("revoked");
     assert!(matches!(apply(&mut machine, 3, gone.clone()), Ok(Outcome::AccountDeleted(_))));
-    assert_eq!(apply(&mut machine, 3, gone), Err(Refusal::AccountNotFound(name("a"))), "it is gone");
+    assert_eq!(apply(&mut machine, 3, gone), Err(Rejection::AccountNotFound(name("a"))), "it is gone");
     assert!(matches!(apply(&mut machine, 3, plan), Ok(Outcome::PlanDeleted(_))));
 
     let records = machine.take_changed();
@@ -137,8 +137,8 @@ fn deleting_a_used_item_names_its_dependants() {
         Machine::load(kept).expect("a revoked key may outlive its account").fingerprint(),
         machine.fingerprint()
     );
-    apply(&mut machine, 4, Operation::CreatePlan { number: 7, name: name("p"), limits }).expect("made anew");
-    apply(&mut machine, 4, account("a", &["app"])).expect("made anew");
+    apply(&mut machine, 4, Operation::CreatePlan { number: 7, name: name("p"), limits }).expect("created again");
+    apply(&mut machine, 4, account("a", &["app"])).expect("created again");
     assert_eq!(
         machine.view().recheck(reader, Millis(5)),
         Err(Denied::Invalid),
@@ -152,7 +152,7 @@ fn metrics_key_cannot_be_restricted() {
     let mut machine = Machine::new();
     apply(&mut machine, 1, Operation::CreateKey(key(1, Scope::Admin))).expect("made");
     let bounded = CreateKey { prefixes: vec!["app".to_owned()], ..key(2, Scope::Metrics) };
-    assert!(matches!(apply(&mut machine, 1, Operation::CreateKey(bounded)), Err(Refusal::Invalid(_))));
+    assert!(matches!(apply(&mut machine, 1, Operation::CreateKey(bounded)), Err(Rejection::Invalid(_))));
     apply(&mut machine, 1, Operation::CreateKey(key(2, Scope::Metrics))).expect("made");
 }
 
@@ -175,11 +175,11 @@ fn only_revoked_keys_are_evicted() {
         apply(&mut machine, id, Operation::CreateKey(key(id, Scope::Admin))).expect("made");
     }
     let more = |machine: &mut Machine, id| apply(machine, 0, Operation::CreateKey(key(id, Scope::Read)));
-    assert_eq!(more(&mut machine, 1 << 40), Err(Refusal::Full("keys")));
+    assert_eq!(more(&mut machine, 1 << 40), Err(Rejection::Full("keys")));
     revoke(&mut machine, 77, false).expect("revoked");
     more(&mut machine, 1 << 40).expect("in its place");
     assert!(machine.view().key(KeyId::new(77)).is_none());
-    assert_eq!(more(&mut machine, 1 << 41), Err(Refusal::Full("keys")));
+    assert_eq!(more(&mut machine, 1 << 41), Err(Rejection::Full("keys")));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn keys_reach_only_their_accounts_buckets() {
         Operation::CreateAccount(CreateAccount { number: 1, name, plan, buckets: vec![bucket.to_owned()] })
     };
     apply(&mut machine, 1, account("a", "app")).expect("made");
-    let taken = Refusal::BucketTaken { bucket: "app".to_owned(), account: "a".to_owned() };
+    let taken = Rejection::BucketTaken { bucket: "app".to_owned(), account: "a".to_owned() };
     assert_eq!(apply(&mut machine, 1, account("b", "app")), Err(taken));
     apply(&mut machine, 1, account("b", "other")).expect("made");
     apply(&mut machine, 1, Operation::CreateKey(key(1, Scope::Admin))).expect("made");

@@ -85,16 +85,16 @@ impl Model {
                 true
             }
             Operation::RevokeKey { id, last } => {
-                let Some(place) = self.keys.iter().position(|key| key.id == id.get()) else { return false };
-                if self.keys[place].revoked {
+                let Some(index) = self.keys.iter().position(|key| key.id == id.get()) else { return false };
+                if self.keys[index].revoked {
                     return true;
                 }
                 let left = self.keys.iter().filter(|key| !key.revoked).count();
-                let needed = self.keys[place].scopes.contains(Scope::Admin) && !self.administered(at, Some(id.get()));
+                let needed = self.keys[index].scopes.contains(Scope::Admin) && !self.administered(at, Some(id.get()));
                 if !last && (left == 1 || needed) {
                     return false;
                 }
-                self.keys[place].revoked = true;
+                self.keys[index].revoked = true;
                 true
             }
             Operation::ExpireKey { id, expires } => {
@@ -148,19 +148,19 @@ impl Model {
             Operation::PatchPlan { name, .. } => self.plans.contains(name),
             Operation::DeleteAccount { name } => {
                 let used = self.keys.iter().any(|key| !key.revoked && key.account.as_ref() == Some(name));
-                let place = self.accounts.iter().position(|account| account.name == *name);
-                let Some(place) = place.filter(|place| !used && self.accounts[*place].buckets.is_empty()) else {
+                let index = self.accounts.iter().position(|account| account.name == *name);
+                let Some(index) = index.filter(|index| !used && self.accounts[*index].buckets.is_empty()) else {
                     return false;
                 };
-                self.accounts.remove(place);
+                self.accounts.remove(index);
                 true
             }
             Operation::SetSqsCredential { .. } => unreachable!("not generated"),
             Operation::DeletePlan { name } => {
-                let place = self.plans.iter().position(|plan| plan == name);
+                let index = self.plans.iter().position(|plan| plan == name);
                 // All generated accounts use the only plan.
-                let Some(place) = place.filter(|_| self.accounts.is_empty()) else { return false };
-                self.plans.remove(place);
+                let Some(index) = index.filter(|_| self.accounts.is_empty()) else { return false };
+                self.plans.remove(index);
                 true
             }
         }
@@ -241,7 +241,7 @@ proptest! {
             let applied = machine.apply(&command);
             prop_assert_eq!(applied.result.is_ok(), model.apply(&command), "{:?}", command);
             prop_assert!(applied.changed || machine.fingerprint() == before);
-            prop_assert!(applied.result.is_ok() || !applied.changed, "a refusal changes nothing");
+            prop_assert!(applied.result.is_ok() || !applied.changed, "a rejection changes nothing");
             model.compare(&machine.view(), at);
             if pause == 0 {
                 for (object, record) in machine.take_changed() {

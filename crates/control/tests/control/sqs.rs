@@ -2,7 +2,7 @@
 
 use crate::formats::commands;
 use highwater_base::Millis;
-use highwater_control::{Command, KeyId, Machine, Operation, Refusal, SqsCredential};
+use highwater_control::{Command, KeyId, Machine, Operation, Rejection, SqsCredential};
 
 #[test]
 fn a_credential_is_replaced_and_ends_with_its_key() {
@@ -15,9 +15,9 @@ fn a_credential_is_replaced_and_ends_with_its_key() {
         |machine: &mut Machine, operation| machine.apply(&Command { at: Millis(1), operation }).result.map(drop);
     let set = |id, credential: &SqsCredential| Operation::SetSqsCredential { id, credential: credential.clone() };
     let [first, second] = [1, 2].map(|bits| SqsCredential::new([bits; 2], [bits; 4]));
-    assert_eq!(apply(&mut machine, set(KeyId::new(99), &first)), Err(Refusal::KeyNotFound));
+    assert_eq!(apply(&mut machine, set(KeyId::new(99), &first)), Err(Rejection::KeyNotFound));
     apply(&mut machine, set(id, &first)).expect("set");
-    assert!(matches!(apply(&mut machine, set(KeyId::new(7), &first)), Err(Refusal::Exists(_))));
+    assert!(matches!(apply(&mut machine, set(KeyId::new(7), &first)), Err(Rejection::Exists(_))));
     apply(&mut machine, set(id, &second)).expect("replaced");
 
     let view = machine.view();
@@ -28,5 +28,5 @@ fn a_credential_is_replaced_and_ends_with_its_key() {
 
     apply(&mut machine, Operation::RevokeKey { id, last: false }).expect("revoked");
     assert_eq!(machine.view().sqs_secret(&second.access_key_id), None);
-    assert_eq!(apply(&mut machine, set(id, &first)), Err(Refusal::KeyRevoked));
+    assert_eq!(apply(&mut machine, set(id, &first)), Err(Rejection::KeyRevoked));
 }

@@ -85,8 +85,8 @@ fn serves(status: &Status) -> bool {
 /// Fetches the node's status on a blocking thread.
 async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
-    let asked = tokio::task::spawn_blocking(move || service.status()).await;
-    asked.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
+    let result = tokio::task::spawn_blocking(move || service.status()).await;
+    result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
 fn why_not(status: &Status) -> String {
@@ -159,7 +159,7 @@ async fn describe<S: Service>(app: &Admin<S>, head: &Parts) -> Result<Value, Err
     let mut status = json!({
         "node": node_status(app).await?,
         "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
-        "pds": query_mounted(app, |told| told.status()).await?,
+        "pds": query_mounted(app, |reporter| reporter.status()).await?,
         "http": {
             "mode": if Authority::of(head)?.view.is_keyed() { "keyed" } else { "open" },
             "request_bytes_max": app.options.request_bytes_max,
@@ -175,11 +175,11 @@ async fn describe<S: Service>(app: &Admin<S>, head: &Parts) -> Result<Value, Err
 /// Queries the mounted service, if any, on a blocking thread.
 async fn query_mounted<S, T: Send + 'static>(
     app: &Admin<S>,
-    ask: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
+    query: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
-    let asked = tokio::task::spawn_blocking(move || ask(&*mounted.told)).await;
-    asked.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
+    let result = tokio::task::spawn_blocking(move || query(&*mounted.told)).await;
+    result.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 
 /// A certificate in use, for the status.
@@ -229,7 +229,9 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
         let queues = crate::admin::queues::metrics(&node.service);
         out += &tokio::time::timeout(Duration::from_millis(500), queues).await.unwrap_or_default();
     }
-    for Number { name, kind, help, value } in query_mounted(&app, |told| told.numbers()).await?.unwrap_or_default() {
+    for Number { name, kind, help, value } in
+        query_mounted(&app, |reporter| reporter.numbers()).await?.unwrap_or_default()
+    {
         number(&mut out, name, kind, help, value);
     }
     crate::admin::process::render(status.uptime_ms, app.service.wall(), &mut out);

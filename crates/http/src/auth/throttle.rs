@@ -30,12 +30,12 @@ const HELD_MAX: usize = 256;
 pub(super) struct Throttle {
     epoch: Instant,
     clients: Limiter<u64>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 impl Default for Throttle {
     fn default() -> Self {
-        Self { epoch: Instant::now(), clients: Limiter::new(CLIENTS_MAX), places: Semaphore::new(HELD_MAX) }
+        Self { epoch: Instant::now(), clients: Limiter::new(CLIENTS_MAX), permits: Semaphore::new(HELD_MAX) }
     }
 }
 
@@ -46,7 +46,7 @@ impl Throttle {
         if wait.is_zero() {
             return;
         }
-        let Ok(_place) = self.places.try_acquire() else { return };
+        let Ok(_permit) = self.permits.try_acquire() else { return };
         tokio::time::sleep(wait).await;
     }
 
@@ -71,7 +71,7 @@ mod tests {
         let (throttle, start) = (Throttle::default(), Instant::now());
         let waits: Vec<u128> = (0..9).map(|_| throttle.note(1, start).as_millis()).collect();
         assert_eq!(waits, [0, 0, 0, 100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(throttle.note(2, start), Duration::ZERO, "somebody else");
+        assert_eq!(throttle.note(2, start), Duration::ZERO, "another client");
         assert_eq!(throttle.note(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
     }
 }

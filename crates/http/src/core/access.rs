@@ -160,16 +160,16 @@ mod tests {
     use crate::core::policy::Services;
     use axum::http::Request;
 
-    fn judge(method: &str, headers: &[(&str, &str)]) -> Result<(), Code> {
+    fn check_request(method: &str, headers: &[(&str, &str)]) -> Result<(), Code> {
         let mut request = Request::builder().method(method).uri("/v1/stream/a");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let (head, ()) = request.body(()).expect("a request").into_parts();
-        judged(&head)
+        check_head(&head)
     }
 
-    fn judged(head: &Parts) -> Result<(), Code> {
+    fn check_head(head: &Parts) -> Result<(), Code> {
         let arrival = Arrival::default();
         check(head, &arrival, &pages(head, &arrival.front, true), true).map_err(|error| error.code())
     }
@@ -186,7 +186,7 @@ mod tests {
             "[::1]:4437",
             "[::1]",
         ] {
-            assert_eq!(judge("GET", &[("host", host)]), Ok(()), "{host}");
+            assert_eq!(check_request("GET", &[("host", host)]), Ok(()), "{host}");
         }
         for host in [
             "",
@@ -206,24 +206,28 @@ mod tests {
             "[2001:db8::1]:80",
             "::1:evil",
         ] {
-            assert_eq!(judge("GET", &[("host", host)]), Err(Code::MisdirectedRequest), "{host:?}");
+            assert_eq!(check_request("GET", &[("host", host)]), Err(Code::MisdirectedRequest), "{host:?}");
         }
-        assert_eq!(judge("GET", &[]), Err(Code::MisdirectedRequest));
-        assert_eq!(judge("GET", &[("host", "localhost"), ("host", "evil.com")]), Err(Code::MisdirectedRequest));
+        assert_eq!(check_request("GET", &[]), Err(Code::MisdirectedRequest));
+        assert_eq!(check_request("GET", &[("host", "localhost"), ("host", "evil.com")]), Err(Code::MisdirectedRequest));
     }
 
     #[test]
     fn absolute_target_must_be_loopback() {
         let request = Request::builder().uri("http://evil.com/v1/stream/a").header("host", "localhost");
         let (head, ()) = request.body(()).expect("a request").into_parts();
-        assert_eq!(judged(&head), Err(Code::MisdirectedRequest));
+        assert_eq!(check_head(&head), Err(Code::MisdirectedRequest));
     }
 
     #[test]
     fn proxied_request_is_misdirected() {
         let common = ["forwarded", "via", "x-forwarded-for", "X-Forwarded-Proto", "x-forwarded-anything"];
         for name in common.into_iter().chain(PROXIES_OWN) {
-            assert_eq!(judge("GET", &[("host", "localhost"), (name, "x")]), Err(Code::MisdirectedRequest), "{name}");
+            assert_eq!(
+                check_request("GET", &[("host", "localhost"), (name, "x")]),
+                Err(Code::MisdirectedRequest),
+                "{name}"
+            );
         }
     }
 
@@ -239,7 +243,7 @@ mod tests {
                 ("sec-fetch-site", "cross-site"),
             ] {
                 assert_eq!(
-                    judge(method, &[("host", "localhost"), foreign]),
+                    check_request(method, &[("host", "localhost"), foreign]),
                     Err(Code::Forbidden),
                     "{method} {foreign:?}"
                 );
@@ -247,13 +251,13 @@ mod tests {
             for own in
                 [("origin", "http://localhost:5173"), ("origin", "http://[::1]:1"), ("sec-fetch-site", "same-origin")]
             {
-                assert_eq!(judge(method, &[("host", "localhost"), own]), Ok(()), "{method} {own:?}");
+                assert_eq!(check_request(method, &[("host", "localhost"), own]), Ok(()), "{method} {own:?}");
             }
             let own = [("host", "127.0.0.1"), ("origin", "http://localhost:5173"), ("sec-fetch-site", "cross-site")];
-            assert_eq!(judge(method, &own), Ok(()), "names of one machine are sites of their own to a browser");
-            assert_eq!(judge(method, &[("host", "localhost")]), Ok(()), "no browser");
+            assert_eq!(check_request(method, &own), Ok(()), "names of one machine are sites of their own to a browser");
+            assert_eq!(check_request(method, &[("host", "localhost")]), Ok(()), "no browser");
         }
-        assert_eq!(judge("OPTIONS", &[("host", "localhost"), ("origin", "https://example.com")]), Ok(()));
+        assert_eq!(check_request("OPTIONS", &[("host", "localhost"), ("origin", "https://example.com")]), Ok(()));
     }
 
     /// A text POST needs no preflight, so an allowed page could otherwise create the first key blindly and lock the
@@ -262,20 +266,20 @@ mod tests {
     fn allowed_page_can_use_only_streams() {
         let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
         let arrival = Arrival::new("127.0.0.1:1".parse().expect("an address"), false, std::sync::Arc::new(front));
-        let judge = |path: &str, origin: &str| {
+        let check_request = |path: &str, origin: &str| {
             let request = Request::builder().method("POST").uri(path);
             let request = request.header("host", "localhost:4437").header("origin", origin);
             let (head, ()) = request.body(()).expect("a request").into_parts();
             check(&head, &arrival, &pages(&head, &arrival.front, true), true).map_err(|error| error.code())
         };
         for page in ["http://localhost:5173", "http://127.0.0.1:4437", "https://app.example.com"] {
-            assert_eq!(judge("/v1/stream/a", page), Ok(()), "{page}");
-            assert_eq!(judge("/healthz", page), Ok(()), "{page}");
+            assert_eq!(check_request("/v1/stream/a", page), Ok(()), "{page}");
+            assert_eq!(check_request("/healthz", page), Ok(()), "{page}");
             for path in ["/v1/keys", "/v1/admin/backups", "/metrics", "/v1/streams", "/anything"] {
-                assert_eq!(judge(path, page), Err(Code::Forbidden), "{page} {path}");
+                assert_eq!(check_request(path, page), Err(Code::Forbidden), "{page} {path}");
             }
         }
-        assert_eq!(judge("/v1/keys", "http://localhost:4437"), Ok(()), "a page of this very listener");
+        assert_eq!(check_request("/v1/keys", "http://localhost:4437"), Ok(()), "a page of this very listener");
     }
 
     #[test]
@@ -325,9 +329,9 @@ mod tests {
             let arrival = Arrival::new(peer.parse().expect("an address"), secure, front.clone());
             let request = Request::builder().uri(path).header("host", "streams.example.com");
             let (head, ()) = request.body(()).expect("a request").into_parts();
-            let judged =
+            let result =
                 check(&head, &arrival, &pages(&head, &front, front.open), front.open).map_err(|error| error.code());
-            assert_eq!(judged, if answered { Ok(()) } else { Err(Code::MisdirectedRequest) }, "{peer} {path}");
+            assert_eq!(result, if answered { Ok(()) } else { Err(Code::MisdirectedRequest) }, "{peer} {path}");
         }
     }
 }

@@ -80,19 +80,25 @@ pub(crate) async fn read<A>(
     };
     let reservations = &mut more;
     let body = Bounded::new(body, options.request_bytes_max, pace)?;
-    let bytes = body.read(move |held| room(&admit, held, &mut admitted).map(|room| reservations.extend(room))).await?;
+    let reserve = move |held| -> Result<(), Error> {
+        if let Some(reservation) = reserve_more(&admit, held, &mut admitted)? {
+            reservations.push(reservation);
+        }
+        Ok(())
+    };
+    let bytes = body.read(reserve).await?;
     Ok(Whole { bytes, admission, _more: more })
 }
 
 /// Reserves whole steps until `held` bytes are covered.
-fn room<A>(admit: impl Fn(u64) -> Result<A, Error>, held: u64, admitted: &mut u64) -> Result<Option<A>, Error> {
+fn reserve_more<A>(admit: impl Fn(u64) -> Result<A, Error>, held: u64, admitted: &mut u64) -> Result<Option<A>, Error> {
     let lacking = held.saturating_sub(*admitted).div_ceil(STEP_BYTES) * STEP_BYTES;
     if lacking == 0 {
         return Ok(None);
     }
-    let room = admit(lacking)?;
+    let reservation = admit(lacking)?;
     *admitted += lacking;
-    Ok(Some(room))
+    Ok(Some(reservation))
 }
 
 /// Whether a body matches its producer digest, or has none.

@@ -72,19 +72,19 @@ impl Acceptor {
         }
         let arrival = Arrival::new(peer, tls.is_some(), front);
         let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival)).await };
-        let patience = Duration::from_millis(self.options.handshake_ms_max);
-        let shaken = tokio::select! {
+        let handshake_timeout = Duration::from_millis(self.options.handshake_ms_max);
+        let handshake = tokio::select! {
             () = self.closing.wait() => return,
-            shaken = tokio::time::timeout(patience, tls.accept(stream)) => shaken,
+            handshake = tokio::time::timeout(handshake_timeout, tls.accept(stream)) => handshake,
         };
-        let reason = match shaken {
+        let reason = match handshake {
             Ok(Ok(stream)) => return self.speak(stream, held, (routes, arrival)).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
         traffic::count(&self.traffic.handshakes_failed);
-        if let Some(untold) = self.traffic.handshake_log.tell() {
-            tracing::info!(event = "tls_handshake_failed", %peer, reason, untold, "a TLS handshake failed");
+        if let Some(suppressed) = self.traffic.handshake_log.admit() {
+            tracing::info!(event = "tls_handshake_failed", %peer, reason, untold = suppressed, "a TLS handshake failed");
         }
     }
 

@@ -8,7 +8,7 @@ use crate::core::policy::{ListenerPolicy, Services};
 use crate::core::routes::Routes;
 use crate::core::stall_timeout::Held;
 use crate::core::threads::ConnectionThreads;
-use crate::core::tls::{Reloaded, Standing, Tls};
+use crate::core::tls::{CertificateStatus, Reloaded, Tls};
 use crate::core::traffic::{self, Traffic};
 use axum::Router;
 use highwater_base::Millis;
@@ -89,7 +89,7 @@ pub async fn serve(
 
 pub(crate) async fn listen(
     acceptor: Arc<Acceptor>,
-    lanes: Arc<ConnectionThreads>,
+    threads: Arc<ConnectionThreads>,
     listeners: Vec<Listener>,
     routes: Routes,
     shutdown: impl Future<Output = ()>,
@@ -102,7 +102,7 @@ pub(crate) async fn listen(
     }
     let mut accepting = JoinSet::new();
     for listener in listeners {
-        accepting.spawn(accept(acceptor.clone(), lanes.clone(), listener, routes.clone()));
+        accepting.spawn(accept(acceptor.clone(), threads.clone(), listener, routes.clone()));
     }
     shutdown.await;
     acceptor.closing.begin();
@@ -126,7 +126,7 @@ pub(crate) async fn listen(
 /// Accepts connections until shutdown, and returns those still open.
 async fn accept(
     acceptor: Arc<Acceptor>,
-    lanes: Arc<ConnectionThreads>,
+    threads: Arc<ConnectionThreads>,
     listener: Listener,
     routes: Routes,
 ) -> JoinSet<()> {
@@ -149,16 +149,16 @@ async fn accept(
                 }
             },
         };
-        let Some(place) = permits.take(peer.ip(), &spared) else {
+        let Some(permit) = permits.take(peer.ip(), &spared) else {
             refuse(&acceptor.traffic, peer);
             continue;
         };
         let present = acceptor.traffic.enter();
         let (acceptor, tls) = (acceptor.clone(), listener.tls.as_ref().map(Tls::acceptor));
         let (front, routes) = (front.clone(), routes.clone());
-        let held = Held::new((place, present));
+        let held = Held::new((permit, present));
         let serve = move |stream| async move { acceptor.serve(stream, (peer, held), tls, front, routes).await };
-        if let Err(error) = lanes.spawn(&mut connections, stream, serve) {
+        if let Err(error) = threads.spawn(&mut connections, stream, serve) {
             tracing::warn!(event = "accept_failed", %error, "a connection could not be served");
         }
     }
@@ -168,9 +168,9 @@ async fn accept(
 /// A connection over a limit is closed without a response.
 fn refuse(traffic: &Traffic, peer: SocketAddr) {
     traffic::count(&traffic.refused);
-    if let Some(untold) = traffic.rejection_log.tell() {
+    if let Some(suppressed) = traffic.rejection_log.admit() {
         let reason = "too many connections, in total or from this address";
-        tracing::warn!(event = "connection_refused", %peer, reason, untold, "a connection was refused");
+        tracing::warn!(event = "connection_refused", %peer, reason, untold = suppressed, "a connection was refused");
     }
 }
 
@@ -179,14 +179,15 @@ const EXPIRY_WARNING_MS: u64 = 86_400_000;
 
 /// Periodically reloads the certificate, and warns when it is about to expire.
 pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, acceptor: Arc<Acceptor>) {
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         let now = wall();
-        let standing = tls.validity().map(|validity| validity.at(now));
-        let due = |(said, at): (Option<Standing>, Millis)| said != standing || now.since(at) >= EXPIRY_WARNING_MS;
-        if told.is_none_or(due) {
-            told = Some((standing, now));
-            tls.tell_standing(now);
+        let status = tls.validity().map(|validity| validity.at(now));
+        let due =
+            |(logged, at): (Option<CertificateStatus>, Millis)| logged != status || now.since(at) >= EXPIRY_WARNING_MS;
+        if last_logged.is_none_or(due) {
+            last_logged = Some((status, now));
+            tls.log_expiry(now);
         }
         tokio::time::sleep(Duration::from_millis(acceptor.options.tls_watch_ms)).await;
         let (again, now) = (tls.clone(), wall());
@@ -197,6 +198,6 @@ pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, acceptor: Arc<Acc
             Reloaded::Refused(_) => traffic::count(&acceptor.traffic.certificates_refused),
             Reloaded::Unchanged | Reloaded::RefusedBefore => {}
         }
-        tls.tell(&reloaded);
+        tls.log_reload(&reloaded);
     }
 }

@@ -54,16 +54,16 @@ impl Observed {
         let error = response.extensions().get::<Code>().copied();
         counts.count(&self.method, response.status(), error, self.work, took);
         if options.requests_logged {
-            self.tell("request", None, response, took);
+            self.log("request", None, response, took);
         }
         let slow = self.work != Work::Wait && took >= Duration::from_millis(options.slow_request_ms);
-        if slow && let Some(untold) = traffic.slow_request_log.tell() {
-            self.tell("slow_request", Some(untold), response, took);
+        if slow && let Some(suppressed) = traffic.slow_request_log.admit() {
+            self.log("slow_request", Some(suppressed), response, took);
         }
     }
 
     /// Logs one line. The query is omitted, because it may hold private data.
-    fn tell(&self, event: &'static str, untold: Option<u64>, response: &Response, took: Duration) {
+    fn log(&self, event: &'static str, suppressed: Option<u64>, response: &Response, took: Duration) {
         let code = response.extensions().get::<Code>().map(|code| code.row().name);
         tracing::info!(
             event,
@@ -73,7 +73,7 @@ impl Observed {
             status = response.status().as_u16(),
             code,
             ms = took.as_secs_f64() * 1e3,
-            untold,
+            untold = suppressed,
             "request completed"
         );
     }

@@ -79,8 +79,8 @@ mod tests {
 
     #[test]
     fn per_address_limit_is_enforced_and_released() {
-        let places = Permits::new(10, 2);
-        let take = |text: &str, spared: &[Network]| places.take(text.parse().expect("an address"), spared);
+        let permits = Permits::new(10, 2);
+        let take = |text: &str, spared: &[Network]| permits.take(text.parse().expect("an address"), spared);
         let first = take("192.0.2.1", &[]);
         let second = take("::ffff:192.0.2.1", &[]);
         assert!(first.is_some() && second.is_some());
@@ -88,13 +88,13 @@ mod tests {
         assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(), "a spared one");
         assert!(take("192.0.2.2", &[]).is_some(), "another address");
         drop(first);
-        assert!(take("192.0.2.1", &[]).is_some(), "it was given back");
+        assert!(take("192.0.2.1", &[]).is_some(), "the permit was released");
         let of_a_network = [take("2001:db8::1", &[]), take("2001:db8::2", &[])];
         assert!(of_a_network.iter().all(Option::is_some));
         assert!(take("2001:db8::3", &[]).is_none(), "addresses of one IPv6 network are one household's");
         assert!(take("2001:db8:0:1::1", &[]).is_some());
         drop(of_a_network);
         drop(second);
-        assert!(places.of_addresses.held.lock().expect("whole").is_empty(), "nothing is kept of those who left");
+        assert!(permits.of_addresses.held.lock().expect("whole").is_empty(), "no state remains for clients that left");
     }
 }

@@ -174,15 +174,15 @@ mod tests {
     #[test]
     fn only_trusted_proxies_set_the_client_address() {
         const PROXY: &[&str] = &["10.0.0.0/8"];
-        let told = |value| [("x-forwarded-for", value)];
-        assert_eq!(client(&[], "203.0.113.9", &told("198.51.100.1")), "203.0.113.9");
-        assert_eq!(client(PROXY, "203.0.113.9", &told("198.51.100.1")), "203.0.113.9");
-        assert_eq!(client(PROXY, "10.0.0.1", &told("198.51.100.1")), "198.51.100.1");
-        assert_eq!(client(PROXY, "10.0.0.1", &told("6.6.6.6, 198.51.100.1")), "198.51.100.1", "the last one");
-        assert_eq!(client(PROXY, "10.0.0.1", &told("198.51.100.1, 10.0.0.2")), "198.51.100.1", "two proxies");
-        assert_eq!(client(PROXY, "10.0.0.1", &told("unknown, 10.0.0.2")), "10.0.0.2");
+        let forwarded_for = |value| [("x-forwarded-for", value)];
+        assert_eq!(client(&[], "203.0.113.9", &forwarded_for("198.51.100.1")), "203.0.113.9");
+        assert_eq!(client(PROXY, "203.0.113.9", &forwarded_for("198.51.100.1")), "203.0.113.9");
+        assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("198.51.100.1")), "198.51.100.1");
+        assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("6.6.6.6, 198.51.100.1")), "198.51.100.1", "the last one");
+        assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("198.51.100.1, 10.0.0.2")), "198.51.100.1", "two proxies");
+        assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("unknown, 10.0.0.2")), "10.0.0.2");
         assert_eq!(client(PROXY, "10.0.0.1", &[]), "10.0.0.1");
-        assert_eq!(client(PROXY, "::ffff:10.0.0.1", &told("198.51.100.1:4711")), "198.51.100.1");
+        assert_eq!(client(PROXY, "::ffff:10.0.0.1", &forwarded_for("198.51.100.1:4711")), "198.51.100.1");
         let forwarded = [("forwarded", "for=6.6.6.6, for=\"[2001:db8::7]:443\";proto=https")];
         assert_eq!(client(PROXY, "10.0.0.1", &forwarded), "2001:db8::7");
         let both = [("forwarded", "for=6.6.6.6"), ("x-forwarded-for", "198.51.100.1")];

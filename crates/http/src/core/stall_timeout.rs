@@ -61,7 +61,7 @@ struct Waiting {
 
 /// Enforces a minimum read rate.
 ///
-/// A client has a budget of `patience` for making the server wait, and earns some back with each byte it reads. One
+/// A client has a budget of `wait_budget` for making the server wait, and earns some back with each byte it reads. One
 /// that reads an occasional byte is disconnected, and one at the minimum rate never is. Time with nothing to send does
 /// not count.
 struct Pace {
@@ -69,7 +69,7 @@ struct Pace {
     idle: Duration,
     /// The same for an upgraded socket, which has no minimum rate.
     socket_idle: Duration,
-    patience: Duration,
+    wait_budget: Duration,
     bytes_per_second_min: u64,
     /// The part of the budget that is used.
     waited: Duration,
@@ -80,12 +80,12 @@ impl Pace {
         let idle = Duration::from_millis(options.write_idle_ms_max);
         let bytes_per_second_min = options.answer_bytes_per_second_min.max(1);
         let socket_idle = Duration::from_millis(options.socket_idle_ms_max);
-        Self { idle, socket_idle, patience: idle, bytes_per_second_min, waited: Duration::ZERO }
+        Self { idle, socket_idle, wait_budget: idle, bytes_per_second_min, waited: Duration::ZERO }
     }
 
     /// How long the next write may wait.
     fn left(&self) -> Duration {
-        self.idle.min(self.patience.saturating_sub(self.waited))
+        self.idle.min(self.wait_budget.saturating_sub(self.waited))
     }
 
     /// Records that the peer read `bytes` after a wait of `waited`.
@@ -226,7 +226,7 @@ mod tests {
     fn version_is_detected_from_the_preface() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let _inside = runtime.enter();
-        for (pieces, open) in [
+        for (chunks, open) in [
             (&[&b"G"[..]][..], false),
             (&[b"P"], true),
             (&[b"PO"], false),
@@ -235,8 +235,8 @@ mod tests {
             (&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nmore"], false),
         ] {
             let mut timed = timed((), 1, 1);
-            pieces.iter().for_each(|piece| timed.observe(piece));
-            assert_eq!(timed.preface.is_some(), open, "{pieces:?}");
+            chunks.iter().for_each(|chunk| timed.observe(chunk));
+            assert_eq!(timed.preface.is_some(), open, "{chunks:?}");
         }
     }
 

@@ -57,23 +57,23 @@ impl ConnectionThreads {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let Some(lane) = self.0.iter().min_by_key(|lane| lane.connections.load(Ordering::Relaxed)) else {
+        let Some(worker) = self.0.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed)) else {
             connections.spawn(serve(stream));
             return Ok(());
         };
-        lane.connections.fetch_add(1, Ordering::Relaxed);
-        let place = LoadGuard(Arc::clone(&lane.connections));
+        worker.connections.fetch_add(1, Ordering::Relaxed);
+        let guard = LoadGuard(Arc::clone(&worker.connections));
         let stream = stream.into_std()?;
-        let wakeups = Arc::clone(&lane.wakeups);
+        let wakeups = Arc::clone(&worker.wakeups);
         let task = async move {
-            let _place = place;
+            let _guard = guard;
             // Register the socket here, so that it belongs to this thread's reactor.
             match TcpStream::from_std(stream) {
                 Ok(stream) => wakeups.run(std::pin::pin!(serve(stream))).await,
                 Err(error) => tracing::warn!(event = "accept_failed", %error, "a connection could not be served"),
             }
         };
-        connections.spawn_on(task, &lane.runtime);
+        connections.spawn_on(task, &worker.runtime);
         Ok(())
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     /// Opens four connections, closes those of one thread, then opens another.
     #[tokio::test]
     async fn connections_are_balanced_and_stay_on_their_thread() {
-        let lanes =
+        let threads =
             ConnectionThreads((0..2).map(ConnectionThread::start).collect::<io::Result<_>>().expect("two threads"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let address = listener.local_addr().expect("an address");
@@ -127,7 +127,7 @@ mod tests {
                     served.lock().expect("no panic").push(name);
                 }
             };
-            lanes.spawn(&mut connections, stream, serve).expect("spawned");
+            threads.spawn(&mut connections, stream, serve).expect("spawned");
         }
         for peer in &peers {
             for _ in 0..3 {
@@ -141,8 +141,8 @@ mod tests {
         served.lock().expect("no panic").iter().for_each(|name| *counts.entry(name.clone()).or_default() += 1);
         assert_eq!(counts.into_iter().collect::<Vec<_>>(), [("http-0".to_owned(), 6), ("http-1".to_owned(), 6)]);
         assert!(
-            lanes.0.iter().all(|lane| lane.connections.load(Ordering::Relaxed) == 0),
-            "their places are free again"
+            threads.0.iter().all(|worker| worker.connections.load(Ordering::Relaxed) == 0),
+            "every thread is idle again"
         );
     }
 
@@ -150,7 +150,7 @@ mod tests {
     fn dropping_the_threads_aborts_connections() {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let lanes = ConnectionThreads::start().expect("threads");
+            let threads = ConnectionThreads::start().expect("threads");
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
             let mut peer = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("a connection");
             let (stream, _) = listener.accept().await.expect("accepted");
@@ -159,8 +159,8 @@ mod tests {
                 let _held = stream;
                 std::future::pending::<()>().await;
             };
-            lanes.spawn(&mut connections, stream, serve).expect("spawned");
-            drop(lanes);
+            threads.spawn(&mut connections, stream, serve).expect("spawned");
+            drop(threads);
             assert_eq!(peer.read(&mut [0]).await.expect("an end"), 0);
         });
     }

@@ -5,7 +5,9 @@
 
 mod validity;
 
-pub use validity::{Standing, Validity};
+#[doc(hidden)]
+pub use validity::Standing;
+pub use validity::{CertificateStatus, Validity};
 
 use highwater_base::{Digest, Millis};
 use rustls::ServerConfig;
@@ -44,12 +46,12 @@ pub enum TlsError {
     #[error("{} must be a regular file of at most {FILE_BYTES_MAX} bytes", .0.display())]
     NoFile(PathBuf),
     /// The certificate is expired or not yet valid.
-    #[error("the certificate in {} {}", path.display(), match standing { Standing::NotYet => "is not valid yet", _ => "has expired" })]
+    #[error("the certificate in {} {}", path.display(), match standing { CertificateStatus::NotYet => "is not valid yet", _ => "has expired" })]
     NotInForce {
         /// The file.
         path: PathBuf,
         /// Its validity status.
-        standing: Standing,
+        standing: CertificateStatus,
     },
     /// The key does not match the certificate.
     #[error("the key in {} does not match the certificate in {}: {error}", key.display(), certificate.display())]
@@ -134,8 +136,9 @@ impl Tls {
             Ok(configured) => configured,
             Err(error) => return self.refuse(files.digest, error),
         };
-        let standing = |validity: Option<Validity>| validity.map_or(Standing::InForce, |validity| validity.at(now));
-        let (old, new) = (standing(self.validity()), standing(validity));
+        let status =
+            |validity: Option<Validity>| validity.map_or(CertificateStatus::InForce, |validity| validity.at(now));
+        let (old, new) = (status(self.validity()), status(validity));
         // A future certificate is used once it becomes valid. If the old one is invalid too, use the new one anyway.
         if old.is_good() && !new.is_good() {
             let error = TlsError::NotInForce { path: inner.certificate.clone(), standing: new };
@@ -160,23 +163,22 @@ impl Tls {
     }
 
     /// Logs a warning if the certificate in use is expiring or invalid at `now`.
-    pub fn tell_standing(&self, now: Millis) {
+    pub fn log_expiry(&self, now: Millis) {
         let (certificate, Some(validity)) = (self.certificate().display(), self.validity()) else { return };
         let until = validity.end();
         match validity.at(now) {
-            Standing::InForce => {}
-            Standing::EndsSoon => {
+            CertificateStatus::InForce => {}
+            CertificateStatus::EndsSoon => {
                 tracing::warn!(event = "tls_certificate_ends_soon", %certificate, until, "the TLS certificate expires soon: renew it");
             }
-            standing @ (Standing::Expired | Standing::NotYet) => {
-                let standing = standing.name();
-                tracing::error!(event = "tls_certificate_not_in_force", %certificate, standing, until, "the TLS certificate is expired or not valid yet: replace it");
+            status @ (CertificateStatus::Expired | CertificateStatus::NotYet) => {
+                tracing::error!(event = "tls_certificate_not_in_force", %certificate, standing = status.name(), until, "the TLS certificate is expired or not valid yet: replace it");
             }
         }
     }
 
     /// Logs the result of a reload.
-    pub fn tell(&self, reloaded: &Reloaded) {
+    pub fn log_reload(&self, reloaded: &Reloaded) {
         let certificate = self.certificate().display();
         match reloaded {
             Reloaded::Unchanged => {
@@ -193,6 +195,16 @@ impl Tls {
                 tracing::error!(event = "tls_refused", %certificate, reason, "cannot use the new TLS certificate; keeping the old one");
             }
         }
+    }
+
+    #[doc(hidden)]
+    pub fn tell(&self, reloaded: &Reloaded) {
+        self.log_reload(reloaded);
+    }
+
+    #[doc(hidden)]
+    pub fn tell_standing(&self, now: Millis) {
+        self.log_expiry(now);
     }
 
     /// The certificate file, which identifies the pair in messages.

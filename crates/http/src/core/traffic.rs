@@ -62,19 +62,19 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 impl LogThrottle {
     /// Returns the number of suppressed lines if this one should be logged.
-    pub(crate) fn tell(&self) -> Option<u64> {
-        self.tell_at(Instant::now())
+    pub(crate) fn admit(&self) -> Option<u64> {
+        self.admit_at(Instant::now())
     }
 
-    fn tell_at(&self, now: Instant) -> Option<u64> {
+    fn admit_at(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (last, untold) = &mut *state;
+        let (last, suppressed) = &mut *state;
         if last.is_some_and(|last| now < last + PAUSE) {
-            *untold += 1;
+            *suppressed += 1;
             return None;
         }
         *last = Some(now);
-        Some(std::mem::take(untold))
+        Some(std::mem::take(suppressed))
     }
 }
 
@@ -84,13 +84,13 @@ mod tests {
 
     #[test]
     fn log_throttle_counts_suppressed_lines() {
-        let rare = LogThrottle::default();
+        let throttle = LogThrottle::default();
         let start = Instant::now();
-        assert_eq!(rare.tell_at(start), Some(0));
+        assert_eq!(throttle.admit_at(start), Some(0));
         for ms in 1..=100 {
-            assert_eq!(rare.tell_at(start + Duration::from_millis(ms)), None);
+            assert_eq!(throttle.admit_at(start + Duration::from_millis(ms)), None);
         }
-        assert_eq!(rare.tell_at(start + PAUSE), Some(100));
-        assert_eq!(rare.tell_at(start + PAUSE * 2), Some(0));
+        assert_eq!(throttle.admit_at(start + PAUSE), Some(100));
+        assert_eq!(throttle.admit_at(start + PAUSE * 2), Some(0));
     }
 }

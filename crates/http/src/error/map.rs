@@ -5,38 +5,40 @@ use crate::names;
 use axum::http::header;
 use highwater_node::Unavailable;
 use highwater_stream::subscription::Rejection;
-use highwater_stream::{ClosedEpoch, ForkError, Refusal, StagedLimit};
+use highwater_stream::{ClosedEpoch, ForkError, StagedLimit, StreamRejection};
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Self {
-        let error = Self::new(code(&refusal), refusal.to_string());
-        match refusal {
-            Refusal::IncarnationMismatch { current: Some(current) } => error.with(names::STREAM_INCARNATION, current),
-            Refusal::EpochClosedByClaim { current, closed } => {
+impl From<StreamRejection> for Error {
+    fn from(rejection: StreamRejection) -> Self {
+        let error = Self::new(code(&rejection), rejection.to_string());
+        match rejection {
+            StreamRejection::IncarnationMismatch { current: Some(current) } => {
+                error.with(names::STREAM_INCARNATION, current)
+            }
+            StreamRejection::EpochClosedByClaim { current, closed } => {
                 producer(error, current, "epoch-closed;by=claim", Some(closed))
             }
-            Refusal::EpochClosedByHistory { closed } => {
+            StreamRejection::EpochClosedByHistory { closed } => {
                 producer(error, closed.epoch, "epoch-closed;by=history", Some(closed))
             }
-            Refusal::EpochStale { current } => producer(error, current, "stale-epoch", None),
-            Refusal::KeyConflict { current } => producer(error, current, "key-conflict", None),
-            Refusal::ProducerExpired { floor } => producer(error, floor, "producer-expired", None),
-            Refusal::EpochNotClaimed => error.with(names::PRODUCER_EXPECTED_SEQ, 0),
-            Refusal::SeqGap { expected, received } => {
+            StreamRejection::EpochStale { current } => producer(error, current, "stale-epoch", None),
+            StreamRejection::KeyConflict { current } => producer(error, current, "key-conflict", None),
+            StreamRejection::ProducerExpired { floor } => producer(error, floor, "producer-expired", None),
+            StreamRejection::EpochNotClaimed => error.with(names::PRODUCER_EXPECTED_SEQ, 0),
+            StreamRejection::SeqGap { expected, received } => {
                 error.with(names::PRODUCER_EXPECTED_SEQ, expected).with(names::PRODUCER_RECEIVED_SEQ, received)
             }
-            Refusal::StreamClosed { next } => {
+            StreamRejection::StreamClosed { next } => {
                 error.with(names::STREAM_CLOSED, "true").with(names::STREAM_NEXT_OFFSET, next)
             }
-            Refusal::ContentTypeMismatch { next, .. } => error.with(names::STREAM_NEXT_OFFSET, next),
-            Refusal::StreamSeqConflict { last } => error.with(names::STREAM_LAST_SEQ, last),
-            Refusal::OffsetOutOfRange { next, incarnation } => {
+            StreamRejection::ContentTypeMismatch { next, .. } => error.with(names::STREAM_NEXT_OFFSET, next),
+            StreamRejection::StreamSeqConflict { last } => error.with(names::STREAM_LAST_SEQ, last),
+            StreamRejection::OffsetOutOfRange { next, incarnation } => {
                 error.with(names::STREAM_NEXT_OFFSET, next).with(names::STREAM_INCARNATION, incarnation)
             }
-            Refusal::Gone { retained, incarnation } => {
+            StreamRejection::Gone { retained, incarnation } => {
                 error.with(names::STREAM_NEXT_OFFSET, retained).with(names::STREAM_INCARNATION, incarnation)
             }
-            Refusal::SnapshotConflict { latest, incarnation } => {
+            StreamRejection::SnapshotConflict { latest, incarnation } => {
                 let error = error.with(names::STREAM_INCARNATION, incarnation);
                 match latest {
                     Some(latest) => error
@@ -45,70 +47,74 @@ impl From<Refusal> for Error {
                     None => error,
                 }
             }
-            Refusal::SnapshotBeyondEnd { next, incarnation } => {
+            StreamRejection::SnapshotBeyondEnd { next, incarnation } => {
                 error.with(names::STREAM_NEXT_OFFSET, next).with(names::STREAM_INCARNATION, incarnation)
             }
-            Refusal::SnapshotNotFound { incarnation } | Refusal::UnknownPart { incarnation } => {
+            StreamRejection::SnapshotNotFound { incarnation } | StreamRejection::UnknownPart { incarnation } => {
                 error.with(names::STREAM_INCARNATION, incarnation)
             }
-            Refusal::StagedPartsLimit { limit, incarnation } => {
+            StreamRejection::StagedPartsLimit { limit, incarnation } => {
                 let error = error.with(names::STREAM_INCARNATION, incarnation);
                 match limit {
                     StagedLimit::Parts(parts) => error.with(names::URSULA_MAX_STAGED_PARTS, parts),
                     StagedLimit::Bytes(bytes) => error.with(names::URSULA_MAX_STAGED_BYTES, bytes),
                 }
             }
-            Refusal::SnapshotTooLarge { bytes_max } => error.with(names::URSULA_MAX_SNAPSHOT_BYTES, bytes_max),
-            Refusal::StreamNotFound
-            | Refusal::SnapshotDigestMismatch
-            | Refusal::InvalidJson
-            | Refusal::SoftDeleted
-            | Refusal::Fork(_)
-            | Refusal::Inherited(_)
-            | Refusal::EmptyArray
-            | Refusal::NotJsonBoundary
-            | Refusal::IncarnationMismatch { current: None }
-            | Refusal::AlreadyExists
-            | Refusal::ProducerLimit
-            | Refusal::DigestMismatch
-            | Refusal::EmptyAppend
-            | Refusal::MissingContentType => error,
+            StreamRejection::SnapshotTooLarge { bytes_max } => error.with(names::URSULA_MAX_SNAPSHOT_BYTES, bytes_max),
+            StreamRejection::StreamNotFound
+            | StreamRejection::SnapshotDigestMismatch
+            | StreamRejection::InvalidJson
+            | StreamRejection::SoftDeleted
+            | StreamRejection::Fork(_)
+            | StreamRejection::Inherited(_)
+            | StreamRejection::EmptyArray
+            | StreamRejection::NotJsonBoundary
+            | StreamRejection::IncarnationMismatch { current: None }
+            | StreamRejection::AlreadyExists
+            | StreamRejection::ProducerLimit
+            | StreamRejection::DigestMismatch
+            | StreamRejection::EmptyAppend
+            | StreamRejection::MissingContentType => error,
         }
     }
 }
 
-fn code(refusal: &Refusal) -> Code {
-    match refusal {
-        Refusal::StreamNotFound | Refusal::Fork(ForkError::SourceNotFound) => Code::StreamNotFound,
-        Refusal::IncarnationMismatch { .. } => Code::IncarnationMismatch,
-        Refusal::AlreadyExists | Refusal::Fork(ForkError::PathReserved) => Code::StreamAlreadyExistsConflict,
-        Refusal::EpochClosedByClaim { .. } | Refusal::EpochClosedByHistory { .. } => Code::ProducerEpochClosed,
-        Refusal::EpochStale { .. } => Code::ProducerEpochStale,
-        Refusal::KeyConflict { .. } => Code::ProducerKeyConflict,
-        Refusal::ProducerExpired { .. } => Code::ProducerExpired,
-        Refusal::EpochNotClaimed => Code::InvalidProducer,
-        Refusal::SeqGap { .. } => Code::ProducerSeqConflict,
-        Refusal::ProducerLimit => Code::ProducerLimit,
-        Refusal::StreamClosed { .. } => Code::StreamClosed,
-        Refusal::DigestMismatch => Code::ProducerDigestMismatch,
-        Refusal::EmptyAppend | Refusal::EmptyArray => Code::EmptyAppend,
-        Refusal::InvalidJson => Code::InvalidJson,
-        Refusal::NotJsonBoundary => Code::NotJsonBoundary,
-        Refusal::MissingContentType => Code::MissingContentType,
-        Refusal::ContentTypeMismatch { .. } => Code::ContentTypeMismatch,
-        Refusal::StreamSeqConflict { .. } => Code::StreamSeqConflict,
-        Refusal::OffsetOutOfRange { .. } => Code::OffsetOutOfRange,
-        Refusal::Gone { .. } | Refusal::SoftDeleted => Code::StreamGone,
-        Refusal::Fork(ForkError::SourceDeleted | ForkError::Aborted) => Code::ForkConflict,
-        Refusal::Fork(ForkError::PastEnd | ForkError::SubOffsetTooLarge) => Code::InvalidOffset,
-        Refusal::Fork(ForkError::Limit) => Code::LimitReached,
-        Refusal::Inherited(_) => Code::Internal,
-        Refusal::SnapshotConflict { .. } | Refusal::SnapshotBeyondEnd { .. } => Code::SnapshotConflict,
-        Refusal::SnapshotNotFound { .. } => Code::SnapshotNotFound,
-        Refusal::SnapshotDigestMismatch => Code::SnapshotDigestMismatch,
-        Refusal::SnapshotTooLarge { .. } => Code::SnapshotTooLarge,
-        Refusal::UnknownPart { .. } => Code::UnknownPart,
-        Refusal::StagedPartsLimit { .. } => Code::StagedPartsLimit,
+fn code(rejection: &StreamRejection) -> Code {
+    match rejection {
+        StreamRejection::StreamNotFound | StreamRejection::Fork(ForkError::SourceNotFound) => Code::StreamNotFound,
+        StreamRejection::IncarnationMismatch { .. } => Code::IncarnationMismatch,
+        StreamRejection::AlreadyExists | StreamRejection::Fork(ForkError::PathReserved) => {
+            Code::StreamAlreadyExistsConflict
+        }
+        StreamRejection::EpochClosedByClaim { .. } | StreamRejection::EpochClosedByHistory { .. } => {
+            Code::ProducerEpochClosed
+        }
+        StreamRejection::EpochStale { .. } => Code::ProducerEpochStale,
+        StreamRejection::KeyConflict { .. } => Code::ProducerKeyConflict,
+        StreamRejection::ProducerExpired { .. } => Code::ProducerExpired,
+        StreamRejection::EpochNotClaimed => Code::InvalidProducer,
+        StreamRejection::SeqGap { .. } => Code::ProducerSeqConflict,
+        StreamRejection::ProducerLimit => Code::ProducerLimit,
+        StreamRejection::StreamClosed { .. } => Code::StreamClosed,
+        StreamRejection::DigestMismatch => Code::ProducerDigestMismatch,
+        StreamRejection::EmptyAppend | StreamRejection::EmptyArray => Code::EmptyAppend,
+        StreamRejection::InvalidJson => Code::InvalidJson,
+        StreamRejection::NotJsonBoundary => Code::NotJsonBoundary,
+        StreamRejection::MissingContentType => Code::MissingContentType,
+        StreamRejection::ContentTypeMismatch { .. } => Code::ContentTypeMismatch,
+        StreamRejection::StreamSeqConflict { .. } => Code::StreamSeqConflict,
+        StreamRejection::OffsetOutOfRange { .. } => Code::OffsetOutOfRange,
+        StreamRejection::Gone { .. } | StreamRejection::SoftDeleted => Code::StreamGone,
+        StreamRejection::Fork(ForkError::SourceDeleted | ForkError::Aborted) => Code::ForkConflict,
+        StreamRejection::Fork(ForkError::PastEnd | ForkError::SubOffsetTooLarge) => Code::InvalidOffset,
+        StreamRejection::Fork(ForkError::Limit) => Code::LimitReached,
+        StreamRejection::Inherited(_) => Code::Internal,
+        StreamRejection::SnapshotConflict { .. } | StreamRejection::SnapshotBeyondEnd { .. } => Code::SnapshotConflict,
+        StreamRejection::SnapshotNotFound { .. } => Code::SnapshotNotFound,
+        StreamRejection::SnapshotDigestMismatch => Code::SnapshotDigestMismatch,
+        StreamRejection::SnapshotTooLarge { .. } => Code::SnapshotTooLarge,
+        StreamRejection::UnknownPart { .. } => Code::UnknownPart,
+        StreamRejection::StagedPartsLimit { .. } => Code::StagedPartsLimit,
     }
 }
 
@@ -161,25 +167,25 @@ impl From<Unavailable> for Error {
     }
 }
 
-impl From<highwater_control::Refusal> for Error {
-    fn from(refusal: highwater_control::Refusal) -> Self {
-        use highwater_control::Refusal;
-        let code = match &refusal {
-            Refusal::Invalid(_) => Code::InvalidRequest,
-            Refusal::KeyNotFound => Code::KeyNotFound,
-            Refusal::KeyRevoked => Code::KeyRevoked,
-            Refusal::AccountNotFound(_) => Code::AccountNotFound,
-            Refusal::PlanNotFound(_) => Code::PlanNotFound,
-            Refusal::Exists(_) => Code::AlreadyExists,
-            Refusal::BucketTaken { .. } => Code::BucketTaken,
-            Refusal::InUse { .. } => Code::InUse,
-            Refusal::RequestReused => Code::RequestIdReused,
-            Refusal::AdminKeyFirst => Code::AdminKeyFirst,
-            Refusal::AdminKeyLast => Code::AdminKeyLast,
-            Refusal::Full(_) => Code::LimitReached,
-            Refusal::UpgradeFirst => Code::ClusterConflict,
+impl From<highwater_control::Rejection> for Error {
+    fn from(rejection: highwater_control::Rejection) -> Self {
+        use highwater_control::Rejection;
+        let code = match &rejection {
+            Rejection::Invalid(_) => Code::InvalidRequest,
+            Rejection::KeyNotFound => Code::KeyNotFound,
+            Rejection::KeyRevoked => Code::KeyRevoked,
+            Rejection::AccountNotFound(_) => Code::AccountNotFound,
+            Rejection::PlanNotFound(_) => Code::PlanNotFound,
+            Rejection::Exists(_) => Code::AlreadyExists,
+            Rejection::BucketTaken { .. } => Code::BucketTaken,
+            Rejection::InUse { .. } => Code::InUse,
+            Rejection::RequestReused => Code::RequestIdReused,
+            Rejection::AdminKeyFirst => Code::AdminKeyFirst,
+            Rejection::AdminKeyLast => Code::AdminKeyLast,
+            Rejection::Full(_) => Code::LimitReached,
+            Rejection::UpgradeFirst => Code::ClusterConflict,
         };
-        Self::new(code, refusal.to_string())
+        Self::new(code, rejection.to_string())
     }
 }
 

@@ -132,10 +132,11 @@ impl<'a> Call<'a> {
         let key = authority.key_id().map(|id| authority.view.key(id).ok_or_else(Problem::unexpected)).transpose()?;
         let (key, node) = (key.map(AsRef::<Key>::as_ref), &app.context.service);
         let mut account = key.and_then(|key| key.account.as_deref()).unwrap_or_default();
-        let asked = head.uri.query().map(input::query::<AccountQuery>).transpose()?;
-        if let Some(asked) = asked.filter(|asked| !asked.account.is_empty() && asked.account != account) {
+        let selected = head.uri.query().map(input::query::<AccountQuery>).transpose()?;
+        if let Some(selected) = selected.filter(|selected| !selected.account.is_empty() && selected.account != account)
+        {
             authority.permit_anywhere(Scope::Admin)?;
-            let found = authority.view.account(&asked.account);
+            let found = authority.view.account(&selected.account);
             account = &found.ok_or_else(|| Problem::field(Kind::AccountNotFound, "account", "does not exist"))?.name;
         }
         Ok(Self {
@@ -288,9 +289,9 @@ impl<'a> Call<'a> {
     /// A 200 that counts against the response memory budget. Not for writes, since it can fail with 503.
     pub async fn large<T: Serialize>(&self, value: T) -> Reply<T> {
         let Json(status, bytes, kind) = reply(200, value)?;
-        let room = self.app.context.answers.wait(bytes.len() as u64, auth::client_id(self.head));
-        let room = tokio::time::timeout(BUDGET_WAIT, room).await.ok().flatten();
-        Ok(Json(status, room.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
+        let reservation = self.app.context.answers.wait(bytes.len() as u64, auth::client_id(self.head));
+        let reservation = tokio::time::timeout(BUDGET_WAIT, reservation).await.ok().flatten();
+        Ok(Json(status, reservation.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
     }
 }
 

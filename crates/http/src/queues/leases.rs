@@ -130,8 +130,8 @@ pub(super) struct SettleResult {
     code: Option<Kind>,
 }
 
-pub(super) async fn receive(call: &mut Call<'_>, asked: Receive) -> Reply<Received> {
-    let Receive { max, wait_seconds, lease_seconds, receive_id, groups } = asked;
+pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Received> {
+    let Receive { max, wait_seconds, lease_seconds, receive_id, groups } = requested;
     let max = max.unwrap_or(1);
     let wait_seconds = wait_seconds.unwrap_or(0);
     let request =

@@ -140,7 +140,7 @@ async fn authenticate_and_run(
 
 async fn run(call: &mut Call<'_>, operation: Operation, region: &str) -> Result<Response, SqsError> {
     let output = match operation {
-        Operation::Receive(asked) => return receive::receive(call, &asked, region).await,
+        Operation::Receive(requested) => return receive::receive(call, &requested, region).await,
         Operation::Send(message) => send::send(call, *message).await?,
         Operation::SendBatch(entries) => send::send_batch(call, entries).await?,
         Operation::Settle(change) => receive::settle(call, change).await?,

@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// The pause before a receive is repeated within its wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-async fn lease(call: &mut Call<'_>, asked: &Receive, wait_seconds: Option<u64>) -> Result<Vec<Delivery>, SqsError> {
+async fn lease(call: &mut Call<'_>, requested: &Receive, wait_seconds: Option<u64>) -> Result<Vec<Delivery>, SqsError> {
     let receive = api::Receive {
-        max: asked.max,
+        max: requested.max,
         wait_seconds: wait_seconds.unwrap_or(WAIT_SECONDS_MAX),
-        lease_seconds: asked.visibility_seconds,
-        receive_id: asked.attempt_id.clone(),
+        lease_seconds: requested.visibility_seconds,
+        receive_id: requested.attempt_id.clone(),
         groups: Vec::new(),
         sqs: true,
         default_wait: wait_seconds.is_none(),
@@ -35,13 +35,13 @@ async fn lease(call: &mut Call<'_>, asked: &Receive, wait_seconds: Option<u64>) 
 }
 
 /// Repeats a receive that meets temporary trouble, so that a long poll delivers as soon as a failover ends.
-async fn lease_until_deadline(call: &mut Call<'_>, asked: &Receive) -> Result<Vec<Delivery>, SqsError> {
-    let deadline = Instant::now() + asked.wait_after_error();
-    let mut result = lease(call, asked, asked.wait_seconds).await;
+async fn lease_until_deadline(call: &mut Call<'_>, requested: &Receive) -> Result<Vec<Delivery>, SqsError> {
+    let deadline = Instant::now() + requested.wait_after_error();
+    let mut result = lease(call, requested, requested.wait_seconds).await;
     while result.as_ref().is_err_and(SqsError::is_temporary) && Instant::now() + RETRY_PAUSE < deadline {
         sleep(RETRY_PAUSE).await;
         let seconds_left = (deadline.saturating_duration_since(Instant::now()) + RETRY_PAUSE).as_secs();
-        match timeout_at(deadline + 2 * RETRY_PAUSE, lease(call, asked, Some(seconds_left))).await {
+        match timeout_at(deadline + 2 * RETRY_PAUSE, lease(call, requested, Some(seconds_left))).await {
             Ok(next) => result = next,
             Err(_) => break,
         }
@@ -49,12 +49,12 @@ async fn lease_until_deadline(call: &mut Call<'_>, asked: &Receive) -> Result<Ve
     result
 }
 
-pub(super) async fn receive(call: &mut Call<'_>, asked: &Receive, region: &str) -> Result<Response, SqsError> {
-    let found = lease_until_deadline(call, asked).await?;
+pub(super) async fn receive(call: &mut Call<'_>, requested: &Receive, region: &str) -> Result<Response, SqsError> {
+    let found = lease_until_deadline(call, requested).await?;
     // Some clients take an empty list for a message.
     let mut output = json!({});
     if !found.is_empty() {
-        output["Messages"] = found.iter().map(|delivery| render(delivery, asked, call.name, region)).collect();
+        output["Messages"] = found.iter().map(|delivery| render(delivery, requested, call.name, region)).collect();
     }
     Ok(queues::deliver(call, queues::releases(&found), output).await?.into_response())
 }
@@ -96,7 +96,7 @@ fn message_attributes(content: &Content, patterns: &[String]) -> BTreeMap<String
 }
 
 /// Empty maps and their digests are left out, because some SDKs reject them.
-fn render(delivery: &Delivery, asked: &Receive, queue: &str, region: &str) -> Value {
+fn render(delivery: &Delivery, requested: &Receive, queue: &str, region: &str) -> Value {
     let content = &delivery.content;
     let body = queues::body_text(content);
     let token = delivery.lease.as_ref().map(|(token, _)| token.clone()).unwrap_or_default();
@@ -107,14 +107,14 @@ fn render(delivery: &Delivery, asked: &Receive, queue: &str, region: &str) -> Va
         "MD5OfBody": body_digest(body.as_bytes()),
     });
     message["Body"] = body.into();
-    if !asked.system_attribute_names.is_empty() {
+    if !requested.system_attribute_names.is_empty() {
         for (name, value) in system_attributes(delivery, queue, region) {
-            if asked.system_attribute_names.iter().any(|wanted| wanted == "All" || wanted == name) {
+            if requested.system_attribute_names.iter().any(|wanted| wanted == "All" || wanted == name) {
                 message["Attributes"][name] = value.into();
             }
         }
     }
-    let attributes = message_attributes(content, &asked.attribute_names);
+    let attributes = message_attributes(content, &requested.attribute_names);
     if !attributes.is_empty() {
         message["MD5OfMessageAttributes"] = attributes_digest(&attributes).into();
     }

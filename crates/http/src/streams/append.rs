@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_node::json::{BOUNDARY, is_json};
-use highwater_stream::{Append, BodyFault, Operation, ProducerKey, Refusal};
+use highwater_stream::{Append, BodyFault, Operation, ProducerKey, StreamRejection};
 use hyper::body::Body as _;
 
 /// The body size from which the producer key is checked before the body is read. Above it, the check is cheaper than
@@ -56,11 +56,11 @@ pub(crate) async fn append<S: Service>(
     head: &mut Parts,
     body: Body,
 ) -> Result<Response, Error> {
-    let asked = AppendHead::parse(&head.headers)?;
+    let requested = AppendHead::parse(&head.headers)?;
     app.service.route(&path)?;
     let worth_asking =
         headers::expects_continue(&head.headers) || body.size_hint().exact().is_some_and(|n| n >= EARLY_BYTES_MIN);
-    if let (true, Some(incarnation), Some(key)) = (worth_asking, asked.incarnation, &asked.producer)
+    if let (true, Some(incarnation), Some(key)) = (worth_asking, requested.incarnation, &requested.producer)
         && let Some(earlier) = Box::pin(app.service.early(&path, incarnation, key)).await?
     {
         return response::write(earlier, head);
@@ -68,22 +68,22 @@ pub(crate) async fn append<S: Service>(
     let whole = app.read_body(body, head).await?;
     // The values point into the connection's read buffer, which hyper can reuse only once they are gone.
     head.headers.clear();
-    let digest = asked.producer.as_ref().and_then(|key| key.digest);
+    let digest = requested.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
-    let is_json = asked.content_type.as_deref().is_some_and(is_json);
+    let is_json = requested.content_type.as_deref().is_some_and(is_json);
     let (body, fault) = if is_json { Box::pin(messages(whole.bytes)).await } else { (whole.bytes, None) };
     let body_fault = if digest_matches { fault.map(Fault::kind) } else { Some(BodyFault::DigestMismatch) };
     let operation = Operation::Append(Append {
-        incarnation: asked.incarnation,
-        producer: asked.producer,
+        incarnation: requested.incarnation,
+        producer: requested.producer,
         body_fault,
-        content_type: asked.content_type,
-        stream_seq: asked.stream_seq,
-        close: asked.close,
+        content_type: requested.content_type,
+        stream_seq: requested.stream_seq,
+        close: requested.close,
         body,
     });
     let answer = app.service.write(path, operation, whole.admission).await?;
-    if let (Err(Refusal::InvalidJson), Some(fault)) = (&answer.result, fault) {
+    if let (Err(StreamRejection::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }
     response::write_with(std::mem::take(&mut head.headers), answer, head)

@@ -90,12 +90,12 @@ impl<S: Service> ChunkedBody<S> {
             self.next = Some(self.start_read());
         }
         let Some(next) = &mut self.next else { return Poll::Ready(None) };
-        let piece = std::task::ready!(next.as_mut().poll(cx));
+        let chunk = std::task::ready!(next.as_mut().poll(cx));
         self.next = None;
-        if let Ok(bytes) = &piece {
+        if let Ok(bytes) = &chunk {
             self.at.0 += bytes.len() as u64;
         }
-        Poll::Ready(Some(piece))
+        Poll::Ready(Some(chunk))
     }
 }
 
@@ -118,8 +118,8 @@ async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, client: C
         return Err(Aborted::Gone);
     }
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
-    Ok(room.around(answer.body))
+    let reservation = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
+    Ok(reservation.around(answer.body))
 }
 
 // The polled future is boxed, and no other field is pinned.
@@ -131,11 +131,11 @@ impl<S: Service> HttpBody for ChunkedBody<S> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
         let this = &mut *self;
-        let piece = match this.ready.take() {
+        let chunk = match this.ready.take() {
             Some(ready) => ready,
             None => match std::task::ready!(this.read_on(cx)) {
                 None => return Poll::Ready(None),
-                Some(Ok(piece)) => piece,
+                Some(Ok(chunk)) => chunk,
                 Some(Err(cut)) => {
                     this.at = this.end;
                     return Poll::Ready(Some(Err(cut)));
@@ -149,8 +149,8 @@ impl<S: Service> HttpBody for ChunkedBody<S> {
                 Err(cut) => this.next = Some(Box::pin(std::future::ready(Err(cut)))),
             }
         }
-        this.left = this.left.saturating_sub(piece.len() as u64);
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        this.left = this.left.saturating_sub(chunk.len() as u64);
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -60,7 +60,7 @@ mod tests {
     use highwater_base::Millis;
     use proptest::prelude::*;
 
-    fn asked(name: &'static str, value: &str) -> Result<Option<Expiry>, Code> {
+    fn parse_header(name: &'static str, value: &str) -> Result<Option<Expiry>, Code> {
         let mut headers = HeaderMap::new();
         headers.insert(name, HeaderValue::try_from(value).expect("a value"));
         parse(&headers).map_err(|error| error.code())
@@ -69,11 +69,11 @@ mod tests {
     #[test]
     fn ttl_is_a_canonical_number() {
         for (text, ttl_s) in [("0", 0), ("1", 1), (" 3600 ", 3_600), ("9007199254740991", TTL_S_MAX)] {
-            assert_eq!(asked("stream-ttl", text), Ok(Some(Expiry::Sliding { ttl_s })), "{text}");
+            assert_eq!(parse_header("stream-ttl", text), Ok(Some(Expiry::Sliding { ttl_s })), "{text}");
         }
         for text in ["", "00", "01", "+1", "-1", "1.5", "1e3", "1s", "0x1", "9007199254740992", "99999999999999999999"]
         {
-            assert_eq!(asked("stream-ttl", text), Err(Code::InvalidHeader), "{text}");
+            assert_eq!(parse_header("stream-ttl", text), Err(Code::InvalidHeader), "{text}");
         }
     }
 
@@ -91,7 +91,7 @@ mod tests {
             ("1969-12-31T23:59:59Z", 0),
             ("0000-01-01T00:00:00Z", 0),
         ] {
-            assert_eq!(asked("stream-expires-at", text), Ok(Some(Expiry::At(Millis(milliseconds)))), "{text}");
+            assert_eq!(parse_header("stream-expires-at", text), Ok(Some(Expiry::At(Millis(milliseconds)))), "{text}");
         }
     }
 
@@ -127,7 +127,7 @@ mod tests {
             "1798741800",
             "Sun, 31 Jan 2027 18:30:00 GMT",
         ] {
-            assert_eq!(asked("stream-expires-at", text), Err(Code::InvalidHeader), "{text}");
+            assert_eq!(parse_header("stream-expires-at", text), Err(Code::InvalidHeader), "{text}");
         }
     }
 

@@ -8,9 +8,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 ///
 /// Headers that are invalid HTTP are skipped, because they never reach a handler.
 pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
-    let (encoded, asked) = target.split_once('?').unwrap_or((target, ""));
+    let (encoded, query_text) = target.split_once('?').unwrap_or((target, ""));
     drop(path::parse(encoded));
-    drop(query::parse(asked));
+    drop(query::parse(query_text));
     let mut headers = HeaderMap::new();
     for (name, value) in header {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(*name), HeaderValue::from_bytes(value)) {

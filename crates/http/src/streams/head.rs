@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::limits;
 use highwater_node::Identity;
-use highwater_stream::Refusal;
+use highwater_stream::StreamRejection;
 use highwater_stream::chunk::CHUNKS_MAX;
 
 /// The content type of a database's stream.
@@ -19,10 +19,10 @@ pub(super) const DATABASE_CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vf
 
 /// Handles HEAD on a stream.
 pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts) -> Result<Response, Error> {
-    let asked = fields::incarnation(&head.headers)?;
+    let requested = fields::incarnation(&head.headers)?;
     let stream = app.service.head(path).await??;
-    if asked.is_some_and(|asked| asked != stream.incarnation) {
-        return Err(Refusal::IncarnationMismatch { current: Some(stream.incarnation) }.into());
+    if requested.is_some_and(|requested| requested != stream.incarnation) {
+        return Err(StreamRejection::IncarnationMismatch { current: Some(stream.incarnation) }.into());
     }
     let mut response = StatusCode::OK.into_response();
     let headers = response.headers_mut();

@@ -69,8 +69,9 @@ async fn chunk<S: Service>(
     head: &Parts,
 ) -> Result<Response, Error> {
     let end = (offset.0 / CHUNK_BYTES).saturating_add(1).saturating_mul(CHUNK_BYTES);
-    let room = app.answers.wait(end - offset.0, auth::client_id(head)).await;
-    let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
+    let reservation = app.answers.wait(end - offset.0, auth::client_id(head)).await;
+    let reservation =
+        reservation.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let answer = read_to(app, path, incarnation, offset, end).await?;
     // A chunk is final if it ends below the tail or the stream is closed.
     let marked = answer.closed || !answer.up_to_date;
@@ -98,7 +99,7 @@ async fn chunk<S: Service>(
         set(&mut headers, header::CONTENT_LENGTH, body.len());
         return Ok((StatusCode::OK, headers).into_response());
     }
-    Ok((StatusCode::OK, headers, Body::from(room.around(body))).into_response())
+    Ok((StatusCode::OK, headers, Body::from(reservation.around(body))).into_response())
 }
 
 /// Reads up to `end` or the tail, with as many reads as needed.

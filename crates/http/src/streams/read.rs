@@ -19,7 +19,7 @@ use axum::response::{IntoResponse, Response};
 use highwater_node::json::is_json;
 use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 
 /// `Cache-Control` for reads of existing bytes.
 const CACHEABLE: HeaderValue = HeaderValue::from_static("public, max-age=60, stale-while-revalidate=300");
@@ -39,19 +39,20 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     }
     let client = auth::client_id(head);
     let answer = match begin(app, request.clone(), client).await? {
-        Err(Refusal::NotJsonBoundary) => return Err(Box::pin(inside_message(app, request, client)).await),
+        Err(StreamRejection::NotJsonBoundary) => return Err(Box::pin(inside_message(app, request, client)).await),
         answer => answer?,
     };
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, client).await;
-    let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
+    let reservation = app.answers.wait(bytes, client).await;
+    let reservation =
+        reservation.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let rest = ChunkedBody::behind(app, request, client, &answer);
-    Ok(render(answer, room, rest, &query, head))
+    Ok(render(answer, reservation, rest, &query, head))
 }
 
 /// The error for an offset inside a JSON message. It names the next message, so that a client can start near any offset.
 async fn inside_message<S: Service>(app: &Streams<S>, request: ReadRequest, client: ClientId) -> Error {
-    let error = Error::from(Refusal::NotJsonBoundary);
+    let error = Error::from(StreamRejection::NotJsonBoundary);
     let Some(node) = app.of_node() else { return error };
     let request = ReadRequest { length_max: CHUNK_BYTES, wait_ms: None, ..request };
     match node.service.next_json_boundary(request, client).await {
@@ -63,7 +64,7 @@ async fn inside_message<S: Service>(app: &Streams<S>, request: ReadRequest, clie
 /// Renders a read response. `rest` streams whatever its body does not hold.
 fn render<S: Service>(
     answer: ReadAnswer,
-    room: Reservation,
+    reservation: Reservation,
     rest: Option<ChunkedBody<S>>,
     query: &ReadQuery,
     head: &Parts,
@@ -103,7 +104,7 @@ fn render<S: Service>(
     }
     set(&mut headers, header::CONTENT_TYPE, &answer.content_type);
     let body = if is_json(&answer.content_type) { json::array(&answer.body).into() } else { answer.body };
-    let first = room.around(body);
+    let first = reservation.around(body);
     let body = match rest {
         Some(rest) => Body::new(rest.with_first(first)),
         None => Body::from(first),
@@ -123,7 +124,7 @@ async fn begin<S: Service>(
     app: &Streams<S>,
     request: ReadRequest,
     client: ClientId,
-) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
     if request.wait_ms.is_none() {
         return app.service.read_begun(request, CHUNK_BYTES, client).await;
     }

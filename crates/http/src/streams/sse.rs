@@ -24,7 +24,7 @@ use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 use hyper::body::{Body as HttpBody, Frame};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -47,7 +47,7 @@ const LIFETIME_MS: u64 = 54_000;
 const LIFETIME_JITTER_MS: u64 = 5_000;
 
 /// A read's result, or `None` if the server is stopping.
-type Read = Option<Result<Result<ReadAnswer, Refusal>, Unavailable>>;
+type Read = Option<Result<Result<ReadAnswer, StreamRejection>, Unavailable>>;
 
 /// Responds to a read with events. `request` must not wait.
 ///
@@ -81,7 +81,7 @@ pub(crate) async fn read<S: Service>(
         cursor: cursor::next(now_s, query.cursor, entropy),
         next: first.start,
         end: Instant::now() + Duration::from_millis(LIFETIME_MS + entropy % LIFETIME_JITTER_MS),
-        life: None,
+        lifetime: None,
         first: true,
         membership: None,
         step: Step::Encode(first),
@@ -104,7 +104,7 @@ struct Feed<S> {
     next: Offset,
     end: Instant,
     /// Wakes the response at the end of its lifetime.
-    life: Option<Pin<Box<Sleep>>>,
+    lifetime: Option<Pin<Box<Sleep>>>,
     /// Whether no event has been sent yet. The first is sent even if there is no data.
     first: bool,
     /// Its fan-out membership, which is kept while it reads on its own.
@@ -130,7 +130,7 @@ enum Step {
 
 impl<S: Service> Feed<S> {
     /// Reserves memory for a result's events.
-    fn room(&self, answer: ReadAnswer) -> Step {
+    fn reserve(&self, answer: ReadAnswer) -> Step {
         let (answers, bytes) = (self.app.answers.clone(), reserved_bytes(&answer));
         let client = self.client;
         Step::Reserving(answer, Box::pin(async move { answers.wait(bytes, client).await }))
@@ -146,7 +146,7 @@ impl<S: Service> Feed<S> {
 
     /// Adapts a shared event for this client, if there is anything to send.
     fn take(&mut self, event: &Event) -> Option<Bytes> {
-        let Some(room) = self.app.shared.take_now(event.bytes.len() as u64, self.client) else {
+        let Some(reservation) = self.app.shared.take_now(event.bytes.len() as u64, self.client) else {
             // A client with this much unread data gets no more shared events. It reads on its own and waits for memory.
             self.membership = None;
             self.step = self.start_read();
@@ -160,7 +160,7 @@ impl<S: Service> Feed<S> {
         }
         if self.cursor <= event.cursor || event.closed {
             self.cursor = self.cursor.max(event.cursor);
-            return Some(room.around(event.bytes.clone()));
+            return Some(reservation.around(event.bytes.clone()));
         }
         // The client's cursor is in the future and must not go backwards.
         let control = event.control(self.cursor);
@@ -168,7 +168,7 @@ impl<S: Service> Feed<S> {
             return Some(control);
         }
         self.step = Step::Follow(control);
-        Some(room.around(event.bytes.slice(..event.data)))
+        Some(reservation.around(event.bytes.slice(..event.data)))
     }
 
     /// Chooses the next step: the fan-out at the tail, or its own read if it is behind or uses another chunk size.
@@ -218,8 +218,8 @@ impl<S: Service> Feed<S> {
             Poll::Ready(Polled::Ended) => Step::End,
             Poll::Pending => {
                 let end = self.end;
-                let life = self.life.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(end)));
-                if life.as_mut().poll(cx).is_pending() {
+                let lifetime = self.lifetime.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(end)));
+                if lifetime.as_mut().poll(cx).is_pending() {
                     self.step = Step::Share;
                     return Poll::Pending;
                 }
@@ -241,10 +241,10 @@ impl<S: Service> HttpBody for Feed<S> {
         let this = &mut *self;
         loop {
             this.step = match std::mem::replace(&mut this.step, Step::End) {
-                Step::Encode(answer) => this.room(answer),
-                Step::Reserving(answer, mut room) => match room.as_mut().poll(cx) {
+                Step::Encode(answer) => this.reserve(answer),
+                Step::Reserving(answer, mut reservation) => match reservation.as_mut().poll(cx) {
                     Poll::Pending => {
-                        this.step = Step::Reserving(answer, room);
+                        this.step = Step::Reserving(answer, reservation);
                         return Poll::Pending;
                     }
                     // The memory budget is exhausted, so end early and let the client reconnect.

@@ -28,15 +28,15 @@ fn client_that_sends_first_still_sees_the_rejection() {
     fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     for round in 0..3 {
-        let answer = push(&mut stream, &[TEXT], &body).expect("a refusal, not a reset");
-        assert_eq!(answer.told(), (503, "NO_LEADER".to_owned()), "round {round} on one connection");
+        let answer = push(&mut stream, &[TEXT], &body).expect("an error response, not a reset");
+        assert_eq!(answer.status_and_code(), (503, "NO_LEADER".to_owned()), "round {round} on one connection");
     }
     for (headers, code) in [
         (&[("host", "example.com")][..], "MISDIRECTED_REQUEST"),
         (&[("origin", "https://example.com")], "FORBIDDEN"),
         (&[("producer-id", "w")], "INVALID_PRODUCER"),
     ] {
-        let answer = push(&mut stream, headers, &body).expect("a refusal, not a reset");
+        let answer = push(&mut stream, headers, &body).expect("an error response, not a reset");
         assert_eq!(answer.code(), code);
     }
 }
@@ -45,11 +45,11 @@ fn client_that_sends_first_still_sees_the_rejection() {
 fn oversized_body_is_rejected_early_and_drained() {
     let options = HttpOptions { request_bytes_max: 1 << 20, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = server.connect();
     for bytes in [(1 << 20) + 1, 40 << 20] {
-        let answer = push(&mut stream, &[TEXT], &vec![0; bytes]).expect("a refusal, not a reset");
-        assert_eq!(answer.told(), (413, "REQUEST_TOO_LARGE".to_owned()));
+        let answer = push(&mut stream, &[TEXT], &vec![0; bytes]).expect("an error response, not a reset");
+        assert_eq!(answer.status_and_code(), (413, "REQUEST_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-request-bytes"), Some("1048576"));
     }
     assert_eq!(push(&mut stream, &[TEXT], &vec![0; 1 << 20]).map(|answer| answer.status), Ok(204), "the limit itself");
@@ -59,7 +59,7 @@ fn oversized_body_is_rejected_early_and_drained() {
 fn chunked_body_is_limited_as_it_arrives() {
     let options = HttpOptions { request_bytes_max: 100_000, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let chunk = [format!("{:x}\r\n", 10_000).as_bytes(), &[b'y'; 10_000][..], b"\r\n"].concat();
     let mut stream = server.connect();
     for (chunks, status) in [(10, 204), (11, 413), (10, 204)] {
@@ -68,14 +68,14 @@ fn chunked_body_is_limited_as_it_arrives() {
         let answer = Answer::try_read(&mut stream, "POST").expect("an answer, not a reset");
         assert_eq!(answer.status, status, "{chunks} chunks: {answer:?}");
     }
-    assert_eq!(server.ask("HEAD", PATH, &[], b"").next(), 200_000);
+    assert_eq!(server.request("HEAD", PATH, &[], b"").next(), 200_000);
 }
 
 #[test]
 fn truncated_body_has_no_effect() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     fake.seen();
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
@@ -88,7 +88,7 @@ fn truncated_body_has_no_effect() {
     let head = request("POST", PATH, &[TEXT, ("transfer-encoding", "chunked")], b"");
     stream.write_all(&[&head[..], b"zz\r\nnot a chunk\r\n"].concat()).expect("it is taken");
     let answer = Answer::read(&mut stream, "POST");
-    assert_eq!(answer.told(), (400, "BODY_UNREADABLE".to_owned()));
+    assert_eq!(answer.status_and_code(), (400, "BODY_UNREADABLE".to_owned()));
     assert!(!fake.seen().contains(&Stage::Write));
 }
 
@@ -97,12 +97,12 @@ fn stalled_body_times_out() {
     let options = HttpOptions { body_idle_ms_max: 100, drain_idle_ms_max: 50, ..HttpOptions::default() };
     let fake = Fake::new();
     let server = Server::with(fake.clone(), options);
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     fake.seen();
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
     let answer = Answer::read(&mut stream, "POST");
-    assert_eq!(answer.told(), (408, "BODY_TOO_SLOW".to_owned()));
+    assert_eq!(answer.status_and_code(), (408, "BODY_TOO_SLOW".to_owned()));
     assert_eq!(answer.header("connection"), Some("close"));
     assert_eq!(stream.read(&mut [0]).ok(), Some(0), "the connection ends");
     assert!(!fake.seen().contains(&Stage::Write));
@@ -126,7 +126,7 @@ fn draining_has_an_idle_timeout() {
 fn expect_continue_gets_100_or_the_final_response() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let head = request("POST", PATH, &[TEXT, ("expect", "100-continue"), ("content-length", "5")], b"");
 
     let mut stream = server.connect();
@@ -138,9 +138,9 @@ fn expect_continue_gets_100_or_the_final_response() {
     fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     stream.write_all(&head).expect("it is taken");
-    let refusal = Answer::read(&mut stream, "POST");
-    assert_eq!(refusal.status, 503, "no leave for a body that nobody reads");
-    assert_eq!(refusal.header("connection"), Some("close"), "whether the body still comes is open");
+    let rejection = Answer::read(&mut stream, "POST");
+    assert_eq!(rejection.status, 503, "no 100 Continue for a body that will not be read");
+    assert_eq!(rejection.header("connection"), Some("close"), "whether the body still comes is open");
 }
 
 #[test]
@@ -179,19 +179,19 @@ fn stalled_reader_releases_its_memory() {
         ..HttpOptions::default()
     };
     let server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
+    server.request("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
     let mut slow = server.connect();
     slow.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
     std::thread::sleep(Duration::from_millis(100));
-    let refused = server.ask("GET", PATH, &[], b"");
-    assert_eq!(refused.told(), (503, "LIVE_READ_BACKPRESSURE".to_owned()));
+    let refused = server.request("GET", PATH, &[], b"");
+    assert_eq!(refused.status_and_code(), (503, "LIVE_READ_BACKPRESSURE".to_owned()));
     let start = Instant::now();
     loop {
-        let answer = server.ask("GET", PATH, &[], b"");
+        let answer = server.request("GET", PATH, &[], b"");
         if answer.status == 200 {
             assert_eq!(answer.body.len(), 8 << 20);
             break;
         }
-        assert!(start.elapsed() < Duration::from_secs(8), "the room never came back");
+        assert!(start.elapsed() < Duration::from_secs(8), "the memory was never released");
     }
 }

@@ -28,7 +28,7 @@ fn a_server_without_keys_refuses_to_listen_off_loopback() {
 #[test]
 fn non_local_request_is_misdirected_on_every_route() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"secret");
+    server.request("PUT", PATH, &[TEXT], b"secret");
     for target in [PATH, "/healthz", "/readyz", "/metrics", "/v1/admin/status", "/nothing"] {
         for header in [
             ("host", "rebound.example.com"),
@@ -36,8 +36,8 @@ fn non_local_request_is_misdirected_on_every_route() {
             ("x-forwarded-for", "1.2.3.4"),
             ("via", "1.1 p"),
         ] {
-            let answer = server.ask("GET", target, &[header], b"");
-            assert_eq!(answer.told(), (421, "MISDIRECTED_REQUEST".to_owned()), "{target} {header:?}");
+            let answer = server.request("GET", target, &[header], b"");
+            assert_eq!(answer.status_and_code(), (421, "MISDIRECTED_REQUEST".to_owned()), "{target} {header:?}");
         }
     }
 }
@@ -47,24 +47,24 @@ fn non_local_request_is_misdirected_on_every_route() {
 #[test]
 fn cross_site_page_can_neither_write_nor_read() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"mine");
+    server.request("PUT", PATH, &[TEXT], b"mine");
     for foreign in [("origin", "https://example.com"), ("origin", "null"), ("sec-fetch-site", "cross-site")] {
         for method in ["POST", "PUT", "DELETE", "GET"] {
-            let answer = server.ask(method, PATH, &[TEXT, foreign], b"x");
-            assert_eq!(answer.told(), (403, "FORBIDDEN".to_owned()), "{method} {foreign:?}");
+            let answer = server.request(method, PATH, &[TEXT, foreign], b"x");
+            assert_eq!(answer.status_and_code(), (403, "FORBIDDEN".to_owned()), "{method} {foreign:?}");
             assert_eq!(answer.header("producer-epoch"), None, "no fence");
             assert_eq!(answer.header("access-control-allow-origin"), None, "{method} {foreign:?}");
             assert_eq!(answer.header("cross-origin-resource-policy"), Some("same-origin"), "{method} {foreign:?}");
         }
     }
-    assert_eq!(server.ask("GET", PATH, &[], b"").text(), "mine");
+    assert_eq!(server.request("GET", PATH, &[], b"").text(), "mine");
 }
 
 #[test]
 fn local_or_configured_origin_may_use_streams() {
     let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
     let server = Server::behind(Fake::new(), HttpOptions::default(), front, None);
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     for origin in ["http://localhost:5173", "http://127.0.0.1:8080", "https://app.example.com"] {
         let page = ("origin", origin);
         for (method, headers, status) in [
@@ -72,7 +72,7 @@ fn local_or_configured_origin_may_use_streams() {
             ("POST", &[page, TEXT], 204),
             ("GET", &[page], 200),
         ] {
-            let answer = server.ask(method, PATH, headers, if method == "POST" { b"x" } else { b"" });
+            let answer = server.request(method, PATH, headers, if method == "POST" { b"x" } else { b"" });
             assert_eq!(answer.status, status, "{method} {origin}");
             assert_eq!(answer.header("access-control-allow-origin"), Some(origin), "{method}");
             if method == "GET" {
@@ -80,27 +80,27 @@ fn local_or_configured_origin_may_use_streams() {
             }
         }
     }
-    assert_eq!(server.ask("GET", PATH, &[("origin", "https://app.example.com.evil.com")], b"").status, 403);
+    assert_eq!(server.request("GET", PATH, &[("origin", "https://app.example.com.evil.com")], b"").status, 403);
 }
 
 /// A browser obeys the preflight response.
 #[test]
 fn cross_site_preflight_grants_nothing() {
     let server = Server::start(Fake::new());
-    let asks = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
-    let answer = server.ask("OPTIONS", PATH, &asks, b"");
+    let preflight = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
+    let answer = server.request("OPTIONS", PATH, &preflight, b"");
     assert_eq!((answer.status, answer.header("access-control-allow-origin")), (204, None));
 }
 
 #[test]
 fn a_preflight_allows_what_clients_send() {
     let server = Server::start(Fake::new());
-    let asks = [
+    let preflight = [
         ("origin", "http://localhost:5173"),
         ("access-control-request-method", "GET"),
         ("access-control-request-headers", "if-none-match"),
     ];
-    let answer = server.ask("OPTIONS", PATH, &asks, b"");
+    let answer = server.request("OPTIONS", PATH, &preflight, b"");
     assert_eq!(answer.status, 204);
     assert_eq!(answer.header("access-control-allow-origin"), Some("http://localhost:5173"));
     let allowed = |name: &str| answer.header(name).unwrap_or_default().to_ascii_lowercase();
@@ -123,7 +123,7 @@ fn a_preflight_allows_what_clients_send() {
 #[test]
 fn only_stream_responses_have_cors_headers() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[("content-type", "text/html")], b"<script>");
+    server.request("PUT", PATH, &[("content-type", "text/html")], b"<script>");
     for (method, target) in [
         ("GET", PATH),
         ("HEAD", PATH),
@@ -132,7 +132,7 @@ fn only_stream_responses_have_cors_headers() {
         ("PATCH", PATH),
         ("GET", "/v1/stream/a//b"),
     ] {
-        let answer = server.ask(method, target, &[], b"");
+        let answer = server.request(method, target, &[], b"");
         assert_eq!(answer.header("access-control-allow-origin"), Some("*"), "{method} {target}");
         let exposed = answer.header("access-control-expose-headers").unwrap_or_default().to_ascii_lowercase();
         for name in [
@@ -155,7 +155,7 @@ fn only_stream_responses_have_cors_headers() {
         );
     }
     for target in ["/healthz", "/readyz", "/metrics", "/v1/admin/status", "/nothing"] {
-        let answer = server.ask("GET", target, &[("origin", "http://localhost:5173")], b"");
+        let answer = server.request("GET", target, &[("origin", "http://localhost:5173")], b"");
         assert_eq!(answer.header("access-control-allow-origin"), None, "{target}");
         assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{target}");
         assert_eq!(answer.header("cross-origin-resource-policy"), Some("same-origin"), "{target}");
@@ -165,8 +165,8 @@ fn only_stream_responses_have_cors_headers() {
 #[test]
 fn unsupported_stream_method_gets_405() {
     let server = Server::start(Fake::new());
-    let answer = server.ask("PATCH", PATH, &[], b"x");
-    assert_eq!(answer.told(), (405, "METHOD_NOT_ALLOWED".to_owned()));
+    let answer = server.request("PATCH", PATH, &[], b"x");
+    assert_eq!(answer.status_and_code(), (405, "METHOD_NOT_ALLOWED".to_owned()));
     assert_eq!(answer.header("allow"), Some("GET, HEAD, PUT, POST, DELETE, OPTIONS"));
 }
 
@@ -217,7 +217,7 @@ fn one_connection_carries_many_requests() {
 #[test]
 fn shutdown_ends_waits_and_finishes_writes() {
     let mut server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let mut reader = server.connect();
     let wait = format!("{PATH}?offset=3&live=long-poll&timeout_ms=60000");
     reader.write_all(&request("GET", &wait, &[], b"")).expect("it is taken");
@@ -245,7 +245,7 @@ fn shutdown_ends_waits_and_finishes_writes() {
 fn shutdown_aborts_slow_requests() {
     let options = HttpOptions { shutdown_ms_max: 300, ..HttpOptions::default() };
     let mut server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut writer = server.connect();
     writer.write_all(&request("POST", PATH, &[TEXT, ("content-length", "4")], b"12")).expect("it is taken");
     std::thread::sleep(Duration::from_millis(50));
@@ -260,8 +260,9 @@ fn shutdown_aborts_slow_requests() {
 #[test]
 fn an_append_exposes_its_headers_when_a_page_sent_it() {
     let (server, text) = (Server::start(Fake::new()), ("content-type", "text/plain"));
-    server.ask("PUT", PATH, &[text], b"");
-    let exposes = |headers| server.ask("POST", PATH, headers, b"x").header("access-control-expose-headers").is_some();
+    server.request("PUT", PATH, &[text], b"");
+    let exposes =
+        |headers| server.request("POST", PATH, headers, b"x").header("access-control-expose-headers").is_some();
     let headers = [text, ("origin", "http://localhost:5173")];
     assert!(exposes(&headers[..]) && !exposes(&headers[..1]));
 }

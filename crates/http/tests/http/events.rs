@@ -81,10 +81,10 @@ impl Events {
     }
 
     fn receive(&mut self) {
-        let mut piece = [0; 65_536];
-        let count = self.stream.read(&mut piece).expect("bytes, or the end");
+        let mut buffer = [0; 65_536];
+        let count = self.stream.read(&mut buffer).expect("bytes, or the end");
         assert!(count > 0, "the connection ended inside an answer");
-        self.chunked.extend_from_slice(&piece[..count]);
+        self.chunked.extend_from_slice(&buffer[..count]);
         while let Some(at) = self.chunked.windows(2).position(|pair| pair == b"\r\n") {
             let digits = std::str::from_utf8(&self.chunked[..at]).expect("a length");
             let length = usize::from_str_radix(digits, 16).expect("a length");

@@ -9,9 +9,10 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 #[test]
 fn ttl_is_echoed_and_compared_on_create() {
     let server = Server::start(Fake::new());
-    let create = |headers: &[(&str, &str)]| server.ask("PUT", PATH, &[&[TEXT], headers].concat(), b"").told();
+    let create =
+        |headers: &[(&str, &str)]| server.request("PUT", PATH, &[&[TEXT], headers].concat(), b"").status_and_code();
     assert_eq!(create(&[("stream-ttl", "3600")]).0, 201);
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let head = server.request("HEAD", PATH, &[], b"");
     assert_eq!((head.header("stream-ttl"), head.header("stream-expires-at")), (Some("3600"), None));
     assert_eq!(create(&[("stream-ttl", "3600")]).0, 200);
     let conflict = (409, "STREAM_ALREADY_EXISTS_CONFLICT".to_owned());
@@ -23,9 +24,9 @@ fn ttl_is_echoed_and_compared_on_create() {
 #[test]
 fn expiry_time_is_reported_in_utc_and_matches_any_zone() {
     let server = Server::start(Fake::new());
-    let create = |at: &str| server.ask("PUT", PATH, &[TEXT, ("stream-expires-at", at)], b"").status;
+    let create = |at: &str| server.request("PUT", PATH, &[TEXT, ("stream-expires-at", at)], b"").status;
     assert_eq!(create("2999-01-01T01:30:00.5+01:30"), 201);
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let head = server.request("HEAD", PATH, &[], b"");
     assert_eq!((head.header("stream-ttl"), head.header("stream-expires-at")), (None, Some("2999-01-01T00:00:00.500Z")));
     assert_eq!(create("2998-12-31T23:00:00.500-01:00"), 200);
     assert_eq!(create("2999-01-01T00:00:00Z"), 409);
@@ -42,9 +43,9 @@ fn invalid_expiry_creates_nothing() {
         &[("stream-ttl", "60"), ("stream-expires-at", "2999-01-01T00:00:00Z")],
         &[("stream-ttl", "60"), ("stream-ttl", "60")],
     ] {
-        let answer = server.ask("PUT", PATH, &[&[TEXT], headers].concat(), b"");
-        assert_eq!(answer.told(), (400, "INVALID_HEADER".to_owned()), "{headers:?}");
-        assert_eq!(server.ask("HEAD", PATH, &[], b"").status, 404, "{headers:?}");
+        let answer = server.request("PUT", PATH, &[&[TEXT], headers].concat(), b"");
+        assert_eq!(answer.status_and_code(), (400, "INVALID_HEADER".to_owned()), "{headers:?}");
+        assert_eq!(server.request("HEAD", PATH, &[], b"").status, 404, "{headers:?}");
     }
 }
 
@@ -52,14 +53,14 @@ fn invalid_expiry_creates_nothing() {
 fn expired_stream_is_invisible() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let first = server.ask("PUT", PATH, &[TEXT, ("stream-expires-at", "1970-01-01T00:01:00Z")], b"old");
+    let first = server.request("PUT", PATH, &[TEXT, ("stream-expires-at", "1970-01-01T00:01:00Z")], b"old");
     fake.pass(120_000);
     for method in ["HEAD", "GET", "DELETE"] {
-        assert_eq!(server.ask(method, PATH, &[], b"").status, 404, "{method}");
+        assert_eq!(server.request(method, PATH, &[], b"").status, 404, "{method}");
     }
-    assert_eq!(server.ask("POST", PATH, &[TEXT], b"x").told(), (404, "STREAM_NOT_FOUND".to_owned()));
-    let again = server.ask("PUT", PATH, &[TEXT], b"new");
+    assert_eq!(server.request("POST", PATH, &[TEXT], b"x").status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
+    let again = server.request("PUT", PATH, &[TEXT], b"new");
     assert_eq!((again.status, again.next()), (201, 3));
     assert_ne!(first.header("stream-incarnation"), again.header("stream-incarnation"));
-    assert_eq!(server.ask("GET", PATH, &[], b"").text(), "new");
+    assert_eq!(server.request("GET", PATH, &[], b"").text(), "new");
 }

@@ -11,8 +11,8 @@ use highwater_node::{
 };
 use highwater_stream::machine::Options;
 use highwater_stream::{
-    Command, Effect, Head, Machine, Operation, Outcome, ProducerKey, PublishSnapshot, ReadScope, Refusal, SnapshotHead,
-    SnapshotScope, SnapshotSource,
+    Command, Effect, Head, Machine, Operation, Outcome, ProducerKey, PublishSnapshot, ReadScope, SnapshotHead,
+    SnapshotScope, SnapshotSource, StreamRejection,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -54,7 +54,7 @@ struct State {
     token: u64,
     faults: BTreeMap<Stage, Unavailable>,
     /// A rejection that replaces the result of the next write, head or read.
-    refusal: Option<Refusal>,
+    rejection: Option<StreamRejection>,
     seen: Vec<Stage>,
     /// Readers that wait.
     waiting: usize,
@@ -92,7 +92,7 @@ impl Fake {
             now: Millis(1_000),
             token: 1 << 52,
             faults: BTreeMap::new(),
-            refusal: None,
+            rejection: None,
             seen: Vec::new(),
             waiting: 0,
             stored: BTreeMap::new(),
@@ -117,8 +117,8 @@ impl Fake {
     }
 
     /// Rejects the next request with an error that is hard to provoke from the machine.
-    pub fn refuse_next(&self, refusal: Refusal) {
-        self.state().refusal = Some(refusal);
+    pub fn refuse_next(&self, rejection: StreamRejection) {
+        self.state().rejection = Some(rejection);
     }
 
     /// Lets time pass.
@@ -160,23 +160,23 @@ impl Fake {
         }
     }
 
-    fn try_read(&self, request: &ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    fn try_read(&self, request: &ReadRequest) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         let mut state = self.enter(Stage::Read)?;
-        if let Some(refusal) = state.refusal.take() {
-            return Ok(Err(refusal));
+        if let Some(rejection) = state.rejection.take() {
+            return Ok(Err(rejection));
         }
         let scope = state.machine.check_read(&request.path, state.now, request.incarnation, request.from);
         Ok(scope.and_then(|scope| slice(&state, &scope, request.length_max)))
     }
 }
 
-fn slice(state: &State, scope: &ReadScope, length_max: u64) -> Result<ReadAnswer, Refusal> {
+fn slice(state: &State, scope: &ReadScope, length_max: u64) -> Result<ReadAnswer, StreamRejection> {
     let start = scope.start.0;
     let mut end = scope.next.0.min(start.saturating_add(length_max));
     let all = state.bytes.get(&scope.object).map_or(&[][..], Vec::as_slice);
     if json::is_json(&scope.content_type) && start < end {
         if start > 0 && all[start as usize - 1] != json::BOUNDARY {
-            return Err(Refusal::NotJsonBoundary);
+            return Err(StreamRejection::NotJsonBoundary);
         }
         let whole = match json::whole_bytes(&all[start as usize..end as usize]) {
             0 => json::first_bytes(&all[start as usize..]).expect("a message ends"),
@@ -212,7 +212,7 @@ impl Service for Fake {
 
     fn status(&self) -> Status {
         let ready = self.ready();
-        let reason = || GroupState::Damaged("its log cannot be believed".to_owned());
+        let reason = || GroupState::Damaged("its log failed validation".to_owned());
         let group = GroupStatus {
             id: 0,
             leader: Some(1),
@@ -314,8 +314,8 @@ impl Service for Fake {
             let mut state = self.enter(Stage::Write)?;
             let body = operation.body().clone();
             let command = Command { at: state.now, path, operation };
-            let applied = match state.refusal.take() {
-                Some(refusal) => highwater_stream::Applied { result: Err(refusal), effects: Vec::new() },
+            let applied = match state.rejection.take() {
+                Some(rejection) => highwater_stream::Applied { result: Err(rejection), effects: Vec::new() },
                 None => state.machine.apply(&command),
             };
             for effect in applied.effects {
@@ -340,17 +340,17 @@ impl Service for Fake {
         path: &str,
         incarnation: Option<Incarnation>,
         named: SnapshotHead,
-    ) -> Result<Result<Option<Outcome>, Refusal>, Unavailable> {
+    ) -> Result<Result<Option<Outcome>, StreamRejection>, Unavailable> {
         self.enter(Stage::Publish).map(|state| state.machine.check_publish(path, state.now, incarnation, named))
     }
 
-    async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
+    async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let digest_matches = {
             let state = self.enter(Stage::Commit)?;
             let parts = state.machine.check_parts(&commit.path, state.now, commit.incarnation, &commit.parts);
             let parts = match parts {
                 Ok(parts) => parts,
-                Err(refusal) => return Ok(Err(refusal)),
+                Err(rejection) => return Ok(Err(rejection)),
             };
             let mut hasher = SnapshotHasher::new(&commit.content_type);
             parts.iter().for_each(|part| hasher.update(&state.bytes[&part.object]));
@@ -377,7 +377,7 @@ impl Service for Fake {
         path: &str,
         incarnation: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<Result<SnapshotScope, Refusal>, Unavailable> {
+    ) -> Result<Result<SnapshotScope, StreamRejection>, Unavailable> {
         self.enter(Stage::Snapshot).map(|state| state.machine.check_snapshot(path, state.now, incarnation, offset))
     }
 
@@ -387,11 +387,11 @@ impl Service for Fake {
         Ok(bytes.map(Bytes::copy_from_slice))
     }
 
-    async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
+    async fn head(&self, path: &str) -> Result<Result<Head, StreamRejection>, Unavailable> {
         self.enter(Stage::Head).map(|state| state.machine.head(path, state.now))
     }
 
-    async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         let wait = Duration::from_millis(request.wait_ms.unwrap_or(0));
         let end = tokio::time::Instant::now() + wait;
         let mut request = request;

@@ -35,14 +35,14 @@ fn header_flood_is_rejected() {
         let said = rest(&mut stream);
         assert!(said.is_empty() || said.starts_with("HTTP/1.1 431 "), "{what}: {said}");
     }
-    assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
+    assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
 }
 
 /// If a proxy and the server trust different lengths, an attacker can smuggle a request under another client's key.
 #[test]
 fn conflicting_lengths_close_the_connection() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let hidden = "DELETE /v1/stream/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let head = "POST /v1/stream/a HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\n";
     for lengths in [
@@ -63,7 +63,7 @@ fn conflicting_lengths_close_the_connection() {
         write!(stream, "{head}{lengths}\r\n0\r\n\r\n{hidden}").expect("it is taken");
         let said = rest(&mut stream);
         assert_eq!(said.matches("HTTP/1.1 ").count(), 1, "{lengths}: one answer and the end: {said}");
-        assert_eq!(server.ask("HEAD", PATH, &[], b"").status, 200, "{lengths}: the hidden request was not done");
+        assert_eq!(server.request("HEAD", PATH, &[], b"").status, 200, "{lengths}: the hidden request was not done");
     }
 }
 
@@ -81,7 +81,7 @@ fn declared_length_reserves_no_memory() {
     let node = Node::open(config, Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
         .expect("the node opens");
     let mut server = Server::start(node.handle());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let announce = |length: u32, sent: &[u8]| {
         let mut stream = server.connect();
         let length = length.to_string();
@@ -90,7 +90,7 @@ fn declared_length_reserves_no_memory() {
     };
     let announced: Vec<_> = (0..20).map(|_| announce(32 << 20, b"nothing")).collect();
     std::thread::sleep(Duration::from_millis(200));
-    assert_eq!(server.ask("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "others write");
+    assert_eq!(server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "others write");
     // Received bytes do count: together with the started uploads, 13 of 16 MiB are in use.
     let held: Vec<_> = (0..2).map(|_| announce(8 << 20, &vec![b'y'; 4 << 20])).collect();
     let start = Instant::now();
@@ -98,8 +98,8 @@ fn declared_length_reserves_no_memory() {
         assert!(start.elapsed() < Duration::from_secs(20), "{:?}", node.handle().status().ingress_bytes);
         std::thread::sleep(Duration::from_millis(5));
     }
-    let answer = server.ask("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]);
-    assert_eq!(answer.told(), (503, "INGRESS_BODY_BYTES_LIMIT_REACHED".to_owned()));
+    let answer = server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]);
+    assert_eq!(answer.status_and_code(), (503, "INGRESS_BODY_BYTES_LIMIT_REACHED".to_owned()));
     drop((announced, held));
     server.stop();
     node.shutdown().expect("a clean end");
@@ -158,7 +158,7 @@ pub fn http2(server: &Server) -> TcpStream {
 fn rapid_reset_flood_is_contained() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = http2(&server);
     let flood: Vec<u8> = (0..20_000_u32)
         .flat_map(|n| {
@@ -169,7 +169,7 @@ fn rapid_reset_flood_is_contained() {
     stream.write_all(&flood).ok();
     let ended = kinds(&mut stream).contains(&GOAWAY);
     let start = Instant::now();
-    assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200, "others are served");
+    assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200, "others are served");
     assert!(start.elapsed() < Duration::from_secs(5));
     while fake.waiting() > 0 {
         assert!(
@@ -186,9 +186,9 @@ fn rapid_reset_flood_is_contained() {
 fn http2_concurrent_requests_are_limited() {
     let fake = Fake::new();
     let server = Server::with(fake.clone(), HttpOptions { http2_requests_max: 8, ..HttpOptions::default() });
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = http2(&server);
-    assert!(kinds(&mut stream).contains(&SETTINGS), "the bound is told");
+    assert!(kinds(&mut stream).contains(&SETTINGS), "the limit is announced");
     stream.write_all(&frame(SETTINGS, 1, 0, &[])).expect("it is taken");
     let many: Vec<u8> = (0..100_u32).flat_map(|n| frame(HEADERS, 5, 2 * n + 1, &get())).collect();
     stream.write_all(&many).ok();
@@ -214,7 +214,7 @@ fn endless_frames_close_the_connection() {
         // A flood whose responses are not read stalls, because the server stops reading.
         let taken = stream.write_all(&flood).is_ok();
         let start = Instant::now();
-        assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200, "{what}: others are served");
+        assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200, "{what}: others are served");
         assert!(start.elapsed() < Duration::from_secs(5), "{what}");
         println!("{what}: taken {taken}");
     }
@@ -240,13 +240,13 @@ fn too_slow_reader_is_disconnected_and_releases_memory() {
         ..HttpOptions::default()
     };
     let server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
+    server.request("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
     let mut slow = server.connect();
     slow.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
     let start = Instant::now();
     // A kilobyte now and then; all of it would take minutes.
-    while server.ask("GET", PATH, &[], b"").status != 200 {
-        assert!(start.elapsed() < Duration::from_secs(10), "the room never came back");
+    while server.request("GET", PATH, &[], b"").status != 200 {
+        assert!(start.elapsed() < Duration::from_secs(10), "the memory was never released");
         slow.read_exact(&mut [0; 1_000]).ok();
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -259,13 +259,13 @@ fn slow_readers_of_one_key_do_not_starve_another() {
     let server = Server::with(Fake::new(), options);
     let key = |bearer: &str| {
         let headers: &[(&str, &str)] = if bearer.is_empty() { &[] } else { &[("authorization", bearer)] };
-        let made = server.ask("POST", "/v1/keys", headers, br#"{"scopes":["admin","read","create"]}"#);
+        let made = server.request("POST", "/v1/keys", headers, br#"{"scopes":["admin","read","create"]}"#);
         let made: serde_json::Value = serde_json::from_slice(&made.body).expect("a key");
         format!("Bearer {}", made["key"].as_str().expect("its secret"))
     };
     let greedy = key("");
     let other = key(&greedy);
-    server.ask("PUT", PATH, &[TEXT, ("authorization", &greedy)], &vec![b'z'; 8 << 20]);
+    server.request("PUT", PATH, &[TEXT, ("authorization", &greedy)], &vec![b'z'; 8 << 20]);
     let slow: Vec<TcpStream> = (0..6)
         .map(|_| {
             let mut reader = server.connect();
@@ -279,9 +279,9 @@ fn slow_readers_of_one_key_do_not_starve_another() {
         reader.read_exact(&mut begin).expect("an answer");
         &begin == b"HTTP/1.1 503"
     };
-    assert_eq!(slow.iter().filter(|reader| refused(reader)).count(), 5, "one answer is a quarter of all room");
+    assert_eq!(slow.iter().filter(|reader| refused(reader)).count(), 5, "one response takes a quarter of the budget");
     for _ in 0..3 {
-        let answer = server.ask("GET", PATH, &[("authorization", &other)], b"");
+        let answer = server.request("GET", PATH, &[("authorization", &other)], b"");
         assert_eq!((answer.status, answer.body.len()), (200, 8 << 20));
     }
     drop(slow);

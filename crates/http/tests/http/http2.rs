@@ -126,8 +126,8 @@ fn http2_header_flood_gets_an_error_body() {
             let answer = sender.send_request(request.body(Body::empty()).expect("a request")).await.expect("an answer");
             assert_eq!(answer.status().as_u16(), status, "{count} headers of {bytes} bytes");
             let body = answer.into_body().collect().await.expect("a body").to_bytes();
-            let told = String::from_utf8_lossy(&body).contains("REQUEST_HEADERS_TOO_LARGE");
-            assert_eq!(told, status == 431, "{count} headers of {bytes} bytes: {body:?}");
+            let reported = String::from_utf8_lossy(&body).contains("REQUEST_HEADERS_TOO_LARGE");
+            assert_eq!(reported, status == 431, "{count} headers of {bytes} bytes: {body:?}");
         }
     });
 }

@@ -179,8 +179,8 @@ pub fn check(row: &Row, answer: &Answer) {
         }
         Shape::Created => {
             assert!(answer.header("stream-incarnation").is_some(), "{id}");
-            let tells_its_end = id.starts_with("create");
-            assert_eq!(answer.header("stream-next-offset").is_some(), tells_its_end, "{id}");
+            let reports_tail = id.starts_with("create");
+            assert_eq!(answer.header("stream-next-offset").is_some(), reports_tail, "{id}");
         }
         Shape::NoLeader => {
             assert!(
@@ -262,13 +262,13 @@ impl Driver<'_> {
 
     /// Creates or finds the stream, and returns its incarnation ID.
     pub fn create(&self) -> String {
-        let answer = self.server.ask("PUT", PATH, &[TYPE], b"");
+        let answer = self.server.request("PUT", PATH, &[TYPE], b"");
         assert!(matches!(answer.status, 200 | 201), "{answer:?}");
         answer.header("stream-incarnation").expect("a token").to_owned()
     }
 
     fn post(&self, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        self.server.ask("POST", PATH, &[&[TYPE], headers].concat(), body)
+        self.server.request("POST", PATH, &[&[TYPE], headers].concat(), body)
     }
 
     /// A conditional keyed append, as the SQLite replicator sends it.
@@ -298,11 +298,11 @@ impl Driver<'_> {
     fn published(&self, body: &[u8]) -> Answer {
         self.create();
         self.post(&[], b"abc");
-        self.server.ask("PUT", &format!("{PATH}/snapshot/3"), &[TYPE], body)
+        self.server.request("PUT", &format!("{PATH}/snapshot/3"), &[TYPE], body)
     }
 
     fn stage(&self, body: &[u8]) -> Answer {
-        self.server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], body)
+        self.server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], body)
     }
 
     /// Publishes a snapshot of two staged parts.
@@ -312,7 +312,7 @@ impl Driver<'_> {
         let list = format!("{}\n{}\n", id(b"one, "), id(b"two"));
         let digest = snapshot_digest(TYPE.1, b"one, two");
         let headers = [TYPE, ("stream-snapshot-parts", "2"), ("stream-snapshot-digest", &digest)];
-        self.server.ask("PUT", &format!("{PATH}/snapshot/0"), &headers, list.as_bytes())
+        self.server.request("PUT", &format!("{PATH}/snapshot/0"), &headers, list.as_bytes())
     }
 
     /// Triggers a row. Returns `None` if that needs a fault.
@@ -329,19 +329,19 @@ impl Driver<'_> {
                 self.create();
                 self.post(&[("stream-closed", "true")], b"")
             }
-            "create-new" => self.server.ask("PUT", PATH, &[TYPE], b""),
+            "create-new" => self.server.request("PUT", PATH, &[TYPE], b""),
             "create-matching" => {
                 self.create();
-                self.server.ask("PUT", PATH, &[TYPE], b"")
+                self.server.request("PUT", PATH, &[TYPE], b"")
             }
             "stream-deleted" => {
                 self.create();
-                self.server.ask("DELETE", PATH, &[], b"")
+                self.server.request("DELETE", PATH, &[], b"")
             }
             "snapshot-published" => self.published(b"a snapshot"),
             "snapshot-conflict" => {
                 self.published(b"a snapshot");
-                self.server.ask("PUT", &format!("{PATH}/snapshot/3"), &[TYPE], b"another one")
+                self.server.request("PUT", &format!("{PATH}/snapshot/3"), &[TYPE], b"another one")
             }
             "part-staged" => {
                 self.create();
@@ -350,17 +350,17 @@ impl Driver<'_> {
             "parts-discarded" => {
                 self.create();
                 self.stage(b"a part");
-                self.server.ask("DELETE", &format!("{PATH}/snapshot/parts"), &[], b"")
+                self.server.request("DELETE", &format!("{PATH}/snapshot/parts"), &[], b"")
             }
             "parts-commit-published" => self.commit(),
             "retention-advanced" => {
                 self.published(b"a snapshot");
-                self.server.ask("PUT", &format!("{PATH}/retention/3"), &[], b"")
+                self.server.request("PUT", &format!("{PATH}/retention/3"), &[], b"")
             }
             "gone" => {
                 self.published(b"a snapshot");
-                self.server.ask("PUT", &format!("{PATH}/retention/3"), &[], b"");
-                self.server.ask("PUT", &format!("{PATH}/snapshot/2"), &[TYPE], b"an older one")
+                self.server.request("PUT", &format!("{PATH}/retention/3"), &[], b"");
+                self.server.request("PUT", &format!("{PATH}/snapshot/2"), &[TYPE], b"an older one")
             }
             "producer-epoch-closed" => self.keys(&[(1, 0), (1, 1), (2, 0), (1, 2)]),
             "producer-stale-epoch" => self.keys(&[(1, 0), (2, 0), (3, 0), (1, 1)]),
@@ -388,7 +388,7 @@ impl Driver<'_> {
             }
             "conflict" => {
                 self.create();
-                self.server.ask("POST", PATH, &[("content-type", "text/plain")], b"x")
+                self.server.request("POST", PATH, &[("content-type", "text/plain")], b"x")
             }
             "incarnation-mismatch" => {
                 self.create();
@@ -433,10 +433,10 @@ fn play(server: &Server, fake: &Fake, id: &str) -> Answer {
             return driver.commit();
         }
         "json-boundary-unverified" => {
-            server.ask("DELETE", PATH, &[], b"");
-            server.ask("PUT", PATH, &[("content-type", "application/json")], b"[1]");
+            server.request("DELETE", PATH, &[], b"");
+            server.request("PUT", PATH, &[("content-type", "application/json")], b"[1]");
             fake.fail(Stage::Read, Unavailable::Internal("the bytes are somewhere else".to_owned()));
-            return server.ask("PUT", &format!("{PATH}/snapshot/2"), &[TYPE], b"one");
+            return server.request("PUT", &format!("{PATH}/snapshot/2"), &[TYPE], b"one");
         }
         "redirect" => {
             let url = "http://10.0.0.2:4437".to_owned();

@@ -10,17 +10,17 @@ const JSON: (&str, &str) = ("content-type", "application/json");
 const CLOSES: (&str, &str) = ("stream-closed", "true");
 
 fn get(server: &Server, query: &str) -> Answer {
-    server.ask("GET", &format!("{PATH}?{query}"), &[], b"")
+    server.request("GET", &format!("{PATH}?{query}"), &[], b"")
 }
 
 fn post(server: &Server, body: &str) -> Answer {
-    server.ask("POST", PATH, &[JSON], body.as_bytes())
+    server.request("POST", PATH, &[JSON], body.as_bytes())
 }
 
 #[test]
 fn messages_are_read_as_one_array() {
     let server = Server::start(Fake::new());
-    assert_eq!(server.ask("PUT", PATH, &[JSON], b" [ 1 , {\"a\" : [ ] } ] ").status, 201);
+    assert_eq!(server.request("PUT", PATH, &[JSON], b" [ 1 , {\"a\" : [ ] } ] ").status, 201);
     for (body, next) in [("\"x y\"", 17), ("[[2,3], 4.50]", 28), ("{ }", 31)] {
         let answer = post(&server, body);
         assert_eq!((answer.status, answer.next()), (204, next), "{body}");
@@ -35,7 +35,7 @@ fn messages_are_read_as_one_array() {
 #[test]
 fn a_type_with_parameters_is_json_too() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[("content-type", "Application/JSON; charset=utf-8")], b"");
+    server.request("PUT", PATH, &[("content-type", "Application/JSON; charset=utf-8")], b"");
     assert_eq!(post(&server, "[1]").status, 204, "parameters are compared for requests with a token alone");
     let answer = get(&server, "offset=-1");
     assert_eq!(
@@ -47,9 +47,9 @@ fn a_type_with_parameters_is_json_too() {
 #[test]
 fn body_without_messages_is_rejected() {
     let server = Server::start(Fake::new());
-    assert_eq!(server.ask("PUT", PATH, &[JSON], b"{").told(), (400, "INVALID_JSON".to_owned()));
-    assert_eq!(server.ask("HEAD", PATH, &[], b"").status, 404);
-    assert_eq!(server.ask("PUT", PATH, &[JSON], b"[]").status, 201, "an empty stream");
+    assert_eq!(server.request("PUT", PATH, &[JSON], b"{").status_and_code(), (400, "INVALID_JSON".to_owned()));
+    assert_eq!(server.request("HEAD", PATH, &[], b"").status, 404);
+    assert_eq!(server.request("PUT", PATH, &[JSON], b"[]").status, 201, "an empty stream");
     for (body, code) in [("[]", "EMPTY_APPEND"), ("", "EMPTY_APPEND"), (" ", "INVALID_JSON"), ("[1,]", "INVALID_JSON")]
     {
         for closes in [false, true] {
@@ -57,59 +57,64 @@ fn body_without_messages_is_rejected() {
             if body.is_empty() && closes {
                 continue;
             }
-            assert_eq!(server.ask("POST", PATH, headers, body.as_bytes()).told(), (400, code.to_owned()), "{body:?}");
+            assert_eq!(
+                server.request("POST", PATH, headers, body.as_bytes()).status_and_code(),
+                (400, code.to_owned()),
+                "{body:?}"
+            );
         }
     }
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let head = server.request("HEAD", PATH, &[], b"");
     assert_eq!((head.next(), head.header("stream-closed")), (0, None));
-    let told = post(&server, "[1, nul]").text();
-    assert!(told.contains("at byte 4"), "{told}");
+    let reported = post(&server, "[1, nul]").text();
+    assert!(reported.contains("at byte 4"), "{reported}");
 }
 
 /// A body error is reported only for a write that would otherwise apply.
 #[test]
 fn json_is_checked_after_content_type_and_closure() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[("content-type", "text/plain")], b"");
-    assert_eq!(post(&server, "[").told(), (409, "CONTENT_TYPE_MISMATCH".to_owned()));
-    server.ask("DELETE", PATH, &[], b"");
-    server.ask("PUT", PATH, &[JSON], b"");
+    server.request("PUT", PATH, &[("content-type", "text/plain")], b"");
+    assert_eq!(post(&server, "[").status_and_code(), (409, "CONTENT_TYPE_MISMATCH".to_owned()));
+    server.request("DELETE", PATH, &[], b"");
+    server.request("PUT", PATH, &[JSON], b"");
     assert_eq!(
-        server.ask("POST", PATH, &[("content-type", "text/plain")], b"[").told(),
+        server.request("POST", PATH, &[("content-type", "text/plain")], b"[").status_and_code(),
         (409, "CONTENT_TYPE_MISMATCH".to_owned())
     );
-    server.ask("POST", PATH, &[CLOSES], b"");
+    server.request("POST", PATH, &[CLOSES], b"");
     for headers in [&[JSON][..], &[JSON, CLOSES]] {
-        assert_eq!(server.ask("POST", PATH, headers, b"[").told(), (409, "STREAM_CLOSED".to_owned()));
-        assert_eq!(server.ask("POST", PATH, headers, b"[]").told(), (409, "STREAM_CLOSED".to_owned()));
+        assert_eq!(server.request("POST", PATH, headers, b"[").status_and_code(), (409, "STREAM_CLOSED".to_owned()));
+        assert_eq!(server.request("POST", PATH, headers, b"[]").status_and_code(), (409, "STREAM_CLOSED".to_owned()));
     }
-    assert_eq!(server.ask("POST", PATH, &[CLOSES], b"").status, 204);
+    assert_eq!(server.request("POST", PATH, &[CLOSES], b"").status, 204);
 }
 
 /// A retry is recognised by the digest of the body as sent, not as stored.
 #[test]
 fn retry_is_recognised_by_the_bytes_sent() {
     let server = Server::start(Fake::new());
-    let token = server.ask("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("a token");
+    let token =
+        server.request("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("a token");
     let write = |seq: &str, body: &str| {
         let digest = crate::fake::digest(body.as_bytes());
         let key = [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", seq)];
         let rest = [("producer-digest", digest.as_str()), ("stream-incarnation", token.as_str()), JSON];
-        server.ask("POST", PATH, &[&key[..], &rest].concat(), body.as_bytes())
+        server.request("POST", PATH, &[&key[..], &rest].concat(), body.as_bytes())
     };
     let written = write("0", "[ 1, 2 ]");
     assert_eq!((written.status, written.next()), (200, 4));
     let repeat = write("0", "[ 1, 2 ]");
     assert_eq!((repeat.status, repeat.next()), (204, 4));
-    assert_eq!(write("0", "[1,2]").told(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
-    assert_eq!(write("1", "[").told(), (400, "INVALID_JSON".to_owned()));
-    assert_eq!(write("1", "3").next(), 6, "a refusal moves no record");
+    assert_eq!(write("0", "[1,2]").status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
+    assert_eq!(write("1", "[").status_and_code(), (400, "INVALID_JSON".to_owned()));
+    assert_eq!(write("1", "3").next(), 6, "a rejection appends no record");
 }
 
 #[test]
 fn an_empty_end_is_an_empty_array_or_no_content() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"[1]");
+    server.request("PUT", PATH, &[JSON], b"[1]");
     for query in ["offset=now", "offset=2"] {
         let answer = get(&server, query);
         assert_eq!((answer.status, answer.text().as_str(), answer.next()), (200, "[]", 2), "{query}");
@@ -122,14 +127,14 @@ fn an_empty_end_is_an_empty_array_or_no_content() {
 #[test]
 fn read_must_start_at_a_message_boundary() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"[11,{\"a\":2},\"\\n\"]");
+    server.request("PUT", PATH, &[JSON], b"[11,{\"a\":2},\"\\n\"]");
     let stored = "11\n{\"a\":2}\n\"\\n\"\n";
     for offset in 0..=stored.len() {
         for live in ["", "&live=long-poll&timeout_ms=1", "&live=sse"] {
             let boundary = offset == 0 || stored.as_bytes()[offset - 1] == b'\n';
             let query = format!("offset={offset}{live}");
             if !boundary {
-                assert_eq!(get(&server, &query).told(), (400, "NOT_JSON_BOUNDARY".to_owned()), "{query}");
+                assert_eq!(get(&server, &query).status_and_code(), (400, "NOT_JSON_BOUNDARY".to_owned()), "{query}");
             } else if !live.contains("sse") {
                 assert!(matches!(get(&server, &query).status, 200 | 204), "{query}");
             }
@@ -141,7 +146,7 @@ fn read_must_start_at_a_message_boundary() {
 fn response_ends_at_a_message_boundary() {
     let server = Server::start(Fake::new());
     let long = format!("\"{}\"", "x".repeat(20));
-    server.ask("PUT", PATH, &[JSON], format!("[1,22,{long},4]").as_bytes());
+    server.request("PUT", PATH, &[JSON], format!("[1,22,{long},4]").as_bytes());
     for (offset, bytes_max, text, next) in [
         (0, 1, "[1]".to_owned(), 2),
         (0, 4, "[1]".to_owned(), 2),
@@ -161,7 +166,7 @@ fn response_ends_at_a_message_boundary() {
 #[test]
 fn events_hold_complete_arrays_and_never_an_empty_one() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"[]");
+    server.request("PUT", PATH, &[JSON], b"[]");
     let mut events = Events::open(&server, &format!("{PATH}?live=sse&offset=-1"), &[]);
     assert_eq!(events.head.header("stream-sse-data-encoding"), None);
     assert_eq!(events.next().expect("an event").says(), (0, true, false));
@@ -169,7 +174,7 @@ fn events_hold_complete_arrays_and_never_an_empty_one() {
     let (data, control) = events.pair();
     assert_eq!((data.as_str(), control.says()), ("[1,{\"a\":\"line\\r\\nline\"}]", (23, true, false)));
     assert_eq!(post(&server, "[]").status, 400);
-    server.ask("POST", PATH, &[JSON, CLOSES], b"null");
+    server.request("POST", PATH, &[JSON, CLOSES], b"null");
     let (data, control) = events.pair();
     assert_eq!((data.as_str(), control.says()), ("[null]", (28, true, true)));
     assert_eq!(events.next(), None);
@@ -178,7 +183,7 @@ fn events_hold_complete_arrays_and_never_an_empty_one() {
 #[test]
 fn a_long_poll_of_json_gives_an_array() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"");
+    server.request("PUT", PATH, &[JSON], b"");
     let answer = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=now&live=long-poll&timeout_ms=9000"));
         std::thread::sleep(Duration::from_millis(50));
@@ -192,7 +197,7 @@ fn a_long_poll_of_json_gives_an_array() {
 #[test]
 fn large_body_is_split_and_read_in_several_responses() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"");
+    server.request("PUT", PATH, &[JSON], b"");
     let message = format!("{{\"text\":\"{}\"}}", "y".repeat(1_000_000));
     let body = format!("[{}]", [message.as_str(); 12].join(" ,\n "));
     assert_eq!(post(&server, &body).status, 204);
@@ -211,9 +216,10 @@ fn large_body_is_split_and_read_in_several_responses() {
 #[test]
 fn snapshots_and_retention_need_a_message_boundary() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[JSON], b"[11,22,33]");
-    let put =
-        |part: &str, offset: u64| server.ask("PUT", &format!("{PATH}/{part}/{offset}"), &[JSON], b"the state").told();
+    server.request("PUT", PATH, &[JSON], b"[11,22,33]");
+    let put = |part: &str, offset: u64| {
+        server.request("PUT", &format!("{PATH}/{part}/{offset}"), &[JSON], b"the state").status_and_code()
+    };
     for (part, done) in [("snapshot", 204), ("retention", 204)] {
         for inside in [1, 2, 4, 5, 8] {
             assert_eq!(put(part, inside), (400, "NOT_JSON_BOUNDARY".to_owned()), "{part} {inside}");

@@ -72,25 +72,25 @@ fn server(front: ListenerPolicy, broken: Option<&str>) -> Server {
 #[test]
 fn xrpc_needs_no_key_and_pds_management_does() {
     let server = server(ListenerPolicy::default(), None);
-    assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").text(), "accounts", "open, on loopback");
-    let made = server.ask("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
+    assert_eq!(server.request("GET", "/v1/pds/accounts", &[], b"").text(), "accounts", "open, on loopback");
+    let made = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
     let admin = format!("Bearer {}", secret(&made));
-    let reader = server.ask("POST", "/v1/keys", &[("authorization", &admin)], br#"{"scopes":["read"]}"#);
+    let reader = server.request("POST", "/v1/keys", &[("authorization", &admin)], br#"{"scopes":["read"]}"#);
     let reader = format!("Bearer {}", secret(&reader));
-    assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").status, 401);
-    assert_eq!(server.ask("GET", "/v1/pds/accounts", &[("authorization", &reader)], b"").status, 403);
-    assert_eq!(server.ask("GET", "/v1/pds/accounts", &[("authorization", &admin)], b"").status, 200);
+    assert_eq!(server.request("GET", "/v1/pds/accounts", &[], b"").status, 401);
+    assert_eq!(server.request("GET", "/v1/pds/accounts", &[("authorization", &reader)], b"").status, 403);
+    assert_eq!(server.request("GET", "/v1/pds/accounts", &[("authorization", &admin)], b"").status, 200);
     // An AT Protocol token is not an API key, and is passed through.
     let token = [("authorization", "Bearer eyJ0eXAiOiJhdCtqd3QifQ.e30.AA"), ("origin", "https://example.com")];
-    let answer = server.ask("GET", "/xrpc/whoami", &token, b"");
+    let answer = server.request("GET", "/xrpc/whoami", &token, b"");
     assert_eq!((answer.status, answer.text().as_str()), (200, "127.0.0.1"));
     assert_eq!(answer.header("cross-origin-resource-policy"), Some("cross-origin"));
-    assert_eq!(server.ask("POST", "/xrpc/write", &[], b"body").text(), "body");
-    assert_eq!(server.ask("GET", "/.well-known/did.json", &[], b"").text(), "document");
-    assert_eq!(server.ask("HEAD", "/.well-known/did.json", &[], b"").header("content-length"), Some("8"));
-    let status = value(&server.ask("GET", "/v1/admin/status", &[("authorization", &admin)], b""));
+    assert_eq!(server.request("POST", "/xrpc/write", &[], b"body").text(), "body");
+    assert_eq!(server.request("GET", "/.well-known/did.json", &[], b"").text(), "document");
+    assert_eq!(server.request("HEAD", "/.well-known/did.json", &[], b"").header("content-length"), Some("8"));
+    let status = value(&server.request("GET", "/v1/admin/status", &[("authorization", &admin)], b""));
     assert_eq!(status["pds"]["accounts"], 3);
-    let metrics = server.ask("GET", "/metrics", &[("authorization", &admin)], b"").text();
+    let metrics = server.request("GET", "/metrics", &[("authorization", &admin)], b"").text();
     assert!(metrics.contains("\nhighwater_pds_accounts 3\n"), "{metrics}");
 }
 
@@ -98,8 +98,8 @@ fn xrpc_needs_no_key_and_pds_management_does() {
 #[test]
 fn open_mode_restricts_xrpc_to_this_machine() {
     let server = server(ListenerPolicy::default(), None);
-    assert_eq!(server.ask("GET", "/xrpc/whoami", &[("host", "7f3a9c.localhost:4437")], b"").status, 200);
-    let refused = server.ask("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b"");
+    assert_eq!(server.request("GET", "/xrpc/whoami", &[("host", "7f3a9c.localhost:4437")], b"").status, 200);
+    let refused = server.request("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (421, &json!("MisdirectedRequest")));
     assert!(value(&refused)["message"].as_str().is_some_and(|text| text.contains("pds.example.com")));
 }
@@ -108,19 +108,22 @@ fn open_mode_restricts_xrpc_to_this_machine() {
 fn unavailable_pds_gives_its_reason_and_streams_work() {
     let why = "the log is damaged at 17";
     let server = server(ListenerPolicy::default(), Some(why));
-    let refused = server.ask("GET", "/xrpc/whoami", &[], b"");
+    let refused = server.request("GET", "/xrpc/whoami", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (503, &json!("PdsUnavailable")));
     assert_eq!(value(&refused)["message"], "the PDS is unavailable");
-    assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").told(), (503, "PDS_UNAVAILABLE".to_owned()));
-    let ready = server.ask("GET", "/readyz", &[], b"");
+    assert_eq!(
+        server.request("GET", "/v1/pds/accounts", &[], b"").status_and_code(),
+        (503, "PDS_UNAVAILABLE".to_owned())
+    );
+    let ready = server.request("GET", "/readyz", &[], b"");
     assert!(ready.status == 200 && ready.text().contains(why), "{}", ready.text());
-    assert_eq!(server.ask("PUT", "/v1/stream/a", &[("content-type", "text/plain")], b"x").status, 201);
+    assert_eq!(server.request("PUT", "/v1/stream/a", &[("content-type", "text/plain")], b"x").status, 201);
     drop(server);
     let alone = ListenerPolicy { services: Services { xrpc: true, ..Services::NONE }, ..ListenerPolicy::default() };
     let server = self::server(alone, Some(why));
-    let ready = server.ask("GET", "/readyz", &[], b"");
+    let ready = server.request("GET", "/readyz", &[], b"");
     assert_eq!(ready.status, 503, "it has nothing else to offer");
-    assert!(!ready.text().contains(why), "the public is not told why");
+    assert!(!ready.text().contains(why), "the public response omits the reason");
 }
 
 /// Regression: `PdsUnavailable` was on no reference page.
@@ -133,30 +136,30 @@ fn xrpc_errors_of_this_crate_are_documented() {
     let none = Server::start(Fake::new());
     let page = [("origin", "https://example.com"), ("sec-fetch-site", "cross-site"), ("content-type", "text/plain")];
     let answers = [
-        server(ListenerPolicy::default(), Some("damaged")).ask("GET", "/xrpc/whoami", &[], b""),
-        open.ask("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b""),
-        none.ask("GET", "/xrpc/whoami", &[], b""),
-        open.ask("POST", "/xrpc/write", &page, b"x"),
+        server(ListenerPolicy::default(), Some("damaged")).request("GET", "/xrpc/whoami", &[], b""),
+        open.request("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b""),
+        none.request("GET", "/xrpc/whoami", &[], b""),
+        open.request("POST", "/xrpc/write", &page, b"x"),
     ];
-    let mut told: Vec<String> = Vec::new();
+    let mut names: Vec<String> = Vec::new();
     for answer in answers.into_iter().filter(|answer| answer.status >= 400) {
         let name = value(&answer)["error"].as_str().expect("a name").to_owned();
         let row = format!("| `{name}` | {} |", answer.status);
         assert!(section.contains(&row), "the page lacks {row}");
-        told.push(name);
+        names.push(name);
     }
     for name in ["PdsUnavailable", "MisdirectedRequest", "NotFound"] {
-        assert!(told.iter().any(|other| other == name), "{name} was not answered: {told:?}");
+        assert!(names.iter().any(|other| other == name), "{name} was not answered: {names:?}");
     }
 }
 
 #[test]
 fn server_without_a_pds_says_so() {
     let server = Server::start(Fake::new());
-    let refused = server.ask("GET", "/xrpc/com.atproto.server.describeServer", &[], b"");
+    let refused = server.request("GET", "/xrpc/com.atproto.server.describeServer", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (404, &json!("NotFound")));
-    assert_eq!(server.ask("GET", "/v1/pds/status", &[], b"").told(), (404, "NOT_FOUND".to_owned()));
-    assert_eq!(value(&server.ask("GET", "/v1/admin/status", &[], b""))["pds"], Value::Null);
+    assert_eq!(server.request("GET", "/v1/pds/status", &[], b"").status_and_code(), (404, "NOT_FOUND".to_owned()));
+    assert_eq!(value(&server.request("GET", "/v1/admin/status", &[], b""))["pds"], Value::Null);
 }
 
 /// Regression: an upgraded connection was no longer counted or awaited at shutdown.
@@ -178,7 +181,7 @@ fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
     socket.read_exact(&mut said).expect("it is said back");
     assert_eq!(&said, b"hello");
     let open = || {
-        let text = server.ask("GET", "/metrics", &[("connection", "close")], b"").text();
+        let text = server.request("GET", "/metrics", &[("connection", "close")], b"").text();
         let line = text.lines().find_map(|line| line.strip_prefix("highwater_connections ").map(str::to_owned));
         line.and_then(|count| count.parse::<u64>().ok()).expect("a number")
     };

@@ -24,7 +24,7 @@ fn open_with(config: Config) -> (Node, Server) {
         .expect("the node opens");
     let server = Server::start(node.handle());
     let start = Instant::now();
-    while server.ask("GET", "/readyz", &[], b"").status != 200 {
+    while server.request("GET", "/readyz", &[], b"").status != 200 {
         assert!(start.elapsed() < Duration::from_secs(10), "the node never served");
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -39,7 +39,7 @@ fn real_node_matches_the_inventory() {
     for id in Driver::rows() {
         let answer = Driver { server: &server }.drive(id).expect(id);
         check(row(id).expect("a published row"), &answer);
-        server.ask("DELETE", PATH, &[], b"");
+        server.request("DELETE", PATH, &[], b"");
         driven += 1;
     }
     assert!(driven >= 18, "{driven} rows");
@@ -51,21 +51,21 @@ fn real_node_matches_the_inventory() {
 fn acknowledged_writes_survive_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
-    let created = server.ask("PUT", PATH, &[TEXT], b"first ");
+    let created = server.request("PUT", PATH, &[TEXT], b"first ");
     let token = created.header("stream-incarnation").expect("a token").to_owned();
-    assert_eq!(server.ask("POST", PATH, &[TEXT], b"second").status, 204);
-    let before = server.ask("HEAD", PATH, &[], b"");
+    assert_eq!(server.request("POST", PATH, &[TEXT], b"second").status, 204);
+    let before = server.request("HEAD", PATH, &[], b"");
     server.stop();
     node.shutdown().expect("a clean end");
 
     let (node, mut server) = open(folder.path());
-    let after = server.ask("HEAD", PATH, &[], b"");
+    let after = server.request("HEAD", PATH, &[], b"");
     for name in ["stream-incarnation", "stream-next-offset", "ursula-cluster-id", "content-type"] {
         assert_eq!(before.header(name), after.header(name), "{name}");
     }
     assert_eq!(after.header("stream-incarnation"), Some(token.as_str()));
     for query in ["", "?consistency=leader"] {
-        assert_eq!(server.ask("GET", &format!("{PATH}{query}"), &[], b"").text(), "first second");
+        assert_eq!(server.request("GET", &format!("{PATH}{query}"), &[], b"").text(), "first second");
     }
     server.stop();
     node.shutdown().expect("a clean end");
@@ -92,7 +92,7 @@ fn a_keyed_write_is_recognised_after_a_restart() {
     for name in ["stream-offset", "stream-next-offset", "producer-epoch", "producer-seq"] {
         assert_eq!(repeat.header(name), written.header(name), "{name}");
     }
-    assert_eq!(driver.keyed(&token, 3, 1, b"other").told(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
+    assert_eq!(driver.keyed(&token, 3, 1, b"other").status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
     assert_eq!(driver.keyed(&token, 3, 2, b"next").next(), written.next() + 4);
     server.stop();
     node.shutdown().expect("a clean end");
@@ -125,10 +125,10 @@ fn client_parses_every_server_response() {
     }
     let request =
         Read { from: From::Start, bytes_max: None, leader: true, incarnation: Some(incarnation), wait_ms: None };
-    let piece = stream.read(&request).1.done().expect("a piece");
-    assert_eq!((piece.body.len(), piece.up_to_date, piece.closed), (body.len() + 5, true, false));
+    let chunk = stream.read(&request).1.done().expect("a piece");
+    assert_eq!((chunk.body.len(), chunk.up_to_date, chunk.closed), (body.len() + 5, true, false));
     let head = stream.head().1.answer.done().expect("a head");
-    assert_eq!((head.incarnation, head.next), (incarnation, piece.next));
+    assert_eq!((head.incarnation, head.next), (incarnation, chunk.next));
     assert_eq!(stream.delete(Some(incarnation)).1.done(), Some(Written::Holds));
     server.stop();
     node.shutdown().expect("a clean end");
@@ -138,12 +138,12 @@ fn client_parses_every_server_response() {
 fn concurrent_appends_are_contiguous() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut ends: Vec<u64> = std::thread::scope(|scope| {
         let writers: Vec<_> = (1..=50)
             .map(|n| {
                 let server = &server;
-                scope.spawn(move || server.ask("POST", PATH, &[TEXT], &vec![b'x'; n]).next())
+                scope.spawn(move || server.request("POST", PATH, &[TEXT], &vec![b'x'; n]).next())
             })
             .collect();
         writers.into_iter().map(|writer| writer.join().expect("a writer")).collect()
@@ -159,21 +159,21 @@ fn concurrent_appends_are_contiguous() {
 fn long_poll_sees_an_append_and_a_close() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     for (headers, body, status) in [(&[TEXT][..], &b"news"[..], 200), (&[("stream-closed", "true")], b"", 204)] {
-        let offset = server.ask("HEAD", PATH, &[], b"").next();
+        let offset = server.request("HEAD", PATH, &[], b"").next();
         let answer = std::thread::scope(|scope| {
             let server = &server;
             let target = format!("{PATH}?offset={offset}&live=long-poll&timeout_ms=9000");
-            let waiting = scope.spawn(move || server.ask("GET", &target, &[], b""));
+            let waiting = scope.spawn(move || server.request("GET", &target, &[], b""));
             std::thread::sleep(Duration::from_millis(100));
-            server.ask("POST", PATH, headers, body);
+            server.request("POST", PATH, headers, body);
             waiting.join().expect("a reader")
         });
         assert_eq!((answer.status, answer.body.as_slice()), (status, body));
     }
     let start = Instant::now();
-    let end = server.ask("GET", &format!("{PATH}?offset=4&live=long-poll&timeout_ms=9000"), &[], b"");
+    let end = server.request("GET", &format!("{PATH}?offset=4&live=long-poll&timeout_ms=9000"), &[], b"");
     assert_eq!((end.status, end.header("stream-closed")), (204, Some("true")));
     assert!(start.elapsed() < Duration::from_secs(5), "a closed end does not wait");
     server.stop();
@@ -184,16 +184,16 @@ fn long_poll_sees_an_append_and_a_close() {
 fn largest_advertised_body_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open_with(Config::new(folder.path()));
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let limit =
-        server.ask("HEAD", PATH, &[], b"").header("ursula-max-request-bytes").and_then(|text| text.parse().ok());
-    let answer = server.ask("POST", PATH, &[TEXT], &vec![b'z'; limit.expect("a limit")]);
+        server.request("HEAD", PATH, &[], b"").header("ursula-max-request-bytes").and_then(|text| text.parse().ok());
+    let answer = server.request("POST", PATH, &[TEXT], &vec![b'z'; limit.expect("a limit")]);
     assert_eq!(answer.status, 204, "{}", answer.text());
     let mut offset = 0;
     while offset < 32 << 20 {
-        let piece = server.ask("GET", &format!("{PATH}?offset={offset}"), &[], b"");
-        assert_eq!((piece.status, piece.body.len()), (200, 8 << 20));
-        offset = piece.next();
+        let chunk = server.request("GET", &format!("{PATH}?offset={offset}"), &[], b"");
+        assert_eq!((chunk.status, chunk.body.len()), (200, 8 << 20));
+        offset = chunk.next();
     }
     server.stop();
     node.shutdown().expect("a clean end");
@@ -206,7 +206,7 @@ fn node_with_no_working_group_is_not_ready() {
     let config =
         || Config { groups: 1, wal_segment_bytes: 8 << 20, wal_bytes_max: 64 << 20, ..Config::new(folder.path()) };
     let (node, mut server) = open_with(config());
-    server.ask("PUT", PATH, &[TEXT], b"bytes");
+    server.request("PUT", PATH, &[TEXT], b"bytes");
     server.stop();
     node.shutdown().expect("a clean end");
     let index = std::fs::read_dir(folder.path().join("store/g0")).expect("a store").next().expect("an index");
@@ -215,11 +215,11 @@ fn node_with_no_working_group_is_not_ready() {
     let node = Node::open(config(), Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
         .expect("the node opens");
     let mut server = Server::start(node.handle());
-    assert_eq!(server.ask("GET", &format!("{PATH}?offset=-1"), &[], b"").status, 503);
-    let ready = server.ask("GET", "/readyz", &[], b"");
+    assert_eq!(server.request("GET", &format!("{PATH}?offset=-1"), &[], b"").status, 503);
+    let ready = server.request("GET", "/readyz", &[], b"");
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("group 0 is corrupt"), "{}", ready.text());
-    assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
+    assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
     server.stop();
     node.shutdown().expect("a clean end");
 }
@@ -235,11 +235,11 @@ fn readers_under_load_get_the_last_data_before_close() {
             scope.spawn(move || {
                 for round in 0..6 {
                     let path = format!("/v1/stream/load/{stream}-{round}");
-                    server.ask("PUT", &path, &[TEXT], b"first");
+                    server.request("PUT", &path, &[TEXT], b"first");
                     let mut readers: Vec<Events> =
                         (0..3).map(|_| Events::open(server, &format!("{path}?offset=-1&live=sse"), &[])).collect();
                     let body = vec![b'z'; 1 << (round * 3)];
-                    assert_eq!(server.ask("POST", &path, &[TEXT, ("stream-closed", "true")], &body).status, 204);
+                    assert_eq!(server.request("POST", &path, &[TEXT, ("stream-closed", "true")], &body).status, 204);
                     for events in readers.iter_mut().map(Events::rest) {
                         let data: usize = events.iter().filter(|e| e.kind == "data").map(|e| e.data.len()).sum();
                         assert_eq!(data, 5 + body.len(), "{path}");
@@ -263,7 +263,7 @@ fn sse_continues_through_checkpoints() {
         checkpoint_bytes: 1 << 20,
         ..Config::new(folder.path())
     });
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut events = Events::open(&server, &format!("{PATH}?offset=0&live=sse"), &[]);
     let written: String = std::thread::scope(|scope| {
         let server = &server;
@@ -272,7 +272,7 @@ fn sse_continues_through_checkpoints() {
             for round in 0..60usize {
                 let body = format!("{round}:").repeat(20_000);
                 let headers = if round == 59 { &[TEXT, ("stream-closed", "true")][..] } else { &[TEXT] };
-                assert_eq!(server.ask("POST", PATH, headers, body.as_bytes()).status, 204);
+                assert_eq!(server.request("POST", PATH, headers, body.as_bytes()).status, 204);
                 written.push_str(&body);
             }
             written
@@ -290,20 +290,20 @@ fn oversized_message_is_returned_whole_and_alone() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open_with(Config { groups: 1, ..Config::new(folder.path()) });
     let json = ("content-type", "application/json");
-    server.ask("PUT", PATH, &[json], b"[1]");
+    server.request("PUT", PATH, &[json], b"[1]");
     let long = format!("\"{}\"", "m".repeat((17 << 20) - 3));
-    assert_eq!(server.ask("POST", PATH, &[json], long.as_bytes()).status, 204);
-    assert_eq!(server.ask("POST", PATH, &[json], b"[2,3]").next(), 2 + (17 << 20) + 4);
+    assert_eq!(server.request("POST", PATH, &[json], long.as_bytes()).status, 204);
+    assert_eq!(server.request("POST", PATH, &[json], b"[2,3]").next(), 2 + (17 << 20) + 4);
     let mut offset = 0;
     for (text, up_to_date) in [("[1]".to_owned(), false), (format!("[{long}]"), false), ("[2,3]".to_owned(), true)] {
-        let answer = server.ask("GET", &format!("{PATH}?offset={offset}"), &[], b"");
+        let answer = server.request("GET", &format!("{PATH}?offset={offset}"), &[], b"");
         assert!(answer.text() == text, "at {offset}: {} bytes", answer.body.len());
         assert_eq!(answer.header("stream-up-to-date").is_some(), up_to_date, "at {offset}");
         offset = answer.next();
     }
     for inside in [1, 3, 9 << 20, (17 << 20) + 1] {
-        let answer = server.ask("GET", &format!("{PATH}?offset={inside}"), &[], b"");
-        assert_eq!(answer.told(), (400, "NOT_JSON_BOUNDARY".to_owned()), "{inside}");
+        let answer = server.request("GET", &format!("{PATH}?offset={inside}"), &[], b"");
+        assert_eq!(answer.status_and_code(), (400, "NOT_JSON_BOUNDARY".to_owned()), "{inside}");
     }
     server.stop();
     node.shutdown().expect("a clean end");
@@ -331,7 +331,7 @@ fn every_request_but_head_restarts_the_ttl() {
             let server = &server;
             scope.spawn(move || {
                 let path = format!("/v1/stream/window/{name}");
-                assert_eq!(server.ask("PUT", &path, &[TEXT, ("stream-ttl", "2")], b"").status, 201);
+                assert_eq!(server.request("PUT", &path, &[TEXT, ("stream-ttl", "2")], b"").status, 201);
                 std::thread::sleep(Duration::from_millis(1_400));
                 let query = match *name {
                     "now" => "?offset=now",
@@ -339,11 +339,11 @@ fn every_request_but_head_restarts_the_ttl() {
                     _ => "",
                 };
                 let body = if *name == "append" { &b"x"[..] } else { b"" };
-                let touched = server.ask(method, &format!("{path}{query}"), headers, body);
+                let touched = server.request(method, &format!("{path}{query}"), headers, body);
                 assert!(touched.status < 300, "{name}: {touched:?}");
                 // Half a second past the original deadline, including its slack of an eighth.
                 std::thread::sleep(Duration::from_millis(1_400));
-                let status = server.ask("HEAD", &path, &[], b"").status;
+                let status = server.request("HEAD", &path, &[], b"").status;
                 assert_eq!(status, if *renews { 200 } else { 404 }, "{name}");
             });
         }

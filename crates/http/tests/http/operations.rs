@@ -8,22 +8,22 @@ use highwater_node::Unavailable;
 fn node_is_alive_before_ready_and_says_why() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
-    let ready = server.ask("GET", "/readyz", &[], b"");
+    assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
+    let ready = server.request("GET", "/readyz", &[], b"");
     assert_eq!((ready.status, ready.text().as_str()), (200, "ready\n"));
     fake.fail(Stage::Head, Unavailable::ApplyStopped);
-    assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
-    let waits = server.ask("GET", "/readyz", &[], b"");
-    assert_eq!((waits.status, waits.text().as_str()), (503, "group 0 is corrupt: its log cannot be believed\n"));
-    assert_eq!(server.ask("HEAD", "/readyz", &[], b"").status, 503);
+    assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
+    let waits = server.request("GET", "/readyz", &[], b"");
+    assert_eq!((waits.status, waits.text().as_str()), (503, "group 0 is corrupt: its log failed validation\n"));
+    assert_eq!(server.request("HEAD", "/readyz", &[], b"").status, 503);
 }
 
 #[test]
 fn metrics_are_openmetrics_with_counts_that_grow() {
     let server = Server::start(Fake::new());
-    server.ask("GET", "/v1/stream/none", &[], b"");
-    server.ask("BREW", "/v1/stream/none", &[], b"");
-    let answer = server.ask("GET", "/metrics", &[], b"");
+    server.request("GET", "/v1/stream/none", &[], b"");
+    server.request("BREW", "/v1/stream/none", &[], b"");
+    let answer = server.request("GET", "/metrics", &[], b"");
     assert_eq!(answer.header("content-type"), Some("application/openmetrics-text; version=1.0.0; charset=utf-8"));
     let text = answer.text();
     for line in [
@@ -56,28 +56,28 @@ fn metrics_are_openmetrics_with_counts_that_grow() {
 #[test]
 fn status_is_json_and_admin_routes_are_get_only() {
     let server = Server::start(Fake::new());
-    let answer = server.ask("GET", "/v1/admin/status", &[], b"");
+    let answer = server.request("GET", "/v1/admin/status", &[], b"");
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/json")));
     let status: serde_json::Value = serde_json::from_slice(&answer.body).expect("JSON");
     assert_eq!(status["node"]["identity"]["cluster_id"], "fake-1");
     assert_eq!(status["node"]["groups"][0]["state"], "serving");
     assert_eq!(status["http"]["mode"], "open");
     for target in ["/healthz", "/v1/admin/status"] {
-        let answer = server.ask("POST", target, &[], b"x");
-        assert_eq!(answer.told(), (405, "METHOD_NOT_ALLOWED".to_owned()), "{target}");
+        let answer = server.request("POST", target, &[], b"x");
+        assert_eq!(answer.status_and_code(), (405, "METHOD_NOT_ALLOWED".to_owned()), "{target}");
         assert_eq!(answer.header("allow"), Some("GET, HEAD"));
     }
-    assert_eq!(server.ask("GET", "/v1", &[], b"").told(), (404, "NOT_FOUND".to_owned()));
-    assert_eq!(server.ask("GET", "/v1/streams", &[], b"").told(), (404, "NOT_FOUND".to_owned()));
+    assert_eq!(server.request("GET", "/v1", &[], b"").status_and_code(), (404, "NOT_FOUND".to_owned()));
+    assert_eq!(server.request("GET", "/v1/streams", &[], b"").status_and_code(), (404, "NOT_FOUND".to_owned()));
 }
 
 /// A server that has handled every kind of request, so that every family has samples.
-fn asked() -> Server {
+fn server_with_traffic() -> Server {
     let server = Server::start(Fake::new());
     for (method, target) in
         [("PUT", "/v1/stream/a"), ("GET", "/v1/stream/a"), ("GET", "/v1/stream/none"), ("HEAD", "/x")]
     {
-        server.ask(method, target, &[("content-type", "text/plain")], b"");
+        server.request(method, target, &[("content-type", "text/plain")], b"");
     }
     server
 }
@@ -144,7 +144,7 @@ fn parse(text: &str) -> Vec<(String, Family)> {
 
 #[test]
 fn metrics_are_valid_openmetrics() {
-    let text = asked().ask("GET", "/metrics", &[], b"").text();
+    let text = server_with_traffic().request("GET", "/metrics", &[], b"").text();
     let families = parse(&text);
     assert!(families.len() > 25, "{}", families.len());
     for (name, family) in &families {
@@ -194,11 +194,11 @@ fn metrics_page_lists_every_family() {
          0.5, 1, 2.5, 5, 10, 25, 50, 100, 250 and 500 ms, and at 1, 2.5 and 10 s.\n\n\
          | name | type | labels | meaning |\n| --- | --- | --- | --- |\n",
     );
-    let mut families = parse(&asked().ask("GET", "/metrics", &[], b"").text());
+    let mut families = parse(&server_with_traffic().request("GET", "/metrics", &[], b"").text());
     // These exist only with a TLS listener.
-    for told in parse(&crate::tls::metrics()) {
-        if families.iter().all(|(name, _)| *name != told.0) {
-            families.push(told);
+    for tls_family in parse(&crate::tls::metrics()) {
+        if families.iter().all(|(name, _)| *name != tls_family.0) {
+            families.push(tls_family);
         }
     }
     for (name, family) in families {

@@ -37,7 +37,7 @@ fn size_comes_before_everything() {
         [("POST", PATH), ("PUT", PATH), ("POST", "/v1/stream/a//b"), ("POST", "/v1/stream/a/snapshot")]
     {
         let answer = head_only(&server, method, target, &malformed);
-        assert_eq!(answer.told(), (413, "REQUEST_TOO_LARGE".to_owned()), "{method} {target}");
+        assert_eq!(answer.status_and_code(), (413, "REQUEST_TOO_LARGE".to_owned()), "{method} {target}");
         assert_eq!(answer.header("ursula-max-request-bytes"), Some("33554432"));
     }
     assert_eq!(fake.seen(), []);
@@ -55,7 +55,7 @@ fn a_malformed_head_comes_before_routing() {
         (&[("producer-digest", "00")], "INVALID_HEADER"),
     ] {
         let answer = head_only(&server, "POST", PATH, &[headers, &[("content-length", "100")]].concat());
-        assert_eq!(answer.told(), (400, code.to_owned()), "{headers:?}");
+        assert_eq!(answer.status_and_code(), (400, code.to_owned()), "{headers:?}");
     }
     assert_eq!(head_only(&server, "POST", "/v1/stream/a/../b", &[]).code(), "INVALID_STREAM_ID");
     assert_eq!(fake.seen(), []);
@@ -65,7 +65,7 @@ fn a_malformed_head_comes_before_routing() {
 fn routing_precedes_early_result_and_backpressure() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let created = server.ask("PUT", PATH, &[TEXT], b"");
+    let created = server.request("PUT", PATH, &[TEXT], b"");
     let token = created.header("stream-incarnation").expect("a token").to_owned();
     let body = vec![7; 64 << 10];
     let digest = digest(&body);
@@ -77,13 +77,13 @@ fn routing_precedes_early_result_and_backpressure() {
         ("producer-digest", &digest),
         ("stream-incarnation", &token),
     ];
-    assert_eq!(server.ask("POST", PATH, &key, &body).status, 200);
+    assert_eq!(server.request("POST", PATH, &key, &body).status, 200);
     fake.seen();
 
     let length = [("content-length", "65536")];
     break_all(&fake);
     let early = [&key[..], &length].concat();
-    assert_eq!(head_only(&server, "POST", PATH, &early).told(), (503, "NO_LEADER".to_owned()));
+    assert_eq!(head_only(&server, "POST", PATH, &early).status_and_code(), (503, "NO_LEADER".to_owned()));
     assert_eq!(fake.seen(), [Stage::Route]);
 
     fake.heal();
@@ -97,7 +97,7 @@ fn routing_precedes_early_result_and_backpressure() {
     let mut other = early.clone();
     other[4].1 = "0000000000000000000000000000000000000000000000000000000000000000";
     let conflict = head_only(&server, "POST", PATH, &other);
-    assert_eq!(conflict.told(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
+    assert_eq!(conflict.status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
     assert_eq!(fake.seen(), [Stage::Route, Stage::Early]);
 
     other[3].1 = "1";
@@ -109,11 +109,11 @@ fn routing_precedes_early_result_and_backpressure() {
 fn only_large_or_waiting_conditional_writes_resolve_early() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let token = server.ask("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("a token").to_owned();
+    let token = server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("a token").to_owned();
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "0")];
     let tokened = [&key[..], &[("stream-incarnation", token.as_str())]].concat();
     let expects = [&tokened[..], &[("expect", "100-continue")]].concat();
-    assert_eq!(server.ask("POST", PATH, &tokened, b"small").status, 200);
+    assert_eq!(server.request("POST", PATH, &tokened, b"small").status, 200);
     for (headers, length, early) in [
         (&tokened[..], 5, false),
         (&key[..], 64 << 10, false),
@@ -123,7 +123,7 @@ fn only_large_or_waiting_conditional_writes_resolve_early() {
         (&expects[..], 5, true),
     ] {
         fake.seen();
-        server.ask("POST", PATH, headers, &vec![b'x'; length]);
+        server.request("POST", PATH, headers, &vec![b'x'; length]);
         assert_eq!(fake.seen().contains(&Stage::Early), early, "{length} {headers:?}");
     }
 }
@@ -132,7 +132,7 @@ fn only_large_or_waiting_conditional_writes_resolve_early() {
 fn backpressure_comes_before_the_body_is_read() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     for (fault, code) in [
         (Unavailable::WalDiskPressure, "WAL_DISK_PRESSURE"),
         (Unavailable::RaftUncommittedBackpressure, "RAFT_UNCOMMITTED_BACKPRESSURE"),
@@ -141,7 +141,7 @@ fn backpressure_comes_before_the_body_is_read() {
         fake.fail(Stage::Admit, fault);
         for method in ["POST", "PUT"] {
             let answer = head_only(&server, method, PATH, &[TEXT, ("content-length", "1000000")]);
-            assert_eq!(answer.told(), (503, code.to_owned()));
+            assert_eq!(answer.status_and_code(), (503, code.to_owned()));
             assert_eq!(answer.header("retry-after"), Some("1"));
         }
     }
@@ -154,9 +154,9 @@ fn content_is_checked_only_if_the_write_would_apply() {
     let key = |seq| {
         [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", seq), ("producer-digest", wrong.as_str())]
     };
-    let ask = |headers: &[(&str, &str)], body: &[u8]| server.ask("POST", PATH, headers, body).told();
+    let ask = |headers: &[(&str, &str)], body: &[u8]| server.request("POST", PATH, headers, body).status_and_code();
     assert_eq!(ask(&key("0"), b"x"), (404, "STREAM_NOT_FOUND".to_owned()));
-    let created = server.ask("PUT", PATH, &[TEXT], b"");
+    let created = server.request("PUT", PATH, &[TEXT], b"");
     assert_eq!(created.status, 201);
     assert_eq!(
         ask(&[&key("0")[..], &[("stream-incarnation", "7")]].concat(), b"x"),
@@ -167,7 +167,7 @@ fn content_is_checked_only_if_the_write_would_apply() {
     assert_eq!(ask(&[], b""), (400, "EMPTY_APPEND".to_owned()));
     assert_eq!(ask(&[], b"x"), (400, "MISSING_CONTENT_TYPE".to_owned()));
     assert_eq!(ask(&[("content-type", "text/html")], b"x"), (409, "CONTENT_TYPE_MISMATCH".to_owned()));
-    server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+    server.request("POST", PATH, &[("stream-closed", "true")], b"");
     assert_eq!(ask(&key("0"), b"x"), (409, "STREAM_CLOSED".to_owned()));
     assert_eq!(ask(&[("content-type", "text/html")], b"x"), (409, "STREAM_CLOSED".to_owned()));
 }

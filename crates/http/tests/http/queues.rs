@@ -23,7 +23,7 @@ fn open(disk: &SimDisk) -> (Node, Server) {
     let node = Node::open(config, Arc::new(disk.clone()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
         .expect("it opens");
     let server = Server::with(node.handle(), HttpOptions { answer_bytes_held_max: 1 << 20, ..HttpOptions::default() });
-    until(|| server.ask("PUT", "/v1/queues/q", &[], b"").status < 300);
+    until(|| server.request("PUT", "/v1/queues/q", &[], b"").status < 300);
     (node, server)
 }
 
@@ -113,9 +113,9 @@ fn a_receive_over_the_response_budget_gets_503_and_leases_nothing() {
 #[test]
 fn the_reference_lists_every_error_code_and_an_oversized_send_is_rejected_unread() {
     let (_node, server) = open(&SimDisk::new(1));
-    let document = value(&server.ask("GET", "/openapi.json", &[], b""));
+    let document = value(&server.request("GET", "/openapi.json", &[], b""));
     for code in document["components"]["schemas"]["ErrorCode"]["enum"].as_array().expect("codes") {
         assert!(include_str!("../../../../docs/queues/api.md").contains(&code.to_string().replace('"', "`")), "{code}");
     }
-    assert_eq!(server.ask("POST", "/v1/queues/q/messages", &[("content-length", "9000000")], b"").status, 413);
+    assert_eq!(server.request("POST", "/v1/queues/q/messages", &[("content-length", "9000000")], b"").status, 413);
 }

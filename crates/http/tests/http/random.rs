@@ -62,7 +62,7 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-async fn ask(routes: &Router, request: Request<Body>) -> (u16, Vec<u8>, axum::http::HeaderMap) {
+async fn exchange(routes: &Router, request: Request<Body>) -> (u16, Vec<u8>, axum::http::HeaderMap) {
     let response = routes.clone().oneshot(request).await.expect("a router cannot fail");
     let (head, body) = response.into_parts();
     (head.status.as_u16(), body.collect().await.expect("a body").to_bytes().to_vec(), head.headers)
@@ -87,7 +87,7 @@ proptest! {
             for (name, value) in &headers {
                 request.headers_mut().append(HeaderName::from_static(NAMES[*name]), HeaderValue::from_bytes(value).expect("a value"));
             }
-            let (status, body, answer) = runtime.block_on(ask(&routes, request));
+            let (status, body, answer) = runtime.block_on(exchange(&routes, request));
             prop_assert!(status < 500, "{method} {target} {headers:?}: {status}");
             prop_assert_eq!(&answer["x-content-type-options"], "nosniff");
             if status >= 400 && method != Method::HEAD {

@@ -4,7 +4,7 @@ use crate::fake::{Fake, Stage};
 use crate::wire::{Server, request};
 use highwater_base::{Incarnation, Offset};
 use highwater_node::Unavailable;
-use highwater_stream::Refusal;
+use highwater_stream::StreamRejection;
 use std::io::Write;
 use std::time::{Duration, Instant};
 use ursula_headers::head::{ServerIdentity, StreamHead};
@@ -14,14 +14,14 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 const CACHEABLE: &str = "public, max-age=60, stale-while-revalidate=300";
 
 fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::Answer {
-    server.ask("GET", &format!("{PATH}?{query}"), headers, b"")
+    server.request("GET", &format!("{PATH}?{query}"), headers, b"")
 }
 
 #[test]
 fn every_head_identifies_the_server() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     for (path, headers, status) in [
         (PATH, &[][..], 200),
         ("/v1/stream/none", &[], 404),
@@ -32,14 +32,14 @@ fn every_head_identifies_the_server() {
         ("/v1/stream/a/snapshot", &[], 405),
         ("/v1/stream/a/snapshot/3", &[], 404),
     ] {
-        let answer = server.ask("HEAD", path, headers, b"");
+        let answer = server.request("HEAD", path, headers, b"");
         assert_eq!(answer.status, status, "{path}");
         let identity = ServerIdentity::parse(answer.pairs()).expect(path).expect(path);
         assert_eq!((identity.protocol, identity.cluster_id.as_str()), (11, "fake-1"), "{path}");
         assert_eq!(answer.header("cache-control"), Some("no-store"), "{path}");
     }
     fake.fail(Stage::Head, Unavailable::NoLeader { group: 0 });
-    let down = server.ask("HEAD", PATH, &[], b"");
+    let down = server.request("HEAD", PATH, &[], b"");
     assert_eq!(down.status, 503);
     assert!(ServerIdentity::parse(down.pairs()).is_ok_and(|identity| identity.is_some()));
 }
@@ -47,8 +47,8 @@ fn every_head_identifies_the_server() {
 #[test]
 fn head_matches_the_published_parser() {
     let server = Server::start(Fake::new());
-    let created = server.ask("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"abc");
-    let answer = server.ask("HEAD", PATH, &[], b"");
+    let created = server.request("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"abc");
+    let answer = server.request("HEAD", PATH, &[], b"");
     let head = StreamHead::parse(answer.pairs()).expect("a head");
     assert_eq!((head.next_offset().get(), head.retained_offset().get(), head.closed()), (3, 0, true));
     assert_eq!(Some(head.incarnation().to_string().as_str()), created.header("stream-incarnation"));
@@ -59,7 +59,7 @@ fn head_matches_the_published_parser() {
 #[test]
 fn read_reports_next_offset_and_up_to_date() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"0123456789");
+    server.request("PUT", PATH, &[TEXT], b"0123456789");
     for (query, body, next, up_to_date) in [
         ("", "0123456789", 10, true),
         ("offset=-1", "0123456789", 10, true),
@@ -77,7 +77,7 @@ fn read_reports_next_offset_and_up_to_date() {
         assert_eq!(answer.header("stream-closed"), None, "{query}");
         assert!(answer.header("stream-incarnation").is_some(), "{query}");
     }
-    server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+    server.request("POST", PATH, &[("stream-closed", "true")], b"");
     assert_eq!(get(&server, "offset=0&max_bytes=3", &[]).header("stream-closed"), None, "not at its end");
     assert_eq!(get(&server, "offset=0", &[]).header("stream-closed"), Some("true"));
     assert_eq!(get(&server, "offset=now", &[]).header("stream-closed"), Some("true"));
@@ -87,26 +87,26 @@ fn read_reports_next_offset_and_up_to_date() {
 fn range_errors_precede_the_incarnation_check() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    assert_eq!(get(&server, "offset=0", &[]).told(), (404, "STREAM_NOT_FOUND".to_owned()));
-    let created = server.ask("PUT", PATH, &[TEXT], b"abc");
+    assert_eq!(get(&server, "offset=0", &[]).status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
+    let created = server.request("PUT", PATH, &[TEXT], b"abc");
     let token = created.header("stream-incarnation").expect("a token");
     let beyond = get(&server, "offset=4", &[("stream-incarnation", "7")]);
-    assert_eq!((beyond.told(), beyond.next()), ((416, "OFFSET_OUT_OF_RANGE".to_owned()), 3));
+    assert_eq!((beyond.status_and_code(), beyond.next()), ((416, "OFFSET_OUT_OF_RANGE".to_owned()), 3));
     assert_eq!(beyond.header("stream-incarnation"), Some(token));
     let other = get(&server, "offset=1", &[("stream-incarnation", "7")]);
-    assert_eq!(other.told(), (412, "INCARNATION_MISMATCH".to_owned()));
+    assert_eq!(other.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(other.header("stream-incarnation"), Some(token));
     let incarnation = Incarnation::parse(token).expect("a token");
-    fake.refuse_next(Refusal::Gone { retained: Offset(2), incarnation });
+    fake.refuse_next(StreamRejection::Gone { retained: Offset(2), incarnation });
     let gone = get(&server, "offset=0", &[]);
-    assert_eq!((gone.told(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
+    assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
     assert_eq!(gone.header("stream-incarnation"), Some(token));
 }
 
 #[test]
 fn only_stable_responses_are_cacheable() {
     let server = Server::start(Fake::new());
-    let created = server.ask("PUT", PATH, &[TEXT], b"abc");
+    let created = server.request("PUT", PATH, &[TEXT], b"abc");
     let token = created.header("stream-incarnation").expect("a token").to_owned();
     for (query, headers, cache) in [
         ("offset=0", &[][..], CACHEABLE),
@@ -125,7 +125,7 @@ fn only_stable_responses_are_cacheable() {
         assert_eq!(
             answer.header("vary"),
             vary,
-            "a cache must not skip a precondition, nor show one page what another was told"
+            "a cache must not skip a precondition, nor give one origin the response to another"
         );
     }
     assert_eq!(get(&server, "offset=now", &[]).header("etag"), None);
@@ -135,7 +135,7 @@ fn only_stable_responses_are_cacheable() {
 #[test]
 fn etag_changes_with_bytes_closure_and_incarnation() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let tag = |query: &str| get(&server, query, &[]).header("etag").expect("a tag").to_owned();
     let open = tag("offset=0");
     let same = get(&server, "offset=0", &[("if-none-match", &open)]);
@@ -146,7 +146,7 @@ fn etag_changes_with_bytes_closure_and_incarnation() {
     let part = tag("offset=0&max_bytes=2");
     assert_ne!(part, open);
 
-    server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+    server.request("POST", PATH, &[("stream-closed", "true")], b"");
     let closed = get(&server, "offset=0", &[("if-none-match", &open)]);
     assert_eq!((closed.status, closed.header("stream-closed")), (200, Some("true")));
     assert_eq!(
@@ -156,8 +156,8 @@ fn etag_changes_with_bytes_closure_and_incarnation() {
     );
 
     let closed = tag("offset=0");
-    server.ask("DELETE", PATH, &[], b"");
-    server.ask("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"xyz");
+    server.request("DELETE", PATH, &[], b"");
+    server.request("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"xyz");
     assert_eq!(get(&server, "offset=0", &[("if-none-match", &closed)]).text(), "xyz");
 }
 
@@ -165,10 +165,10 @@ fn etag_changes_with_bytes_closure_and_incarnation() {
 #[test]
 fn etag_changes_when_the_tail_moves() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let at_end = get(&server, "offset=0&max_bytes=3", &[]);
     assert_eq!(at_end.header("stream-up-to-date"), Some("true"));
-    server.ask("POST", PATH, &[TEXT], b"def");
+    server.request("POST", PATH, &[TEXT], b"def");
     let tag = at_end.header("etag").expect("a tag");
     let later = get(&server, "offset=0&max_bytes=3", &[("if-none-match", tag)]);
     assert_eq!((later.status, later.text().as_str(), later.header("stream-up-to-date")), (200, "abc", None));
@@ -177,7 +177,7 @@ fn etag_changes_when_the_tail_moves() {
 #[test]
 fn long_poll_returns_data_waits_and_times_out() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let there = get(&server, "offset=1&live=long-poll", &[]);
     assert_eq!((there.status, there.text().as_str(), there.next()), (200, "bc", 3));
     assert!(there.header("stream-cursor").is_some_and(|cursor| cursor.bytes().all(|b| b.is_ascii_digit())));
@@ -194,7 +194,7 @@ fn long_poll_returns_data_waits_and_times_out() {
             let server = &server;
             let waiting = scope.spawn(move || get(server, &query, &[]));
             std::thread::sleep(Duration::from_millis(100));
-            server.ask("POST", PATH, &[TEXT], wants.as_bytes());
+            server.request("POST", PATH, &[TEXT], wants.as_bytes());
             waiting.join().expect("a reader")
         });
         assert_eq!((answer.status, answer.text().as_str()), (200, wants));
@@ -205,17 +205,17 @@ fn long_poll_returns_data_waits_and_times_out() {
 #[test]
 fn a_long_poll_at_a_closed_end_does_not_wait() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let waited = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
         std::thread::sleep(Duration::from_millis(100));
-        server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+        server.request("POST", PATH, &[("stream-closed", "true")], b"");
         waiting.join().expect("a reader")
     });
     for answer in [waited, get(&server, "offset=now&live=long-poll&timeout_ms=9000", &[])] {
         assert_eq!((answer.status, answer.next()), (204, 3));
         assert_eq!((answer.header("stream-closed"), answer.header("stream-up-to-date")), (Some("true"), Some("true")));
-        assert_eq!(answer.header("stream-cursor"), None, "nobody asks again");
+        assert_eq!(answer.header("stream-cursor"), None, "no further poll follows");
     }
     let data = get(&server, "offset=0&live=long-poll", &[]);
     assert_eq!((data.status, data.header("stream-closed")), (200, Some("true")));
@@ -224,22 +224,22 @@ fn a_long_poll_at_a_closed_end_does_not_wait() {
 #[test]
 fn long_poll_notices_deletion_and_recreation() {
     let server = Server::start(Fake::new());
-    for (again, told) in [(false, (404, "STREAM_NOT_FOUND")), (true, (412, "INCARNATION_MISMATCH"))] {
-        server.ask("PUT", PATH, &[TEXT], b"abc");
+    for (again, expected) in [(false, (404, "STREAM_NOT_FOUND")), (true, (412, "INCARNATION_MISMATCH"))] {
+        server.request("PUT", PATH, &[TEXT], b"abc");
         let answer = std::thread::scope(|scope| {
             let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
             std::thread::sleep(Duration::from_millis(100));
             if again {
                 // Do both in one step, so that the reader cannot see the state between.
-                server.ask("DELETE", PATH, &[], b"");
-                server.ask("PUT", PATH, &[TEXT], b"abc");
+                server.request("DELETE", PATH, &[], b"");
+                server.request("PUT", PATH, &[TEXT], b"abc");
             } else {
-                server.ask("DELETE", PATH, &[], b"");
+                server.request("DELETE", PATH, &[], b"");
             }
             waiting.join().expect("a reader")
         });
-        let either = again && answer.told() == (404, "STREAM_NOT_FOUND".to_owned());
-        assert!(either || answer.told() == (told.0, told.1.to_owned()), "{answer:?}");
+        let either = again && answer.status_and_code() == (404, "STREAM_NOT_FOUND".to_owned());
+        assert!(either || answer.status_and_code() == (expected.0, expected.1.to_owned()), "{answer:?}");
     }
 }
 
@@ -248,7 +248,7 @@ fn long_poll_notices_deletion_and_recreation() {
 fn a_long_poll_ends_when_its_reader_goes_away() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut reader = server.connect();
     reader
         .write_all(&request("GET", &format!("{PATH}?offset=0&live=long-poll&timeout_ms=60000"), &[], b""))
@@ -268,7 +268,7 @@ fn a_long_poll_ends_when_its_reader_goes_away() {
 #[test]
 fn echoed_cursor_gets_a_greater_one() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let cursor = |query: &str| -> u64 {
         get(&server, query, &[]).header("stream-cursor").and_then(|text| text.parse().ok()).expect("a cursor")
     };
@@ -283,6 +283,6 @@ fn excess_live_readers_get_retry_after() {
     let server = Server::start(fake.clone());
     fake.fail(Stage::Read, Unavailable::LiveReadsExhausted);
     let answer = get(&server, "offset=now&live=long-poll", &[]);
-    assert_eq!(answer.told(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
+    assert_eq!(answer.status_and_code(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
     assert_eq!(answer.header("retry-after"), Some("1"));
 }

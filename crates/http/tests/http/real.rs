@@ -48,7 +48,7 @@ impl Real {
         let headers =
             Vec::from_iter(headers.iter().copied().chain(bearer.as_deref().map(|value| ("authorization", value))));
         let root = if path.starts_with('/') { "" } else { "/v1/stream/" };
-        self.server.ask(method, &format!("{root}{path}"), &headers, body.to_string().as_bytes())
+        self.server.request(method, &format!("{root}{path}"), &headers, body.to_string().as_bytes())
     }
 
     pub fn get(&self, path: &str) -> Answer {

@@ -30,7 +30,7 @@ fn a_live_read_ends_with_its_key() {
             let keyed = Keyed::start();
             keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
             keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p", "buckets": ["app"] }));
-            keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
+            keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
             let (id, key) = keyed.key(&json!({ "scopes": ["read"], "account": "a" }));
             let bearer = format!("Bearer {key}");
             let mut reader = keyed.server.connect();
@@ -46,10 +46,10 @@ fn a_live_read_ends_with_its_key() {
             if live == "sse" {
                 let mut events = String::new();
                 while !events.ends_with("0\r\n\r\n") {
-                    let mut piece = [0; 1_024];
-                    let bytes = reader.read(&mut piece).unwrap_or_else(|error| panic!("{what} {live}: {error}"));
+                    let mut buffer = [0; 1_024];
+                    let bytes = reader.read(&mut buffer).unwrap_or_else(|error| panic!("{what} {live}: {error}"));
                     assert!(bytes > 0, "{what} {live}: cut, not ended: {events}");
-                    events.push_str(&String::from_utf8_lossy(&piece[..bytes]));
+                    events.push_str(&String::from_utf8_lossy(&buffer[..bytes]));
                 }
                 assert!(events.contains("event: control"), "{events}");
             } else {
@@ -74,10 +74,10 @@ fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[
 #[test]
 fn half_sent_request_fails_after_revocation() {
     let keyed = Keyed::start();
-    keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
+    keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let (id, key) = keyed.key(&json!({ "scopes": ["admin"] }));
     let snapshot = format!("{PATH}/snapshot/0");
-    let asks: [(&str, &str, &[u8]); 6] = [
+    let requests: [(&str, &str, &[u8]); 6] = [
         ("POST", "/v1/keys", br#"{"scopes":["admin"]}"#),
         ("PATCH", &format!("/v1/keys/{id}"), br#"{"expires_ms":null}"#),
         ("POST", PATH, b"late"),
@@ -86,17 +86,17 @@ fn half_sent_request_fails_after_revocation() {
         ("POST", &format!("{snapshot}/parts"), b"late"),
     ];
     let mut begun: Vec<_> =
-        asks.iter().map(|(method, target, body)| half(&keyed.server, Some(&key), method, target, body)).collect();
+        requests.iter().map(|(method, target, body)| half(&keyed.server, Some(&key), method, target, body)).collect();
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
-    for (stream, (method, target, body)) in begun.iter_mut().zip(asks) {
+    for (stream, (method, target, body)) in begun.iter_mut().zip(requests) {
         stream.write_all(&body[body.len() - 1..]).expect("it is taken");
         let answer = Answer::read(stream, method);
-        assert_eq!(answer.told(), (401, "INVALID_CREDENTIAL".to_owned()), "{method} {target}");
+        assert_eq!(answer.status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()), "{method} {target}");
     }
     assert_eq!(value(&keyed.manage("GET", "/v1/keys", &Value::Null))["keys"].as_array().map(Vec::len), Some(2));
-    assert_eq!(keyed.ask(&keyed.admin, "GET", PATH, &[], b"").text(), "x");
-    assert_eq!(keyed.ask(&keyed.admin, "GET", "/v1/stream/app/new", &[], b"").status, 404);
+    assert_eq!(keyed.request(&keyed.admin, "GET", PATH, &[], b"").text(), "x");
+    assert_eq!(keyed.request(&keyed.admin, "GET", "/v1/stream/app/new", &[], b"").status, 404);
 }
 
 #[test]
@@ -106,10 +106,10 @@ fn half_sent_request_fails_once_a_key_exists() {
     let mut thief = half(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
     let mut writer = half(&server, None, "PUT", PATH, b"late");
     std::thread::sleep(Duration::from_millis(100));
-    secret(&server.ask("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
+    secret(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
     for (stream, last, method) in [(&mut thief, b"}", "POST"), (&mut writer, b"e", "PUT")] {
         stream.write_all(last).expect("it is taken");
-        assert_eq!(Answer::read(stream, method).told(), (401, "INVALID_CREDENTIAL".to_owned()));
+        assert_eq!(Answer::read(stream, method).status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     }
 }
 
@@ -119,7 +119,7 @@ fn requests_end_when_the_bucket_changes_owner() {
     let keyed = Keyed::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
-    keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
+    keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let (_, key) = keyed.key(&json!({ "scopes": ["read", "append"], "account": "team" }));
     let bearer = format!("Bearer {key}");
     let mut live = keyed.server.connect();
@@ -128,18 +128,18 @@ fn requests_end_when_the_bucket_changes_owner() {
     let mut upload = half(&keyed.server, Some(&key), "POST", PATH, b"late");
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
-    keyed.ask(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
-    let mut told = String::new();
+    keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
+    let mut reported = String::new();
     // The response ends with an empty chunk, and the connection stays open.
-    let mut piece = [0; 4096];
-    while !told.ends_with("0\r\n\r\n") {
-        let read = live.read(&mut piece).expect("the events end within the bound");
-        told.push_str(&String::from_utf8_lossy(&piece[..read]));
+    let mut buffer = [0; 4096];
+    while !reported.ends_with("0\r\n\r\n") {
+        let read = live.read(&mut buffer).expect("the events end within the bound");
+        reported.push_str(&String::from_utf8_lossy(&buffer[..read]));
     }
-    assert!(!told.contains("owner"), "{told}");
+    assert!(!reported.contains("owner"), "{reported}");
     upload.write_all(b"e").expect("it is taken");
-    assert_eq!(Answer::read(&mut upload, "POST").told(), (403, "FORBIDDEN".to_owned()));
-    assert_eq!(keyed.ask(&keyed.admin, "GET", PATH, &[], b"").text(), "xthe next owner's");
+    assert_eq!(Answer::read(&mut upload, "POST").status_and_code(), (403, "FORBIDDEN".to_owned()));
+    assert_eq!(keyed.request(&keyed.admin, "GET", PATH, &[], b"").text(), "xthe next owner's");
 }
 
 /// Regression: a slow download continued for hours after its key was revoked.
@@ -148,11 +148,11 @@ fn long_response_is_aborted_on_revocation() {
     const BYTES: usize = 24 << 20;
     const SNAPSHOT: &str = "/v1/stream/app/db/snapshot/0";
     let keyed = Keyed::start();
-    keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
-    assert_eq!(keyed.ask(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
+    keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
+    assert_eq!(keyed.request(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
     let json = [("content-type", "application/json")];
     let array = format!("[{}1]", format!("\"{}\",", "x".repeat(1_021)).repeat(BYTES / 2 / 1_024));
-    keyed.ask(&keyed.admin, "PUT", "/v1/stream/app/json", &json, array.as_bytes());
+    keyed.request(&keyed.admin, "PUT", "/v1/stream/app/json", &json, array.as_bytes());
     for target in [SNAPSHOT, PATH, "/v1/stream/app/json"] {
         let (id, key) = keyed.key(&json!({ "scopes": ["read"] }));
         let bearer = format!("Bearer {key}");
@@ -178,13 +178,13 @@ fn long_response_is_aborted_on_revocation() {
 fn a_live_read_of_an_open_server_ends_with_the_first_key() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut reader = server.connect();
     let target = format!("{PATH}?offset=0&live=long-poll&timeout_ms=50000");
     reader.write_all(&request("GET", &target, &[], b"")).expect("taken");
     while fake.waiting() == 0 {
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(server.ask("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#).status, 201);
-    assert_eq!(Answer::read(&mut reader, "GET").told(), (401, "INVALID_CREDENTIAL".to_owned()));
+    assert_eq!(server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#).status, 201);
+    assert_eq!(Answer::read(&mut reader, "GET").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
 }

@@ -14,17 +14,17 @@ const PATH: &str = "/v1/stream/app/db";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 fn created(server: &Server, body: &[u8]) -> String {
-    let answer = server.ask("PUT", PATH, &[TEXT], body);
+    let answer = server.request("PUT", PATH, &[TEXT], body);
     assert_eq!(answer.status, 201, "{answer:?}");
     answer.header("stream-incarnation").expect("a token").to_owned()
 }
 
 fn publish(server: &Server, offset: u64, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-    server.ask("PUT", &format!("{PATH}/snapshot/{offset}"), &[&[TEXT], headers].concat(), body)
+    server.request("PUT", &format!("{PATH}/snapshot/{offset}"), &[&[TEXT], headers].concat(), body)
 }
 
 fn stage(server: &Server, body: &[u8]) -> String {
-    let answer = server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], body);
+    let answer = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], body);
     assert_eq!(answer.status, 201, "{answer:?}");
     PartStaged::parse(answer.pairs()).expect("a part").part.to_string()
 }
@@ -37,7 +37,7 @@ fn commit(server: &Server, offset: u64, ids: &[&str], body: &[u8]) -> Answer {
 }
 
 fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> Answer {
-    server.ask("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
+    server.request("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
 }
 
 /// Applies both to one request and to parts, from the first byte over the limit. Staged parts stay usable.
@@ -47,14 +47,14 @@ fn oversized_snapshot_is_rejected_with_the_limit() {
     created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "the bound itself");
     let too_large = |answer: Answer| {
-        assert_eq!(answer.told(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
+        assert_eq!(answer.status_and_code(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-snapshot-bytes"), Some("12"));
     };
     too_large(publish(&server, 6, &[], b"one more than"));
     let parts = [stage(&server, b"ten bytes."), stage(&server, b"two"), stage(&server, b"ok")];
     let [ten, two, ok] = parts.each_ref().map(String::as_str);
     too_large(commit(&server, 7, &[ten, two], b"ten bytes.two"));
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let head = server.request("HEAD", PATH, &[], b"");
     assert_eq!(head.header("stream-snapshot-offset"), Some("00000000000000000005"), "{head:?}");
     assert_eq!(commit(&server, 8, &[ten, ok], b"ten bytes.ok").status, 204);
 }
@@ -65,7 +65,7 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
     let token = created(&server, b"0123456789");
     let answer = publish(&server, 5, &[("stream-incarnation", &token)], b"the snapshot");
     assert_eq!(answer.status, 204, "{answer:?}");
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let head = server.request("HEAD", PATH, &[], b"");
     let parsed = StreamHead::parse(head.pairs()).expect("a head");
     let named = parsed.snapshot().expect("a snapshot");
     assert_eq!((named.offset.get(), named.digest.to_string()), (5, snapshot_digest("text/plain", b"the snapshot")));
@@ -91,13 +91,13 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
         assert_eq!((answer.status, answer.text().as_str()), (status, text), "{range}");
         assert_eq!(answer.header("content-range").unwrap_or_default(), of, "{range}");
         assert!(ContentRange::parse(answer.status, answer.pairs()).is_ok(), "{range}");
-        let ahead = server.ask("HEAD", &format!("{PATH}/snapshot/5"), &[("range", range)], b"");
+        let ahead = server.request("HEAD", &format!("{PATH}/snapshot/5"), &[("range", range)], b"");
         assert_eq!((ahead.status, ahead.header("content-length")), (status, Some(text.len().to_string().as_str())));
     }
     let guarded = read(&server, 5, &[("range", "bytes=0-2"), ("if-range", &tag)]);
     assert_eq!((guarded.status, guarded.text().as_str()), (200, "the snapshot"));
     let beyond = read(&server, 5, &[("range", "bytes=12-")]);
-    assert_eq!(beyond.told(), (416, "RANGE_NOT_SATISFIABLE".to_owned()));
+    assert_eq!(beyond.status_and_code(), (416, "RANGE_NOT_SATISFIABLE".to_owned()));
     assert_eq!(ContentRange::parse(416, beyond.pairs()), Ok(Some(ContentRange::Unsatisfied { total: 12 })));
 }
 
@@ -106,16 +106,19 @@ fn only_the_latest_snapshot_is_served() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
     let none = read(&server, 5, &[]);
-    assert_eq!(none.told(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
+    assert_eq!(none.status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
     assert_eq!(none.header("stream-incarnation"), Some(token.as_str()));
     publish(&server, 5, &[], b"older");
     publish(&server, 7, &[], b"newer");
-    assert_eq!(read(&server, 5, &[]).told(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
+    assert_eq!(read(&server, 5, &[]).status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
     assert_eq!(read(&server, 7, &[("stream-incarnation", &token)]).text(), "newer");
     let mismatch = read(&server, 7, &[("stream-incarnation", "7")]);
-    assert_eq!(mismatch.told(), (412, "INCARNATION_MISMATCH".to_owned()));
-    assert_eq!(server.ask("GET", "/v1/stream/none/snapshot/0", &[], b"").told(), (404, "STREAM_NOT_FOUND".to_owned()));
-    assert_eq!(server.ask("GET", &format!("{PATH}/snapshot/x"), &[], b"").code(), "INVALID_OFFSET");
+    assert_eq!(mismatch.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
+    assert_eq!(
+        server.request("GET", "/v1/stream/none/snapshot/0", &[], b"").status_and_code(),
+        (404, "STREAM_NOT_FOUND".to_owned())
+    );
+    assert_eq!(server.request("GET", &format!("{PATH}/snapshot/x"), &[], b"").code(), "INVALID_OFFSET");
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn conflicting_publishes_follow_the_protocol() {
         "{repeat:?}"
     );
     let conflict = publish(&server, 5, &[], b"FIVE");
-    assert_eq!(conflict.told(), (409, "SNAPSHOT_CONFLICT".to_owned()));
+    assert_eq!(conflict.status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()));
     let parsed = SnapshotPublishAnswer::parse(409, conflict.pairs()).expect("named").expect("a conflict");
     assert!(!parsed.supersedes(ursula_headers::value::Offset::from_u64(5)), "the same offset is a conflict");
     publish(&server, 8, &[], b"eight");
@@ -137,12 +140,12 @@ fn conflicting_publishes_follow_the_protocol() {
     let parsed = SnapshotPublishAnswer::parse(409, superseded.pairs()).expect("named").expect("a later one");
     assert!(parsed.supersedes(ursula_headers::value::Offset::from_u64(6)), "{superseded:?}");
     let beyond = publish(&server, 11, &[], b"eleven");
-    assert_eq!(beyond.told(), (409, "SNAPSHOT_CONFLICT".to_owned()));
+    assert_eq!(beyond.status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()));
     assert_eq!((beyond.next(), beyond.header("stream-snapshot-offset")), (10, None));
     let mismatch = publish(&server, 9, &[("stream-incarnation", "7")], b"nine");
     assert_eq!((mismatch.status, mismatch.header("stream-incarnation")), (412, Some(token.as_str())));
     let altered = publish(&server, 9, &[("stream-snapshot-digest", &snapshot_digest("text/plain", b"other"))], b"nine");
-    assert_eq!(altered.told(), (400, "SNAPSHOT_DIGEST_MISMATCH".to_owned()));
+    assert_eq!(altered.status_and_code(), (400, "SNAPSHOT_DIGEST_MISMATCH".to_owned()));
     let typed = [("stream-snapshot-digest", snapshot_digest("text/plain; a=b", b"nine"))];
     let typed = publish_as(&server, 9, " Text/Plain ;  A=b", &[(typed[0].0, &typed[0].1)], b"nine");
     assert_eq!(typed.status, 204, "the normalised content type is part of the digest: {typed:?}");
@@ -150,7 +153,7 @@ fn conflicting_publishes_follow_the_protocol() {
 
 fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
     let content_type = [("content-type", content_type)];
-    server.ask("PUT", &format!("{PATH}/snapshot/{offset}"), &[&content_type[..], headers].concat(), body)
+    server.request("PUT", &format!("{PATH}/snapshot/{offset}"), &[&content_type[..], headers].concat(), body)
 }
 
 /// A client that retries a 1 GiB publish after a lost response should not have to send it again.
@@ -172,7 +175,7 @@ fn identical_publish_succeeds_before_its_body_is_read() {
     let headers = [&headers[..], &[("content-length", "9999")]].concat();
     stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the head is taken");
     assert_eq!(Answer::read(&mut stream, "PUT").status, 204);
-    assert!(!fake.seen().contains(&Stage::Admit), "no room was asked for");
+    assert!(!fake.seen().contains(&Stage::Admit), "no memory was reserved");
 }
 
 #[test]
@@ -187,7 +190,7 @@ fn snapshot_is_its_parts_in_list_order() {
     assert_eq!(read(&server, 5, &[]).text(), "threeone two ");
     assert_eq!(read(&server, 5, &[("range", "bytes=4-9")]).text(), "eone t");
     assert_eq!(commit(&server, 5, &order, b"threeone two ").status, 204, "a repeat, although the parts are taken");
-    assert_eq!(commit(&server, 6, &order, b"threeone two ").told(), (400, "UNKNOWN_PART".to_owned()));
+    assert_eq!(commit(&server, 6, &order, b"threeone two ").status_and_code(), (400, "UNKNOWN_PART".to_owned()));
 }
 
 #[test]
@@ -196,7 +199,8 @@ fn invalid_parts_commit_is_explained() {
     created(&server, b"0123456789");
     let id = stage(&server, b"one");
     let digest = snapshot_digest("text/plain", b"one");
-    let commit_with = |headers: &[(&str, &str)], body: &str| publish(&server, 5, headers, body.as_bytes()).told();
+    let commit_with =
+        |headers: &[(&str, &str)], body: &str| publish(&server, 5, headers, body.as_bytes()).status_and_code();
     let named = ("stream-snapshot-digest", digest.as_str());
     let list = format!("{id}\n");
     for (headers, body, code) in [
@@ -219,9 +223,9 @@ fn invalid_parts_commit_is_explained() {
     let wrong = snapshot_digest("text/plain", b"ONE");
     let headers = [("stream-snapshot-parts", "1"), ("stream-snapshot-digest", wrong.as_str())];
     assert_eq!(commit_with(&headers, &list), (400, "SNAPSHOT_DIGEST_MISMATCH".to_owned()));
-    assert_eq!(commit(&server, 5, &[&id], b"one").status, 204, "no refusal used the part up");
-    let empty = server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"");
-    assert_eq!(empty.told(), (400, "INVALID_SNAPSHOT".to_owned()));
+    assert_eq!(commit(&server, 5, &[&id], b"one").status, 204, "the rejections did not consume the part");
+    let empty = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"");
+    assert_eq!(empty.status_and_code(), (400, "INVALID_SNAPSHOT".to_owned()));
 }
 
 #[test]
@@ -229,7 +233,7 @@ fn published_client_requests_are_understood() {
     let server = Server::start(Fake::new());
     created(&server, b"0123456789");
     let parts = [&b"a"[..], b"b"].map(|body| {
-        let answer = server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], body);
+        let answer = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], body);
         PartStaged::parse(answer.pairs()).expect("a part").part
     });
     let manifest = PartsManifest::new(parts.to_vec()).expect("a list");
@@ -238,7 +242,7 @@ fn published_client_requests_are_understood() {
     let mut headers = vec![("content-type", "text/plain".to_owned())];
     PartsCommit::for_manifest(&manifest, digest).render(|name, value| headers.push((name, value.to_owned())));
     let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let answer = server.ask("PUT", &format!("{PATH}/snapshot/10"), &headers, manifest.render().as_bytes());
+    let answer = server.request("PUT", &format!("{PATH}/snapshot/10"), &headers, manifest.render().as_bytes());
     assert!(matches!(SnapshotPublishAnswer::parse(answer.status, answer.pairs()), Ok(Some(_))), "{answer:?}");
 }
 
@@ -248,9 +252,9 @@ fn discarded_parts_are_gone_and_the_published_ones_are_not() {
     let token = created(&server, b"0123456789");
     let (kept, gone) = (stage(&server, b"kept"), stage(&server, b"gone"));
     commit(&server, 5, &[&kept], b"kept");
-    let answer = server.ask("DELETE", &format!("{PATH}/snapshot/parts"), &[], b"");
+    let answer = server.request("DELETE", &format!("{PATH}/snapshot/parts"), &[], b"");
     assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(token.as_str())));
-    assert_eq!(commit(&server, 6, &[&gone], b"gone").told(), (400, "UNKNOWN_PART".to_owned()));
+    assert_eq!(commit(&server, 6, &[&gone], b"gone").status_and_code(), (400, "UNKNOWN_PART".to_owned()));
     assert_eq!(read(&server, 5, &[]).text(), "kept");
 }
 
@@ -260,11 +264,11 @@ fn staging_is_limited_in_parts_and_bytes() {
     let server = Server::start(Fake::with(bounds));
     created(&server, b"");
     stage(&server, b"123456");
-    let bytes = server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"12345");
-    assert_eq!(bytes.told(), (429, "STAGED_PARTS_LIMIT".to_owned()));
+    let bytes = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"12345");
+    assert_eq!(bytes.status_and_code(), (429, "STAGED_PARTS_LIMIT".to_owned()));
     assert_eq!((bytes.header("ursula-max-staged-bytes"), bytes.header("retry-after")), (Some("10"), None));
     stage(&server, b"1");
-    let parts = server.ask("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"1");
+    let parts = server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], b"1");
     assert_eq!((parts.status, parts.header("ursula-max-staged-parts")), (429, Some("2")));
     assert!(parts.header("stream-incarnation").is_some());
 }
@@ -273,29 +277,29 @@ fn staging_is_limited_in_parts_and_bytes() {
 fn retention_follows_the_snapshot_and_never_goes_back() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
-    let retain = |offset: u64| server.ask("PUT", &format!("{PATH}/retention/{offset}"), &[], b"");
-    assert_eq!(retain(1).told(), (409, "SNAPSHOT_CONFLICT".to_owned()), "no snapshot yet");
+    let retain = |offset: u64| server.request("PUT", &format!("{PATH}/retention/{offset}"), &[], b"");
+    assert_eq!(retain(1).status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()), "no snapshot yet");
     publish(&server, 5, &[], b"five");
     let above = retain(6);
-    assert_eq!(above.told(), (409, "SNAPSHOT_CONFLICT".to_owned()));
+    assert_eq!(above.status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()));
     assert_eq!(above.header("stream-snapshot-offset"), Some("00000000000000000005"));
     for (offset, retained) in [(3, 3), (2, 3), (3, 3), (5, 5), (0, 5)] {
         let answer = retain(offset);
         assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(token.as_str())));
         assert_eq!(answer.header("stream-retained-offset"), Some(format!("{retained:020}").as_str()));
     }
-    let gone = server.ask("GET", &format!("{PATH}?offset=4"), &[], b"");
-    assert_eq!((gone.told(), gone.next()), ((410, "STREAM_GONE".to_owned()), 5));
-    assert_eq!(server.ask("GET", &format!("{PATH}?offset=-1"), &[], b"").status, 410);
-    assert_eq!(server.ask("GET", &format!("{PATH}?offset=5"), &[], b"").text(), "56789");
-    let head = server.ask("HEAD", PATH, &[], b"");
+    let gone = server.request("GET", &format!("{PATH}?offset=4"), &[], b"");
+    assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 5));
+    assert_eq!(server.request("GET", &format!("{PATH}?offset=-1"), &[], b"").status, 410);
+    assert_eq!(server.request("GET", &format!("{PATH}?offset=5"), &[], b"").text(), "56789");
+    let head = server.request("HEAD", PATH, &[], b"");
     assert_eq!(head.header("stream-retained-offset"), Some("00000000000000000005"));
-    assert_eq!(publish(&server, 4, &[], b"four").told(), (410, "STREAM_GONE".to_owned()));
+    assert_eq!(publish(&server, 4, &[], b"four").status_and_code(), (410, "STREAM_GONE".to_owned()));
     assert_eq!(retain_malformed(&server), "INVALID_OFFSET");
 }
 
 fn retain_malformed(server: &Server) -> String {
-    server.ask("PUT", &format!("{PATH}/retention/-1"), &[], b"").code()
+    server.request("PUT", &format!("{PATH}/retention/-1"), &[], b"").code()
 }
 
 #[test]
@@ -303,7 +307,8 @@ fn chunk_is_immutable_only_when_final() {
     let server = Server::start(Fake::new());
     let grid = 4 << 20;
     let token = created(&server, &vec![b'x'; grid + 3]);
-    let chunk = |offset: usize| server.ask("GET", &format!("{PATH}/incarnation/{token}/chunk/{offset:020}"), &[], b"");
+    let chunk =
+        |offset: usize| server.request("GET", &format!("{PATH}/incarnation/{token}/chunk/{offset:020}"), &[], b"");
     for (offset, length, mark) in [
         (0, grid, ChunkMark::Immutable),
         (grid - 1, 1, ChunkMark::Immutable),
@@ -324,12 +329,12 @@ fn chunk_is_immutable_only_when_final() {
         assert_eq!(cache, expected, "{offset}");
         let tag = answer.header("etag").expect("a tag");
         let path = format!("{PATH}/incarnation/{token}/chunk/{offset:020}");
-        assert_eq!(server.ask("GET", &path, &[("if-none-match", tag)], b"").status, 304);
-        let ahead = server.ask("HEAD", &path, &[], b"");
+        assert_eq!(server.request("GET", &path, &[("if-none-match", tag)], b"").status, 304);
+        let ahead = server.request("HEAD", &path, &[], b"");
         assert_eq!((ahead.status, ahead.header("content-length")), (200, Some(length.to_string().as_str())));
     }
-    assert_eq!(chunk(grid + 4).told(), (416, "OFFSET_OUT_OF_RANGE".to_owned()));
-    server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+    assert_eq!(chunk(grid + 4).status_and_code(), (416, "OFFSET_OUT_OF_RANGE".to_owned()));
+    server.request("POST", PATH, &[("stream-closed", "true")], b"");
     for (offset, length) in [(grid, 3), (grid + 3, 0)] {
         let parsed = chunk(offset);
         let parsed = ChunkRead::parse(parsed.pairs()).expect("a chunk");
@@ -342,8 +347,8 @@ fn immutable_path_is_canonical_and_checks_the_incarnation() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
     publish(&server, 5, &[], b"the snapshot");
-    let get = |tail: &str| server.ask("GET", &format!("{PATH}/incarnation/{tail}"), &[], b"");
-    for (tail, told) in [
+    let get = |tail: &str| server.request("GET", &format!("{PATH}/incarnation/{tail}"), &[], b"");
+    for (tail, expected) in [
         (format!("{token}/chunk/0"), (400, "INVALID_RESOURCE")),
         (format!("0{token}/chunk/00000000000000000000"), (400, "INVALID_RESOURCE")),
         (format!("{token}/chunk/0000000000000000000x"), (400, "INVALID_RESOURCE")),
@@ -355,14 +360,14 @@ fn immutable_path_is_canonical_and_checks_the_incarnation() {
         ("7/snapshot/00000000000000000005".to_owned(), (412, "INCARNATION_MISMATCH")),
         (format!("{token}/snapshot/00000000000000000006"), (404, "SNAPSHOT_NOT_FOUND")),
     ] {
-        assert_eq!(get(&tail).told(), (told.0, told.1.to_owned()), "{tail}");
+        assert_eq!(get(&tail).status_and_code(), (expected.0, expected.1.to_owned()), "{tail}");
     }
     let snapshot = get(&format!("{token}/snapshot/00000000000000000005"));
     assert_eq!((snapshot.status, snapshot.text().as_str()), (200, "the snapshot"));
     ImmutableSnapshotRead::parse(snapshot.pairs()).expect("marked");
     assert_eq!(snapshot.header("cache-control"), Some("public, max-age=31536000, immutable"));
     let path = format!("{PATH}/incarnation/{token}/snapshot/00000000000000000005");
-    let part = server.ask("GET", &path, &[("range", "bytes=4-")], b"");
+    let part = server.request("GET", &path, &[("range", "bytes=4-")], b"");
     assert_eq!((part.status, part.text().as_str()), (206, "snapshot"));
     ImmutableSnapshotRead::parse(part.pairs()).expect("marked");
 }
@@ -379,7 +384,7 @@ fn download_of_replaced_snapshot_is_aborted() {
     assert_eq!(publish(&server, 6, &[], b"newer").status, 204);
     let broken = Answer::try_read(&mut stream, "GET").expect_err("not whole");
     assert!(!broken.is_empty());
-    assert_eq!(read(&server, 5, &[]).told(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
+    assert_eq!(read(&server, 5, &[]).status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
     assert_eq!(read(&server, 6, &[]).text(), "newer");
 }
 
@@ -406,7 +411,7 @@ fn the_probe_of_a_gateway_reads_no_state() {
     for stage in [Stage::Route, Stage::Read, Stage::Head] {
         fake.fail(stage, Unavailable::ApplyStopped);
     }
-    let live = server.ask("GET", "/__ursula/live", &[], b"");
+    let live = server.request("GET", "/__ursula/live", &[], b"");
     assert_eq!((live.status, live.body.len()), (204, 0));
     assert!(fake.seen().is_empty());
 }

@@ -26,7 +26,7 @@ fn until(fake: &Fake, count: usize) {
 #[test]
 fn sse_response_has_the_right_headers() {
     let server = Server::start(Fake::new());
-    let token = server.ask("PUT", PATH, &[TEXT], b"abc").header("stream-incarnation").map(str::to_owned);
+    let token = server.request("PUT", PATH, &[TEXT], b"abc").header("stream-incarnation").map(str::to_owned);
     let head = open(&server, "offset=0").head;
     assert_eq!(head.header("content-type"), Some("text/event-stream"));
     assert!(head.header("cache-control").is_some_and(|value| value.contains("no-cache")));
@@ -43,21 +43,21 @@ fn sse_response_has_the_right_headers() {
 fn rejection_comes_before_any_event() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let ask = |query: &str| server.ask("GET", &format!("{PATH}?live=sse{query}"), &[], b"");
-    assert_eq!(ask("&offset=0").told(), (404, "STREAM_NOT_FOUND".to_owned()));
-    server.ask("PUT", PATH, &[TEXT], b"abc");
-    assert_eq!(ask("").told(), (400, "INVALID_QUERY".to_owned()));
-    assert_eq!(ask("&offset=x").told(), (400, "INVALID_OFFSET".to_owned()));
-    assert_eq!(ask("&offset=9").told(), (416, "OFFSET_OUT_OF_RANGE".to_owned()));
+    let ask = |query: &str| server.request("GET", &format!("{PATH}?live=sse{query}"), &[], b"");
+    assert_eq!(ask("&offset=0").status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
+    server.request("PUT", PATH, &[TEXT], b"abc");
+    assert_eq!(ask("").status_and_code(), (400, "INVALID_QUERY".to_owned()));
+    assert_eq!(ask("&offset=x").status_and_code(), (400, "INVALID_OFFSET".to_owned()));
+    assert_eq!(ask("&offset=9").status_and_code(), (416, "OFFSET_OUT_OF_RANGE".to_owned()));
     fake.fail(Stage::Read, Unavailable::LiveReadsExhausted);
-    assert_eq!(ask("&offset=0").told(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
+    assert_eq!(ask("&offset=0").status_and_code(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
 }
 
 #[test]
 fn existing_and_new_data_are_delivered() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"line1");
+    server.request("PUT", PATH, &[TEXT], b"line1");
     let mut events = open(&server, "offset=-1");
     let (data, control) = events.pair();
     assert_eq!((data.as_str(), control.says()), ("line1", (5, true, false)));
@@ -65,22 +65,22 @@ fn existing_and_new_data_are_delivered() {
     assert!(cursor(&control).is_some_and(|cursor| cursor.bytes().all(|byte| byte.is_ascii_digit())));
     for (body, next) in [("two\n", 9), (" three", 15)] {
         until(&fake, 1);
-        server.ask("POST", PATH, &[TEXT], body.as_bytes());
+        server.request("POST", PATH, &[TEXT], body.as_bytes());
         let (data, control) = events.pair();
         assert_eq!((data.as_str(), control.says()), (body, (next, true, false)));
     }
     until(&fake, 1);
-    server.ask("POST", PATH, &[CLOSES], b"");
+    server.request("POST", PATH, &[CLOSES], b"");
     let last = events.rest();
     assert_eq!(last.iter().map(crate::events::Event::says).collect::<Vec<_>>(), [(15, true, true)]);
-    assert_eq!(cursor(&last[0]), None, "nobody comes again");
+    assert_eq!(cursor(&last[0]), None, "no reconnect follows");
 }
 
 #[test]
 fn empty_stream_sends_one_control_event() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     for query in ["offset=-1", "offset=0", "offset=now"] {
         let mut events = open(&server, query);
         assert_eq!(events.next().expect("an event").says(), (0, true, false), "{query}");
@@ -88,9 +88,9 @@ fn empty_stream_sends_one_control_event() {
         drop(events);
         until(&fake, 0);
     }
-    server.ask("POST", PATH, &[TEXT], b"abc");
+    server.request("POST", PATH, &[TEXT], b"abc");
     assert_eq!(open(&server, "offset=now").next().expect("an event").says(), (3, true, false));
-    server.ask("POST", PATH, &[CLOSES], b"");
+    server.request("POST", PATH, &[CLOSES], b"");
     for query in ["offset=now", "offset=3"] {
         let says: Vec<_> = open(&server, query).rest().iter().map(crate::events::Event::says).collect();
         assert_eq!(says, [(3, true, true)], "{query}");
@@ -100,7 +100,7 @@ fn empty_stream_sends_one_control_event() {
 #[test]
 fn connection_is_reusable_after_sse() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT, CLOSES], b"abc");
+    server.request("PUT", PATH, &[TEXT, CLOSES], b"abc");
     let mut events = open(&server, "offset=0");
     assert_eq!(events.rest().len(), 2);
     std::io::Write::write_all(&mut events.stream, &crate::wire::request("HEAD", PATH, &[], b"")).expect("taken");
@@ -113,17 +113,17 @@ fn last_data_always_precedes_the_close() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     for delay_ms in [0, 0, 1, 2, 3, 5, 8, 13, 21, 34, 55, 89] {
-        server.ask("PUT", PATH, &[TEXT], b"first");
+        server.request("PUT", PATH, &[TEXT], b"first");
         let mut events = open(&server, "offset=-1");
         std::thread::sleep(Duration::from_millis(delay_ms));
-        server.ask("POST", PATH, &[TEXT, CLOSES], b"last");
+        server.request("POST", PATH, &[TEXT, CLOSES], b"last");
         let all = events.rest();
         let data: String = all.iter().filter(|event| event.kind == "data").map(|event| event.data.as_str()).collect();
         assert_eq!(data, "firstlast", "after {delay_ms} ms");
         assert_eq!(all.last().map(crate::events::Event::says), Some((9, true, true)));
         let ends = all.iter().filter(|event| event.kind == "control" && event.says().2).count();
         assert_eq!(ends, 1);
-        server.ask("DELETE", PATH, &[], b"");
+        server.request("DELETE", PATH, &[], b"");
     }
 }
 
@@ -131,12 +131,12 @@ fn last_data_always_precedes_the_close() {
 fn binary_data_is_base64_and_control_events_are_not() {
     let server = Server::start(Fake::new());
     for kind in ["application/octet-stream", "image/png", "application/x-protobuf"] {
-        server.ask("PUT", PATH, &[("content-type", kind), CLOSES], &[0, 1, 0xff, 0xfe]);
+        server.request("PUT", PATH, &[("content-type", kind), CLOSES], &[0, 1, 0xff, 0xfe]);
         let mut events = open(&server, "offset=0");
         assert_eq!(events.head.header("stream-sse-data-encoding"), Some("base64"), "{kind}");
         let (data, control) = events.pair();
         assert_eq!((data.as_str(), control.says()), ("AAH//g==", (4, true, true)));
-        server.ask("DELETE", PATH, &[], b"");
+        server.request("DELETE", PATH, &[], b"");
     }
 }
 
@@ -145,7 +145,7 @@ fn binary_data_is_base64_and_control_events_are_not() {
 fn a_payload_that_looks_like_events_stays_a_payload() {
     let server = Server::start(Fake::new());
     let payload = "a\r\n\r\nevent: control\r\ndata: {\"injected\":true}\r\rid: 7\n\nretry: 1\n:";
-    server.ask("PUT", PATH, &[TEXT, CLOSES], payload.as_bytes());
+    server.request("PUT", PATH, &[TEXT, CLOSES], payload.as_bytes());
     let events = open(&server, "offset=0").rest();
     assert_eq!(events.len(), 2, "{events:?}");
     assert_eq!(events[0].data, payload.replace("\r\n", "\n").replace('\r', "\n"));
@@ -155,7 +155,7 @@ fn a_payload_that_looks_like_events_stays_a_payload() {
 fn long_stream_is_sent_in_chunks_with_offsets() {
     let server = Server::start(Fake::new());
     let body: Vec<u8> = (0..3_000_000u32).map(|at| b'a' + (at % 23) as u8).collect();
-    server.ask("PUT", PATH, &[TEXT, CLOSES], &body);
+    server.request("PUT", PATH, &[TEXT, CLOSES], &body);
     let mut events = open(&server, "offset=7");
     let (mut read, mut next) = (String::new(), 0);
     while next < 3_000_000 {
@@ -176,17 +176,17 @@ fn long_stream_is_sent_in_chunks_with_offsets() {
 fn split_character_is_sent_once_complete() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut events = open(&server, "offset=0");
     assert_eq!(events.next().expect("an event").says(), (0, true, false));
     let euro = "\u{20ac}".as_bytes();
-    server.ask("POST", PATH, &[TEXT], &[b"a", &euro[..1]].concat());
+    server.request("POST", PATH, &[TEXT], &[b"a", &euro[..1]].concat());
     let (data, control) = events.pair();
     assert_eq!((data.as_str(), control.says()), ("a", (1, true, false)), "the offset is in front of the character");
     until(&fake, 1);
-    server.ask("POST", PATH, &[TEXT], &euro[1..2]);
+    server.request("POST", PATH, &[TEXT], &euro[1..2]);
     until(&fake, 1);
-    server.ask("POST", PATH, &[TEXT], &[&euro[2..], b"b"].concat());
+    server.request("POST", PATH, &[TEXT], &[&euro[2..], b"b"].concat());
     let (data, control) = events.pair();
     assert_eq!((data.as_str(), control.says()), ("\u{20ac}b", (5, true, false)));
     let (data, _) = open(&server, "offset=1").pair();
@@ -196,7 +196,7 @@ fn split_character_is_sent_once_complete() {
 #[test]
 fn echoed_sse_cursor_gets_a_greater_one() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let cursor = |query: &str| -> u64 {
         let control = open(&server, query).pair().1.control();
         control["streamCursor"].as_str().and_then(|text| text.parse().ok()).expect("a cursor")
@@ -211,13 +211,13 @@ fn deleted_or_recreated_stream_ends_its_events() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     for again in [false, true] {
-        server.ask("PUT", PATH, &[TEXT], b"abc");
+        server.request("PUT", PATH, &[TEXT], b"abc");
         let mut events = open(&server, "offset=0");
         events.pair();
         until(&fake, 1);
-        server.ask("DELETE", PATH, &[], b"");
+        server.request("DELETE", PATH, &[], b"");
         if again {
-            server.ask("PUT", PATH, &[TEXT], b"other bytes");
+            server.request("PUT", PATH, &[TEXT], b"other bytes");
         }
         assert_eq!(events.rest(), [], "no event of another stream");
         until(&fake, 0);
@@ -229,20 +229,20 @@ fn deleted_or_recreated_stream_ends_its_events() {
 fn slow_reader_blocks_no_one_and_loses_nothing() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut slow = open(&server, "offset=0");
     let mut quick = open(&server, "offset=0");
     quick.next();
-    let piece = vec![b'x'; 512 << 10];
+    let chunk = vec![b'x'; 512 << 10];
     for count in 1..=40u64 {
-        assert_eq!(server.ask("POST", PATH, &[TEXT], &piece).next(), count * (512 << 10));
+        assert_eq!(server.request("POST", PATH, &[TEXT], &chunk).next(), count * (512 << 10));
         let mut next = 0;
         while next < count * (512 << 10) {
             next = quick.pair().1.says().0;
         }
     }
     assert_eq!(fake.waiting(), 1, "the slow one does not wait: it has what it did not take");
-    server.ask("POST", PATH, &[CLOSES], b"");
+    server.request("POST", PATH, &[CLOSES], b"");
     let bytes: usize = slow.rest().iter().filter(|event| event.kind == "data").map(|event| event.data.len()).sum();
     assert_eq!(bytes, 20 << 20);
 }
@@ -252,7 +252,7 @@ fn slow_reader_blocks_no_one_and_loses_nothing() {
 fn readers_at_the_tail_share_one_read() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut readers: Vec<Events> = (0..20).map(|_| open(&server, "offset=0")).collect();
     for reader in &mut readers {
         assert_eq!(reader.next().expect("an event").says(), (0, true, false));
@@ -260,7 +260,7 @@ fn readers_at_the_tail_share_one_read() {
     until(&fake, 1);
     fake.seen();
     for count in 1..=5u64 {
-        server.ask("POST", PATH, &[TEXT], b"news\r\n");
+        server.request("POST", PATH, &[TEXT], b"news\r\n");
         for reader in &mut readers {
             let (data, control) = reader.pair();
             assert_eq!((data.as_str(), control.says()), ("news\n", (count * 6, true, false)));
@@ -270,7 +270,7 @@ fn readers_at_the_tail_share_one_read() {
     let reads = fake.seen().iter().filter(|stage| **stage == Stage::Read).count();
     assert!(reads <= 10, "{reads} reads for five events: one that finds each, and one that waits behind it");
     drop(readers.split_off(1));
-    server.ask("POST", PATH, &[TEXT, CLOSES], b"last");
+    server.request("POST", PATH, &[TEXT, CLOSES], b"last");
     let last: Vec<_> = readers[0].rest().iter().map(|event| event.data.clone()).collect();
     assert_eq!((last.len(), last[0].as_str()), (2, "last"));
     until(&fake, 0);
@@ -280,14 +280,14 @@ fn readers_at_the_tail_share_one_read() {
 fn fanout_ends_with_its_last_reader_and_restarts() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     for round in 0..3u64 {
         let mut readers: Vec<Events> = (0..3).map(|_| open(&server, "offset=now")).collect();
         for reader in &mut readers {
             reader.next().expect("an event");
         }
         until(&fake, 1);
-        server.ask("POST", PATH, &[TEXT], b"x");
+        server.request("POST", PATH, &[TEXT], b"x");
         for mut reader in readers.drain(..) {
             assert_eq!(reader.pair().1.says(), (4 + round, true, false));
         }
@@ -299,7 +299,7 @@ fn fanout_ends_with_its_last_reader_and_restarts() {
 fn reader_with_future_cursor_shares_data_and_keeps_it() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let cursor = |event: &crate::events::Event| -> u64 {
         event.control()["streamCursor"].as_str().and_then(|text| text.parse().ok()).expect("a cursor")
     };
@@ -308,7 +308,7 @@ fn reader_with_future_cursor_shares_data_and_keeps_it() {
     let mut future = open(&server, &format!("offset=0&cursor={}", now + 1_000));
     assert!(cursor(&future.next().expect("an event")) > now + 1_000);
     until(&fake, 1);
-    server.ask("POST", PATH, &[TEXT], b"abc");
+    server.request("POST", PATH, &[TEXT], b"abc");
     let (data, control) = present.pair();
     assert_eq!((data.as_str(), control.says(), cursor(&control) < now + 1_000), ("abc", (3, true, false), true));
     let (data, control) = future.pair();
@@ -319,19 +319,19 @@ fn reader_with_future_cursor_shares_data_and_keeps_it() {
 fn readers_with_different_encoder_states_get_their_own_events() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"line\r");
+    server.request("PUT", PATH, &[TEXT], b"line\r");
     // One reader has seen the carriage return, and the other starts after it.
     let mut saw = open(&server, "offset=0");
     assert_eq!(saw.pair().0, "line\n");
     let mut begins = open(&server, "offset=5");
     begins.next().expect("an event");
     until(&fake, 2);
-    server.ask("POST", PATH, &[TEXT], b"\nmore");
+    server.request("POST", PATH, &[TEXT], b"\nmore");
     assert_eq!(saw.pair().0, "more", "the line feed belongs to the line that it ended");
     assert_eq!(begins.pair().0, "\nmore");
     // From here on, both get the same events.
     until(&fake, 1);
-    server.ask("POST", PATH, &[TEXT], b"!");
+    server.request("POST", PATH, &[TEXT], b"!");
     assert_eq!((saw.pair().0, begins.pair().0), ("!".to_owned(), "!".to_owned()));
 }
 
@@ -339,13 +339,13 @@ fn readers_with_different_encoder_states_get_their_own_events() {
 fn reader_with_small_chunks_does_not_affect_others() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut large = open(&server, "offset=0");
     let mut small = open(&server, "offset=0&max_bytes=2");
     large.next().expect("an event");
     small.next().expect("an event");
     until(&fake, 2);
-    server.ask("POST", PATH, &[TEXT], b"abcde");
+    server.request("POST", PATH, &[TEXT], b"abcde");
     assert_eq!(large.pair().0, "abcde");
     assert_eq!([small.pair(), small.pair(), small.pair()].map(|(data, _)| data), ["ab", "cd", "e"]);
 }
@@ -354,12 +354,12 @@ fn reader_with_small_chunks_does_not_affect_others() {
 fn failed_read_ends_all_responses_and_allows_reconnects() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let mut readers: Vec<Events> = (0..3).map(|_| open(&server, "offset=0")).collect();
     readers.iter_mut().for_each(|reader| drop(reader.next()));
     until(&fake, 1);
     fake.fail(Stage::Read, Unavailable::NoLeader { group: 0 });
-    server.ask("POST", PATH, &[TEXT], b"abc");
+    server.request("POST", PATH, &[TEXT], b"abc");
     for reader in &mut readers {
         assert_eq!(reader.rest(), []);
     }
@@ -367,7 +367,7 @@ fn failed_read_ends_all_responses_and_allows_reconnects() {
     let mut again = open(&server, "offset=0");
     assert_eq!(again.pair().0, "abc");
     until(&fake, 1);
-    server.ask("POST", PATH, &[TEXT], b"d");
+    server.request("POST", PATH, &[TEXT], b"d");
     assert_eq!(again.pair().0, "d");
 }
 
@@ -375,16 +375,16 @@ fn failed_read_ends_all_responses_and_allows_reconnects() {
 fn sse_clients_are_limited() {
     let options = highwater_http::HttpOptions { event_readers_max: 2, ..Default::default() };
     let server = Server::with(Fake::new(), options);
-    server.ask("PUT", PATH, &[TEXT], b"abc");
+    server.request("PUT", PATH, &[TEXT], b"abc");
     let mut readers = [open(&server, "offset=0"), open(&server, "offset=0")];
     readers.iter_mut().for_each(|reader| drop(reader.pair()));
-    let refused = server.ask("GET", &format!("{PATH}?live=sse&offset=0"), &[], b"");
-    assert_eq!(refused.told(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
-    let metrics = server.ask("GET", "/metrics", &[], b"").text();
+    let refused = server.request("GET", &format!("{PATH}?live=sse&offset=0"), &[], b"");
+    assert_eq!(refused.status_and_code(), (429, "LIVE_READS_EXHAUSTED".to_owned()));
+    let metrics = server.request("GET", "/metrics", &[], b"").text();
     assert!(metrics.contains("highwater_event_readers 2"), "{metrics}");
     drop(readers);
     let start = Instant::now();
-    while server.ask("GET", "/metrics", &[], b"").text().contains("highwater_event_readers 2") {
+    while server.request("GET", "/metrics", &[], b"").text().contains("highwater_event_readers 2") {
         assert!(start.elapsed() < Duration::from_secs(5));
     }
     assert_eq!(open(&server, "offset=0").pair().0, "abc");

@@ -36,7 +36,7 @@ impl Receiver {
         let request = Answer::try_read(&mut b"HTTP/1.1 200 ".chain(&socket), "POST").expect("a request");
         write!(socket, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{response}").expect("sent");
         let fields = Vec::from_iter(request.header("webhook-signature").expect("signed").split([',', '=']));
-        let key = &value(&real.server.ask("GET", "/v1/stream/__ds/jwks.json", &[], b""))["keys"][0];
+        let key = &value(&real.server.request("GET", "/v1/stream/__ds/jwks.json", &[], b""))["keys"][0];
         let decode = |text: &str| base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(text).expect("base64");
         let public = UnparsedPublicKey::new(&ED25519, decode(key["x"].as_str().expect("a key")));
         assert!(
@@ -111,7 +111,7 @@ fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_t
     assert_eq!(real.send("POST", &format!("{SUBSCRIPTION}/streams"), &[], json!({ "streams": ["b/x"] })).status, 403);
     real.send("PUT", "a/x", &[TEXT], "data");
     let wake = receiver.take(&real, 200, "");
-    assert_eq!(real.server.ask("HEAD", "/v1/stream/__ds/jwks.json", &[], b"").status, 401);
+    assert_eq!(real.server.request("HEAD", "/v1/stream/__ds/jwks.json", &[], b"").status, 401);
     real.token = other;
     assert_eq!(
         [("GET", SUBSCRIPTION), ("DELETE", SUBSCRIPTION), ("POST", "__ds/keys")]

@@ -22,7 +22,7 @@ pub fn team(mut limits: Value) -> (Real, Option<String>) {
 
 pub fn send_as(real: &Real, token: &Option<String>, method: &str, path: &str, body: Value) -> Answer {
     let bearer = format!("Bearer {}", token.as_deref().expect("a token"));
-    real.server.ask(method, path, &[("authorization", &bearer)], body.to_string().as_bytes())
+    real.server.request(method, path, &[("authorization", &bearer)], body.to_string().as_bytes())
 }
 
 pub fn set_plan(real: &Real, admin: &Option<String>, limits: Value) -> Value {

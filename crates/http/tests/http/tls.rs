@@ -5,7 +5,7 @@ use crate::wire::{Answer, Server, request};
 use axum::body::Body;
 use axum::http::Request;
 use highwater_base::Millis;
-use highwater_http::{HttpOptions, ListenerPolicy, Reloaded, Standing, Tls, TlsError};
+use highwater_http::{CertificateStatus, HttpOptions, ListenerPolicy, Reloaded, Tls, TlsError};
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
@@ -113,7 +113,7 @@ fn trusting(server: &Server, pem: &str) -> Result<Secure, String> {
     connect(server, client(pem, rustls::ALL_VERSIONS, &[]))
 }
 
-fn ask(stream: &mut Secure, method: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+fn exchange(stream: &mut Secure, method: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
     stream.write_all(&request(method, PATH, headers, body)).expect("it is taken");
     Answer::try_read(stream, method).expect("a whole answer")
 }
@@ -125,11 +125,11 @@ fn http1_over_tls_works_and_uses_https_urls() {
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
         let mut stream = connect(&server, client(&pair.pem(), &[version], &[b"http/1.1"])).expect("a handshake");
         assert_eq!(stream.conn.alpn_protocol(), Some(&b"http/1.1"[..]));
-        let created = ask(&mut stream, "PUT", &[TEXT, ("host", "localhost:9")], b"");
+        let created = exchange(&mut stream, "PUT", &[TEXT, ("host", "localhost:9")], b"");
         assert_eq!(created.header("location"), Some("https://localhost:9/v1/stream/a"));
-        assert_eq!(ask(&mut stream, "POST", &[TEXT], &vec![b'x'; 4 << 20]).status, 204);
-        assert_eq!(ask(&mut stream, "GET", &[], b"").body.len(), 4 << 20);
-        assert_eq!(ask(&mut stream, "DELETE", &[], b"").status, 204);
+        assert_eq!(exchange(&mut stream, "POST", &[TEXT], &vec![b'x'; 4 << 20]).status, 204);
+        assert_eq!(exchange(&mut stream, "GET", &[], b"").body.len(), 4 << 20);
+        assert_eq!(exchange(&mut stream, "DELETE", &[], b"").status, 204);
     }
 }
 
@@ -146,14 +146,14 @@ fn http2_is_negotiated_by_alpn() {
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.expect("HTTP/2");
         tokio::spawn(connection);
-        let ask = |method: &str, body: Vec<u8>| {
+        let build = |method: &str, body: Vec<u8>| {
             let uri = format!("https://localhost{PATH}");
             let request = Request::builder().method(method).uri(uri).header("content-type", "text/plain");
             request.body(Body::from(body)).expect("a request")
         };
-        let created = sender.send_request(ask("PUT", vec![b'x'; 1 << 20])).await.expect("an answer");
+        let created = sender.send_request(build("PUT", vec![b'x'; 1 << 20])).await.expect("an answer");
         assert_eq!(created.headers()["location"], "https://localhost/v1/stream/a");
-        let read = sender.send_request(ask("GET", vec![])).await.expect("an answer");
+        let read = sender.send_request(build("GET", vec![])).await.expect("an answer");
         assert_eq!(read.into_body().collect().await.expect("a body").to_bytes().len(), 1 << 20);
     });
 }
@@ -165,15 +165,15 @@ fn certificate_reload_drops_no_connection() {
     let (server, tls) = start(&pair, HttpOptions::default());
     let old = pair.pem();
     let mut before = trusting(&server, &old).expect("the first certificate");
-    assert_eq!(ask(&mut before, "PUT", &[TEXT], b"kept").status, 201);
+    assert_eq!(exchange(&mut before, "PUT", &[TEXT], b"kept").status, 201);
     assert!(matches!(tls.reload(NOW), Reloaded::Unchanged));
     let new = pair.renew();
     assert!(trusting(&server, &new).is_err(), "nothing was taken yet");
     assert!(matches!(tls.reload(NOW), Reloaded::Changed));
     assert!(trusting(&server, &old).is_err(), "new connections get the new one");
     let mut after = trusting(&server, &new).expect("the new certificate");
-    assert_eq!(ask(&mut after, "GET", &[], b"").text(), "kept");
-    assert_eq!(ask(&mut before, "GET", &[], b"").text(), "kept", "the connection from before goes on");
+    assert_eq!(exchange(&mut after, "GET", &[], b"").text(), "kept");
+    assert_eq!(exchange(&mut before, "GET", &[], b"").text(), "kept", "the connection from before goes on");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn unusable_pair_is_ignored_and_reported_once() {
         spoil();
         let reloaded = tls.reload(NOW);
         assert!(matches!(&reloaded, Reloaded::Refused(error) if expected(error)), "{what}: {reloaded:?}");
-        assert!(matches!(tls.reload(NOW), Reloaded::RefusedBefore), "{what}: told once");
+        assert!(matches!(tls.reload(NOW), Reloaded::RefusedBefore), "{what}: reported once");
         trusting(&server, &old).unwrap_or_else(|error| panic!("{what}: the old certificate stays: {error}"));
         fs::write(pair.certificate(), &certificate).expect("written");
         fs::write(pair.key(), &key).expect("written");
@@ -223,15 +223,18 @@ fn invalid_renewal_does_not_replace_a_valid_certificate() {
     pair.renew_for((2026, 1, 1), (2027, 1, 1));
     let tls = pair.load();
     let now = |year: i32, month: u64| Millis((u64::try_from(year - 1970).expect("later") * 12 + month) * 2_629_800_000);
-    let refused = |reloaded: &Reloaded, expected: Standing| matches!(reloaded, Reloaded::Refused(TlsError::NotInForce { standing, .. }) if *standing == expected);
+    let refused = |reloaded: &Reloaded, expected: CertificateStatus| matches!(reloaded, Reloaded::Refused(TlsError::NotInForce { standing, .. }) if *standing == expected);
     pair.renew_for((2025, 1, 1), (2026, 1, 1));
-    assert!(refused(&tls.reload(now(2026, 6)), Standing::Expired));
-    assert!(matches!(tls.reload(now(2026, 6)), Reloaded::RefusedBefore), "told once");
+    assert!(refused(&tls.reload(now(2026, 6)), CertificateStatus::Expired));
+    assert!(matches!(tls.reload(now(2026, 6)), Reloaded::RefusedBefore), "reported once");
     pair.renew_for((2026, 9, 1), (2027, 9, 1));
-    assert!(refused(&tls.reload(now(2026, 6)), Standing::NotYet));
+    assert!(refused(&tls.reload(now(2026, 6)), CertificateStatus::NotYet));
     assert!(matches!(tls.reload(now(2026, 10)), Reloaded::Changed), "taken when its time has begun");
     pair.renew_for((2025, 1, 1), (2026, 2, 1));
-    assert!(matches!(tls.reload(now(2028, 1)), Reloaded::Changed), "neither is in force, and somebody chose this one");
+    assert!(
+        matches!(tls.reload(now(2028, 1)), Reloaded::Changed),
+        "neither is valid, so the operator's new one is used"
+    );
 }
 
 /// Reading a pipe would block forever and prevent shutdown.
@@ -264,9 +267,12 @@ fn certificate_expiry_is_in_status_and_metrics() {
     let expected = format!("highwater_tls_certificate_expires_seconds{{file=\"{file}\"}} 1798761600\n");
     assert!(metrics.contains(&expected), "{metrics}");
     let status: serde_json::Value = serde_json::from_str(&get("/v1/admin/status")).expect("JSON");
-    let told = &status["http"]["certificates"][0];
-    assert_eq!((told["file"].as_str(), told["until_ms"].as_u64()), (Some(file.as_str()), Some(1_798_761_600_000)));
-    assert_eq!(told["state"], "not_yet", "the clock of this server stands at one second: {told}");
+    let reported = &status["http"]["certificates"][0];
+    assert_eq!(
+        (reported["file"].as_str(), reported["until_ms"].as_u64()),
+        (Some(file.as_str()), Some(1_798_761_600_000))
+    );
+    assert_eq!(reported["state"], "not_yet", "this server's clock is at one second: {reported}");
 }
 
 #[test]
@@ -321,12 +327,12 @@ fn tls_listener_rejects_plaintext_and_old_versions() {
 }
 
 #[test]
-fn a_server_that_stops_ends_handshakes_and_connections_over_tls() {
+fn shutdown_ends_tls_handshakes_and_connections() {
     let pair = Pair::new();
     let (mut server, _) = start(&pair, HttpOptions::default());
     let _shaking = server.connect();
     let mut idle = trusting(&server, &pair.pem()).expect("a handshake");
-    assert_eq!(ask(&mut idle, "PUT", &[TEXT], b"").status, 201);
+    assert_eq!(exchange(&mut idle, "PUT", &[TEXT], b"").status, 201);
     let begun = Instant::now();
     server.stop();
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());

@@ -28,7 +28,7 @@ async fn leave(mut request: Request) -> Response<Body> {
     answer.body(Body::empty()).expect("an answer")
 }
 
-fn ask(address: SocketAddr, headers: &str) -> TcpStream {
+fn exchange(address: SocketAddr, headers: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).expect("the server listens");
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
     write!(stream, "GET /bytes HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n").expect("the request is taken");
@@ -46,7 +46,7 @@ fn upgraded_connection_may_stall_longer_than_http() {
     let router = axum::Router::new().route("/bytes", get(leave));
     runtime.spawn(highwater_http::serve(listener, router, options, std::future::pending()));
 
-    let mut stream = ask(address, "connection: upgrade\r\nupgrade: bytes\r\n");
+    let mut stream = exchange(address, "connection: upgrade\r\nupgrade: bytes\r\n");
     std::thread::sleep(Duration::from_millis(200));
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

@@ -43,8 +43,8 @@ impl Server {
             let until = async {
                 stopped.await.ok();
             };
-            let lanes = highwater_http::ConnectionThreads::start().expect("threads");
-            server.over(lanes).serve(vec![listener], until).await.expect("a loopback listener is served");
+            let threads = highwater_http::ConnectionThreads::start().expect("threads");
+            server.over(threads).serve(vec![listener], until).await.expect("a loopback listener is served");
         });
         Self { address, runtime, stop: Some(stop), serving: Some(serving) }
     }
@@ -58,7 +58,7 @@ impl Server {
     }
 
     /// Sends one request with `Host` and any `Content-Length`, and reads the response.
-    pub fn ask(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    pub fn request(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let mut stream = self.connect();
         stream.write_all(&request(method, target, headers, body)).expect("the request is taken");
         Answer::read(&mut stream, method)
@@ -150,7 +150,7 @@ impl Answer {
     }
 
     /// The status and the error code, for table tests.
-    pub fn told(&self) -> (u16, String) {
+    pub fn status_and_code(&self) -> (u16, String) {
         (self.status, self.code())
     }
 

@@ -10,36 +10,36 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 #[test]
 fn a_stream_is_created_once_and_found_again() {
     let server = Server::start(Fake::new());
-    let new = server.ask("PUT", PATH, &[("content-type", "TEXT/Plain")], b"first");
+    let new = server.request("PUT", PATH, &[("content-type", "TEXT/Plain")], b"first");
     assert_eq!(new.status, 201);
     assert_eq!(new.header("content-type"), Some("text/plain"));
     assert_eq!(new.header("location"), Some("http://localhost:4437/v1/stream/a/b/c"));
     assert_eq!(new.next(), 5);
-    let again = server.ask("PUT", PATH, &[TEXT], b"ignored");
+    let again = server.request("PUT", PATH, &[TEXT], b"ignored");
     assert_eq!((again.status, again.next()), (200, 5));
     assert_eq!(again.header("stream-incarnation"), new.header("stream-incarnation"));
     for other in [("content-type", "text/html"), ("stream-closed", "true")] {
-        let conflict = server.ask("PUT", PATH, &[TEXT, other][usize::from(other.0 == "content-type")..], b"");
-        assert_eq!(conflict.told(), (409, "STREAM_ALREADY_EXISTS_CONFLICT".to_owned()), "{other:?}");
+        let conflict = server.request("PUT", PATH, &[TEXT, other][usize::from(other.0 == "content-type")..], b"");
+        assert_eq!(conflict.status_and_code(), (409, "STREAM_ALREADY_EXISTS_CONFLICT".to_owned()), "{other:?}");
     }
-    let octets = server.ask("PUT", "/v1/stream/o", &[], b"");
+    let octets = server.request("PUT", "/v1/stream/o", &[], b"");
     assert_eq!(octets.header("content-type"), Some("application/octet-stream"));
-    let closed = server.ask("PUT", "/v1/stream/closed", &[TEXT, ("stream-closed", "TRUE")], b"all");
+    let closed = server.request("PUT", "/v1/stream/closed", &[TEXT, ("stream-closed", "TRUE")], b"all");
     assert_eq!((closed.status, closed.header("stream-closed")), (201, Some("true")));
 }
 
 #[test]
 fn recreated_stream_has_a_new_incarnation() {
     let server = Server::start(Fake::new());
-    let first = server.ask("PUT", PATH, &[TEXT], b"");
+    let first = server.request("PUT", PATH, &[TEXT], b"");
     let token = first.header("stream-incarnation").expect("a token");
-    assert_eq!(server.ask("DELETE", PATH, &[("stream-incarnation", "7")], b"").status, 412);
-    assert_eq!(server.ask("DELETE", PATH, &[("stream-incarnation", token)], b"").status, 204);
-    assert_eq!(server.ask("DELETE", PATH, &[], b"").told(), (404, "STREAM_NOT_FOUND".to_owned()));
-    let gone = server.ask("PUT", PATH, &[TEXT, ("stream-incarnation", token)], b"");
-    assert_eq!(gone.told(), (412, "INCARNATION_MISMATCH".to_owned()));
+    assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", "7")], b"").status, 412);
+    assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", token)], b"").status, 204);
+    assert_eq!(server.request("DELETE", PATH, &[], b"").status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
+    let gone = server.request("PUT", PATH, &[TEXT, ("stream-incarnation", token)], b"");
+    assert_eq!(gone.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(gone.header("stream-incarnation"), None, "there is no stream");
-    let second = server.ask("PUT", PATH, &[TEXT], b"");
+    let second = server.request("PUT", PATH, &[TEXT], b"");
     assert_eq!(second.status, 201);
     assert_ne!(second.header("stream-incarnation"), Some(token));
 }
@@ -53,18 +53,22 @@ fn unsupported_settings_create_nothing() {
         (("stream-fork-offset", "0"), "INVALID_HEADER"),
         (("stream-fork-sub-offset", "0"), "INVALID_HEADER"),
     ] {
-        assert_eq!(server.ask("PUT", PATH, &[setting], b"").told(), (400, code.to_owned()), "{setting:?}");
+        assert_eq!(
+            server.request("PUT", PATH, &[setting], b"").status_and_code(),
+            (400, code.to_owned()),
+            "{setting:?}"
+        );
     }
-    let producer = server.ask("PUT", PATH, &[TEXT, ("producer-id", "w")], b"");
-    assert_eq!(producer.told(), (400, "INVALID_PRODUCER".to_owned()));
-    assert_eq!(server.ask("HEAD", PATH, &[], b"").status, 404);
+    let producer = server.request("PUT", PATH, &[TEXT, ("producer-id", "w")], b"");
+    assert_eq!(producer.status_and_code(), (400, "INVALID_PRODUCER".to_owned()));
+    assert_eq!(server.request("HEAD", PATH, &[], b"").status, 404);
 }
 
 #[test]
 fn sub_resources_have_their_own_methods_and_are_not_streams() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", "/v1/stream/a", &[TEXT], b"x");
-    for (method, tail, told, allow) in [
+    server.request("PUT", "/v1/stream/a", &[TEXT], b"x");
+    for (method, tail, expected, allow) in [
         ("GET", "snapshot", (405, "UNSUPPORTED"), ""),
         ("POST", "snapshot", (405, "UNSUPPORTED"), ""),
         ("DELETE", "snapshot", (405, "UNSUPPORTED"), ""),
@@ -79,8 +83,8 @@ fn sub_resources_have_their_own_methods_and_are_not_streams() {
         ("DELETE", "retention/1", (405, "METHOD_NOT_ALLOWED"), "PUT"),
         ("DELETE", "incarnation/7/chunk/1", (405, "METHOD_NOT_ALLOWED"), "GET, HEAD"),
     ] {
-        let answer = server.ask(method, &format!("/v1/stream/a/{tail}"), &[TEXT], b"");
-        assert_eq!(answer.told(), (told.0, told.1.to_owned()), "{method} {tail}");
+        let answer = server.request(method, &format!("/v1/stream/a/{tail}"), &[TEXT], b"");
+        assert_eq!(answer.status_and_code(), (expected.0, expected.1.to_owned()), "{method} {tail}");
         assert_eq!(
             answer.headers.iter().find(|(name, _)| name == "allow").map_or("-", |(_, v)| v.trim()),
             allow,
@@ -91,13 +95,13 @@ fn sub_resources_have_their_own_methods_and_are_not_streams() {
 
 fn claim(server: &Server, epoch: &str, seq: &str, more: &[(&str, &str)], body: &[u8]) -> Answer {
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", epoch), ("producer-seq", seq)];
-    server.ask("POST", PATH, &[&key[..], more].concat(), body)
+    server.request("POST", PATH, &[&key[..], more].concat(), body)
 }
 
 #[test]
 fn receipt_has_the_same_range_on_every_retry() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"0123");
+    server.request("PUT", PATH, &[TEXT], b"0123");
     let first = claim(&server, "01", "0", &[], b"abc");
     assert_eq!(first.status, 200);
     let expected = [
@@ -120,7 +124,7 @@ fn receipt_has_the_same_range_on_every_retry() {
     assert_eq!(takeover.header("producer-closed-epoch"), Some("1"));
     assert_eq!(takeover.header("producer-closed-seq"), Some("0"));
     let fenced = claim(&server, "1", "1", &[], b"late");
-    assert_eq!(fenced.told(), (403, "PRODUCER_EPOCH_CLOSED".to_owned()));
+    assert_eq!(fenced.status_and_code(), (403, "PRODUCER_EPOCH_CLOSED".to_owned()));
     assert_eq!(fenced.header("producer-outcome"), Some("epoch-closed;by=claim"));
     assert_eq!(fenced.header("producer-epoch"), Some("2"));
     assert_eq!(fenced.header("highwater-durability"), None);
@@ -129,10 +133,10 @@ fn receipt_has_the_same_range_on_every_retry() {
 #[test]
 fn keyed_close_without_body_always_gets_204() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     claim(&server, "1", "0", &[], b"abc");
     for _ in 0..2 {
-        let close = server.ask(
+        let close = server.request(
             "POST",
             PATH,
             &[("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "1"), ("stream-closed", "true")],
@@ -142,20 +146,20 @@ fn keyed_close_without_body_always_gets_204() {
         assert_eq!(close.header("producer-seq"), Some("1"));
     }
     let late = claim(&server, "1", "2", &[], b"x");
-    assert_eq!(late.told(), (409, "STREAM_CLOSED".to_owned()));
+    assert_eq!(late.status_and_code(), (409, "STREAM_CLOSED".to_owned()));
     assert_eq!((late.header("stream-closed"), late.next()), (Some("true"), 3));
-    let again = server.ask("POST", PATH, &[("stream-closed", "true")], b"");
+    let again = server.request("POST", PATH, &[("stream-closed", "true")], b"");
     assert_eq!((again.status, again.header("stream-closed")), (204, Some("true")), "a close alone on a closed stream");
 }
 
 #[test]
 fn a_digest_is_checked_for_small_and_for_large_bodies() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     for (seq, length) in [("0", 10), ("1", 1 << 20)] {
         let body = vec![b'q'; length];
         let wrong = claim(&server, "1", seq, &[("producer-digest", &digest(b"other"))], &body);
-        assert_eq!(wrong.told(), (400, "PRODUCER_DIGEST_MISMATCH".to_owned()));
+        assert_eq!(wrong.status_and_code(), (400, "PRODUCER_DIGEST_MISMATCH".to_owned()));
         let right = claim(&server, "1", seq, &[("producer-digest", &digest(&body))], &body);
         assert_eq!(right.status, 200);
     }
@@ -165,13 +169,13 @@ fn a_digest_is_checked_for_small_and_for_large_bodies() {
 #[test]
 fn fifty_appends_at_once_get_fifty_offsets() {
     let server = Server::start(Fake::new());
-    server.ask("PUT", PATH, &[TEXT], b"");
+    server.request("PUT", PATH, &[TEXT], b"");
     let ends: BTreeSet<u64> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..50)
             .map(|n| {
                 let server = &server;
                 scope.spawn(move || {
-                    let answer = server.ask("POST", PATH, &[TEXT], &vec![b'a' + n % 26; usize::from(n) + 1]);
+                    let answer = server.request("POST", PATH, &[TEXT], &vec![b'a' + n % 26; usize::from(n) + 1]);
                     assert_eq!(answer.status, 204);
                     answer.next()
                 })
@@ -181,5 +185,5 @@ fn fifty_appends_at_once_get_fifty_offsets() {
     });
     assert_eq!(ends.len(), 50, "every append ends elsewhere");
     assert_eq!(ends.last(), Some(&(1..=50).sum()));
-    assert_eq!(server.ask("GET", PATH, &[], b"").body.len(), (1..=50).sum::<usize>());
+    assert_eq!(server.request("GET", PATH, &[], b"").body.len(), (1..=50).sum::<usize>());
 }

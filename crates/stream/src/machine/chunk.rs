@@ -4,7 +4,7 @@ use super::{Done, Machine};
 use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};
 use crate::effect::Effect;
 use crate::fork::{ForkId, Layer};
-use crate::outcome::{Outcome, Refusal, SnapshotHead, SnapshotPart, StagedLimit};
+use crate::outcome::{Outcome, SnapshotHead, SnapshotPart, StagedLimit, StreamRejection};
 use crate::state::{Snapshot, Stream};
 use highwater_base::{Incarnation, Millis};
 
@@ -12,8 +12,13 @@ impl Machine {
     /// The stream's own chunks, in order.
     /// # Errors
     /// `StreamNotFound`, `IncarnationMismatch`.
-    pub fn chunk_ids(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<Vec<ChunkId>, Refusal> {
-        let (object, _) = self.checked(path, at, asked)?;
+    pub fn chunk_ids(
+        &self,
+        path: &str,
+        at: Millis,
+        requested: Option<Incarnation>,
+    ) -> Result<Vec<ChunkId>, StreamRejection> {
+        let (object, _) = self.checked(path, at, requested)?;
         Ok(self.streams[&object].chunks().map(|chunks| chunks.stored.keys().copied().collect()).unwrap_or_default())
     }
 
@@ -23,14 +28,14 @@ impl Machine {
     /// `StreamNotFound`, `IncarnationMismatch`.
     pub fn find_chunk(
         &self,
-        (path, asked): (&str, Option<Incarnation>),
+        (path, requested): (&str, Option<Incarnation>),
         at: Millis,
         id: &ChunkId,
         fork: Option<&ForkId>,
-    ) -> Result<(Option<SnapshotPart>, Layer), Refusal> {
+    ) -> Result<(Option<SnapshotPart>, Layer), StreamRejection> {
         let object = match fork {
             Some(fork) => self.source_of(path, fork)?.object,
-            None => self.checked(path, at, asked)?.0,
+            None => self.checked(path, at, requested)?.0,
         };
         let stream = &self.streams[&object];
         let chunk = stream.chunks().and_then(|chunks| chunks.stored.get(id));
@@ -40,12 +45,12 @@ impl Machine {
 
     pub(super) fn change_chunks(
         &mut self,
-        (path, asked): (&str, Option<Incarnation>),
+        (path, requested): (&str, Option<Incarnation>),
         at: Millis,
         change: &Change,
         length: u64,
-    ) -> Result<Done, Refusal> {
-        let stream = self.checked(path, at, asked)?;
+    ) -> Result<Done, StreamRejection> {
+        let stream = self.checked(path, at, requested)?;
         match change {
             Change::Put { id, object } => self.put_chunk(path, stream, (*id, *object), length),
             Change::Publish(publish) => self.publish_manifest(stream, at, publish, length),
@@ -58,12 +63,15 @@ impl Machine {
         (object, incarnation): (u64, Incarnation),
         (id, drawn): (ChunkId, Incarnation),
         length: u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Done, StreamRejection> {
         let part = self.unused(drawn);
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let former = stream.chunks().and_then(|chunks| chunks.stored.get(&id)).copied();
         if former.is_none() && stream.chunks().is_some_and(|chunks| chunks.stored.len() >= CHUNKS_MAX) {
-            return Err(Refusal::StagedPartsLimit { limit: StagedLimit::Parts(CHUNKS_MAX as u64), incarnation });
+            return Err(StreamRejection::StagedPartsLimit {
+                limit: StagedLimit::Parts(CHUNKS_MAX as u64),
+                incarnation,
+            });
         }
         // A command's body has a 32-bit length.
         let chunk = Chunk { object: part.get(), length: length as u32, needed: former.and_then(|chunk| chunk.needed) };
@@ -72,7 +80,8 @@ impl Machine {
         self.usages.change(path, Some(former.map_or(0, |chunk| chunk.length.into())), Some(length));
         self.note_change(object);
         let mut effects = vec![Effect::Part { object: part.get(), length }];
-        effects.extend(self.remove_parts(former.map(|chunk| chunk.object)));
+        let removals = self.remove_parts(former.map(|chunk| chunk.object));
+        effects.extend(removals);
         Ok((Outcome::PartStaged { part, incarnation }, effects))
     }
 
@@ -82,33 +91,36 @@ impl Machine {
         at: Millis,
         publish: &Publish,
         length: u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Done, StreamRejection> {
         let head = SnapshotHead { offset: publish.offset, digest: publish.digest };
         let published = Outcome::Published { snapshot: head, incarnation };
         let stream = &self.streams[&object];
         let latest = stream.snapshot().map(|snapshot| snapshot.head);
         if latest.map(|latest| latest.digest) != publish.replaces {
-            let conflict = Refusal::SnapshotConflict { latest, incarnation };
+            let conflict = StreamRejection::SnapshotConflict { latest, incarnation };
             return if latest == Some(head) { Ok((published, Vec::new())) } else { Err(conflict) };
         }
         if head.offset < stream.retained {
-            return Err(Refusal::Gone { retained: stream.retained, incarnation });
+            return Err(StreamRejection::Gone { retained: stream.retained, incarnation });
         }
         if head.offset > stream.next {
-            return Err(Refusal::SnapshotBeyondEnd { next: stream.next, incarnation });
+            return Err(StreamRejection::SnapshotBeyondEnd { next: stream.next, incarnation });
         }
         let is_stored = |id| stream.chunks().is_some_and(|chunks| chunks.stored.contains_key(id));
         if !publish.chunks.iter().all(is_stored) {
-            return Err(Refusal::UnknownPart { incarnation });
+            return Err(StreamRejection::UnknownPart { incarnation });
         }
         let former = stream.snapshot().into_iter().flat_map(|former| former.parts.iter());
         let former = Vec::from_iter(former.map(|part| part.object));
         let part = SnapshotPart { object: self.unused(publish.object).get(), length };
         self.keep_part(part.object, object);
+        let updates = self.update(object, at, |stream| set_manifest(stream, head, part));
+        let removals = self.remove_parts(former);
+        let collected = self.collect_chunks(object, at, |chunks| chunks.advance(&publish.chunks));
         let mut effects = vec![Effect::Part { object: part.object, length }];
-        effects.extend(self.update(object, at, |stream| set_manifest(stream, head, part)));
-        effects.extend(self.remove_parts(former));
-        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&publish.chunks)));
+        effects.extend(updates);
+        effects.extend(removals);
+        effects.extend(collected);
         effects.push(Effect::Published { object, offset: head.offset });
         Ok((published, effects))
     }
@@ -125,7 +137,8 @@ impl Machine {
         }
         let mut freed = Vec::new();
         let mut effects = self.update(object, at, |stream| freed = change(stream.chunks_mut()));
-        effects.extend(self.remove_parts(freed));
+        let removals = self.remove_parts(freed);
+        effects.extend(removals);
         effects
     }
 

@@ -4,7 +4,7 @@
 
 use super::{Done, Machine};
 use crate::effect::Effect;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, StreamRejection};
 use crate::state::{Lifetime, Stream};
 use highwater_base::{Incarnation, Millis};
 
@@ -79,9 +79,9 @@ impl Machine {
         stream.is_some_and(|stream| stream.slides())
     }
 
-    pub(super) fn touch(&mut self, path: &str, at: Millis, asked: Incarnation) -> Result<Done, Refusal> {
-        let (object, _) = self.checked(path, at, Some(asked))?;
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+    pub(super) fn touch(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Done, StreamRejection> {
+        let (object, _) = self.checked(path, at, Some(requested))?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         if !stream.touch(at) {
             return Ok((Outcome::Touched, Vec::new()));
         }
@@ -89,10 +89,10 @@ impl Machine {
         Ok((Outcome::Touched, vec![Effect::Touched { object }]))
     }
 
-    pub(super) fn expire(&mut self, path: &str, at: Millis, asked: Incarnation) -> Result<Done, Refusal> {
-        let object = self.object_at(path).ok_or(Refusal::StreamNotFound)?;
-        let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
-        crate::append::check_incarnation(stream, &self.group, Some(asked))?;
+    pub(super) fn expire(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Done, StreamRejection> {
+        let object = self.object_at(path).ok_or(StreamRejection::StreamNotFound)?;
+        let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
+        crate::append::check_incarnation(stream, &self.group, Some(requested))?;
         if stream.ended(at, self.group.lead) {
             return Ok((Outcome::Expired { stream: true }, self.retire(object, at)));
         }

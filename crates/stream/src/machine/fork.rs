@@ -6,7 +6,7 @@ use crate::append::check_incarnation;
 use crate::chunk::Chunks;
 use crate::effect::Effect;
 use crate::fork::{Cleanup, DEPTH_MAX, FORKS_MAX, ForkId, Grant, Layer, Origin, Phase, Progress, Request, Step};
-use crate::outcome::{ForkError, Outcome, Refusal, SnapshotHead, SnapshotPart};
+use crate::outcome::{ForkError, Outcome, SnapshotHead, SnapshotPart, StreamRejection};
 use crate::record::name_key;
 use crate::state::{Extras, Lifetime, Staged, Stream};
 use highwater_base::{Incarnation, Millis, Offset};
@@ -36,16 +36,16 @@ impl Machine {
     /// The stream at `path`, even if deleted, provided that it keeps its bytes for `fork`.
     /// # Errors
     /// `StreamNotFound`.
-    pub fn source_of(&self, path: &str, fork: &ForkId) -> Result<Layer, Refusal> {
+    pub fn source_of(&self, path: &str, fork: &ForkId) -> Result<Layer, StreamRejection> {
         let layer = self.object_at(path).and_then(|object| {
             let stream = self.streams.get(&object)?;
             stream.residence.note_use();
             stream.lineage()?.holds.contains_key(fork).then(|| Layer { object, origin: stream.origin().cloned() })
         });
-        layer.ok_or(Refusal::StreamNotFound)
+        layer.ok_or(StreamRejection::StreamNotFound)
     }
 
-    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Done, Refusal> {
+    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Done, StreamRejection> {
         if let Step::Begin(_, request) | Step::Commit(_, request, _) | Step::CommitStaged(_, request, ..) = step
             && let Some(matched) = self.existing_fork(path, at, request)?
         {
@@ -61,7 +61,7 @@ impl Machine {
                 let (object, grant) = self.grant(path, at, Some(*offset), Some(*incarnation), None)?;
                 let latest = self.streams[&object].snapshot().map(|snapshot| snapshot.head);
                 if latest.map(|latest| latest.digest) != *snapshot {
-                    return Err(Refusal::SnapshotConflict { latest, incarnation: *incarnation });
+                    return Err(StreamRejection::SnapshotConflict { latest, incarnation: *incarnation });
                 }
                 let (held, mut effects) = self.hold(path, at, object, (fork, grant))?;
                 effects.extend(self.update(object, at, |stream| stream.chunks_mut().hold(fork.clone())));
@@ -102,11 +102,11 @@ impl Machine {
     }
 
     /// The result of a repeated request; `None` if the path is free.
-    fn existing_fork(&self, path: &str, at: Millis, request: &Request) -> Result<Option<Outcome>, Refusal> {
+    fn existing_fork(&self, path: &str, at: Millis, request: &Request) -> Result<Option<Outcome>, StreamRejection> {
         let Some((_, stream)) = self.find(path, at) else {
             return match (self.absent(path), request.incarnation) {
-                (Refusal::SoftDeleted, _) => Err(ForkError::PathReserved.into()),
-                (_, Some(_)) => Err(Refusal::IncarnationMismatch { current: None }),
+                (StreamRejection::SoftDeleted, _) => Err(ForkError::PathReserved.into()),
+                (_, Some(_)) => Err(StreamRejection::IncarnationMismatch { current: None }),
                 (_, None) => Ok(None),
             };
         };
@@ -118,7 +118,7 @@ impl Machine {
             && request.content_type.as_ref().is_none_or(|wanted| stream.content_type_is(wanted, false))
             && request.expiry.is_none_or(|wanted| stream.lifetime().map(Lifetime::expiry) == Some(wanted))
             && request.closed == stream.closed;
-        if same { Ok(Some(Outcome::Matched(self.created(stream)))) } else { Err(Refusal::AlreadyExists) }
+        if same { Ok(Some(Outcome::Matched(self.created(stream)))) } else { Err(StreamRejection::AlreadyExists) }
     }
 
     fn begin_fork(&mut self, path: &str, at: Millis, drawn: Incarnation, request: &Request) -> Done {
@@ -137,7 +137,7 @@ impl Machine {
         offset: Option<Offset>,
         expected: Option<Incarnation>,
         content_type: Option<&str>,
-    ) -> Result<(u64, Grant), Refusal> {
+    ) -> Result<(u64, Grant), StreamRejection> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         let incarnation = check_incarnation(stream, &self.group, expected)?;
         let grant = Grant {
@@ -147,11 +147,11 @@ impl Machine {
             depth: stream.origin().map_or(1, |origin| origin.depth.saturating_add(1)),
         };
         if content_type.is_some_and(|wanted| !stream.content_type_is(wanted, false)) {
-            Err(Refusal::ContentTypeMismatch { expected: grant.content_type, next: stream.next })
+            Err(StreamRejection::ContentTypeMismatch { expected: grant.content_type, next: stream.next })
         } else if grant.range.end > stream.next {
             Err(ForkError::PastEnd.into())
         } else if grant.range.end < stream.retained {
-            Err(Refusal::Gone { retained: stream.retained, incarnation })
+            Err(StreamRejection::Gone { retained: stream.retained, incarnation })
         } else if grant.depth > DEPTH_MAX || stream.forks() >= FORKS_MAX {
             Err(ForkError::Limit.into())
         } else {
@@ -159,7 +159,13 @@ impl Machine {
         }
     }
 
-    fn hold(&mut self, path: &str, at: Millis, object: u64, (fork, grant): (&ForkId, Grant)) -> Result<Done, Refusal> {
+    fn hold(
+        &mut self,
+        path: &str,
+        at: Millis,
+        object: u64,
+        (fork, grant): (&ForkId, Grant),
+    ) -> Result<Done, StreamRejection> {
         if self.source_of(path, fork).is_ok() {
             // A repeat must not narrow the range that was promised.
             return Err(ForkError::Aborted.into());
@@ -176,7 +182,7 @@ impl Machine {
         at: Millis,
         (object, drawn): (u64, Incarnation),
         length: u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Done, StreamRejection> {
         if self.phase_of(path, object) != Some(Phase::Pending) || self.streams[&object].staged().next().is_some() {
             return Err(ForkError::Aborted.into());
         }
@@ -196,7 +202,7 @@ impl Machine {
         object: u64,
         (request, grant, snapshot): (&Request, &Grant, Option<SnapshotHead>),
         length: u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Done, StreamRejection> {
         if self.phase_of(path, object) != Some(Phase::Pending) {
             return Err(ForkError::Aborted.into());
         }

@@ -2,7 +2,7 @@
 
 use super::Machine;
 use crate::fork::Phase;
-use crate::outcome::Refusal;
+use crate::outcome::StreamRejection;
 use crate::record::{Record, is_name};
 use crate::state::Stream;
 use crate::tail::{INTERNAL, Tail};
@@ -81,9 +81,10 @@ impl Machine {
     /// The relatives of the stream at `path`, also if it is kept only for its forks.
     /// # Errors
     /// `StreamNotFound`.
-    pub fn family(&self, path: &str, at: Millis) -> Result<Family, Refusal> {
+    pub fn family(&self, path: &str, at: Millis) -> Result<Family, StreamRejection> {
         let kept = || self.object_at(path).map(|object| &*self.streams[&object]).filter(|stream| stream.forks() > 0);
-        let stream = self.find(path, at).map(|(_, stream)| stream).or_else(kept).ok_or(Refusal::StreamNotFound)?;
+        let stream =
+            self.find(path, at).map(|(_, stream)| stream).or_else(kept).ok_or(StreamRejection::StreamNotFound)?;
         let forks = stream.lineage().into_iter().flat_map(|lineage| lineage.holds.keys());
         Ok(Family {
             source: stream.origin().map(|origin| origin.source.clone()),

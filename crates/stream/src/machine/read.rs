@@ -3,7 +3,7 @@
 use super::Machine;
 use crate::append::{check_incarnation, key_context};
 use crate::command::ProducerKey;
-use crate::outcome::{Head, Outcome, ReadFrom, ReadScope, Refusal};
+use crate::outcome::{Head, Outcome, ReadFrom, ReadScope, StreamRejection};
 use crate::producer;
 use crate::state::Lifetime;
 use highwater_base::{Incarnation, Millis, Offset};
@@ -12,7 +12,7 @@ impl Machine {
     /// The stream's state at time `at`, for `HEAD`.
     /// # Errors
     /// `StreamNotFound`.
-    pub fn head(&self, path: &str, at: Millis) -> Result<Head, Refusal> {
+    pub fn head(&self, path: &str, at: Millis) -> Result<Head, StreamRejection> {
         let (_, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         let identity = stream.identity(&self.group);
         Ok(Head {
@@ -38,7 +38,7 @@ impl Machine {
         at: Millis,
         incarnation: Option<Incarnation>,
         from: ReadFrom,
-    ) -> Result<ReadScope, Refusal> {
+    ) -> Result<ReadScope, StreamRejection> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         let current = stream.identity(&self.group).incarnation;
         let start = match from {
@@ -47,10 +47,10 @@ impl Machine {
             ReadFrom::At(offset) => offset,
         };
         if start < stream.retained {
-            return Err(Refusal::Gone { retained: stream.retained, incarnation: current });
+            return Err(StreamRejection::Gone { retained: stream.retained, incarnation: current });
         }
         if start > stream.next {
-            return Err(Refusal::OffsetOutOfRange { next: stream.next, incarnation: current });
+            return Err(StreamRejection::OffsetOutOfRange { next: stream.next, incarnation: current });
         }
         check_incarnation(stream, &self.group, incarnation)?;
         let scope = ReadScope {
@@ -63,7 +63,7 @@ impl Machine {
             content_type: stream.content_type.as_ref().to_owned(),
         };
         match stream.origin() {
-            Some(origin) if start < origin.offset => Err(Refusal::Inherited(Box::new((scope, origin.clone())))),
+            Some(origin) if start < origin.offset => Err(StreamRejection::Inherited(Box::new((scope, origin.clone())))),
             _ => Ok(scope),
         }
     }
@@ -78,7 +78,7 @@ impl Machine {
         at: Millis,
         incarnation: Incarnation,
         key: &ProducerKey,
-    ) -> Option<Result<Outcome, Refusal>> {
+    ) -> Option<Result<Outcome, StreamRejection>> {
         let (_, stream) = self.find(path, at)?;
         check_incarnation(stream, &self.group, Some(incarnation)).ok()?;
         let record = stream.producers.get(&key.id);

@@ -4,7 +4,7 @@ use super::{Done, Machine};
 use crate::chunk::Chunks;
 use crate::command::{PublishSnapshot, SnapshotSource};
 use crate::effect::Effect;
-use crate::outcome::{Outcome, Refusal, SnapshotHead, SnapshotPart, SnapshotScope, StagedLimit};
+use crate::outcome::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope, StagedLimit, StreamRejection};
 use crate::state::{Snapshot, Staged, Stream};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Millis, Offset};
@@ -15,22 +15,22 @@ impl Machine {
         &mut self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
+        requested: Option<Incarnation>,
         drawn: Incarnation,
         length: u64,
-    ) -> Result<Done, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
+    ) -> Result<Done, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
         let part = self.unused(drawn);
         let options = self.options;
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let (count, bytes) = stream.staged().fold((0, 0), |(n, bytes), (_, staged)| (n + 1, bytes + staged.length));
         if count >= options.staged_parts_max {
             let limit = StagedLimit::Parts(options.staged_parts_max);
-            return Err(Refusal::StagedPartsLimit { limit, incarnation });
+            return Err(StreamRejection::StagedPartsLimit { limit, incarnation });
         }
         if bytes + length > options.staged_bytes_max {
             let limit = StagedLimit::Bytes(options.staged_bytes_max);
-            return Err(Refusal::StagedPartsLimit { limit, incarnation });
+            return Err(StreamRejection::StagedPartsLimit { limit, incarnation });
         }
         stream.extras_mut().staged.insert(part.get(), Staged { length, at });
         if count == 0 {
@@ -46,9 +46,9 @@ impl Machine {
         &mut self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
-    ) -> Result<Done, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
+        requested: Option<Incarnation>,
+    ) -> Result<Done, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
         let parts = self.streams.get(&object).map(|stream| stream.staged().map(|(part, _)| part).collect());
         let mut effects = self.unstage(object, parts.unwrap_or_default());
         effects.extend(self.collect_chunks(object, at, Chunks::discard_unlisted));
@@ -81,23 +81,23 @@ impl Machine {
         &self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
+        requested: Option<Incarnation>,
         named: SnapshotHead,
-    ) -> Result<Option<Outcome>, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
-        let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
+    ) -> Result<Option<Outcome>, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
+        let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let latest = stream.snapshot().map(|snapshot| snapshot.head);
         if latest == Some(named) {
             return Ok(Some(Outcome::Published { snapshot: named, incarnation }));
         }
         if named.offset < stream.retained {
-            return Err(Refusal::Gone { retained: stream.retained, incarnation });
+            return Err(StreamRejection::Gone { retained: stream.retained, incarnation });
         }
         if named.offset > stream.next {
-            return Err(Refusal::SnapshotBeyondEnd { next: stream.next, incarnation });
+            return Err(StreamRejection::SnapshotBeyondEnd { next: stream.next, incarnation });
         }
         if latest.is_some_and(|latest| latest.offset >= named.offset) {
-            return Err(Refusal::SnapshotConflict { latest, incarnation });
+            return Err(StreamRejection::SnapshotConflict { latest, incarnation });
         }
         Ok(None)
     }
@@ -110,11 +110,11 @@ impl Machine {
         &self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
+        requested: Option<Incarnation>,
         parts: &[Incarnation],
-    ) -> Result<Vec<SnapshotPart>, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
-        let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
+    ) -> Result<Vec<SnapshotPart>, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
+        let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         self.named_parts(stream, incarnation, parts)
     }
 
@@ -123,35 +123,40 @@ impl Machine {
         stream: &Stream,
         incarnation: Incarnation,
         parts: &[Incarnation],
-    ) -> Result<Vec<SnapshotPart>, Refusal> {
+    ) -> Result<Vec<SnapshotPart>, StreamRejection> {
         let bytes_max = self.options.snapshot_bytes_max;
         if parts.len() > self.options.snapshot_parts_max {
-            return Err(Refusal::SnapshotTooLarge { bytes_max });
+            return Err(StreamRejection::SnapshotTooLarge { bytes_max });
         }
         let staged = stream.extras.as_deref().map(|extras| &extras.staged);
         let mut seen = BTreeSet::new();
         let mut named = Vec::with_capacity(parts.len());
         for part in parts {
             let found = staged.and_then(|staged| staged.get(&part.get())).filter(|_| seen.insert(part.get()));
-            let Staged { length, .. } = found.ok_or(Refusal::UnknownPart { incarnation })?;
+            let Staged { length, .. } = found.ok_or(StreamRejection::UnknownPart { incarnation })?;
             named.push(SnapshotPart { object: part.get(), length: *length });
         }
         let length: u64 = named.iter().map(|part| part.length).sum();
-        if length > bytes_max { Err(Refusal::SnapshotTooLarge { bytes_max }) } else { Ok(named) }
+        if length > bytes_max { Err(StreamRejection::SnapshotTooLarge { bytes_max }) } else { Ok(named) }
     }
 
-    pub(super) fn publish(&mut self, path: &str, at: Millis, publish: &PublishSnapshot) -> Result<Done, Refusal> {
+    pub(super) fn publish(
+        &mut self,
+        path: &str,
+        at: Millis,
+        publish: &PublishSnapshot,
+    ) -> Result<Done, StreamRejection> {
         let head = SnapshotHead { offset: publish.offset, digest: publish.digest };
         if let Some(known) = self.check_publish(path, at, publish.incarnation, head)? {
             return Ok((known, Vec::new()));
         }
         let (object, incarnation) = self.checked(path, at, publish.incarnation)?;
-        let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
+        let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let before = stream.held_bytes();
         if let SnapshotSource::Body { body, .. } = &publish.source
             && body.len() as u64 > self.options.snapshot_bytes_max
         {
-            return Err(Refusal::SnapshotTooLarge { bytes_max: self.options.snapshot_bytes_max });
+            return Err(StreamRejection::SnapshotTooLarge { bytes_max: self.options.snapshot_bytes_max });
         }
         let (parts, mut effects, made) = match &publish.source {
             SnapshotSource::Parts(parts) => (self.named_parts(stream, incarnation, parts)?, Vec::new(), None),
@@ -162,9 +167,9 @@ impl Machine {
             }
         };
         if !publish.digest_matches && !active(Bug::SkipSnapshotDigest) {
-            return Err(Refusal::SnapshotDigestMismatch);
+            return Err(StreamRejection::SnapshotDigestMismatch);
         }
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let extras = stream.extras_mut();
         for part in &parts {
             extras.staged.remove(&part.object);
@@ -190,18 +195,18 @@ impl Machine {
         &mut self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
+        requested: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<Done, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
-        let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
+    ) -> Result<Done, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
+        let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let before = stream.retained;
         if offset <= before {
             return Ok((Outcome::Retained { offset: before, incarnation }, Vec::new()));
         }
         let latest = stream.snapshot().map(|snapshot| snapshot.head);
         if latest.is_none_or(|latest| latest.offset < offset) {
-            return Err(Refusal::SnapshotConflict { latest, incarnation });
+            return Err(StreamRejection::SnapshotConflict { latest, incarnation });
         }
         Ok((Outcome::Retained { offset, incarnation }, self.update(object, at, |stream| stream.retained = offset)))
     }
@@ -213,13 +218,13 @@ impl Machine {
         &self,
         path: &str,
         at: Millis,
-        asked: Option<Incarnation>,
+        requested: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<SnapshotScope, Refusal> {
-        let (object, incarnation) = self.checked(path, at, asked)?;
-        let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
+    ) -> Result<SnapshotScope, StreamRejection> {
+        let (object, incarnation) = self.checked(path, at, requested)?;
+        let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let snapshot = stream.snapshot().filter(|snapshot| snapshot.head.offset == offset);
-        let snapshot = snapshot.ok_or(Refusal::SnapshotNotFound { incarnation })?;
+        let snapshot = snapshot.ok_or(StreamRejection::SnapshotNotFound { incarnation })?;
         Ok(SnapshotScope {
             incarnation,
             head: snapshot.head,

@@ -28,7 +28,7 @@ fn reads_below_the_retained_offset_are_gone() {
     for stream in machine.streams.values_mut() {
         stream.retained = Offset(3);
     }
-    let gone = Err(Refusal::Gone { retained: Offset(3), incarnation: token(1) });
+    let gone = Err(StreamRejection::Gone { retained: Offset(3), incarnation: token(1) });
     for from in [ReadFrom::Start, ReadFrom::At(Offset(2))] {
         assert_eq!(machine.check_read("notes", Millis(1), None, from), gone);
         // This is checked before the incarnation, so that a reader of another history learns the retained offset.

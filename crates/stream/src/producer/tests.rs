@@ -1,7 +1,7 @@
 //! Table tests of the producer key rules.
 
 use super::*;
-use crate::outcome::Refusal as R;
+use crate::outcome::StreamRejection as R;
 
 const EPOCH: u64 = 5;
 const NEWEST: u64 = 3;
@@ -65,28 +65,28 @@ struct Row {
     floor: Option<u64>,
     history: u64,
     key: (u64, u64, Option<Digest>),
-    verdict: Result<Verdict, Refusal>,
+    verdict: Result<Verdict, StreamRejection>,
 }
 
 /// A case with the epoch 5 record, no floor, an unchanged history and a conditional write.
-fn row(name: &'static str, epoch: u64, seq: u64, stated: &str, verdict: Result<Verdict, Refusal>) -> Row {
+fn row(name: &'static str, epoch: u64, seq: u64, stated: &str, verdict: Result<Verdict, StreamRejection>) -> Row {
     let stated = if stated.is_empty() { None } else { digest(stated) };
     Row { name, record: Some(record()), conditional: true, floor: None, history: 1, key: (epoch, seq, stated), verdict }
 }
 
-fn known(outcome: Outcome) -> Result<Verdict, Refusal> {
+fn known(outcome: Outcome) -> Result<Verdict, StreamRejection> {
     Ok(Verdict::Known(outcome))
 }
 
-fn claim(closes: Option<ClosedEpoch>) -> Result<Verdict, Refusal> {
+fn claim(closes: Option<ClosedEpoch>) -> Result<Verdict, StreamRejection> {
     Ok(Verdict::Claim { closes })
 }
 
-fn expired(floor: u64) -> Result<Verdict, Refusal> {
+fn expired(floor: u64) -> Result<Verdict, StreamRejection> {
     Err(R::ProducerExpired { floor })
 }
 
-fn gap(expected: u64, received: u64) -> Result<Verdict, Refusal> {
+fn gap(expected: u64, received: u64) -> Result<Verdict, StreamRejection> {
     Err(R::SeqGap { expected, received })
 }
 

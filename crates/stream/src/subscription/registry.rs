@@ -119,7 +119,9 @@ impl Registry {
             Command::Initialize(_) if !self.keys.is_empty() => {}
             Command::Initialize(seed) | Command::Rotate(seed) => {
                 self.keys.retain(|(_, until)| entry.at < *until);
-                self.keys.iter_mut().take(1).for_each(|(_, until)| *until = entry.at.plus(RETIRED_KEY_MS));
+                if let Some((_, until)) = self.keys.first_mut() {
+                    *until = entry.at.plus(RETIRED_KEY_MS);
+                }
                 self.keys.insert(0, (*seed, Millis(u64::MAX)));
             }
             Command::Put(id, settings, owner, streams) => return self.put(entry, id, settings, owner, streams),

@@ -25,12 +25,12 @@ impl Group {
         group
     }
 
-    fn apply(&mut self, path: &str, operation: impl Into<Operation>) -> Result<Outcome, Refusal> {
+    fn apply(&mut self, path: &str, operation: impl Into<Operation>) -> Result<Outcome, StreamRejection> {
         self.log.push(Command { at: NOW, path: path.to_owned(), operation: operation.into() });
         self.machine.apply(&self.log[self.log.len() - 1]).result
     }
 
-    fn change(&mut self, path: &str, change: Change, body: &[u8]) -> Result<Outcome, Refusal> {
+    fn change(&mut self, path: &str, change: Change, body: &[u8]) -> Result<Outcome, StreamRejection> {
         self.apply(path, Operation::Chunks { incarnation: None, change: change.into(), body: body.to_vec().into() })
     }
 
@@ -45,7 +45,12 @@ impl Group {
         self.machine.head(path, NOW).expect("accepted").snapshot.map(|snapshot| snapshot.digest)
     }
 
-    fn publish_over(&mut self, path: &str, replaces: Option<Digest>, letters: &str) -> Result<Outcome, Refusal> {
+    fn publish_over(
+        &mut self,
+        path: &str,
+        replaces: Option<Digest>,
+        letters: &str,
+    ) -> Result<Outcome, StreamRejection> {
         let chunks = letters.bytes().map(|letter| chunk_id(&[letter])).collect();
         let digest = Digest::of(letters.as_bytes());
         let publish = Publish { offset: Offset(5), digest, replaces, object: token(100), chunks };
@@ -109,11 +114,11 @@ fn stale_or_incomplete_manifest_changes_nothing() {
     let mut group = Group::with_root();
     group.snapshot("0", "ab", "ab");
     let before = group.machine.fingerprint();
-    assert!(matches!(group.publish_over("0", None, "a"), Err(Refusal::SnapshotConflict { .. })));
-    assert!(matches!(group.publish_over("0", group.digest("0"), "az"), Err(Refusal::UnknownPart { .. })));
+    assert!(matches!(group.publish_over("0", None, "a"), Err(StreamRejection::SnapshotConflict { .. })));
+    assert!(matches!(group.publish_over("0", group.digest("0"), "az"), Err(StreamRejection::UnknownPart { .. })));
     assert!(matches!(group.publish_over("0", None, "ab"), Ok(Outcome::Published { .. })), "a repeat");
     let hold = Step::HoldChunks { fork: id(1), offset: Offset(8), incarnation: token(0), snapshot: None };
-    assert!(matches!(group.apply("0", hold), Err(Refusal::SnapshotConflict { .. })));
+    assert!(matches!(group.apply("0", hold), Err(StreamRejection::SnapshotConflict { .. })));
     assert_eq!(group.machine.fingerprint(), before);
 }
 

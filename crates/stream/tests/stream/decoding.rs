@@ -9,11 +9,11 @@ use highwater_stream::*;
 use proptest::prelude::*;
 
 /// A corruption: set a byte, truncate, or insert bytes.
-fn damage() -> impl Strategy<Value = (u8, prop::sample::Index, u8)> {
+fn corruption() -> impl Strategy<Value = (u8, prop::sample::Index, u8)> {
     (0..3u8, any::<prop::sample::Index>(), any::<u8>())
 }
 
-fn damaged(mut record: Vec<u8>, corruptions: &[(u8, prop::sample::Index, u8)]) -> Bytes {
+fn corrupted(mut record: Vec<u8>, corruptions: &[(u8, prop::sample::Index, u8)]) -> Bytes {
     for (kind, at, value) in corruptions {
         let at = at.index(record.len().max(1));
         match kind {
@@ -41,9 +41,9 @@ proptest! {
 
     #[test]
     fn corrupt_command_is_rejected_or_canonical(
-        commands in commands(1), corruptions in prop::collection::vec(damage(), 1..6)
+        commands in commands(1), corruptions in prop::collection::vec(corruption(), 1..6)
     ) {
-        let record = damaged(commands[0].encode(), &corruptions);
+        let record = corrupted(commands[0].encode(), &corruptions);
         if let Ok(command) = Command::decode(record.clone()) {
             prop_assert_eq!(Bytes::from(command.encode()), record, "one command has two spellings");
         }
@@ -51,13 +51,13 @@ proptest! {
 
     #[test]
     fn corrupt_stream_is_rejected_or_usable(
-        commands in commands(40), corruptions in prop::collection::vec(damage(), 1..6)
+        commands in commands(40), corruptions in prop::collection::vec(corruption(), 1..6)
     ) {
         let mut machine = machine_after(&commands);
         let changed = machine.take_changed();
         for (object, record) in changed {
             let Some(record) = record else { continue };
-            let record = damaged(record.to_vec(), &corruptions);
+            let record = corrupted(record.to_vec(), &corruptions);
             // Load it as a running machine would, without cross-checks against other records.
             let mut loaded = Machine::load(Options::default(), machine.meta(), Vec::new()).expect("nothing is stored");
             if loaded.admit(object, record).is_ok() {

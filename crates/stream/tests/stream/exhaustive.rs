@@ -62,7 +62,7 @@ impl Search {
                     if !applied.effects.is_empty() {
                         self.explore(&machine, at, &past, depth - 1)?;
                     } else if machine.fingerprint() != before {
-                        return Err(format!("{action:?} changed the state, and told nobody"));
+                        return Err(format!("{action:?} changed the state without an effect"));
                     }
                 }
             }
@@ -72,7 +72,7 @@ impl Search {
 }
 
 /// Checks one result against all earlier ones.
-fn check(action: Action, result: &Result<Outcome, Refusal>, past: &mut History) -> Result<(), &'static str> {
+fn check(action: Action, result: &Result<Outcome, StreamRejection>, past: &mut History) -> Result<(), &'static str> {
     let Action::Write { producer, epoch, seq, body, conditional } = action else { return Ok(()) };
     let key = (producer, epoch, seq);
     let current = past.epochs.get(producer).copied();
@@ -113,7 +113,7 @@ fn check(action: Action, result: &Result<Outcome, Refusal>, past: &mut History) 
             }
         }
         Ok(_) => return Err("a keyed write got another write's answer"),
-        Err(Refusal::EpochClosedByClaim { current: named, closed }) => {
+        Err(StreamRejection::EpochClosedByClaim { current: named, closed }) => {
             if current != Some(*named) || closed.epoch != epoch || current <= Some(epoch) {
                 return Err("a fence names the wrong epoch");
             }

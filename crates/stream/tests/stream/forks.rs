@@ -26,7 +26,7 @@ impl Group {
     }
 
     /// Streams are named by their numbers.
-    fn fork(&mut self, source: u64, number: u64) -> Result<Outcome, Refusal> {
+    fn fork(&mut self, source: u64, number: u64) -> Result<Outcome, StreamRejection> {
         let (fork, request) = (id(number), Request { source: source.to_string(), ..Request::default() });
         self.apply(&fork.path, Step::Begin(token(number), request.clone())).result?;
         let hold = Step::Hold { fork: id(number), offset: None, incarnation: None, content_type: None };

@@ -37,17 +37,17 @@ struct Model {
     streams: BTreeMap<String, ModelStream>,
 }
 
-fn same_type(stored: &str, asked: &str, whole: bool) -> bool {
+fn same_type(stored: &str, requested: &str, whole: bool) -> bool {
     let essence = |t: &str| t.split("; ").next().map(str::to_owned);
-    if whole { stored == asked } else { essence(stored) == essence(asked) }
+    if whole { stored == requested } else { essence(stored) == essence(requested) }
 }
 
 impl Model {
-    fn apply(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+    fn apply(&mut self, command: &Command) -> Result<Outcome, StreamRejection> {
         let found = self.streams.get_mut(&command.path);
-        let token_of = |stream: &ModelStream, asked: Option<Incarnation>| match asked {
-            Some(asked) if asked != stream.incarnation => {
-                Err(Refusal::IncarnationMismatch { current: Some(stream.incarnation) })
+        let token_of = |stream: &ModelStream, requested: Option<Incarnation>| match requested {
+            Some(requested) if requested != stream.incarnation => {
+                Err(StreamRejection::IncarnationMismatch { current: Some(stream.incarnation) })
             }
             _ => Ok(()),
         };
@@ -56,13 +56,13 @@ impl Model {
                 token_of(stream, create.incarnation)?;
                 let same = same_type(&stream.content_type, &create.content_type, create.incarnation.is_some());
                 if !same || stream.closed != create.closed {
-                    return Err(Refusal::AlreadyExists);
+                    return Err(StreamRejection::AlreadyExists);
                 }
                 Ok(Outcome::Matched(stream.created()))
             }
             (Operation::Create(create), None) => {
                 if create.incarnation.is_some() {
-                    return Err(Refusal::IncarnationMismatch { current: None });
+                    return Err(StreamRejection::IncarnationMismatch { current: None });
                 }
                 let stream = ModelStream {
                     incarnation: create.new_incarnation,
@@ -77,7 +77,7 @@ impl Model {
                 self.streams.insert(command.path.clone(), stream);
                 Ok(outcome)
             }
-            (Operation::Append(_) | Operation::Delete { .. }, None) => Err(Refusal::StreamNotFound),
+            (Operation::Append(_) | Operation::Delete { .. }, None) => Err(StreamRejection::StreamNotFound),
             (Operation::Delete { incarnation }, Some(stream)) => {
                 token_of(stream, *incarnation)?;
                 self.streams.remove(&command.path);
@@ -106,7 +106,7 @@ impl ModelStream {
         Outcome::Appended { start, next: self.end(), incarnation: self.incarnation, closed: self.closed }
     }
 
-    fn append(&mut self, append: &Append, at: Millis) -> Result<Outcome, Refusal> {
+    fn append(&mut self, append: &Append, at: Millis) -> Result<Outcome, StreamRejection> {
         // A rejection changes nothing, so work on copies and commit them at the end.
         let (mut floor, mut taken) = (self.floor, self.taken.clone());
         let mut closes = None;
@@ -129,7 +129,7 @@ impl ModelStream {
         let below_floor = append.incarnation.is_none()
             && append.producer.as_ref().is_some_and(|key| floor.is_some_and(|floor| key.epoch <= floor));
         if newcomer {
-            (floor, taken) = make_room(floor, taken, at)?;
+            (floor, taken) = evict_producer(floor, taken, at)?;
         }
         self.content(append)?;
         let start = self.end();
@@ -154,8 +154,8 @@ impl ModelStream {
         Ok(Outcome::Applied(receipt))
     }
 
-    fn refuse_closed(&self) -> Result<Outcome, Refusal> {
-        Err(Refusal::StreamClosed { next: self.end() })
+    fn refuse_closed(&self) -> Result<Outcome, StreamRejection> {
+        Err(StreamRejection::StreamClosed { next: self.end() })
     }
 
     /// Returns the known result, or `None` if the write may apply. `closes` receives the epoch that it would close.
@@ -166,36 +166,36 @@ impl ModelStream {
         floor: Option<u64>,
         taken: &[Taken],
         closes: &mut Option<ClosedEpoch>,
-    ) -> Result<Option<Outcome>, Refusal> {
+    ) -> Result<Option<Outcome>, StreamRejection> {
         let mine: Vec<&Taken> = taken.iter().filter(|t| t.key.id == key.id).collect();
         let Some(newest) = mine.last() else {
             return match floor {
-                Some(floor) if conditional && key.epoch <= floor => Err(Refusal::ProducerExpired { floor }),
+                Some(floor) if conditional && key.epoch <= floor => Err(StreamRejection::ProducerExpired { floor }),
                 _ if key.seq == 0 => Ok(None),
-                _ => Err(Refusal::SeqGap { expected: 0, received: key.seq }),
+                _ => Err(StreamRejection::SeqGap { expected: 0, received: key.seq }),
             };
         };
         let current = newest.key.epoch;
         // The record stays below the floor as long as every write since its first was.
         let forbids = floor.filter(|_| conditional && self.opened_below_floor(&mine));
         if let Some(floor) = forbids.filter(|floor| key.seq != 0 || key.epoch <= current.max(*floor)) {
-            return Err(Refusal::ProducerExpired { floor });
+            return Err(StreamRejection::ProducerExpired { floor });
         }
         let claim = mine.iter().rfind(|t| t.key.seq == 0).expect("a producer begins with a claim");
         let ended = claim.receipt.closed_epoch;
         if key.epoch < current {
             return Err(match ended.filter(|ended| ended.epoch == key.epoch) {
-                Some(closed) => Refusal::EpochClosedByClaim { current, closed },
-                None => Refusal::EpochStale { current },
+                Some(closed) => StreamRejection::EpochClosedByClaim { current, closed },
+                None => StreamRejection::EpochStale { current },
             });
         }
         if key.epoch > current {
             *closes = Some(ClosedEpoch { epoch: current, last_seq: newest.key.seq });
-            return if key.seq == 0 { Ok(None) } else { Err(Refusal::EpochNotClaimed) };
+            return if key.seq == 0 { Ok(None) } else { Err(StreamRejection::EpochNotClaimed) };
         }
         let is_newest = key.seq == newest.key.seq;
         if (key.seq == 0 && key.digest != claim.key.digest) || (is_newest && key.digest != newest.key.digest) {
-            return Err(Refusal::KeyConflict { current });
+            return Err(StreamRejection::KeyConflict { current });
         }
         if is_newest {
             return Ok(Some(Outcome::Repeated(newest.receipt.clone())));
@@ -206,7 +206,7 @@ impl ModelStream {
         }
         match newest.key.seq + 1 {
             expected if expected == key.seq => Ok(None),
-            expected => Err(Refusal::SeqGap { expected, received: key.seq }),
+            expected => Err(StreamRejection::SeqGap { expected, received: key.seq }),
         }
     }
 
@@ -214,30 +214,36 @@ impl ModelStream {
         mine.first().is_some_and(|first| first.below_floor) && mine.iter().all(|t| t.below_floor)
     }
 
-    fn content(&self, append: &Append) -> Result<(), Refusal> {
+    fn content(&self, append: &Append) -> Result<(), StreamRejection> {
         if append.body_fault == Some(BodyFault::DigestMismatch) {
-            return Err(Refusal::DigestMismatch);
+            return Err(StreamRejection::DigestMismatch);
         }
         if append.body.is_empty() && !append.close {
-            return Err(Refusal::EmptyAppend);
+            return Err(StreamRejection::EmptyAppend);
         }
         if !append.body.is_empty() {
-            let asked = append.content_type.as_deref().ok_or(Refusal::MissingContentType)?;
+            let requested = append.content_type.as_deref().ok_or(StreamRejection::MissingContentType)?;
             let states_digest = append.producer.as_ref().is_some_and(|key| key.digest.is_some());
-            if !same_type(&self.content_type, asked, append.incarnation.is_some() || states_digest) {
+            if !same_type(&self.content_type, requested, append.incarnation.is_some() || states_digest) {
                 let expected = self.content_type.clone();
-                return Err(Refusal::ContentTypeMismatch { expected, next: self.end() });
+                return Err(StreamRejection::ContentTypeMismatch { expected, next: self.end() });
             }
         }
         match (&append.stream_seq, &self.stream_seq) {
-            (Some(asked), Some(last)) if asked <= last => Err(Refusal::StreamSeqConflict { last: last.clone() }),
+            (Some(requested), Some(last)) if requested <= last => {
+                Err(StreamRejection::StreamSeqConflict { last: last.clone() })
+            }
             _ => Ok(()),
         }
     }
 }
 
 /// Evicts producers idle for an hour if a new one finds the stream full.
-fn make_room(floor: Option<u64>, taken: Vec<Taken>, at: Millis) -> Result<(Option<u64>, Vec<Taken>), Refusal> {
+fn evict_producer(
+    floor: Option<u64>,
+    taken: Vec<Taken>,
+    at: Millis,
+) -> Result<(Option<u64>, Vec<Taken>), StreamRejection> {
     let newest: BTreeMap<String, Taken> = taken.iter().map(|t| (t.key.id.clone(), t.clone())).collect();
     if newest.len() < PRODUCERS_MAX {
         return Ok((floor, taken));
@@ -245,7 +251,7 @@ fn make_room(floor: Option<u64>, taken: Vec<Taken>, at: Millis) -> Result<(Optio
     let idle = |id: &str| newest.get(id).is_some_and(|t| at.since(t.at) >= HOUR_MS);
     let highest = newest.values().filter(|t| idle(&t.key.id)).map(|t| t.key.epoch).max();
     match highest {
-        None => Err(Refusal::ProducerLimit),
+        None => Err(StreamRejection::ProducerLimit),
         Some(_) => Ok((floor.max(highest), taken.into_iter().filter(|t| !idle(&t.key.id)).collect())),
     }
 }
@@ -338,14 +344,14 @@ pub fn commands(count: usize) -> impl Strategy<Value = Vec<Command>> {
 /// Replaces the placeholder with the stream's incarnation.
 fn resolve(command: &Command, machine: &Machine) -> Command {
     let mut command = command.clone();
-    let asked = match &mut command.operation {
+    let requested = match &mut command.operation {
         Operation::Create(create) => &mut create.incarnation,
         Operation::Append(append) => &mut append.incarnation,
         Operation::Delete { incarnation } => incarnation,
         other => unreachable!("not drawn: {other:?}"),
     };
-    if *asked == Some(token(CURRENT)) {
-        *asked = machine.head(&command.path, command.at).ok().map(|head| head.incarnation).or(*asked);
+    if *requested == Some(token(CURRENT)) {
+        *requested = machine.head(&command.path, command.at).ok().map(|head| head.incarnation).or(*requested);
     }
     command
 }
@@ -388,16 +394,17 @@ fn keep_one(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effect: Effec
     }
 }
 
-fn early_agrees(machine: &Machine, command: &Command, result: &Result<Outcome, Refusal>) -> bool {
+fn early_agrees(machine: &Machine, command: &Command, result: &Result<Outcome, StreamRejection>) -> bool {
     let Operation::Append(Append { incarnation: Some(token), producer: Some(key), .. }) = &command.operation else {
         return true;
     };
-    let known = matches!(result, Ok(Outcome::Repeated(_) | Outcome::Evicted { .. }) | Err(Refusal::KeyConflict { .. }));
+    let known =
+        matches!(result, Ok(Outcome::Repeated(_) | Outcome::Evicted { .. }) | Err(StreamRejection::KeyConflict { .. }));
     match machine.early(&command.path, command.at, *token, key) {
         Some(early) if known => early == *result,
         // They differ only after idleness: the early check reports what applied, while the apply finds the record
         // expired.
-        Some(_) => matches!(result, Err(Refusal::ProducerExpired { .. })),
+        Some(_) => matches!(result, Err(StreamRejection::ProducerExpired { .. })),
         None => !known,
     }
 }
@@ -418,7 +425,7 @@ proptest! {
             prop_assert_eq!(&applied.result, &expected, "{:?}", command);
             prop_assert!(early_agrees(&before, &command, &expected), "{:?} early on {:?}", command, expected);
             if applied.effects.is_empty() {
-                prop_assert_eq!(before.fingerprint(), machine.fingerprint(), "{:?} told nobody", command);
+                prop_assert_eq!(before.fingerprint(), machine.fingerprint(), "{:?} changed the state without an effect", command);
             }
             keep(&mut bytes, &command, &applied.effects);
         }

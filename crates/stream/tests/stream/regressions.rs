@@ -58,10 +58,13 @@ fn exactly_one_claim_of_an_epoch_wins() {
         let mut machine = with_stream("db");
         let answers = order.map(|nonce| machine.apply(&keyed("db", 7, 0, nonce)).result);
         assert!(matches!(answers[0], Ok(Outcome::Applied(_))), "{answers:?}");
-        assert_eq!(answers[1], Err(Refusal::KeyConflict { current: 7 }));
+        assert_eq!(answers[1], Err(StreamRejection::KeyConflict { current: 7 }));
         // Retries get the same results.
         assert!(matches!(machine.apply(&keyed("db", 7, 0, order[0])).result, Ok(Outcome::Repeated(_))));
-        assert_eq!(machine.apply(&keyed("db", 7, 0, order[1])).result, Err(Refusal::KeyConflict { current: 7 }));
+        assert_eq!(
+            machine.apply(&keyed("db", 7, 0, order[1])).result,
+            Err(StreamRejection::KeyConflict { current: 7 })
+        );
     }
 }
 

@@ -37,10 +37,10 @@ impl Partial {
 
     fn evict(&mut self, bytes_max: u64, refuses: u64) {
         let stored = &self.stored;
-        let mut asked = 0;
+        let mut loads = 0;
         self.machine.evict(bytes_max, 10_000, &mut |key| {
-            asked += 1;
-            stored.contains_key(&key) && !u64::is_multiple_of(asked, refuses)
+            loads += 1;
+            stored.contains_key(&key) && !u64::is_multiple_of(loads, refuses)
         });
     }
 
@@ -258,7 +258,7 @@ proptest! {
         }
         let loaded = loading.finish(partial.machine.meta());
         prop_assert!(loaded.is_ok(), "{:?}", loaded.err());
-        let loaded = loaded.expect("judged above");
+        let loaded = loaded.expect("checked above");
         prop_assert_eq!(loaded.fingerprint_over(&partial.stored), whole.fingerprint());
         prop_assert!(loaded.usages().eq(whole.usages()));
     }
@@ -330,5 +330,5 @@ fn dirty_records_are_not_evicted() {
     for (key, record) in before {
         assert_eq!(partial.machine.admit(key, record), Ok(()));
     }
-    assert_eq!(partial.machine.head("a", Millis(2)), Err(Refusal::StreamNotFound));
+    assert_eq!(partial.machine.head("a", Millis(2)), Err(StreamRejection::StreamNotFound));
 }

@@ -143,7 +143,7 @@ impl Session {
                     name(scope.incarnation)
                 )
             }
-            Err(refusal) => show_refusal(&refusal),
+            Err(rejection) => show_rejection(&rejection),
         }
     }
 
@@ -218,7 +218,7 @@ impl Session {
                 let closed = if scope.closed { " closed" } else { "" };
                 format!("readable {}..{} {}{closed}", scope.start.0, scope.next.0, name(scope.incarnation))
             }
-            Err(refusal) => show_refusal(&refusal),
+            Err(rejection) => show_rejection(&rejection),
         }
     }
 
@@ -293,10 +293,10 @@ fn duration_ms(text: &str) -> u64 {
 }
 
 /// Formats a result for a transcript.
-pub fn show(result: &Result<Outcome, Refusal>) -> String {
+pub fn show(result: &Result<Outcome, StreamRejection>) -> String {
     let outcome = match result {
         Ok(outcome) => outcome,
-        Err(refusal) => return show_refusal(refusal),
+        Err(rejection) => return show_rejection(rejection),
     };
     match outcome {
         Outcome::Created(created) => show_created("created", created),
@@ -352,7 +352,7 @@ fn show_closed(text: &mut String, word: &str, closed: Option<ClosedEpoch>) {
     }
 }
 
-fn show_head(head: Result<Head, Refusal>) -> String {
+fn show_head(head: Result<Head, StreamRejection>) -> String {
     match head {
         Ok(head) => {
             let closed = if head.closed { " closed" } else { "" };
@@ -371,67 +371,71 @@ fn show_head(head: Result<Head, Refusal>) -> String {
             }
             text
         }
-        Err(refusal) => show_refusal(&refusal),
+        Err(rejection) => show_rejection(&rejection),
     }
 }
 
-fn show_refusal(refusal: &Refusal) -> String {
+fn show_rejection(rejection: &StreamRejection) -> String {
     let mut text = String::from("refused ");
-    match refusal {
-        Refusal::StreamNotFound => text.push_str("stream-not-found"),
-        Refusal::IncarnationMismatch { current } => {
+    match rejection {
+        StreamRejection::StreamNotFound => text.push_str("stream-not-found"),
+        StreamRejection::IncarnationMismatch { current } => {
             let current = current.map_or_else(|| "none".to_owned(), name);
             text.push_str(&format!("incarnation-mismatch current={current}"));
         }
-        Refusal::AlreadyExists => text.push_str("already-exists"),
-        Refusal::EpochClosedByClaim { current, closed } => {
+        StreamRejection::AlreadyExists => text.push_str("already-exists"),
+        StreamRejection::EpochClosedByClaim { current, closed } => {
             text.push_str(&format!("epoch-closed by=claim current={current}"));
             show_closed(&mut text, "closed-epoch", Some(*closed));
         }
-        Refusal::EpochClosedByHistory { closed } => {
+        StreamRejection::EpochClosedByHistory { closed } => {
             text.push_str("epoch-closed by=history");
             show_closed(&mut text, "closed-epoch", Some(*closed));
         }
-        Refusal::EpochStale { current } => text.push_str(&format!("epoch-stale current={current}")),
-        Refusal::KeyConflict { current } => text.push_str(&format!("key-conflict current={current}")),
-        Refusal::ProducerExpired { floor } => text.push_str(&format!("producer-expired floor={floor}")),
-        Refusal::EpochNotClaimed => text.push_str("epoch-not-claimed"),
-        Refusal::SeqGap { expected, received } => {
+        StreamRejection::EpochStale { current } => text.push_str(&format!("epoch-stale current={current}")),
+        StreamRejection::KeyConflict { current } => text.push_str(&format!("key-conflict current={current}")),
+        StreamRejection::ProducerExpired { floor } => text.push_str(&format!("producer-expired floor={floor}")),
+        StreamRejection::EpochNotClaimed => text.push_str("epoch-not-claimed"),
+        StreamRejection::SeqGap { expected, received } => {
             text.push_str(&format!("seq-gap expected={expected} received={received}"));
         }
-        Refusal::ProducerLimit => text.push_str("producer-limit"),
-        Refusal::StreamClosed { next } => text.push_str(&format!("stream-closed end={}", next.0)),
-        Refusal::DigestMismatch => text.push_str("digest-mismatch"),
-        Refusal::EmptyAppend => text.push_str("empty-append"),
-        Refusal::MissingContentType => text.push_str("missing-content-type"),
-        Refusal::ContentTypeMismatch { expected, next } => {
+        StreamRejection::ProducerLimit => text.push_str("producer-limit"),
+        StreamRejection::StreamClosed { next } => text.push_str(&format!("stream-closed end={}", next.0)),
+        StreamRejection::DigestMismatch => text.push_str("digest-mismatch"),
+        StreamRejection::EmptyAppend => text.push_str("empty-append"),
+        StreamRejection::MissingContentType => text.push_str("missing-content-type"),
+        StreamRejection::ContentTypeMismatch { expected, next } => {
             text.push_str(&format!("content-type-mismatch expected={expected} end={}", next.0));
         }
-        Refusal::StreamSeqConflict { last } => text.push_str(&format!("stream-seq-conflict last={last}")),
-        Refusal::OffsetOutOfRange { next, incarnation } => {
+        StreamRejection::StreamSeqConflict { last } => text.push_str(&format!("stream-seq-conflict last={last}")),
+        StreamRejection::OffsetOutOfRange { next, incarnation } => {
             text.push_str(&format!("offset-out-of-range end={} {}", next.0, name(*incarnation)));
         }
-        Refusal::Gone { retained, incarnation } => {
+        StreamRejection::Gone { retained, incarnation } => {
             text.push_str(&format!("gone retained={} {}", retained.0, name(*incarnation)));
         }
-        Refusal::NotJsonBoundary => text.push_str("not-json-boundary"),
-        Refusal::InvalidJson => text.push_str("invalid-json"),
-        Refusal::EmptyArray => text.push_str("empty-array"),
-        Refusal::SnapshotConflict { latest, incarnation } => {
+        StreamRejection::NotJsonBoundary => text.push_str("not-json-boundary"),
+        StreamRejection::InvalidJson => text.push_str("invalid-json"),
+        StreamRejection::EmptyArray => text.push_str("empty-array"),
+        StreamRejection::SnapshotConflict { latest, incarnation } => {
             let latest = latest.map_or_else(|| "none".to_owned(), |latest| latest.offset.0.to_string());
             text.push_str(&format!("snapshot-conflict latest={latest} {}", name(*incarnation)));
         }
-        Refusal::SnapshotBeyondEnd { next, incarnation } => {
+        StreamRejection::SnapshotBeyondEnd { next, incarnation } => {
             text.push_str(&format!("snapshot-beyond-end end={} {}", next.0, name(*incarnation)));
         }
-        Refusal::SnapshotNotFound { incarnation } => {
+        StreamRejection::SnapshotNotFound { incarnation } => {
             text.push_str(&format!("snapshot-not-found {}", name(*incarnation)));
         }
-        Refusal::SnapshotDigestMismatch => text.push_str("snapshot-digest-mismatch"),
-        Refusal::SnapshotTooLarge { bytes_max } => text.push_str(&format!("snapshot-too-large max={bytes_max}")),
-        Refusal::UnknownPart { incarnation } => text.push_str(&format!("unknown-part {}", name(*incarnation))),
-        Refusal::SoftDeleted | Refusal::Fork(_) | Refusal::Inherited(_) => text.push_str(&format!("{refusal:?}")),
-        Refusal::StagedPartsLimit { limit, incarnation } => {
+        StreamRejection::SnapshotDigestMismatch => text.push_str("snapshot-digest-mismatch"),
+        StreamRejection::SnapshotTooLarge { bytes_max } => {
+            text.push_str(&format!("snapshot-too-large max={bytes_max}"))
+        }
+        StreamRejection::UnknownPart { incarnation } => text.push_str(&format!("unknown-part {}", name(*incarnation))),
+        StreamRejection::SoftDeleted | StreamRejection::Fork(_) | StreamRejection::Inherited(_) => {
+            text.push_str(&format!("{rejection:?}"))
+        }
+        StreamRejection::StagedPartsLimit { limit, incarnation } => {
             let limit = match limit {
                 StagedLimit::Parts(parts) => format!("parts={parts}"),
                 StagedLimit::Bytes(bytes) => format!("bytes={bytes}"),

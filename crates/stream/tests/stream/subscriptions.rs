@@ -194,7 +194,7 @@ fn put(id: &str, account: Option<&str>, pattern: &str, explicit: &[&str]) -> Com
 }
 
 #[test]
-fn an_account_keeps_what_it_has_and_gets_nothing_beyond_its_limits() {
+fn account_limits_reject_only_additions() {
     let (mut s, team) = (Fixture::default(), Some("team"));
     s.apply(put("s", team, "a/*", &[])).unwrap();
     s.observe(1, vec![("a/1".into(), tail(1, 1)), ("a/2".into(), tail(2, 1))]);

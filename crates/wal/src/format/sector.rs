@@ -106,8 +106,8 @@ impl<'a> SectorWriter<'a> {
     pub(crate) fn write(&mut self, mut data: &[u8]) {
         while !data.is_empty() {
             self.mark_if_full();
-            let room = DATA as usize - self.bytes.len() % SECTOR as usize;
-            let (part, rest) = data.split_at(room.min(data.len()));
+            let free_bytes = DATA as usize - self.bytes.len() % SECTOR as usize;
+            let (part, rest) = data.split_at(free_bytes.min(data.len()));
             self.bytes.extend_from_slice(part);
             data = rest;
         }
@@ -125,8 +125,8 @@ impl<'a> SectorWriter<'a> {
         const ZEROS: [u8; DATA as usize] = [0; DATA as usize];
         self.mark_if_full();
         while !(self.bytes.len() as u64).is_multiple_of(PAGE) {
-            let room = DATA as usize - self.bytes.len() % SECTOR as usize;
-            self.write(&ZEROS[..room]);
+            let free_bytes = DATA as usize - self.bytes.len() % SECTOR as usize;
+            self.write(&ZEROS[..free_bytes]);
             self.mark_if_full();
         }
     }
@@ -163,7 +163,7 @@ mod tests {
         };
         assert_eq!(classify(SEGMENT_ID, 9, &marked(4)), SectorState::Unwritten);
         assert_eq!(classify(SEGMENT_ID, 9, &marked(6)), SectorState::Garbage, "no later segment was here before");
-        assert_eq!(classify(SEGMENT_ID, 10, &marked(5)), SectorState::Garbage, "a sector knows its place");
+        assert_eq!(classify(SEGMENT_ID, 10, &marked(5)), SectorState::Garbage, "a sector's mark includes its position");
         for bit in 0..32 {
             let mut flipped = marked(5);
             flipped[508 + bit / 8] ^= 1 << (bit % 8);

@@ -112,7 +112,7 @@ proptest! {
         let bit = bit.index(flipped.len() * 8);
         flipped[bit / 8] ^= 1 << (bit % 8);
         let error = State::decode(flipped).expect_err("damaged");
-        prop_assert!(!matches!(error, highwater_base::codec::DecodeError::Version(_)), "damage is no later version");
+        prop_assert!(!matches!(error, highwater_base::codec::DecodeError::Version(_)), "corruption must not look like a newer version");
     }
 
     #[test]

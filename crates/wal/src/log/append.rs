@@ -141,8 +141,8 @@ impl Log {
     pub fn prepare(&mut self) -> Option<SpareJob> {
         // Start early: at full speed, filling a segment takes about as long as creating one.
         let begun = self.segments.last().is_some_and(|segment| self.tail.write_pos > segment.bytes / 4);
-        let room = self.bytes() + self.options.segment_bytes <= self.options.log_bytes_max;
-        let needed = self.spares.is_empty() && room && (begun || self.no_space || !self.tail.open);
+        let may_grow = self.bytes() + self.options.segment_bytes <= self.options.log_bytes_max;
+        let needed = self.spares.is_empty() && may_grow && (begun || self.no_space || !self.tail.open);
         if self.poisoned.is_some() || !needed {
             return None;
         }

@@ -195,15 +195,25 @@ impl Log {
     /// The bytes left for batches when the disk has no space for another segment; `None` if no attempt to create one
     /// has failed. Batches take whole 4 KiB pages.
     #[must_use]
-    pub fn room(&self) -> Option<u64> {
+    pub fn free_bytes(&self) -> Option<u64> {
         (self.no_space && self.spares.is_empty()).then(|| self.tail_free_bytes())
     }
 
-    /// As [`Log::room`], but also limited by `log_bytes_max`: the bytes left for batches until something is released.
+    /// As [`Log::free_bytes`], but also limited by `log_bytes_max`: the bytes left for batches until something is released.
     #[must_use]
-    pub fn room_unreleased(&self) -> Option<u64> {
+    pub fn free_bytes_until_release(&self) -> Option<u64> {
         let grows = self.bytes() + self.options.segment_bytes <= self.options.log_bytes_max;
-        if grows { self.room() } else { Some(self.tail_free_bytes()) }
+        if grows { self.free_bytes() } else { Some(self.tail_free_bytes()) }
+    }
+
+    #[doc(hidden)]
+    pub fn room(&self) -> Option<u64> {
+        self.free_bytes()
+    }
+
+    #[doc(hidden)]
+    pub fn room_unreleased(&self) -> Option<u64> {
+        self.free_bytes_until_release()
     }
 
     /// The bytes left for batches in the newest segment.
@@ -242,7 +252,7 @@ impl Log {
     /// Counters since the log was opened.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        Metrics { log_bytes: self.bytes(), room: self.room(), ..self.metrics }
+        Metrics { log_bytes: self.bytes(), room: self.free_bytes(), ..self.metrics }
     }
 
     /// Syncs, and records that the log was closed.

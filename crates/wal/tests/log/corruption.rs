@@ -45,14 +45,14 @@ fn verdicts(recovered: &Recovered) -> Vec<(u64, Verdict)> {
 /// Marks are durable, and later runs append without changing them.
 fn assert_sticks(disk: &SimDisk, before: &[(u64, Verdict)]) {
     disk.power_loss();
-    for life in 0..3u64 {
+    for run in 0..3u64 {
         let (mut log, recovered) = open(disk);
-        assert_eq!(verdicts(&recovered), before, "life {life}");
-        let owner = 4 + life % 2;
+        assert_eq!(verdicts(&recovered), before, "run {run}");
+        let owner = 4 + run % 2;
         if before.iter().all(|(known, _)| *known < 4) {
-            log.append(&[frame(1, 100 + life, 900)]).expect("append");
+            log.append(&[frame(1, 100 + run, 900)]).expect("append");
         } else {
-            log.append(&[frame(owner, 100 + life, 900)]).expect("append");
+            log.append(&[frame(owner, 100 + run, 900)]).expect("append");
         }
         log.sync().expect("sync");
         disk.power_loss();
@@ -224,7 +224,7 @@ fn later_frames_clear_owners_when_table_is_corrupt() {
     let only_before =
         all.iter().filter(|appended| appended.frame.owner == OwnerId(3)).all(|appended| appended.location.segment == 1);
     let behind = first.iter().any(|appended| appended.frame.owner == OwnerId(3));
-    assert!(only_before && behind && recovered.verdict(OwnerId(3)).is_whole(), "its frames lie behind the bad one");
+    assert!(only_before && behind && recovered.verdict(OwnerId(3)).is_whole(), "its frames come after the corrupt one");
     assert!(!recovered.verdict(OwnerId(77)).is_whole(), "an owner with that one frame alone would be lost");
 }
 
@@ -267,7 +267,7 @@ fn unknown_owner_stays_marked_after_possible_loss() {
     }
     for _ in 0..3 {
         let (mut log, recovered) = open(&disk);
-        assert!(recovered.verdict(OwnerId(1)).is_whole(), "it goes on behind the damage");
+        assert!(recovered.verdict(OwnerId(1)).is_whole(), "it continues after the corruption");
         assert!(matches!(recovered.verdict(OwnerId(5)), Verdict::Damaged { segment: 1, .. }));
         log.append(&[frame(1, 3, 500)]).expect("append");
         log.sync().expect("sync");
@@ -352,10 +352,10 @@ proptest! {
     ) {
         let (disk, all) = populated_log(seed);
         let files = disk.files();
-        for (which, place, bytes) in &spots {
+        for (which, position, bytes) in &spots {
             let (path, content) = &files[which.index(files.len())];
             let file = disk.open(path, highwater_disk::OpenMode::Write).expect("open");
-            file.write_at(bytes, place.index(content.len().max(1)) as u64).expect("write");
+            file.write_at(bytes, position.index(content.len().max(1)) as u64).expect("write");
             file.sync_data().expect("sync");
         }
         if let Ok((mut log, recovered)) = try_open(&disk) {

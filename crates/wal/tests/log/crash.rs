@@ -176,12 +176,12 @@ fn recovery_over_several_segments_drops_no_acknowledged_record() {
         let disk = SimDisk::new(seed);
         let mut history = History::default();
         // Each run ends in a power loss, so that several segments have a cut tail.
-        for life in 0..6 {
+        for run in 0..6 {
             let (mut log, recovered) = open(&disk);
             let end = check(&recovered, &history).expect("nothing durable is lost");
             history.appended.truncate(end);
             history.durable = end;
-            for round in life * 10 + 1..=life * 10 + 6 {
+            for round in run * 10 + 1..=run * 10 + 6 {
                 let batch = [frame(1, round, 1500), frame(2, round, 40 * round as usize)];
                 log.append(&batch).expect("append");
                 history.appended.extend(batch);

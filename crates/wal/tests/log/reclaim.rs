@@ -51,7 +51,7 @@ fn recycled_segment_exposes_no_old_frames() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     let mut position = 0;
-    for life in 0..6 {
+    for run in 0..6 {
         for _ in 0..12 {
             position += 1;
             // Equal sizes put the old frames exactly where new ones will go.
@@ -60,12 +60,12 @@ fn recycled_segment_exposes_no_old_frames() {
         }
         log.release(OwnerId(1), position - 2).expect("release");
         let (made, released) = (log.metrics().segments_made, log.metrics().segments_released);
-        assert!(released > life && made <= 4, "segments are reused: {made} made, {released} released");
+        assert!(released > run && made <= 4, "segments are reused: {made} made, {released} released");
     }
     drop(log);
     disk.power_loss();
     let (_, recovered) = open(&disk);
-    assert_whole(&recovered, "after many lives");
+    assert_whole(&recovered, "after many restarts");
     let found = survivors(&recovered);
     assert_eq!(found.last(), Some(&frame(1, position, 3000)));
     assert!(found.windows(2).all(|pair| pair[0].position + 1 == pair[1].position));
@@ -160,7 +160,7 @@ fn frames_after_forget_survive_power_loss() {
         drop(log);
         disk.power_loss();
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, "in its new life");
+        assert_whole(&recovered, "after it was recreated");
         assert!(survivors(&recovered) == [frame(1, 50, 100)], "seed {seed}");
     }
 }
@@ -185,7 +185,7 @@ fn corrupt_segment_is_not_recycled() {
     let (mut log, recovered) = open(&disk);
     assert_whole(&recovered, "turned where nothing was");
     log.release(OwnerId(1), 20).expect("released");
-    assert!(!disk.exists(&segment_path(1)).expect("a disk"), "it was not given back");
+    assert!(!disk.exists(&segment_path(1)).expect("a disk"), "it was not reclaimed");
     // Continue into recycled files, and crash after every append.
     for round in 25..=60 {
         log.append(&[frame(1, round, 2000)]).expect("append");

@@ -90,21 +90,21 @@ fn forget_drops_only_earlier_submissions() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     let gate = hold(&handle);
-    let (forgotten, told) = mpsc::channel();
+    let (forgotten, results) = mpsc::channel();
     let submit = |position| {
         handle.submit(vec![frame(1, position, 10)], Box::new(|result| drop(result.expect("durable"))));
     };
-    for life in 1..=3 {
-        submit(10 * life);
-        submit(10 * life + 1);
-        if life < 3 {
+    for run in 1..=3 {
+        submit(10 * run);
+        submit(10 * run + 1);
+        if run < 3 {
             let forgotten = forgotten.clone();
             handle.forget(OwnerId(1), Box::new(move |done| forgotten.send(done).expect("the test waits")));
         }
     }
     gate.send(()).expect("the writer waits");
     writer.stop().expect("stop");
-    assert_eq!(told.try_iter().collect::<Vec<_>>(), [true, true]);
+    assert_eq!(results.try_iter().collect::<Vec<_>>(), [true, true]);
     let (_, recovered) = open(&disk);
     assert_eq!(names(&survivors(&recovered)), [(9, 1), (1, 30), (1, 31)]);
 }
@@ -116,9 +116,9 @@ fn failed_forget_ends_the_writer() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     disk.fail_next(Operation::Rename, "state.new");
-    let (forgotten, told) = mpsc::channel();
+    let (forgotten, results) = mpsc::channel();
     handle.forget(OwnerId(1), Box::new(move |done| forgotten.send(done).expect("the test waits")));
-    assert_eq!(told.recv_timeout(Duration::from_secs(20)), Ok(false));
+    assert_eq!(results.recv_timeout(Duration::from_secs(20)), Ok(false));
     let ended = (0..2_000).find_map(|_| {
         std::thread::sleep(Duration::from_millis(10));
         handle.ended()

@@ -65,7 +65,7 @@ struct Desync {
     /// The minimum revision for the fetched repository: that of a `#sync`, or of the commit that revealed the problem.
     wanted: Option<Tid>,
     /// While a fetch is pending, the value of `wanted` when it was requested.
-    asked: Option<Option<Tid>>,
+    requested: Option<Option<Tid>>,
     /// Commits received since.
     waiting: VecDeque<CommitFrame>,
 }
@@ -126,7 +126,7 @@ impl Account {
     }
 
     pub(super) fn is_given_up(&self) -> bool {
-        self.lost.as_ref().is_some_and(|lost| lost.asked.is_none())
+        self.lost.as_ref().is_some_and(|lost| lost.requested.is_none())
     }
 
     /// The events that could not be verified for lack of a key or a repository.
@@ -236,7 +236,7 @@ impl Account {
             Err(violation) => return out.push(violation_of(context, sequence, violation)),
         };
         if self.lost.is_some() {
-            return self.ask(context, Some(frame), out);
+            return self.request_repo(context, Some(frame), out);
         }
         if let Err(violation) = verify::operations(&frame, &commit, &blocks) {
             out.push(violation_of(context, sequence, violation));
@@ -310,7 +310,7 @@ impl Account {
         let head = Head { rev, commit: cid, data: commit.data };
         if let Some(lost) = &mut self.lost {
             lost.wanted = lost.wanted.max(Some(rev));
-            return self.ask(context, None, out);
+            return self.request_repo(context, None, out);
         }
         let held = self.head.map(|head| head.data).filter(|_| self.records.is_some());
         if held == Some(head.data) {
@@ -338,17 +338,17 @@ impl Account {
         // The server's repository always includes every commit it has sent.
         let lost = self.lost.get_or_insert_default();
         lost.wanted = lost.wanted.max(frame.as_ref().map(|frame| frame.rev));
-        self.ask(context, frame, out);
+        self.request_repo(context, frame, out);
     }
 
     /// Queues an event, and requests the repository unless a request is pending.
-    fn ask(&mut self, context: &Context<'_>, frame: Option<CommitFrame>, out: &mut Vec<Output>) {
+    fn request_repo(&mut self, context: &Context<'_>, frame: Option<CommitFrame>, out: &mut Vec<Output>) {
         let lost = self.lost.get_or_insert_default();
         if lost.waiting.len() < WAITING_MAX {
             lost.waiting.extend(frame);
         }
-        if lost.asked.is_none() {
-            lost.asked = Some(lost.wanted);
+        if lost.requested.is_none() {
+            lost.requested = Some(lost.wanted);
             out.push(Output::GetRepo { did: context.did.clone() });
         }
     }
@@ -359,38 +359,43 @@ impl Account {
             return;
         }
         let Some(archive) = archive else {
-            self.lost.iter_mut().for_each(|lost| lost.asked = None);
+            if let Some(lost) = &mut self.lost {
+                lost.requested = None;
+            }
             return;
         };
         let Some(key) = self.key else {
             self.archive = Some(archive);
             return self.resolve(context, out);
         };
-        let asked = self.lost.as_mut().and_then(|lost| lost.asked.take()).flatten();
-        let told = asked.max(self.head.map(|head| head.rev));
-        let whole = verify::repository(&archive, context.did, &key).and_then(|whole| match told {
-            Some(told) if whole.commit.rev < told => Err(Violation::Stale { told, found: whole.commit.rev }),
-            _ => Ok(whole),
+        let requested = self.lost.as_mut().and_then(|lost| lost.requested.take()).flatten();
+        let rev_min = requested.max(self.head.map(|head| head.rev));
+        let verified = verify::repository(&archive, context.did, &key).and_then(|verified| match rev_min {
+            Some(rev_min) if verified.commit.rev < rev_min => {
+                Err(Violation::Stale { told: rev_min, found: verified.commit.rev })
+            }
+            _ => Ok(verified),
         });
-        match whole {
-            Ok(whole) => self.resynchronize(context, whole, out),
+        match verified {
+            Ok(verified) => self.resynchronize(context, verified, out),
             Err(violation) => {
                 out.push(Output::Violation { sequence: None, did: Some(context.did.clone()), violation });
             }
         }
     }
 
-    fn resynchronize(&mut self, context: &Context<'_>, whole: verify::VerifiedRepo, out: &mut Vec<Output>) {
-        let rev = whole.commit.rev;
+    fn resynchronize(&mut self, context: &Context<'_>, verified: verify::VerifiedRepo, out: &mut Vec<Output>) {
+        let rev = verified.commit.rev;
         if self.lost.as_ref().is_some_and(|lost| lost.wanted > Some(rev)) {
             // A #sync arrived after the repository was requested.
-            return self.ask(context, None, out);
+            return self.request_repo(context, None, out);
         }
         let kept = |bytes: Bytes| context.options.bytes_kept.then_some(bytes);
-        let records = whole.records.into_iter().map(|(path, (cid, bytes))| (path, Record { cid, bytes: kept(bytes) }));
+        let records =
+            verified.records.into_iter().map(|(path, (cid, bytes))| (path, Record { cid, bytes: kept(bytes) }));
         self.records = Some(records.collect());
         self.fetched = Some(rev);
-        self.advance(Head { rev, commit: whole.cid, data: whole.commit.data });
+        self.advance(Head { rev, commit: verified.cid, data: verified.commit.data });
         out.push(Output::Resynchronized { did: context.did.clone(), rev });
         for frame in self.lost.take().map(|lost| lost.waiting).unwrap_or_default() {
             if frame.rev > rev {

@@ -94,10 +94,10 @@ pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &BlockMap
             valid_record(&operation.path, cid, blocks)?;
         }
     }
-    let told = frame.previous_data.unwrap_or_else(empty_root);
+    let expected = frame.previous_data.unwrap_or_else(empty_root);
     let found = invert(commit.data, &frame.operations, blocks)?;
-    if found != told {
-        return Err(Violation::Undone { told, found });
+    if found != expected {
+        return Err(Violation::Undone { told: expected, found });
     }
     let kept = |cid: Cid| frame.operations.iter().any(|operation| operation.cid == Some(cid));
     let gone = |operation: &Operation| operation.previous.filter(|cid| !kept(*cid) && blocks.contains_key(cid));

@@ -29,7 +29,7 @@ pub enum Verdict {
     /// It was dropped.
     Dropped(Dropped),
     /// It was an informational message.
-    Noted,
+    Informational,
     /// It was `FutureCursor`, so the relay unsubscribes.
     Cancelled,
 }
@@ -85,13 +85,13 @@ impl Accounts {
     }
 
     pub fn set_limit(&mut self, limit: u64) {
-        let mut room = limit.saturating_sub(self.limit);
+        let mut free_slots = limit.saturating_sub(self.limit);
         self.limit = limit;
         for did in &self.order {
             let held = self.held.get_mut(did).expect("every account in the order is held");
-            if room > 0 && held.throttled && held.position.is_active() {
+            if free_slots > 0 && held.throttled && held.position.is_active() {
                 held.throttled = false;
-                room -= 1;
+                free_slots -= 1;
             }
         }
     }
@@ -116,9 +116,9 @@ impl Accounts {
                 self.entry(&frame.did);
                 Verdict::Forwarded
             }
-            Frame::Outdated(_) => Verdict::Noted,
+            Frame::Outdated(_) => Verdict::Informational,
             Frame::Error(error) if error.error == "FutureCursor" => Verdict::Cancelled,
-            Frame::Error(_) => Verdict::Noted,
+            Frame::Error(_) => Verdict::Informational,
             Frame::Commit(CommitFrame { did, .. }) | Frame::Sync(SyncFrame { did, .. }) => {
                 let held = self.entry(did);
                 if !held.throttled && !held.position.is_active() {
@@ -148,7 +148,7 @@ impl Held {
         let (rev, blocks) = match frame {
             Frame::Commit(frame) => (frame.rev, &frame.blocks),
             Frame::Sync(frame) => (frame.rev, &frame.blocks),
-            _ => return Ok(Verdict::Noted),
+            _ => return Ok(Verdict::Informational),
         };
         // A #sync is accepted at any revision.
         if matches!(frame, Frame::Commit(_)) && self.rev.is_some_and(|held| rev <= held) {

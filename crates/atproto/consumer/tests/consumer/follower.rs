@@ -160,9 +160,9 @@ fn commits_wait_for_a_pending_fetch() {
     assert_eq!(step(&mut follower, second), [Output::Resolve { did: did("one") }]);
     let third = server.write("one", &[create(3, 3)]);
     assert_eq!(step(&mut follower, third), [], "it waits for the key");
-    let asked = follower.step(BEGIN, Input::Key { did: did("one"), key });
+    let outputs = follower.step(BEGIN, Input::Key { did: did("one"), key });
     let lost = Output::Desynchronized { sequence: 4, did: did("one"), cause: Cause::Unknown };
-    assert_eq!(asked, [lost, Output::GetRepo { did: did("one") }]);
+    assert_eq!(outputs, [lost, Output::GetRepo { did: did("one") }]);
     let archive = server.export(&did("one"));
     let fourth = server.write("one", &[create(4, 4)]);
     assert_eq!(step(&mut follower, fourth), []);
@@ -203,7 +203,7 @@ fn sync_during_a_fetch_triggers_another() {
     let sync = server.sync("one", &commit);
     assert_eq!(follower.step(BEGIN, Input::Message(sync)), [], "one question at a time");
     let found = follower.step(BEGIN, Input::Repo { did: did("one"), archive });
-    assert_eq!(found, [Output::GetRepo { did: did("one") }], "the answer is older than what was told since");
+    assert_eq!(found, [Output::GetRepo { did: did("one") }], "the response is older than a later event");
     let archive = server.export(&did("one"));
     let found = follower.step(BEGIN, Input::Repo { did: did("one"), archive });
     assert_eq!(found, [Output::Resynchronized { did: did("one"), rev: commit.rev }]);
@@ -221,8 +221,8 @@ fn failed_fetch_is_retried() {
     follower.step(BEGIN, Input::Key { did: did("one"), key });
     for number in 2..4 {
         let message = server.write("one", &[create(number, 2)]);
-        let asked = follower.step(BEGIN, Input::Message(message));
-        assert_eq!(asked.last(), Some(&Output::GetRepo { did: did("one") }));
+        let outputs = follower.step(BEGIN, Input::Message(message));
+        assert_eq!(outputs.last(), Some(&Output::GetRepo { did: did("one") }));
         assert_eq!(follower.lost(), []);
         assert_eq!(follower.step(BEGIN, Input::Repo { did: did("one"), archive: None }), []);
         assert_eq!(follower.lost(), [did("one")]);

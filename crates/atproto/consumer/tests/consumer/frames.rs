@@ -304,9 +304,9 @@ fn unknown_account_status_is_rejected() {
 
 #[test]
 fn protocol_size_limits_are_enforced() {
-    let (room, much) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
-    Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", room))])).expect("the largest");
-    refuses(&sync(), &[("blocks", &long(b"\x66blocks", much))], "field blocks: 10001 exceeds the limit of 10000");
+    let (largest, too_large) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
+    Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", largest))])).expect("the largest");
+    refuses(&sync(), &[("blocks", &long(b"\x66blocks", too_large))], "field blocks: 10001 exceeds the limit of 10000");
     let blocks = |length: usize| {
         [b"\x66blocks\x5a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![7; length]].concat()
     };

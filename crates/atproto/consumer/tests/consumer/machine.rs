@@ -79,15 +79,15 @@ impl Machine {
     }
 
     /// Commits a status change, or its fallback if there is no space for events.
-    fn transition(&mut self, transition: Transition, room: bool) {
-        if room {
+    fn transition(&mut self, transition: Transition, has_space: bool) {
+        if has_space {
             self.turn(&transition.draft);
         } else if let Some(fallback) = transition.fallback {
             self.turn(&fallback);
         }
     }
 
-    pub fn create(&mut self, activate: Option<Announce>, room: bool) {
+    pub fn create(&mut self, activate: Option<Announce>, has_space: bool) {
         let id = self.state.next_account();
         let name = format!("{}-{}", self.run, id.0);
         let key = key(id);
@@ -102,14 +102,14 @@ impl Machine {
         let account = Account::new((id, did(&name), handle), stored, self.now);
         let transition = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("a new account");
         // Without space, the account is created unannounced or not at all.
-        self.transition(transition, room);
+        self.transition(transition, has_space);
     }
 
-    pub fn change(&mut self, id: AccountId, change: Change, room: bool) {
+    pub fn change(&mut self, id: AccountId, change: Change, has_space: bool) {
         let key = key(id);
         let decided = lifecycle::decide(&self.state.accounts[&id], change, &self.signer(&key), self.now);
         if let Ok(Some(transition)) = decided {
-            self.transition(transition, room);
+            self.transition(transition, has_space);
         }
     }
 

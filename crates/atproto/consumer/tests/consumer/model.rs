@@ -61,10 +61,10 @@ impl History {
     /// Applies a random action to a random account.
     fn happen(&mut self) {
         self.machine.now.0 += STEP_MS * 1_000;
-        let (what, room) = (self.random.below(100), self.random.below(8) > 0);
+        let (what, has_space) = (self.random.below(100), self.random.below(8) > 0);
         let Some(id) = self.one().filter(|_| what >= 9) else {
             let activate = [Some(Announce::OnActivation), Some(Announce::OnFirstWrite), None];
-            return self.machine.create(activate[self.random.below(3) as usize], room);
+            return self.machine.create(activate[self.random.below(3) as usize], has_space);
         };
         let change = match what {
             9..60 => return self.write(id),
@@ -83,7 +83,7 @@ impl History {
                 return;
             }
         };
-        self.machine.change(id, change, room);
+        self.machine.change(id, change, has_space);
     }
 
     /// Delivers new events to the follower, reconnecting occasionally.
@@ -205,8 +205,8 @@ fn follower_converges_after_interrupted_restores() {
         let once: BTreeSet<_> = accounts.iter().map(|(account, kind)| (account.0, format!("{kind:?}"))).collect();
         assert_eq!(once.len(), accounts.len(), "no frame repeats, however often the start died");
         // The restore sends nothing for accounts that are unannounced or decommissioned in the backup.
-        let untold = |account: &&Account| account.announced.is_none() || account.standing.decommissioned;
-        history.unknown = copy.state.by_did_order().filter(untold).map(|account| account.id).collect();
+        let unannounced = |account: &&Account| account.announced.is_none() || account.standing.decommissioned;
+        history.unknown = copy.state.by_did_order().filter(unannounced).map(|account| account.id).collect();
         copy.run = "new";
         history.machine = copy;
         history.connect();

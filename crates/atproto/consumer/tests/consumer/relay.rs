@@ -230,8 +230,9 @@ fn relay_checks_status_of_inactive_account_on_commit() {
         network.positions.extend(answer.map(|position| (did("one"), position)));
         network.run(MINUTE);
         assert_eq!(network.verdicts().last(), Some(&(sequence, verdict)));
-        let asked = network.outputs.iter().filter(|(_, output)| matches!(output, Output::GetRepoStatus { .. })).count();
-        assert_eq!(asked, 1);
+        let requests =
+            network.outputs.iter().filter(|(_, output)| matches!(output, Output::GetRepoStatus { .. })).count();
+        assert_eq!(requests, 1);
         let held = network.relay.account(&did("one")).expect("it came").position;
         assert_eq!(held, answer.unwrap_or(suspended));
     }

@@ -160,9 +160,9 @@ fn high_s_signature_is_detected() {
         &changed(|event, _| {
             let mut signature = event.commit.signature.to_vec();
             let mut borrow = 0;
-            for place in (0..32).rev() {
-                let difference = i16::from(ORDER[place]) - i16::from(signature[32 + place]) - borrow;
-                (signature[32 + place], borrow) = (difference.rem_euclid(256) as u8, i16::from(difference < 0));
+            for index in (0..32).rev() {
+                let difference = i16::from(ORDER[index]) - i16::from(signature[32 + index]) - borrow;
+                (signature[32 + index], borrow) = (difference.rem_euclid(256) as u8, i16::from(difference < 0));
             }
             let commit = Commit { signature: signature.into(), ..event.commit.clone() };
             event.replace_commit(commit);

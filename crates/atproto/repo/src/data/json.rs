@@ -55,9 +55,9 @@ pub struct Encoded(pub Bytes);
 impl Serialize for Encoded {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let decoder = RefCell::new(Decoder::new(self.0.clone()));
-        let told = Next { decoder: &decoder, depth: 0 }.serialize(serializer)?;
+        let serialized = Next { decoder: &decoder, depth: 0 }.serialize(serializer)?;
         decoder.into_inner().finish().map_err(S::Error::custom)?;
-        Ok(told)
+        Ok(serialized)
     }
 }
 

@@ -15,18 +15,18 @@ use std::ops::Bound;
 /// A block source that records each request.
 struct Counted<'a> {
     blocks: &'a BTreeMap<Cid, Bytes>,
-    asked: RefCell<Vec<Cid>>,
+    requested: RefCell<Vec<Cid>>,
 }
 
 impl<'a> Counted<'a> {
     fn new(blocks: &'a BTreeMap<Cid, Bytes>) -> Self {
-        Self { blocks, asked: RefCell::default() }
+        Self { blocks, requested: RefCell::default() }
     }
 }
 
 impl Blocks for Counted<'_> {
     fn block(&self, cid: &Cid) -> Option<Bytes> {
-        self.asked.borrow_mut().push(*cid);
+        self.requested.borrow_mut().push(*cid);
         self.blocks.block(cid)
     }
 }
@@ -34,12 +34,12 @@ impl Blocks for Counted<'_> {
 /// A block source that fails the first request for each block.
 struct FailOnce<'a> {
     blocks: &'a BTreeMap<Cid, Bytes>,
-    asked: RefCell<BTreeSet<Cid>>,
+    requested: RefCell<BTreeSet<Cid>>,
 }
 
 impl Blocks for FailOnce<'_> {
     fn block(&self, cid: &Cid) -> Option<Bytes> {
-        let first = self.asked.borrow_mut().insert(*cid);
+        let first = self.requested.borrow_mut().insert(*cid);
         if first { None } else { self.blocks.block(cid) }
     }
 }
@@ -112,8 +112,8 @@ fn paging_works_both_ways_and_loads_few_nodes() {
             let counted = Counted::new(&blocks);
             let page = tree.records_of("com.example.a", beyond.as_deref(), order).page(50, &counted).expect("whole");
             // At about four keys per node, a page needs a dozen nodes and two paths.
-            let asked = counted.asked.borrow().len();
-            assert!(asked <= 60, "{asked} nodes were loaded for one page");
+            let requested = counted.requested.borrow().len();
+            assert!(requested <= 60, "{requested} nodes were loaded for one page");
             let Some((last, _)) = page.last() else { break };
             beyond = Some(last["com.example.a/".len()..].to_owned());
             found.extend(page.iter().map(|(key, _)| key["com.example.a/".len()..].to_owned()));
@@ -128,7 +128,11 @@ fn paging_works_both_ways_and_loads_few_nodes() {
     let collections = tree.collections(100, &counted).expect("whole");
     // Key order puts a hyphen before a slash.
     assert_eq!(collections, ["com.example.a-b.c", "com.example.a", "com.example.ab", "com.example.b"]);
-    assert!(counted.asked.borrow().len() <= 120, "collections are skipped, not read: {}", counted.asked.borrow().len());
+    assert!(
+        counted.requested.borrow().len() <= 120,
+        "collections are skipped, not read: {}",
+        counted.requested.borrow().len()
+    );
     assert_eq!(tree.collections(2, &blocks).expect("whole"), collections[..2]);
     assert_eq!(tree.records_of("com.example", None, Order::Ascending).page(1, &blocks), Ok(Vec::new()));
 }
@@ -166,19 +170,19 @@ fn export_is_pre_order_and_retries_missing_blocks() {
     let repository = repository(2_000);
     let (cid, block) = repository.commit.clone().expect("a commit");
     let mut export = Export::new(&cid, &block, &repository.tree);
-    let (mut whole, mut pieces) = (Vec::new(), 0);
+    let (mut whole, mut chunks) = (Vec::new(), 0);
     loop {
-        let mut piece = Vec::new();
-        let more = export.fill(&mut piece, 1_000, &repository.blocks).expect("whole");
-        whole.extend(piece);
-        pieces += 1;
+        let mut chunk = Vec::new();
+        let more = export.fill(&mut chunk, 1_000, &repository.blocks).expect("whole");
+        whole.extend(chunk);
+        chunks += 1;
         if !more {
             break;
         }
     }
-    assert!(pieces > 50, "{pieces} pieces");
+    assert!(chunks > 50, "{chunks} pieces");
 
-    let late = FailOnce { blocks: &repository.blocks, asked: RefCell::default() };
+    let late = FailOnce { blocks: &repository.blocks, requested: RefCell::default() };
     let (mut export, mut again, mut failures) = (Export::new(&cid, &block, &repository.tree), Vec::new(), 0);
     loop {
         match export.fill(&mut again, usize::MAX, &late) {

@@ -30,9 +30,9 @@ fn node(records: &[(&str, Cid)], layer: usize) -> Option<Cid> {
     let left = below(&records[..here.first().copied().unwrap_or(records.len())]);
     let mut entries = Vec::new();
     let mut before = "";
-    for (place, at) in here.iter().enumerate() {
+    for (index, at) in here.iter().enumerate() {
         let (key, value) = records[*at];
-        let right = below(&records[at + 1..here.get(place + 1).copied().unwrap_or(records.len())]);
+        let right = below(&records[at + 1..here.get(index + 1).copied().unwrap_or(records.len())]);
         let shared = (0..=key.len().min(before.len())).rev().find(|n| key.as_bytes()[..*n] == before.as_bytes()[..*n]);
         let shared = shared.expect("nothing is shared at least");
         let mut entry = vec![0xa4, 0x61, b'k'];

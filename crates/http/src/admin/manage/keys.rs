@@ -74,8 +74,8 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
         (Some(_), Some(_)) => return Err(invalid("send either expires_ms or expires_in_s, not both".to_owned())),
         (Some(at), None) => Some(Millis(at)),
         (None, Some(seconds)) => {
-            let asked_before = made.and_then(|key| requested_expiry(&key, seconds));
-            Some(asked_before.unwrap_or_else(|| after(service.wall(), seconds)))
+            let earlier_expiry = made.and_then(|key| requested_expiry(&key, seconds));
+            Some(earlier_expiry.unwrap_or_else(|| after(service.wall(), seconds)))
         }
         (None, None) => None,
     };

@@ -21,7 +21,7 @@ pub struct Validity {
 
 /// A certificate's validity status at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum CertificateStatus {
     /// It is valid.
     InForce,
     /// It is valid but expires soon.
@@ -32,7 +32,7 @@ pub enum Standing {
     NotYet,
 }
 
-impl Standing {
+impl CertificateStatus {
     /// Whether clients accept it.
     #[must_use]
     pub fn is_good(self) -> bool {
@@ -62,13 +62,13 @@ impl Validity {
 
     /// The status at `now`.
     #[must_use]
-    pub fn at(&self, now: Millis) -> Standing {
+    pub fn at(&self, now: Millis) -> CertificateStatus {
         let soon_ms = SOON_MS.min(self.until.since(self.from) / 4);
         match () {
-            () if now < self.from => Standing::NotYet,
-            () if now > self.until => Standing::Expired,
-            () if self.until.since(now) < soon_ms => Standing::EndsSoon,
-            () => Standing::InForce,
+            () if now < self.from => CertificateStatus::NotYet,
+            () if now > self.until => CertificateStatus::Expired,
+            () if self.until.since(now) < soon_ms => CertificateStatus::EndsSoon,
+            () => CertificateStatus::InForce,
         }
     }
 
@@ -78,6 +78,9 @@ impl Validity {
         render(self.until)
     }
 }
+
+#[doc(hidden)]
+pub use self::CertificateStatus as Standing;
 
 #[cfg(test)]
 mod tests {
@@ -130,17 +133,17 @@ mod tests {
     fn warning_starts_14_days_or_a_quarter_before_expiry() {
         let at = |days: u64| Millis(days * DAY_MS);
         let year = Validity { from: at(100), until: at(465) };
-        for (day, standing) in [
-            (99, Standing::NotYet),
-            (100, Standing::InForce),
-            (451, Standing::InForce),
-            (452, Standing::EndsSoon),
-            (465, Standing::EndsSoon),
-            (466, Standing::Expired),
+        for (day, status) in [
+            (99, CertificateStatus::NotYet),
+            (100, CertificateStatus::InForce),
+            (451, CertificateStatus::InForce),
+            (452, CertificateStatus::EndsSoon),
+            (465, CertificateStatus::EndsSoon),
+            (466, CertificateStatus::Expired),
         ] {
-            assert_eq!(year.at(at(day)), standing, "day {day}");
+            assert_eq!(year.at(at(day)), status, "day {day}");
         }
         let short = Validity { from: at(0), until: at(8) };
-        assert_eq!((short.at(at(6)), short.at(at(7))), (Standing::InForce, Standing::EndsSoon));
+        assert_eq!((short.at(at(6)), short.at(at(7))), (CertificateStatus::InForce, CertificateStatus::EndsSoon));
     }
 }

@@ -13,7 +13,7 @@ use highwater_base::Millis;
 use highwater_control::Scope;
 use highwater_node::{Handle, InheritedSnapshot};
 use highwater_stream::fork::Request;
-use highwater_stream::{ForkError, Outcome, Refusal};
+use highwater_stream::{ForkError, Outcome, StreamRejection};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroU64;
@@ -86,13 +86,17 @@ pub(super) async fn branch(
                 let time_ms = start.time.map(|time| time.0);
                 return Ok(json!({ "path": path, "source": source, "commit": commit, "time_ms": time_ms }));
             }
-            Ok(_) | Err(Refusal::AlreadyExists) => return Err(exists(&path)),
-            Err(Refusal::SnapshotConflict { .. } | Refusal::Gone { .. } | Refusal::Fork(ForkError::Aborted)) => {}
+            Ok(_) | Err(StreamRejection::AlreadyExists) => return Err(exists(&path)),
+            Err(
+                StreamRejection::SnapshotConflict { .. }
+                | StreamRejection::Gone { .. }
+                | StreamRejection::Fork(ForkError::Aborted),
+            ) => {}
             Err(rejection) => return Err(rejection.into()),
         }
         found = Some((incarnation, start));
     }
-    Err(Refusal::from(ForkError::Aborted).into())
+    Err(StreamRejection::from(ForkError::Aborted).into())
 }
 
 /// Validates a path as a listing shows it: without `/v1/stream/`, and not percent-encoded.

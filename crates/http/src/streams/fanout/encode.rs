@@ -63,25 +63,25 @@ impl Encoder {
 
     /// Appends a chunk's data event to `out`, if it has anything to emit. With `last`, an incomplete character is
     /// emitted too.
-    pub(crate) fn data(&mut self, piece: &[u8], last: bool, out: &mut Vec<u8>) {
+    pub(crate) fn data(&mut self, chunk: &[u8], last: bool, out: &mut Vec<u8>) {
         match self.form {
-            Form::Text => self.text(piece, last, out),
-            Form::Json if piece.is_empty() => {}
-            Form::Json => event(out, &json::array(piece)),
-            Form::Base64 if piece.is_empty() => {}
+            Form::Text => self.text(chunk, last, out),
+            Form::Json if chunk.is_empty() => {}
+            Form::Json => event(out, &json::array(chunk)),
+            Form::Base64 if chunk.is_empty() => {}
             Form::Base64 => {
                 out.extend_from_slice(b"event: data\ndata:");
-                base64(piece, out);
+                base64(chunk, out);
                 out.extend_from_slice(b"\n\n");
             }
         }
     }
 
-    fn text(&mut self, piece: &[u8], last: bool, out: &mut Vec<u8>) {
+    fn text(&mut self, chunk: &[u8], last: bool, out: &mut Vec<u8>) {
         let joined;
-        let mut text = piece;
+        let mut text = chunk;
         if !self.held.is_empty() {
-            joined = [self.held.as_slice(), piece].concat();
+            joined = [self.held.as_slice(), chunk].concat();
             text = &joined;
         }
         let complete = if last { text.len() } else { complete_bytes(text) };

@@ -199,11 +199,13 @@ impl<S: Service> FanoutTask<S> {
                 continue;
             }
             // Reserve memory once for all readers, before encoding.
-            let Some(room) = self.app.answers.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else { return };
+            let Some(reservation) = self.app.answers.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else {
+                return;
+            };
             let before = self.encoder.clone();
             let cursor = cursor::next(cursor::now_s(), None, 0);
             let (bytes, data) = encode(&mut self.encoder, &answer, cursor, false).unwrap_or_default();
-            let bytes = room.around(bytes.into());
+            let bytes = reservation.around(bytes.into());
             request.from = ReadFrom::At(answer.next);
             self.fanout.push(Event {
                 start: answer.start,

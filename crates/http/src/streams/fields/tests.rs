@@ -13,7 +13,7 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
 }
 
 fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> Code {
-    result.expect_err("a refusal").code()
+    result.expect_err("rejected").code()
 }
 
 const DIGEST: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";

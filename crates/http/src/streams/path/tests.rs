@@ -86,7 +86,7 @@ fn sub_resource_suffixes_are_never_streams() {
     ] {
         let target = parse(encoded).expect("a part");
         assert_eq!(target, Target::Part(text(path), part), "{encoded:?}");
-        assert_eq!(target.stream(), path, "the stream is what a key is judged by");
+        assert_eq!(target.stream(), path, "a key is authorized against the stream");
     }
     let longest = "x".repeat(PATH_BYTES_MAX);
     assert!(parse(&format!("{longest}/snapshot/5/parts")).is_ok(), "a stream's path is as long as it may be");

@@ -77,7 +77,7 @@ fn limits_are_clamped_and_their_syntax_is_strict() {
     assert_eq!(live("offset=0&live=long-poll&timeout_ms=0"), Some(Live::LongPoll { wait_ms: 1 }));
     assert_eq!(live("offset=0&live=long-poll&timeout_ms=86400000"), Some(Live::LongPoll { wait_ms: 60_000 }));
     assert_eq!(live("offset=0&timeout_ms=5"), Some(Live::No));
-    assert_eq!(live("offset=now&live=sse&timeout_ms=5"), Some(Live::Sse), "its life is the server's to choose");
+    assert_eq!(live("offset=now&live=sse&timeout_ms=5"), Some(Live::Sse), "the server chooses its duration");
     for query in
         ["max_bytes=0", "max_bytes=", "max_bytes=-1", "max_bytes=01", "max_bytes=1&max_bytes=1", "timeout_ms=x"]
     {

@@ -18,7 +18,7 @@ use highwater_node::{Handle, SnapshotHasher};
 use highwater_stream::chunk::{
     CHUNKS_MAX, Change, ChunkId, MANIFEST_BYTES_MAX, MANIFEST_CONTENT_TYPE, Publish, chunk_id,
 };
-use highwater_stream::{Operation, Refusal, SnapshotHead, SnapshotPart};
+use highwater_stream::{Operation, SnapshotHead, SnapshotPart, StreamRejection};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -51,8 +51,8 @@ pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, bo
     match (&head.method, id) {
         (&Method::GET | &Method::HEAD, None) => {
             let ids = app.service.chunk_ids(&path, incarnation).await??;
-            let room = app.answers.wait(size_of_val(&ids[..]) as u64, auth::client_id(head)).await;
-            Ok(binary(room.ok_or_else(out_of_memory)?.around(ids.concat().into())))
+            let reservation = app.answers.wait(size_of_val(&ids[..]) as u64, auth::client_id(head)).await;
+            Ok(binary(reservation.ok_or_else(out_of_memory)?.around(ids.concat().into())))
         }
         (&Method::GET | &Method::HEAD, Some(id)) => read(app, (&path, incarnation), id, head).await,
         (&Method::PUT, Some(id)) => {
@@ -62,7 +62,7 @@ pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, bo
                 return Err(Error::new(Code::InvalidSnapshot, "a chunk must not be empty"));
             }
             if id_of(&whole.bytes).await? != id {
-                return Err(Refusal::SnapshotDigestMismatch.into());
+                return Err(StreamRejection::SnapshotDigestMismatch.into());
             }
             let change = Box::new(Change::Put { id, object: app.service.issue_incarnation() });
             let operation = Operation::Chunks { incarnation, change, body: whole.bytes };
@@ -82,12 +82,12 @@ async fn read(
 ) -> Result<Response, Error> {
     let missing = || Error::new(Code::SnapshotNotFound, "the stream has no chunk with this ID");
     let (holder, part) = app.service.find_chunk(path, incarnation, id).await??.ok_or_else(missing)?;
-    let room = app.answers.wait(part.length, auth::client_id(head)).await.ok_or_else(out_of_memory)?;
+    let reservation = app.answers.wait(part.length, auth::client_id(head)).await.ok_or_else(out_of_memory)?;
     let bytes = app.service.read_whole_part(&holder, part).await?.ok_or_else(missing)?;
     if head.method == Method::HEAD && id_of(&bytes).await? != id {
         return Err(Error::new(Code::StoredBytesDamaged, "the chunk does not match its ID"));
     }
-    Ok(binary(room.around(bytes)))
+    Ok(binary(reservation.around(bytes)))
 }
 
 /// Serves `…/snapshot/manifest`.
@@ -96,7 +96,8 @@ pub(crate) async fn manifest(app: &Context<Handle>, path: String, head: &Parts, 
     match head.method {
         Method::GET | Method::HEAD => {
             let stream = app.service.head(&path).await??;
-            let snapshot = stream.snapshot.ok_or(Refusal::SnapshotNotFound { incarnation: stream.incarnation })?;
+            let snapshot =
+                stream.snapshot.ok_or(StreamRejection::SnapshotNotFound { incarnation: stream.incarnation })?;
             let bytes = read_manifest(&app.service, &path, incarnation.unwrap_or(stream.incarnation), snapshot).await?;
             let mut response = binary(bytes);
             set(response.headers_mut(), names::STREAM_SNAPSHOT_OFFSET, snapshot.offset);
@@ -117,7 +118,7 @@ pub(crate) async fn read_manifest(
     incarnation: Incarnation,
     snapshot: SnapshotHead,
 ) -> Result<Bytes, Error> {
-    let replaced = || Error::from(Refusal::SnapshotNotFound { incarnation });
+    let replaced = || Error::from(StreamRejection::SnapshotNotFound { incarnation });
     let scope = node.snapshot(path, Some(incarnation), snapshot.offset).await??;
     let first = scope.parts.first().filter(|_| scope.head == snapshot).ok_or_else(replaced)?;
     let start = SnapshotPart { length: first.length.min(MANIFEST_BYTES_MAX), ..*first };

@@ -15,7 +15,7 @@ use crate::service::Service;
 use crate::streams::state::Streams;
 use highwater_base::{Incarnation, Offset};
 use highwater_node::ReadRequest;
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 
 /// Digits of the largest offset.
 const OFFSET_DIGITS_MAX: usize = 20;
@@ -48,7 +48,7 @@ pub(crate) async fn check_boundary<S: Service>(
     let (path, from) = (path.to_owned(), ReadFrom::At(offset));
     let request = ReadRequest { path, incarnation, from, length_max: 1, leader: true, wait_ms: None };
     match app.service.read(request).await {
-        Ok(Err(inside @ Refusal::NotJsonBoundary)) => Err(inside.into()),
+        Ok(Err(inside @ StreamRejection::NotJsonBoundary)) => Err(inside.into()),
         Ok(_) => Ok(()),
         Err(why) => {
             tracing::warn!(%why, "cannot check whether the offset is a JSON message boundary");

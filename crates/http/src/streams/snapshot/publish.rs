@@ -66,17 +66,17 @@ pub(crate) async fn publish<S: Service>(
     head: &Parts,
     body: Body,
 ) -> Result<Response, Error> {
-    let asked = PublishHead::parse(&head.headers, path_offset)?;
-    if asked.parts.is_some() && body.size_hint().lower() > MANIFEST_BYTES_MAX {
+    let requested = PublishHead::parse(&head.headers, path_offset)?;
+    if requested.parts.is_some() && body.size_hint().lower() > MANIFEST_BYTES_MAX {
         return Err(Error::new(
             Code::InvalidPartsCommit,
             format!("the list of parts exceeds {MANIFEST_BYTES_MAX} bytes"),
         ));
     }
     app.service.route(&path)?;
-    if let Some(digest) = asked.digest {
-        let named = SnapshotHead { offset: asked.offset, digest };
-        if let Some(known) = app.service.check_publish(&path, asked.incarnation, named).await?? {
+    if let Some(digest) = requested.digest {
+        let named = SnapshotHead { offset: requested.offset, digest };
+        if let Some(known) = app.service.check_publish(&path, requested.incarnation, named).await?? {
             let durability = match app.of_node() {
                 Some(node) => node.service.committed_durability(&path).await?,
                 None => APPLIED_EARLIER,
@@ -85,24 +85,24 @@ pub(crate) async fn publish<S: Service>(
         }
     }
     let whole = app.read_body(body, head).await?;
-    check_boundary(app, &path, asked.incarnation, asked.offset).await?;
-    match (asked.parts, asked.digest) {
+    check_boundary(app, &path, requested.incarnation, requested.offset).await?;
+    match (requested.parts, requested.digest) {
         (Some(count), Some(digest)) => {
             let parts = manifest::parse(count, &whole.bytes)?;
-            let PublishHead { offset, incarnation, content_type, .. } = asked;
+            let PublishHead { offset, incarnation, content_type, .. } = requested;
             let named = SnapshotHead { offset, digest };
             let commit = PartsCommit { path, incarnation, head: named, content_type, parts };
             response::write(app.service.commit_parts(commit).await??, head)
         }
         _ => {
-            let computed = digest_of(&asked.content_type, &whole.bytes).await?;
-            let digest = asked.digest.unwrap_or(computed);
+            let computed = digest_of(&requested.content_type, &whole.bytes).await?;
+            let digest = requested.digest.unwrap_or(computed);
             let operation = Operation::PublishSnapshot(PublishSnapshot {
-                incarnation: asked.incarnation,
-                offset: asked.offset,
+                incarnation: requested.incarnation,
+                offset: requested.offset,
                 digest,
                 digest_matches: digest == computed,
-                content_type: asked.content_type,
+                content_type: requested.content_type,
                 source: SnapshotSource::Body { part: app.service.issue_incarnation(), body: whole.bytes },
             });
             response::write(app.service.write(path, operation, whole.admission).await?, head)

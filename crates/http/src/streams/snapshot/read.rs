@@ -20,10 +20,10 @@ use highwater_base::{Incarnation, Offset};
 pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     path: String,
-    asked: &str,
+    requested: &str,
     head: &Parts,
 ) -> Result<Response, Error> {
-    let offset = offset(asked)?;
+    let offset = offset(requested)?;
     let incarnation = fields::incarnation(&head.headers)?;
     answer(app, path, incarnation, offset, head, names::NO_STORE, |_| ()).await
 }

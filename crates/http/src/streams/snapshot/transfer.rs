@@ -73,9 +73,9 @@ impl<S: Service> Transfer<S> {
         let (app, path, client) = (self.app.clone(), self.path.clone(), self.client);
         Box::pin(async move {
             let bytes = range.end - range.start;
-            let room = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
+            let reservation = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
             match app.service.read_part(&path, object, range).await {
-                Ok(Some(bytes)) if !bytes.is_empty() => Ok(room.around(bytes)),
+                Ok(Some(bytes)) if !bytes.is_empty() => Ok(reservation.around(bytes)),
                 Ok(_) => Err(Aborted::Replaced),
                 Err(why) => {
                     tracing::warn!(path, %why, "snapshot download aborted");
@@ -109,8 +109,8 @@ impl<S: Service> HttpBody for Transfer<S> {
             (Some(next), _) => next,
             (None, None) => return Poll::Ready(None),
             (None, Some((object, range))) => {
-                let piece = range.start..range.end.min(range.start + CHUNK_BYTES_MAX);
-                this.start_read(*object, piece)
+                let chunk = range.start..range.end.min(range.start + CHUNK_BYTES_MAX);
+                this.start_read(*object, chunk)
             }
         };
         match next.as_mut().poll(cx) {

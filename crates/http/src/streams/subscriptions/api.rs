@@ -22,7 +22,7 @@ use highwater_node::ReadRequest;
 use highwater_node::json::is_json;
 use highwater_stream::subscription::{Action, Command, Owner, Rejection, Reply, Subscription, Target};
 use highwater_stream::tail::{Change, Position};
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -328,10 +328,10 @@ impl Call<'_> {
                 ReadRequest { path: path.clone(), incarnation: None, from, length_max: 1, leader: true, wait_ms: None };
             match self.app.context.service.read(request).await? {
                 // The cursor of a deleted stream starts again if it is recreated.
-                Ok(_) | Err(Refusal::StreamNotFound | Refusal::SoftDeleted) => {}
-                Err(refusal) => {
+                Ok(_) | Err(StreamRejection::StreamNotFound | StreamRejection::SoftDeleted) => {}
+                Err(rejection) => {
                     let message =
-                        format!("cannot acknowledge {path} at offset {offset}, which cannot be read: {refusal}");
+                        format!("cannot acknowledge {path} at offset {offset}, which cannot be read: {rejection}");
                     return Err(Error::new(Code::InvalidOffset, message));
                 }
             }

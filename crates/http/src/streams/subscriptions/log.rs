@@ -6,7 +6,9 @@ use highwater_base::Offset;
 use highwater_node::json::BOUNDARY;
 use highwater_node::{Handle, ReadRequest, SnapshotHasher, Unavailable};
 use highwater_stream::subscription::{Command, Entry, Registry, Rejection, Reply};
-use highwater_stream::{Append, Create, Operation, Outcome, PublishSnapshot, ReadFrom, Refusal, SnapshotSource};
+use highwater_stream::{
+    Append, Create, Operation, Outcome, PublishSnapshot, ReadFrom, SnapshotSource, StreamRejection,
+};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -97,9 +99,9 @@ impl Log {
                         return Ok(());
                     }
                 }
-                Err(Refusal::StreamNotFound) => return Ok(()),
-                Err(Refusal::Gone { .. }) => self.load_snapshot().await?,
-                Err(refusal) => return Err(failed(refusal)),
+                Err(StreamRejection::StreamNotFound) => return Ok(()),
+                Err(StreamRejection::Gone { .. }) => self.load_snapshot().await?,
+                Err(rejection) => return Err(failed(rejection)),
             }
         }
     }

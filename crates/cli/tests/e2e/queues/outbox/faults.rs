@@ -86,7 +86,7 @@ fn a_commit_that_is_fenced_sends_nothing() {
 }
 
 #[test]
-fn a_restored_copy_sends_what_a_lost_machine_left_and_fences_nobody() {
+fn restored_copy_sends_unsent_rows_without_fencing() {
     let (shop, mut owner) = Shop::start();
     order(&mut owner, "jobs", "sent");
     drained(&mut owner, &shop.file);

@@ -66,7 +66,7 @@ fn readers_at_the_end_share_one_event() {
 #[test]
 fn reader_at_another_position_reads_alone() {
     let mut buffer = buffer();
-    let behind = buffer.register(Offset(0), &clean()).expect("a place");
+    let behind = buffer.register(Offset(0), &clean()).expect("registered");
     buffer.push(event(0, 5, 10));
     assert_eq!(buffer.register(Offset(0), &clean()), Some(behind), "the event is still there");
     assert_eq!(buffer.register(Offset(0), &holding()), None, "it holds half a character");
@@ -89,9 +89,9 @@ fn buffer_is_wanted_while_a_reader_waits() {
     assert!(!buffer.is_wanted(), "it has yet to take what is there");
     assert_eq!(next(&mut buffer, &mut one), Some(5));
     assert!(buffer.is_wanted());
-    buffer.leave(one.expect("a place"));
+    buffer.leave(one.expect("registered"));
     assert!(!buffer.is_wanted());
-    let ahead = buffer.register(Offset(6), &clean()).expect("a place");
+    let ahead = buffer.register(Offset(6), &clean()).expect("registered");
     assert!(buffer.is_wanted());
     buffer.leave(ahead);
     assert!(!buffer.is_wanted());
@@ -105,7 +105,7 @@ fn departed_reader_retains_nothing() {
     let mut stays = stays;
     assert_eq!(next(&mut buffer, &mut stays), Some(5));
     assert_eq!(buffer.events.len(), 1);
-    buffer.leave(leaves.expect("a place"));
+    buffer.leave(leaves.expect("registered"));
     assert_eq!((buffer.events.len(), buffer.bytes), (0, 0));
 }
 
@@ -122,7 +122,7 @@ fn only_the_lagging_reader_is_dropped() {
         }
         assert_eq!(most, kept, "events of {bytes} bytes");
         assert_eq!(next(&mut buffer, &mut slow), None);
-        assert_eq!(slow, None, "its place is lost");
+        assert_eq!(slow, None, "its position is no longer buffered");
         // The bytes kept for that reader are dropped with the next event that all take.
         let back = buffer.register(Offset(200), &clean()).expect("it has caught up");
         assert!(buffer.is_wanted());

@@ -36,21 +36,21 @@ fn parse(stream: &[u8]) -> Vec<(String, Vec<u8>)> {
     events
 }
 
-fn encode(form: Form, pieces: &[&[u8]], closes: bool) -> Vec<Vec<u8>> {
+fn encode(form: Form, chunks: &[&[u8]], closes: bool) -> Vec<Vec<u8>> {
     let mut encoder = Encoder::new(form);
-    pieces
+    chunks
         .iter()
         .enumerate()
-        .map(|(at, piece)| {
+        .map(|(at, chunk)| {
             let mut out = Vec::new();
-            encoder.data(piece, closes && at + 1 == pieces.len(), &mut out);
+            encoder.data(chunk, closes && at + 1 == chunks.len(), &mut out);
             out
         })
         .collect()
 }
 
-fn data(form: Form, pieces: &[&[u8]], closes: bool) -> Vec<u8> {
-    let events = parse(&encode(form, pieces, closes).concat());
+fn data(form: Form, chunks: &[&[u8]], closes: bool) -> Vec<u8> {
+    let events = parse(&encode(form, chunks, closes).concat());
     assert!(events.iter().all(|(kind, data)| kind == "data" && !data.is_empty()), "{events:?}");
     events.into_iter().flat_map(|(_, data)| data).collect()
 }
@@ -148,7 +148,7 @@ fn invalid_utf8_is_not_held_back() {
 fn all_line_endings_are_preserved_as_lines() {
     let alphabet: [&[u8]; 4] = [b"\r", b"\n", b"x", b" "];
     for code in 0..4usize.pow(6) {
-        let text: Vec<u8> = (0..6).flat_map(|place| alphabet[code / 4usize.pow(place) % 4]).copied().collect();
+        let text: Vec<u8> = (0..6).flat_map(|index| alphabet[code / 4usize.pow(index) % 4]).copied().collect();
         assert_eq!(data(Form::Text, &[&text], false), unified(&text), "{:?}", String::from_utf8_lossy(&text));
     }
 }
@@ -177,8 +177,8 @@ proptest! {
         cuts.push(0);
         cuts.push(text.len());
         cuts.sort_unstable();
-        let pieces: Vec<&[u8]> = cuts.windows(2).map(|pair| &text.as_bytes()[pair[0]..pair[1]]).collect();
-        prop_assert_eq!(data(Form::Text, &pieces, true), unified(text.as_bytes()));
+        let chunks: Vec<&[u8]> = cuts.windows(2).map(|pair| &text.as_bytes()[pair[0]..pair[1]]).collect();
+        prop_assert_eq!(data(Form::Text, &chunks, true), unified(text.as_bytes()));
     }
 
     #[test]
@@ -187,10 +187,10 @@ proptest! {
         let lines: Vec<u8> = data(Form::Text, &[first, second], true);
         let wanted: Vec<u8> = {
             let mut wanted = Vec::new();
-            for (place, byte) in bytes.iter().enumerate() {
+            for (index, byte) in bytes.iter().enumerate() {
                 match byte {
                     b'\r' => wanted.push(b'\n'),
-                    b'\n' if place > 0 && bytes[place - 1] == b'\r' => {}
+                    b'\n' if index > 0 && bytes[index - 1] == b'\r' => {}
                     byte => wanted.push(*byte),
                 }
             }

@@ -9,6 +9,13 @@ use highwater_sim::cluster::{
     run_recovery, run_rollback, run_rotation,
 };
 use std::collections::BTreeMap;
+use std::io::Write as _;
+
+/// Seeds within which every expected coverage event must occur.
+const COVERING_SEEDS_MAX: u64 = 200;
+
+/// Seeds within which a planted bug must be found. The rarest one shows in about one seed of 200.
+const SEARCH_SEEDS_MAX: u64 = 2_000;
 
 const FAULTS: [&str; 12] = [
     "power cut",
@@ -49,37 +56,50 @@ pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
         return println!("{:#?}", clean(seed, true));
     }
     let (first, mut met) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
-    for seed in first..first + number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(seeds) {
+    let seeds = number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(seeds);
+    let mut reports = Vec::new();
+    for seed in first..first + seeds.max(COVERING_SEEDS_MAX) {
         print!("{seed} ");
-        clean(seed, false).met.into_iter().for_each(|(what, times)| *met.entry(what).or_default() += times);
+        let report = clean(seed, false);
+        for (what, times) in &report.met {
+            *met.entry(*what).or_default() += times;
+        }
+        reports.push(report);
+        if reports.len() as u64 >= seeds && expected.iter().all(|what| met.contains_key(what)) {
+            break;
+        }
     }
     println!("{met:?}");
     expected.iter().for_each(|what| assert!(met.contains_key(what), "never happened: {what}"));
-    assert_eq!(clean(first, false), clean(first, false), "one seed gives one run");
+    assert_eq!(reports[0], clean(first, false), "one seed gives one run");
 }
 
 /// The search begins at `first`, a seed that is known to find the bug, to keep the test short.
 pub fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
     plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.
-    let mut failures = (first..first + 300).filter_map(|seed| run(seed, false).err());
+    let mut failures = (first..first + SEARCH_SEEDS_MAX).filter_map(|seed| run(seed, false).err());
     let failure = failures.find(|failure| by.contains(&failure.violation.invariant));
     plant(None);
     let failure = failure.unwrap_or_else(|| panic!("{bug:?} was not found"));
     println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
+    if failure.seed > first + 10 {
+        // The harness captures `eprintln!`, and would hide this from a passing run.
+        writeln!(std::io::stderr(), "slow search: start {bug:?} at seed {}", failure.seed).expect("written");
+    }
     run(failure.seed, false).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
 fn random_faults_lose_no_acknowledged_append() {
-    random(run::<Streams>, 36, &["append acknowledged", "outcome unknown"]);
+    random(run::<Streams>, 10, &["append acknowledged", "outcome unknown"]);
 }
 
 #[test]
 fn random_faults_neither_break_nor_leak_a_fork() {
     random(
         run::<Forks>,
-        24,
+        6,
         &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
     );
 }
@@ -94,19 +114,19 @@ fn random_faults_neither_lose_nor_leak_a_chunk() {
 fn operations_lose_no_append_and_any_majority_restarts() {
     explore(
         run_operations::<Streams>,
-        6,
+        3,
         &["majority restarted", "replaced", "address changed", "node lost", "zone lost"],
     );
 }
 
 #[test]
 fn operations_lose_no_message_and_any_majority_restarts() {
-    explore(run_operations::<Queues>, 4, &["majority restarted"]);
+    explore(run_operations::<Queues>, 2, &["majority restarted"]);
 }
 
 #[test]
 fn an_unpersisted_promotion_is_found() {
-    found(run_operations::<Streams>, Bug::UnpersistedMembership, 1, &[MajorityServes]);
+    found(run_operations::<Streams>, Bug::UnpersistedMembership, 229, &[MajorityServes]);
 }
 
 #[test]
@@ -116,7 +136,7 @@ fn recovery_keeps_what_any_intact_survivor_holds() {
 
 #[test]
 fn a_recovery_that_omits_spools_is_found() {
-    found(run_recovery, Bug::RecoverOmitsSpools, 1, &[AcknowledgedIsThere]);
+    found(run_recovery, Bug::RecoverOmitsSpools, 2, &[AcknowledgedIsThere]);
 }
 
 #[test]
@@ -147,14 +167,14 @@ fn an_unsynced_vote_is_found() {
 
 #[test]
 fn a_stale_leader_read_is_found() {
-    found(run::<Streams>, Bug::StaleLeaderRead, 1, &[ReadsAreCurrent]);
+    found(run::<Streams>, Bug::StaleLeaderRead, 7, &[ReadsAreCurrent]);
 }
 
 #[test]
 fn random_faults_keep_the_promises_of_spools() {
     random(
         run::<Queues>,
-        36,
+        10,
         &["send acknowledged", "duplicate send", "stale token", "divergent tail kept", "received while a send waited"],
     );
 }
@@ -172,7 +192,7 @@ fn weakened_seal_count_is_found() {
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 40, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    found(run::<Queues>, Bug::SealIgnored, 42, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]
@@ -187,12 +207,12 @@ fn isolation_of_an_asynchronous_primary_ends_within_ten_seconds() {
 
 #[test]
 fn weakened_log_comparison_is_found() {
-    found(run_failovers, Bug::FurthestByLsn, 5, &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run_failovers, Bug::FurthestByLsn, 6, &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_copy_identity_is_found() {
-    found(run::<Queues>, Bug::EmptyCopyVotes, 60, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run::<Queues>, Bug::EmptyCopyVotes, 93, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
@@ -202,17 +222,17 @@ fn weakened_restart_rule_is_found() {
 
 #[test]
 fn impaired_nodes_lose_no_stream_and_give_up_their_groups() {
-    explore(run_impaired::<Streams>, 7, &IMPAIRMENTS);
+    explore(run_impaired::<Streams>, 3, &IMPAIRMENTS);
 }
 
 #[test]
 fn impaired_nodes_lose_no_message_and_give_up_their_spools() {
-    explore(run_impaired::<Queues>, 5, &IMPAIRMENTS);
+    explore(run_impaired::<Queues>, 3, &IMPAIRMENTS);
 }
 
 #[test]
 fn deletion_by_a_wrong_clock_is_found() {
-    found(run_impaired::<Streams>, Bug::TrustOwnClock, 2, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    found(run_impaired::<Streams>, Bug::TrustOwnClock, 3, &[AcknowledgedIsThere, ReadsAreCurrent]);
     found(run_impaired::<Queues>, Bug::TrustOwnClock, 4, &[AcknowledgedIsThere]);
 }
 

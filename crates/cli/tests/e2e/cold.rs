@@ -9,7 +9,10 @@ use std::path::Path;
 const PART: usize = 24 << 20;
 
 fn part(number: u8) -> Vec<u8> {
-    (0..PART).map(|at| (at as u8).wrapping_mul(31) ^ (at >> 8) as u8 ^ number).collect()
+    // This code is not optimized, so it computes one period of the pattern and repeats that.
+    const PERIOD: usize = 1 << 16;
+    let period = Vec::from_iter((0..PERIOD).map(|at| (at as u8).wrapping_mul(31) ^ (at >> 8) as u8 ^ number));
+    period.repeat(PART / PERIOD)
 }
 
 fn status(server: &Server) -> Value {
@@ -29,7 +32,7 @@ fn read_at(server: &Server, offset: usize) -> (u16, String) {
 fn content(server: &Server, parts: u8) -> bool {
     let ran = highwater(["stream", "read", &server.url("films")]);
     ran.ok();
-    ran.stdout == (0..parts).flat_map(part).collect::<Vec<_>>()
+    ran.stdout == Vec::from_iter((0..parts).map(part)).concat()
 }
 
 #[test]

@@ -52,11 +52,13 @@ impl Api {
         let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(SOON * 3));
         let response = config.build().new_agent().run(request.body(body.to_string()).expect("a request"));
         let (head, mut body) = response.expect(line).into_parts();
+        // `read_json` would read one byte at a time.
+        let bytes = body.with_config().limit(u64::MAX).read_to_vec().unwrap_or_default();
         Reply {
             request: line.to_owned(),
             status: head.status.as_u16(),
             headers: head.headers,
-            body: body.read_json().unwrap_or_default(),
+            body: serde_json::from_slice(&bytes).unwrap_or_default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! A quick check for use while editing: formats, lints and tests only the crates that a change touches.
 
 use crate::process::{checked, command, root, run};
-use crate::workspace;
+use crate::{gate, tools, workspace};
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -31,8 +31,13 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     for name in touched {
         selection.extend(["--package", name]);
     }
+    tools::check(&["format", "lints", "build"])?;
     run("cargo", &["fmt", "--all", "--check"])?;
-    run("cargo", &[&["clippy", "--all-targets"], &selection[..], &["--", "-D", "warnings"]].concat())?;
+    let mut clippy = [&["clippy", "--all-targets"], &selection[..]].concat();
+    if selection.contains(&"highwater-fuzz") {
+        clippy.push(gate::FUZZ_TARGETS);
+    }
+    run("cargo", &[&clippy[..], &["--", "-D", "warnings"]].concat())?;
     // The tidy tests are in xtask, and apply to every crate.
     selection.extend(["--package", "xtask"]);
     // Tests load the extension, which cargo puts in place only when its library is selected.

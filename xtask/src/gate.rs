@@ -41,7 +41,7 @@ const STEPS: &[Step] = &[
 ];
 
 /// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
-const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
+pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// Runs every step, or those named. `--install` first installs the system packages that are missing.
 pub fn test(arguments: &[&str]) -> Result<()> {

@@ -12,26 +12,28 @@ mod schedule;
 mod semver;
 mod sizes;
 mod sqlite;
+mod sweep;
 #[cfg(test)]
 mod tidy;
 mod tools;
 mod upgrade;
 mod workspace;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  demo    a Django project's database is replicated, lost and restored; --install first installs Python
+  demo    a Django project's database is replicated, lost and restored; --install first installs Python,
+          --quick writes less
   test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks;
           --install first installs missing system packages; step names select steps
   check   format, lint and test only the crates that differ from a revision, HEAD by default
   suite   the published conformance suite; a pattern selects tests by name,
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
-  sweep   the simulators and crash tests, with many more seeds than in the gate
+  sweep   the simulators and the crash, decoder and stress tests, for much longer than in the gate
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|large|cluster|queues|outbox|pds [--only ROW] [--seconds N], on builds with the dist profile
@@ -60,7 +62,6 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["demo", "--install", rest @ ..] => tools::install(&["demo"]).and_then(|()| demo(rest)),
         ["demo", rest @ ..] => demo(rest),
         ["test", rest @ ..] => gate::test(rest),
         ["step", name] => gate::step(name),
@@ -73,7 +74,7 @@ fn run() -> Result<()> {
         ["clients", rest @ ..] => {
             tools::check(&["clients"]).and_then(|()| process::build()).and_then(|()| interop::clients(rest))
         }
-        ["sweep"] => process::sweep(),
+        ["sweep"] => sweep::run(),
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
         ["upgrade", rest @ ..] => upgrade::check(rest),
@@ -106,7 +107,13 @@ fn run() -> Result<()> {
 }
 
 fn demo(arguments: &[&str]) -> Result<()> {
+    let options = Vec::from_iter(arguments.iter().copied().filter(|word| *word != "--install"));
+    // The script would reject it too, but only after the build.
+    ensure!(options.iter().all(|option| *option == "--quick"), "usage: cargo xtask demo [--install] [--quick]");
+    if arguments.contains(&"--install") {
+        tools::install(&["demo"])?;
+    }
     tools::check(&["demo"])?;
     process::build()?;
-    process::demo(arguments)
+    process::demo(&options)
 }

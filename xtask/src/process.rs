@@ -80,20 +80,6 @@ pub fn chaos(minutes: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the seeded tests for longer than the gate does. A variable that is already set keeps its value.
-pub fn sweep() -> Result<()> {
-    let mut cargo = command("cargo");
-    cargo.args("test --locked --no-fail-fast --package highwater-sim --package highwater-sqlite".split(' '));
-    for (name, value) in
-        [("HIGHWATER_SIM_SECONDS", "120"), ("HIGHWATER_SIM_CLUSTER_SEEDS", "300"), ("HIGHWATER_SEEDS", "32")]
-    {
-        cargo.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
-    }
-    let status = cargo.status()?;
-    anyhow::ensure!(status.success(), "the sweep ended with {status}");
-    Ok(())
-}
-
 /// Runs the demo on the built server and extension.
 pub fn demo(arguments: &[&str]) -> Result<()> {
     let script = root().join("demo/run.py");

@@ -12,8 +12,11 @@ const LIBRARIES: [&str; 4] = ["highwater-client", "highwater-sqlite", "highwater
 pub fn check(baseline: Option<&str>) -> Result<()> {
     let installed = command("cargo").args(["semver-checks", "--version"]).output()?.status.success();
     ensure!(installed, "cargo-semver-checks is missing: cargo install --locked cargo-semver-checks");
+    let baseline = baseline.unwrap_or(RELEASED);
+    let known = command("git").args(["cat-file", "-e", &format!("{baseline}^{{commit}}")]).output()?.status.success();
+    ensure!(known, "{baseline} is not a commit of this repository. In a shallow clone, run `git fetch --unshallow`");
     // Without a release type, version 0.x would permit any break.
-    let mut arguments = vec!["semver-checks", "--release-type=minor", "--baseline-rev", baseline.unwrap_or(RELEASED)];
+    let mut arguments = vec!["semver-checks", "--release-type=minor", "--baseline-rev", baseline];
     for name in LIBRARIES {
         arguments.extend(["--package", name]);
     }

@@ -38,7 +38,7 @@ pub fn load() {
     static LOAD: Once = Once::new();
     LOAD.call_once(|| {
         let entry = highwater_sqlite::host::entry::auto_extension as *const ();
-        // SAFETY: the entry point has this signature, with types of its own for the same C structures.
+        // SAFETY: the entry point has this signature; it only uses different Rust types for the same C structures.
         let code =
             unsafe { rusqlite::ffi::sqlite3_auto_extension(Some(std::mem::transmute::<*const (), Entry>(entry))) };
         assert_eq!(code, rusqlite::ffi::SQLITE_OK, "SQLite takes the extension");

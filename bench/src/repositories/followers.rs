@@ -49,7 +49,7 @@ pub fn to_frame(subject: &Subject, duration: Duration) -> Result<Quantiles> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut wire = runtime.block_on(Wire::connect(subject.address))?;
     let (mut latencies, start) = (Quantiles::recorder(), Instant::now());
-    // A socket that is open may not be subscribed yet: the first write is not counted.
+    // An open socket may not be subscribed yet, so the first write is not counted.
     let mut first = true;
     while start.elapsed() < duration || latencies.finish().count == 0 {
         let begun = Instant::now();

@@ -2,7 +2,7 @@
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{ClientRequest, Party, Reply};
-use crate::network::{PATIENCE_MS, Return};
+use crate::network::{Return, TIMEOUT_MS};
 use crate::trace::Trace;
 use crate::wire;
 use crate::world::{Call, Event, Execution, World};
@@ -11,7 +11,7 @@ use highwater_client::WriteKind;
 use highwater_node::shard::Answer;
 use highwater_node::{Unavailable, WriteAnswer};
 use highwater_store::ReadError;
-use highwater_stream::{Outcome, Refusal};
+use highwater_stream::{Outcome, StreamRejection};
 
 /// The node's reply to the early check of a keyed write.
 type EarlyAnswer = Result<Option<WriteAnswer>, Unavailable>;
@@ -26,7 +26,7 @@ impl World {
         for copy in copies {
             self.schedule.after(copy.delay_ms, Event::Arrive(call, copy.returns));
         }
-        self.schedule.after(PATIENCE_MS, Event::GiveUp(call));
+        self.schedule.after(TIMEOUT_MS, Event::GiveUp(call));
         self.calls.insert(call, Call { from, request });
         self.outstanding.insert(from, call);
     }
@@ -102,7 +102,7 @@ impl World {
         // Inspect the streams before the replies are sent: what they acknowledge must already be there.
         self.oracle.look(&mut self.server, now_ms)?;
         if self.oracle.take_ended() {
-            self.trace.meet("a stream was over");
+            self.trace.meet("a stream expired");
         }
         if let Some(death) = self.server.must_die() {
             return self.server_dies(death, "its disk or its log failed");
@@ -142,8 +142,8 @@ impl World {
                     }
                     continue;
                 }
-                Answer::Read(Ok(Err(rejection))) => Reply::Read(wire::piece(Ok(Err(rejection)))),
-                Answer::Read(Err(unavailable)) => Reply::Read(wire::piece(Err(unavailable))),
+                Answer::Read(Ok(Err(rejection))) => Reply::Read(wire::read_response(Ok(Err(rejection)))),
+                Answer::Read(Err(unavailable)) => Reply::Read(wire::read_response(Err(unavailable))),
                 Answer::Early(answer) => match self.early(token, answer)? {
                     Some(reply) => reply,
                     None => continue,
@@ -202,7 +202,7 @@ impl World {
             None => {}
             Some(Ok(answer)) => {
                 self.oracle.read(&request.path, &answer)?;
-                self.leave(token, Reply::Read(wire::piece(Ok(Ok(answer)))));
+                self.leave(token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
             }
             Some(Err(ReadError::Moved)) => {
                 self.trace.meet("a read's bytes had moved");
@@ -212,7 +212,7 @@ impl World {
                 return violated(Invariant::AcknowledgedIsThere, error.to_string());
             }
             Some(Err(error)) => {
-                self.leave(token, Reply::Read(wire::piece(Err(Unavailable::Internal(error.to_string())))));
+                self.leave(token, Reply::Read(wire::read_response(Err(Unavailable::Internal(error.to_string())))));
             }
         }
         Ok(())
@@ -244,7 +244,7 @@ impl World {
         }
         let reply = request.unanswered("no answer in time");
         self.answer(call, &reply)?;
-        self.schedule.after(3 * PATIENCE_MS, Event::GiveUp(call));
+        self.schedule.after(3 * TIMEOUT_MS, Event::GiveUp(call));
         Ok(())
     }
 
@@ -279,14 +279,16 @@ pub(crate) fn meet(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>)
             Outcome::PartStaged { .. } => "a part was staged",
             Outcome::PartsDiscarded { .. } => "parts were discarded",
             Outcome::Published { .. } => "a snapshot was published",
-            Outcome::Retained { .. } => "a stream's front was given up",
+            Outcome::Retained { .. } => "retention removed a stream's start",
             _ => return,
         },
         Ok(WriteAnswer { result: Err(rejection), .. }) => match rejection {
-            Refusal::EpochClosedByClaim { .. } | Refusal::EpochStale { .. } => "a raw producer was fenced",
-            Refusal::ProducerExpired { .. } => "a raw producer was forgotten",
-            Refusal::SnapshotDigestMismatch => "a snapshot had another digest",
-            Refusal::UnknownPart { .. } => "a part was gone when a snapshot was made of it",
+            StreamRejection::EpochClosedByClaim { .. } | StreamRejection::EpochStale { .. } => {
+                "a raw producer was fenced"
+            }
+            StreamRejection::ProducerExpired { .. } => "a raw producer was forgotten",
+            StreamRejection::SnapshotDigestMismatch => "a snapshot had another digest",
+            StreamRejection::UnknownPart { .. } => "a part was gone when a snapshot was made of it",
             _ => return,
         },
         Err(Unavailable::WalDiskPressure) => "the server's log had no space",

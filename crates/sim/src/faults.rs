@@ -12,13 +12,13 @@ use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_sqlite::bind::BoundStream;
 
-/// Processes that one stream's database has at the most, over a run.
+/// The most processes that one stream's database has during a run.
 const TAKEOVERS_MAX: usize = 8;
 
-/// Bytes that a full disk still has, at the most.
+/// The most free bytes that a nearly full disk has.
 const FREE_BYTES_MAX: u64 = 64 << 10;
 
-/// What a disk fails with EIO; what happens most, most often.
+/// The operations that can fail with EIO, weighted by how common they are.
 const FAILING: [Operation; 14] = [
     Operation::Write,
     Operation::Write,
@@ -37,7 +37,7 @@ const FAILING: [Operation; 14] = [
 ];
 
 impl World {
-    /// Lets something go wrong, and plans the next.
+    /// Injects a fault, and schedules the next one.
     /// # Errors
     /// An invariant violation that the fault caused.
     pub(crate) fn fault(&mut self) -> Checked {
@@ -92,7 +92,7 @@ impl World {
         if self.server.is_up() && self.random.below(3) == 0 {
             return self.server_dies(death, "now");
         }
-        // In the middle of one of the next writes, syncs or renames; of those of its next start, if it is down.
+        // Dies during an upcoming write, sync or rename. If the server is down, that is during its next start.
         self.server.death_at_stop = death;
         let operation = self.server.disk.operations() + 1 + self.random.below(30);
         self.server.disk.stop_at(operation);
@@ -104,7 +104,7 @@ impl World {
         let taken = match &self.copy {
             Some(taken) if self.random.below(3) > 0 => taken,
             _ => {
-                // What is known must be what the files hold.
+                // The oracle's state must match the files.
                 if self.oracle.is_settled() && !self.verify_due && !self.server.disk.stopped() {
                     self.copy = Some((self.server.copy(), self.oracle.remember()));
                 }

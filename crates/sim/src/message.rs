@@ -2,7 +2,7 @@
 
 use crate::oracle::control::OrderId;
 use highwater_base::{Incarnation, Offset};
-use highwater_client::{Answer, HeadAnswer, Piece, WriteKind, Written};
+use highwater_client::{Answer, HeadAnswer, ReadResponse, WriteKind, Written};
 use highwater_node::ReadRequest;
 use highwater_stream::{Operation, PublishSnapshot};
 
@@ -111,7 +111,7 @@ impl ClientRequest {
         matches!(self.kind(), WriteKind::Keyed)
     }
 
-    /// A few words for the trace.
+    /// A summary for the trace.
     #[must_use]
     pub fn describe(&self) -> String {
         match self {
@@ -166,7 +166,7 @@ pub enum Reply {
     /// Of a head.
     Head(HeadAnswer),
     /// Of a read.
-    Read(Answer<Piece>),
+    Read(Answer<ReadResponse>),
     /// Of a request that the extension's client does not have.
     Told {
         /// Whether it succeeded.
@@ -177,7 +177,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// A few words for the trace.
+    /// A summary for the trace.
     #[must_use]
     pub fn describe(&self) -> String {
         match self {

@@ -7,7 +7,7 @@ use highwater_base::random::SplitMix;
 use std::collections::BTreeMap;
 
 /// The request timeout in milliseconds.
-pub const PATIENCE_MS: u64 = 10_000;
+pub const TIMEOUT_MS: u64 = 10_000;
 /// The longest delay of a slow message, in milliseconds. It exceeds the request timeout.
 const SLOW_MS: u64 = 25_000;
 
@@ -95,3 +95,6 @@ impl Network {
         (!lost).then_some(delay_ms)
     }
 }
+
+#[doc(hidden)]
+pub use self::TIMEOUT_MS as PATIENCE_MS;

@@ -8,12 +8,12 @@ use highwater_base::Random;
 use highwater_node::shard::{SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 use highwater_node::{ControlAnswer, SnapshotHasher, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
-use highwater_stream::{Operation, PublishSnapshot, Refusal, SnapshotPart};
+use highwater_stream::{Operation, PublishSnapshot, SnapshotPart, StreamRejection};
 
 /// The result of fetching snapshot parts.
 enum Fetched {
     Bytes(Vec<u8>),
-    /// One of them is gone.
+    /// One of the parts no longer exists.
     Gone,
     /// The server or its disk is unavailable.
     Unknown,
@@ -42,7 +42,7 @@ impl World {
     pub(crate) fn snapshot_answered(
         &mut self,
         token: u64,
-        answer: Result<Result<SnapshotAnswer, Refusal>, Unavailable>,
+        answer: Result<Result<SnapshotAnswer, StreamRejection>, Unavailable>,
     ) -> Checked<Option<Reply>> {
         let Some(execution) = self.executions.get_mut(&token) else { return Ok(None) };
         Ok(match answer {
@@ -57,7 +57,7 @@ impl World {
                 if let ClientRequest::Commit { path, parts, .. } = &execution.request {
                     self.oracle.refused_parts(path, parts, &rejection)?;
                 }
-                if matches!(rejection, Refusal::UnknownPart { .. }) {
+                if matches!(rejection, StreamRejection::UnknownPart { .. }) {
                     self.trace.meet("a part was gone when a snapshot was made of it");
                 }
                 Some(described(false, rejection))

@@ -9,7 +9,7 @@ use std::fmt;
 
 /// Virtual milliseconds allowed for convergence. A blocked replicator retries every 30 seconds.
 const HEAL_MS: u64 = 240_000;
-/// Events after which a healed world that has not converged never will.
+/// Events after which a fault-free world that has not converged counts as stuck.
 const HEAL_EVENTS: u64 = 60_000;
 
 /// Milliseconds after which every expiring stream has expired. This exceeds any backward clock jump in a run.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Events by their time; those of one millisecond come in the order in which they were scheduled.
+/// Events ordered by time. Those of the same millisecond keep the order in which they were scheduled.
 #[derive(Debug)]
 pub struct Schedule<E> {
     now_ms: u64,
@@ -29,7 +29,7 @@ impl<E> Schedule<E> {
         self.next += 1;
     }
 
-    /// Takes the next event out and moves time to it.
+    /// Removes the next event, and advances the clock to it.
     pub fn take(&mut self) -> Option<E> {
         let ((at, _), event) = self.events.pop_first()?;
         self.now_ms = at;

@@ -261,7 +261,7 @@ impl Server {
         !self.kept.is_empty()
     }
 
-    /// A copy of its files as they are, as a snapshot of the file system would be.
+    /// A copy of its current files, like a file system snapshot.
     pub fn copy(&mut self) -> SimDisk {
         self.disk.fork(self.random.next_u64())
     }
@@ -279,13 +279,13 @@ impl Server {
         }
     }
 
-    /// Whether something waits for the log.
+    /// Whether frames are waiting to be written to the WAL.
     #[must_use]
     pub fn sync_waits(&self) -> bool {
         self.node.as_ref().is_some_and(|node| node.appends_waiting() > 0)
     }
 
-    /// Runs the checkpoints that wait; returns how many succeeded.
+    /// Runs the pending checkpoints, and returns how many succeeded.
     pub fn checkpoint(&mut self) -> usize {
         self.node.as_mut().map_or(0, Solo::checkpoint)
     }
@@ -303,7 +303,7 @@ impl Server {
         if self.must_die().is_none() { self.check_groups() } else { Ok(()) }
     }
 
-    /// Takes the answers that are ready. The bytes of reads are not fetched yet: see [`Server::fetch`].
+    /// Takes the responses that are ready. Reads have no bytes yet: see [`Server::fetch`].
     pub fn answers(&mut self) -> Vec<(u64, Answer)> {
         let mut answers = std::mem::take(&mut self.kept);
         answers.extend(self.node.as_mut().map(Solo::answers).unwrap_or_default());

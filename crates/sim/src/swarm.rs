@@ -39,7 +39,7 @@ pub struct Swarm {
     pub page_size: u32,
     /// Requests out of 1000 that are lost.
     pub lose_request: u64,
-    /// Answers out of 1000 that are lost.
+    /// Responses out of 1000 that are lost.
     pub lose_answer: u64,
     /// Keyed requests out of 1000 that a proxy sends twice.
     pub duplicate: u64,

@@ -28,18 +28,18 @@ pub const MEETINGS: [&str; 40] = [
     "a snapshot had another digest",
     "a part was gone when a snapshot was made of it",
     "a snapshot was read",
-    "a stream's front was given up",
-    "a stream was over",
+    "retention removed a stream's start",
+    "a stream expired",
     "a key was revoked",
     "the server's files were old",
     "a database was recovered after a loss of power",
-    "a database lost commits that nobody had",
+    "a database lost unsynced, unsent commits",
     "an unconfirmed commit survived",
     "a database's disk was full",
     "a backlog was full",
     "a request was too large",
     "a claim closed an epoch",
-    "a commit went over in parts",
+    "a commit was sent in parts",
     "a database was restored",
     "a standby caught up",
     "a fenced database caught up",
@@ -107,7 +107,7 @@ impl Trace {
         &self.met
     }
 
-    /// Mixes a number that has no line of its own into the hash.
+    /// Mixes a number into the hash without adding a line.
     pub fn mix(&mut self, value: u64) {
         let mixed = (self.hash ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.hash = mixed ^ (mixed >> 29);

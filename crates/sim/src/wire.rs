@@ -4,9 +4,9 @@
 use highwater_base::Offset;
 use highwater_client::head::PROTOCOL;
 use highwater_client::headers::Headers;
-use highwater_client::{Answer, Head, HeadAnswer, Identity, Outcome, Piece, WriteKind, Written, classify};
+use highwater_client::{Answer, Head, HeadAnswer, Identity, Outcome, ReadResponse, WriteKind, Written, classify};
 use highwater_node::{ReadAnswer, Unavailable, WriteAnswer};
-use highwater_stream::{ClosedEpoch, Outcome as Applied, Receipt, Refusal};
+use highwater_stream::{ClosedEpoch, Outcome as Applied, Receipt, StreamRejection};
 
 /// A response: its status, header fields and error code.
 #[derive(Debug, Default)]
@@ -68,11 +68,11 @@ pub fn too_large(kind: WriteKind, limit: u64) -> Answer<Written> {
 
 /// The client's result for a read.
 #[must_use]
-pub fn piece(answer: Result<Result<ReadAnswer, Refusal>, Unavailable>) -> Answer<Piece> {
+pub fn read_response(answer: Result<Result<ReadAnswer, StreamRejection>, Unavailable>) -> Answer<ReadResponse> {
     let wire = match answer {
         Ok(Ok(read)) => {
             let ReadAnswer { next, incarnation, content_type, up_to_date, closed, body, .. } = read;
-            return succeeded(Piece { body, content_type, next, incarnation, up_to_date, closed });
+            return succeeded(ReadResponse { body, content_type, next, incarnation, up_to_date, closed });
         }
         Ok(Err(rejection)) => refused(&rejection),
         Err(unavailable) => unavailable_wire(&unavailable),
@@ -85,7 +85,7 @@ pub fn piece(answer: Result<Result<ReadAnswer, Refusal>, Unavailable>) -> Answer
 pub fn head(
     cluster_id: &str,
     request_bytes_max: u64,
-    answer: Result<Result<highwater_stream::Head, Refusal>, Unavailable>,
+    answer: Result<Result<highwater_stream::Head, StreamRejection>, Unavailable>,
 ) -> HeadAnswer {
     let identity = Some(Identity { protocol: PROTOCOL, cluster_id: cluster_id.to_owned() });
     let answer = match answer {
@@ -166,49 +166,49 @@ fn receipt_wire(status: u16, receipt: &Receipt) -> Wire {
     if receipt.closed_stream { wire.with("stream-closed", "true") } else { wire }
 }
 
-fn refused(rejection: &Refusal) -> Wire {
+fn refused(rejection: &StreamRejection) -> Wire {
     let fence = |code, epoch: u64, outcome: &'static str| {
         Wire::rejection(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
     };
     let next = |status, code, next: &Offset| Wire::rejection(status, code).with("stream-next-offset", next);
     match rejection {
-        Refusal::StreamNotFound => Wire::rejection(404, "STREAM_NOT_FOUND"),
-        Refusal::IncarnationMismatch { current: None } => Wire::rejection(412, "INCARNATION_MISMATCH"),
-        Refusal::IncarnationMismatch { current: Some(current) } => {
+        StreamRejection::StreamNotFound => Wire::rejection(404, "STREAM_NOT_FOUND"),
+        StreamRejection::IncarnationMismatch { current: None } => Wire::rejection(412, "INCARNATION_MISMATCH"),
+        StreamRejection::IncarnationMismatch { current: Some(current) } => {
             Wire::rejection(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
         }
-        Refusal::AlreadyExists => Wire::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
-        Refusal::EpochClosedByClaim { current, closed } => {
+        StreamRejection::AlreadyExists => Wire::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
+        StreamRejection::EpochClosedByClaim { current, closed } => {
             fence("PRODUCER_EPOCH_CLOSED", *current, "epoch-closed;by=claim").closed(Some(*closed))
         }
-        Refusal::EpochClosedByHistory { closed } => {
+        StreamRejection::EpochClosedByHistory { closed } => {
             fence("PRODUCER_EPOCH_CLOSED", closed.epoch, "epoch-closed;by=history").closed(Some(*closed))
         }
-        Refusal::EpochStale { current } => fence("PRODUCER_EPOCH_STALE", *current, "stale-epoch"),
-        Refusal::KeyConflict { current } => fence("PRODUCER_KEY_CONFLICT", *current, "key-conflict"),
-        Refusal::ProducerExpired { floor } => fence("PRODUCER_EXPIRED", *floor, "producer-expired"),
-        Refusal::EpochNotClaimed => Wire::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
-        Refusal::SeqGap { expected, received } => Wire::rejection(409, "PRODUCER_SEQ_CONFLICT")
+        StreamRejection::EpochStale { current } => fence("PRODUCER_EPOCH_STALE", *current, "stale-epoch"),
+        StreamRejection::KeyConflict { current } => fence("PRODUCER_KEY_CONFLICT", *current, "key-conflict"),
+        StreamRejection::ProducerExpired { floor } => fence("PRODUCER_EXPIRED", *floor, "producer-expired"),
+        StreamRejection::EpochNotClaimed => Wire::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
+        StreamRejection::SeqGap { expected, received } => Wire::rejection(409, "PRODUCER_SEQ_CONFLICT")
             .with("producer-expected-seq", expected)
             .with("producer-received-seq", received),
-        Refusal::ProducerLimit => Wire::rejection(429, "PRODUCER_LIMIT"),
-        Refusal::StreamClosed { next: end } => next(409, "STREAM_CLOSED", end).with("stream-closed", "true"),
-        Refusal::DigestMismatch => Wire::rejection(400, "PRODUCER_DIGEST_MISMATCH"),
-        Refusal::EmptyAppend | Refusal::EmptyArray => Wire::rejection(400, "EMPTY_APPEND"),
-        Refusal::InvalidJson => Wire::rejection(400, "INVALID_JSON"),
-        Refusal::NotJsonBoundary => Wire::rejection(400, "NOT_JSON_BOUNDARY"),
-        Refusal::MissingContentType => Wire::rejection(400, "MISSING_CONTENT_TYPE"),
-        Refusal::ContentTypeMismatch { next: end, .. } => next(409, "CONTENT_TYPE_MISMATCH", end),
-        Refusal::StreamSeqConflict { last } => {
+        StreamRejection::ProducerLimit => Wire::rejection(429, "PRODUCER_LIMIT"),
+        StreamRejection::StreamClosed { next: end } => next(409, "STREAM_CLOSED", end).with("stream-closed", "true"),
+        StreamRejection::DigestMismatch => Wire::rejection(400, "PRODUCER_DIGEST_MISMATCH"),
+        StreamRejection::EmptyAppend | StreamRejection::EmptyArray => Wire::rejection(400, "EMPTY_APPEND"),
+        StreamRejection::InvalidJson => Wire::rejection(400, "INVALID_JSON"),
+        StreamRejection::NotJsonBoundary => Wire::rejection(400, "NOT_JSON_BOUNDARY"),
+        StreamRejection::MissingContentType => Wire::rejection(400, "MISSING_CONTENT_TYPE"),
+        StreamRejection::ContentTypeMismatch { next: end, .. } => next(409, "CONTENT_TYPE_MISMATCH", end),
+        StreamRejection::StreamSeqConflict { last } => {
             Wire::rejection(409, "STREAM_SEQ_CONFLICT").with("stream-last-seq", last)
         }
-        Refusal::OffsetOutOfRange { next: end, incarnation } => {
+        StreamRejection::OffsetOutOfRange { next: end, incarnation } => {
             next(416, "OFFSET_OUT_OF_RANGE", end).with("stream-incarnation", incarnation)
         }
-        Refusal::Gone { retained, incarnation } => {
+        StreamRejection::Gone { retained, incarnation } => {
             next(410, "STREAM_GONE", retained).with("stream-incarnation", incarnation)
         }
-        Refusal::SnapshotConflict { latest, incarnation } => {
+        StreamRejection::SnapshotConflict { latest, incarnation } => {
             let wire = Wire::rejection(409, "SNAPSHOT_CONFLICT").with("stream-incarnation", incarnation);
             match latest {
                 Some(latest) => {
@@ -217,21 +217,23 @@ fn refused(rejection: &Refusal) -> Wire {
                 None => wire,
             }
         }
-        Refusal::SnapshotBeyondEnd { next: end, incarnation } => {
+        StreamRejection::SnapshotBeyondEnd { next: end, incarnation } => {
             next(409, "SNAPSHOT_CONFLICT", end).with("stream-incarnation", incarnation)
         }
-        Refusal::SnapshotNotFound { incarnation } => {
+        StreamRejection::SnapshotNotFound { incarnation } => {
             Wire::rejection(404, "SNAPSHOT_NOT_FOUND").with("stream-incarnation", incarnation)
         }
-        Refusal::UnknownPart { incarnation } => {
+        StreamRejection::UnknownPart { incarnation } => {
             Wire::rejection(400, "UNKNOWN_PART").with("stream-incarnation", incarnation)
         }
-        Refusal::SnapshotDigestMismatch => Wire::rejection(400, "SNAPSHOT_DIGEST_MISMATCH"),
-        Refusal::SnapshotTooLarge { bytes_max } => {
+        StreamRejection::SnapshotDigestMismatch => Wire::rejection(400, "SNAPSHOT_DIGEST_MISMATCH"),
+        StreamRejection::SnapshotTooLarge { bytes_max } => {
             Wire::rejection(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
         }
-        Refusal::SoftDeleted | Refusal::Fork(_) | Refusal::Inherited(_) => unreachable!("this workload has no forks"),
-        Refusal::StagedPartsLimit { incarnation, .. } => {
+        StreamRejection::SoftDeleted | StreamRejection::Fork(_) | StreamRejection::Inherited(_) => {
+            unreachable!("this workload has no forks")
+        }
+        StreamRejection::StagedPartsLimit { incarnation, .. } => {
             Wire::rejection(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
         }
     }
@@ -260,3 +262,6 @@ fn unavailable_wire(unavailable: &Unavailable) -> Wire {
         Unavailable::Internal(_) => Wire::rejection(500, "INTERNAL"),
     }
 }
+
+#[doc(hidden)]
+pub use self::read_response as piece;

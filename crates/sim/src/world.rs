@@ -60,7 +60,7 @@ pub(crate) struct Call {
     pub(crate) request: ClientRequest,
 }
 
-/// One copy of a request in the server.
+/// One delivery of a request, in progress on the server.
 #[derive(Debug)]
 pub(crate) struct Execution {
     pub(crate) call: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Execution {
     pub(crate) request: ClientRequest,
     pub(crate) write: Option<WriteId>,
     pub(crate) returns: Return,
-    /// The snapshot whose bytes are to be read, and then handed out or published.
+    /// The snapshot whose bytes must be read before it is returned or published.
     pub(crate) located: Option<SnapshotAnswer>,
 }
 
@@ -355,17 +355,17 @@ impl World {
         self.with_database(index, |_, _| Ok(()))
     }
 
-    /// Does something with a database, and whatever follows from it.
+    /// Runs an action on a database, and then handles its consequences.
     pub(crate) fn with_database(
         &mut self,
         index: usize,
         does: impl FnOnce(&mut Database, &mut Context<'_>) -> Checked,
     ) -> Checked {
-        let (now_ms, mut asks) = (self.schedule.now_ms(), Vec::new());
+        let (now_ms, mut requests) = (self.schedule.now_ms(), Vec::new());
         let was_up = self.databases[index].is_up();
         let database = &mut self.databases[index];
         let (oracle, trace) = (&mut self.oracle, &mut self.trace);
-        let mut context = Context { now_ms, server_time: self.server.wall(now_ms), oracle, trace, asks: &mut asks };
+        let mut context = Context { now_ms, server_time: self.server.wall(now_ms), oracle, trace, asks: &mut requests };
         does(database, &mut context)?;
         if now_ms >= database.paused_until_ms && !database.disk.stopped() {
             database.carry_out(&mut context)?;
@@ -387,7 +387,7 @@ impl World {
             self.schedule.after(20 + self.random.below(500), Event::DatabaseStart(index));
             return Ok(());
         }
-        for request in asks {
+        for request in requests {
             self.send(Party::Database(index), request);
         }
         Ok(())

@@ -4,7 +4,7 @@ use crate::message::{ClientRequest, Reply, WriteId};
 use crate::ops::{self, Draft};
 use crate::oracle::register::Key;
 use highwater_base::{Incarnation, Random};
-use highwater_client::{Outcome, ProducerRefusal, Written};
+use highwater_client::{Outcome, ProducerRejection, Written};
 
 /// A keyed client.
 #[derive(Debug)]
@@ -91,10 +91,10 @@ impl Producer {
             Outcome::Unknown | Outcome::Redirected => {}
             Outcome::Refused(rejection) => match rejection.producer {
                 Some(
-                    ProducerRefusal::EpochClosed { epoch, .. }
-                    | ProducerRefusal::StaleEpoch { epoch }
-                    | ProducerRefusal::KeyConflict { epoch }
-                    | ProducerRefusal::Expired { epoch },
+                    ProducerRejection::EpochClosed { epoch, .. }
+                    | ProducerRejection::StaleEpoch { epoch }
+                    | ProducerRejection::KeyConflict { epoch }
+                    | ProducerRejection::Expired { epoch },
                 ) => {
                     self.epoch = self.epoch.max(epoch);
                     (self.seq, self.pending) = (None, None);

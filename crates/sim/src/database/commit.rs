@@ -13,7 +13,7 @@ use std::sync::Arc;
 const DATABASE_BYTES_MAX: u32 = 96 << 10;
 
 impl Database {
-    /// One transaction: admitted, logged, and then confirmed, or cut off as a failed commit is.
+    /// Runs one transaction. It is admitted and logged, and then either confirmed or truncated like a failed commit.
     pub fn commit(&mut self, context: &mut Context<'_>) {
         let Some(engine) = self.engine.clone() else { return };
         if let Err(refused) = engine.admit_write() {
@@ -82,8 +82,7 @@ impl Database {
         }
     }
 
-    /// A whole checkpoint, as SQLite does it: the log is synced, the file is written, cut to size and synced, and the
-    /// engine lets the log go.
+    /// A complete checkpoint, in SQLite's order: sync the log, write, truncate and sync the file, then release the log.
     pub fn checkpoint(&mut self, context: &mut Context<'_>) {
         let Some(engine) = self.engine.clone() else { return };
         if engine.stop_reason().is_some() || engine.sync_log().is_err() {
@@ -106,7 +105,7 @@ impl Database {
         }
         file.set_length(image.len() as u64 * size)?;
         if chance(&mut self.random, 100) {
-            // A checkpoint that is cut short: the file is written and not synced, and the log is kept.
+            // An interrupted checkpoint: the file is written but not synced, and the log is kept.
             return Ok(());
         }
         sync_file(&*file, engine)?;
@@ -115,7 +114,7 @@ impl Database {
         Ok(())
     }
 
-    /// The choice of what the application does next.
+    /// Chooses the application's next action.
     pub fn act(&mut self, quiet: bool, context: &mut Context<'_>) {
         let Some(progress) = self.engine.as_ref().map(|engine| engine.progress()) else { return };
         // A standby only reads for a while, and never writes in the middle of catching up.
@@ -147,7 +146,9 @@ impl Database {
 
 /// Syncs the database file. After a failure its contents are unknown, so the database must be reopened.
 fn sync_file(file: &dyn File, engine: &Engine) -> io::Result<()> {
-    file.sync_data().inspect_err(|error| {
+    let result = file.sync_data();
+    if let Err(error) = &result {
         engine.stop(StopReason::new(StopCode::LogFailed, format!("the database file cannot be synced: {error}")));
-    })
+    }
+    result
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// The database's path on its disk.
 pub const FILE: &str = "/db/app.db";
 
-/// What a step of a database needs of the world.
+/// The parts of the world that a database step uses.
 pub struct Context<'a> {
     /// Virtual milliseconds.
     pub now_ms: u64,
@@ -43,12 +43,12 @@ pub struct Context<'a> {
     pub asks: &'a mut Vec<ClientRequest>,
 }
 
-/// A copy of a database's files, and what the log's history was then.
+/// A backup of a database's files, with the log's history at that time.
 struct Backup {
     disk: SimDisk,
     images: BTreeMap<u64, Image>,
     last: u64,
-    /// What of it the copy holds durably: it holds what was not synced as the original did.
+    /// The commit up to which the backup is durable. Unsynced data is as volatile as in the original.
     durable: u64,
 }
 
@@ -62,7 +62,7 @@ pub struct Database {
     pub disk: SimDisk,
     /// How the machine dies when its disk stops at a chosen operation.
     pub death_at_stop: Death,
-    /// The process does nothing before this moment.
+    /// The process is paused until this time.
     pub paused_until_ms: u64,
     random: SplitMix,
     page_size: u32,
@@ -181,13 +181,13 @@ impl Database {
         self.engine.is_some()
     }
 
-    /// Why it serves no more, for good.
+    /// Why it has stopped permanently.
     #[must_use]
     pub fn retired(&self) -> Option<&StopReason> {
         self.retired.as_ref()
     }
 
-    /// Whether it serves no more, for good.
+    /// Whether it has stopped permanently.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         let stopped = self.engine.as_ref().and_then(|engine| engine.stop_reason());
@@ -198,7 +198,7 @@ impl Database {
         oracle.databases.entry(self.lineage).or_default()
     }
 
-    /// Opens the engine; nothing if it does not open now, or never will again.
+    /// Opens the engine. Returns nothing if that fails, temporarily or permanently.
     fn open(&mut self, context: &mut Context<'_>) -> Checked<Option<Arc<Engine>>> {
         let mut again = false;
         loop {
@@ -229,7 +229,7 @@ impl Database {
 
     /// Starts the process: recovery, and a replicator that has sent nothing yet.
     /// # Errors
-    /// `ConfirmedSurvives` if it does not come back as it must.
+    /// `ConfirmedSurvives` if recovery gives a wrong state.
     pub fn start(&mut self, context: &mut Context<'_>) -> Checked {
         if self.is_up() || self.retired.is_some() {
             return Ok(());
@@ -241,7 +241,7 @@ impl Database {
         }
         let progress = engine.progress();
         let Ok(image) = read_image(&engine) else {
-            // The disk fails again; the next start looks.
+            // The disk failed again. The next start runs the checks.
             drop(engine);
             self.disk.crash_process();
             return Ok(());
@@ -253,7 +253,7 @@ impl Database {
             context.trace.meet("a database was recovered after a loss of power");
         }
         if progress.last_lsn < before {
-            context.trace.meet("a database lost commits that nobody had");
+            context.trace.meet("a database lost unsynced, unsent commits");
         }
         if progress.last_lsn > before {
             context.trace.meet("an unconfirmed commit survived");
@@ -290,7 +290,7 @@ impl Database {
         self.replicator = Some(Replicator::new(machine.without_idle_claims(), self.random.next_u64()));
     }
 
-    /// Whatever the stream holds of this log, the log must still hold.
+    /// The local log must still have every commit that it sent to the stream.
     fn check_ahead(&self, oracle: &Oracle, last: u64) -> Checked {
         let Some(batches) = oracle.batches(&self.stream) else { return Ok(()) };
         let model = oracle.databases.get(&self.lineage);
@@ -316,7 +316,7 @@ impl Database {
         }
     }
 
-    /// Whether the process must end now: the disk stopped, or the engine says to open it again.
+    /// Whether the process must exit: the disk stopped, or the engine needs to be reopened.
     #[must_use]
     pub fn must_die(&self) -> Option<Death> {
         let engine = self.engine.as_ref()?;
@@ -327,7 +327,7 @@ impl Database {
         }
     }
 
-    /// Ends the process in good order.
+    /// Shuts the process down cleanly.
     pub fn close(&mut self, oracle: &mut Oracle) {
         if let Some(engine) = self.engine.take() {
             engine.close();
@@ -369,7 +369,7 @@ impl Database {
         progress.acknowledged_lsn == progress.last_lsn && replicator.promises() == 0
     }
 
-    /// One line about it.
+    /// A one-line summary for the trace.
     #[must_use]
     pub fn describe(&self) -> String {
         let progress = self.engine.as_ref().map(|engine| engine.progress());
@@ -378,7 +378,7 @@ impl Database {
     }
 }
 
-/// A name for a new log.
+/// A random lineage ID for a new log.
 fn lineage(random: &mut SplitMix) -> Lineage {
     let mut lineage = Lineage::default();
     lineage.chunks_mut(8).for_each(|half| half.copy_from_slice(&random.next_u64().to_le_bytes()));

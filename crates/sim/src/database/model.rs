@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// One page's bytes.
 pub type Page = Arc<[u8]>;
 
-/// A whole database: page 1 first.
+/// A database's pages, in order.
 pub type Image = Arc<Vec<Page>>;
 
 /// The history of one local log.
@@ -22,7 +22,7 @@ pub struct Model {
     pub durable: u64,
     /// Whether the files were ever restored from an older copy.
     pub rewound: bool,
-    /// What was made before that: requests of that time may still arrive.
+    /// Database states from earlier histories, whose requests may still arrive.
     earlier: Vec<BTreeMap<u64, Image>>,
 }
 
@@ -39,13 +39,13 @@ impl Model {
         self.images.get(&lsn)
     }
 
-    /// The database as it is.
+    /// The current database.
     #[must_use]
     pub fn current(&self) -> Image {
         self.images.get(&self.last).cloned().unwrap_or_default()
     }
 
-    /// A commit was logged; it counts once it is confirmed, and may survive a crash before.
+    /// Records a logged commit. It counts once confirmed, but may also survive an earlier crash.
     pub fn logged(&mut self, image: Image) -> u64 {
         let lsn = self.last + 1;
         self.images.retain(|at, _| *at < lsn);
@@ -63,7 +63,7 @@ impl Model {
         self.last += 1;
     }
 
-    /// The logged commit was cut off.
+    /// Drops the logged, unconfirmed commit.
     pub fn cut(&mut self) {
         self.images.retain(|at, _| *at <= self.last);
     }
@@ -73,9 +73,9 @@ impl Model {
         self.durable = self.last;
     }
 
-    /// The database came back as `image`, after commit `last`.
+    /// Checks that recovery produced `image` at commit `last`.
     /// # Errors
-    /// `ConfirmedSurvives` if commits are missing that cannot be, or if it is no state that it ever had.
+    /// `ConfirmedSurvives` if durable commits are missing, or if the database never had this state.
     pub fn recovered(&mut self, name: &str, last: u64, lost_power: bool, image: &Image) -> Checked {
         let least = if lost_power { self.durable } else { self.last };
         hold(Invariant::ConfirmedSurvives, last >= least, || {
@@ -83,7 +83,7 @@ impl Model {
         })?;
         let made = self.images.get(&last);
         hold(Invariant::ConfirmedSurvives, made.is_some(), || {
-            format!("{name} came back with {last} commits, nobody made so many")
+            format!("{name} came back with {last} commits, more than were committed")
         })?;
         let differs = made.and_then(|made| difference(made, image));
         hold(Invariant::ConfirmedSurvives, differs.is_none(), || {
@@ -95,22 +95,22 @@ impl Model {
         Ok(())
     }
 
-    /// All databases that commits made, by their commit.
+    /// Every state of the database, by commit.
     #[must_use]
     pub fn images(&self) -> &BTreeMap<u64, Image> {
         &self.images
     }
 
-    /// What is wrong with `image` as the database after a commit of this log; nothing if the log made it so.
+    /// How `image` differs from this log's state after a commit; `None` if it matches.
     #[must_use]
     pub fn differs(&self, lsn: u64, image: &Image) -> Option<String> {
         let made = self.earlier.iter().chain([&self.images]).filter_map(|images| images.get(&lsn));
         let mut differences = made.map(|made| difference(made, image));
-        let first = differences.next().unwrap_or_else(|| Some("nobody made it".to_owned()));
+        let first = differences.next().unwrap_or_else(|| Some("no such commit exists".to_owned()));
         if first.is_none() || differences.any(|differs| differs.is_none()) { None } else { first }
     }
 
-    /// The files became those of an earlier moment.
+    /// Rolls the model back to a restored backup.
     pub fn rewind(&mut self, images: BTreeMap<u64, Image>, last: u64, durable: u64) {
         self.earlier.push(std::mem::replace(&mut self.images, images));
         self.last = last;
@@ -119,7 +119,7 @@ impl Model {
     }
 }
 
-/// The first difference between two databases, in words.
+/// Describes the first difference between two databases.
 #[must_use]
 pub fn difference(made: &Image, found: &Image) -> Option<String> {
     if made.len() != found.len() {

@@ -5,7 +5,7 @@ use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use std::sync::Arc;
 
-/// Bytes of page 1 that stay as the bind made them: SQLite's header.
+/// The length of SQLite's header in page 1, which transactions do not change.
 const HEADER_BYTES: usize = 100;
 
 /// What a transaction changes.
@@ -34,7 +34,7 @@ pub fn transaction(before: &Image, page_size: u32, pages_max: u32, random: &mut 
         _ => 1 + random.below(6) as u32,
     };
     let mut pages: Vec<u32> = (0..touched).map(|_| 1 + random.below(u64::from(pages_after)) as u32).collect();
-    // A page that a growth brings in is usually written; one that is not reads as zeros.
+    // A new page is usually written. If not, it reads as zeros.
     let gap = random.below(8) == 0;
     pages.extend((pages_before + 1..=pages_after).filter(|_| !gap));
     pages.sort_unstable();

@@ -35,7 +35,7 @@ struct Promise {
     claims: usize,
 }
 
-/// A request that is out.
+/// A request in flight.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sent {
     body_bytes: u64,
@@ -78,13 +78,13 @@ impl Replicator {
         self.promises.len()
     }
 
-    /// When it is to be looked at again, in virtual milliseconds.
+    /// Its next timer, in virtual milliseconds.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
         self.blocked_until_ms.or_else(|| self.machine.deadline())
     }
 
-    /// One line about it.
+    /// A one-line summary for the trace.
     #[must_use]
     pub fn describe(&self) -> String {
         format!("{:?}, {} to do", self.machine.snapshot(), self.todo.len())
@@ -118,7 +118,7 @@ impl Database {
         step(replicator, engine, event, context.now_ms);
     }
 
-    /// Does what the machine wants done, up to and including one request.
+    /// Performs the machine's actions, up to and including one request.
     /// # Errors
     /// `SyncedIsOwned` and `StopHasACause`.
     pub fn carry_out(&mut self, context: &mut Context<'_>) -> Checked {
@@ -227,13 +227,13 @@ impl Database {
         hold(Invariant::OnlyWritersClaim, self.has_written || unanswered != 1, || self.describe())
     }
 
-    /// A database is stopped only by another owner's claim or commits after its own, or because its files are old.
+    /// Only another owner's later claim or commits, or outdated files, may stop a database.
     fn check_cause(&self, reason: &StopReason, oracle: &Oracle) -> Checked {
         let claims = oracle.batches(&self.stream).map(|batches| batches.claims().to_vec()).unwrap_or_default();
         let foreign = |claim: &Claimed| claim.lineage != self.lineage;
         let RestoredFrom { claims: known, end } = self.restored_from;
         let claimed = claims.iter().skip(known).any(foreign);
-        // The old owner may have written on between the restore and this log's first claim.
+        // The old owner may have kept writing between the restore and this log's first claim.
         let first = claims.iter().skip(known).find(|claim| !foreign(claim)).map(|claim| claim.offset);
         let reached = first.or_else(|| oracle.history(&self.stream).map(|history| history.end().0));
         let written = reached.is_some_and(|reached| reached > end);
@@ -244,12 +244,12 @@ impl Database {
         })
     }
 
-    /// Whether the stream has another token than the one that this database is bound to.
+    /// Whether the stream's incarnation ID differs from the one that this database is bound to.
     pub(super) fn is_renamed(&self, oracle: &Oracle) -> bool {
         self.incarnation() != oracle.token(&self.stream)
     }
 
-    /// Sends a request once everything that must be in the files before it is.
+    /// Sends a request, after persisting everything that must precede it.
     fn send(&mut self, request: &Request, engine: &Arc<Engine>, context: &mut Context<'_>) {
         let prepared = self.prepare(request, engine, context);
         let Some(replicator) = &mut self.replicator else { return };
@@ -311,11 +311,11 @@ impl Database {
         if sealed.digest.is_none() {
             engine.save_seal(Seal { incarnation, epoch, seq, from, to, digest, stream_offset })?;
         }
-        // Every record that has a byte in the batch must now survive whatever happens.
+        // Every record with a byte in the batch must now survive any fault.
         let below = engine.lsn_below(to).unwrap_or(0);
         let inside = engine.record_start(to).is_some_and(|start| start < to);
         if inside {
-            context.trace.meet("a commit went over in parts");
+            context.trace.meet("a commit was sent in parts");
         }
         let model = self.model(context.oracle);
         model.durable = model.durable.max(below + u64::from(inside));
@@ -369,7 +369,7 @@ impl Database {
         step(replicator, engine, Event::Answered { token: TokenId::default(), reply: Box::new(reply) }, context.now_ms);
     }
 
-    /// When the replicator is to be looked at again.
+    /// The replicator's next timer.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
         self.replicator.as_ref()?.deadline_ms()

@@ -29,10 +29,10 @@ impl Sink for Target {
 }
 
 impl Database {
-    /// Restores the database that a stream holds on a new machine; nothing if the server cannot be read now, or the
-    /// stream holds no whole commit.
+    /// Restores a stream's database on a new machine. Returns nothing if the server is unreadable or the stream has no
+    /// complete commit.
     /// # Errors
-    /// `RestoreEqualsDatabase` if it cannot be restored, or is not what the stream's owners made it.
+    /// `RestoreEqualsDatabase` if the restore fails, or differs from what the owners committed.
     pub fn restored(
         (index, page_size, seed): (usize, u32, u64),
         stream: &BoundStream,

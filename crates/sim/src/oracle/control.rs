@@ -20,34 +20,34 @@ const BARRED: &str = "barred";
 const GONE: &str = "gone";
 
 #[derive(Debug, Clone)]
-struct Order {
+struct RequestedChange {
     /// Whether it creates something that may already exist.
     creates: bool,
     effects: Vec<(Field, String)>,
     undecided: bool,
     /// It got a reply since the view was last inspected.
     fresh: bool,
-    life: u64,
+    server_run: u64,
 }
 
 /// The oracle of the control plane.
 #[derive(Debug, Clone, Default)]
 pub struct Control {
-    orders: Vec<Order>,
+    orders: Vec<RequestedChange>,
     fields: BTreeMap<Field, String>,
     keys: Vec<KeyId>,
     seen: Option<Arc<View>>,
-    life: u64,
+    server_run: u64,
     /// The view has not been inspected since the server restarted.
-    anew: bool,
+    restarted: bool,
 }
 
 impl Control {
-    /// Adds an order that may be sent.
+    /// Registers a change that a client may send.
     pub fn add(&mut self, operation: &Operation) -> OrderId {
-        let (undecided, fresh, life) = (false, false, 0);
+        let (undecided, fresh, server_run) = (false, false, 0);
         let creates = matches!(operation, Operation::CreateAccount(_));
-        self.orders.push(Order { creates, effects: effects(operation), undecided, fresh, life });
+        self.orders.push(RequestedChange { creates, effects: effects(operation), undecided, fresh, server_run });
         OrderId(self.orders.len() - 1)
     }
 
@@ -57,11 +57,11 @@ impl Control {
         &self.keys
     }
 
-    /// An order reached the server.
+    /// Records that a change reached the server.
     pub fn arrived(&mut self, order: OrderId) {
-        let life = self.life;
+        let server_run = self.server_run;
         let order = &mut self.orders[order.0];
-        (order.undecided, order.life) = (true, life);
+        (order.undecided, order.server_run) = (true, server_run);
     }
 
     /// Records the server's reply. [`Control::acknowledged`] follows once the view was inspected.
@@ -76,8 +76,8 @@ impl Control {
     /// # Errors
     /// `AcknowledgedIsThere`, `RevokedStaysRevoked`.
     pub fn acknowledged(&self, order: OrderId) -> Checked {
-        let Order { creates, effects, .. } = &self.orders[order.0];
-        // An account that was there already may be barred.
+        let RequestedChange { creates, effects, .. } = &self.orders[order.0];
+        // An existing account may already be revoked.
         for (field, value) in effects.iter().filter(|(field, _)| !creates || field.1 != BARRED) {
             if field.1 == GONE {
                 let there = self.fields.keys().any(|(thing, _)| *thing == field.0);
@@ -99,17 +99,17 @@ impl Control {
 
     /// Records a crash. Pending orders are resolved after the restart.
     pub fn server_died(&mut self) {
-        self.life += 1;
-        (self.seen, self.anew) = (None, true);
+        self.server_run += 1;
+        (self.seen, self.restarted) = (None, true);
     }
 
     /// Rolls back to the state at which `earlier` was taken.
     pub fn rewind(&mut self, earlier: &Self) {
-        let (life, orders) = (self.life, std::mem::take(&mut self.orders));
+        let (server_run, orders) = (self.server_run, std::mem::take(&mut self.orders));
         *self = earlier.clone();
         let later = orders.into_iter().skip(earlier.orders.len());
-        self.orders.extend(later.map(|order| Order { undecided: false, fresh: false, ..order }));
-        self.life = life;
+        self.orders.extend(later.map(|order| RequestedChange { undecided: false, fresh: false, ..order }));
+        self.server_run = server_run;
     }
 
     /// Checks the published view against the previous one, and records the changes.
@@ -122,10 +122,10 @@ impl Control {
             self.compare(view, wall)?;
             self.seen = Some(Arc::clone(view));
         }
-        let (life, anew) = (self.life, std::mem::take(&mut self.anew));
+        let (server_run, restarted) = (self.server_run, std::mem::take(&mut self.restarted));
         for order in &mut self.orders {
             order.fresh = false;
-            order.undecided &= !anew || order.life == life;
+            order.undecided &= !restarted || order.server_run == server_run;
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Control {
             let before = self.fields.get(field);
             if before != Some(value) && !self.explained(field, value) {
                 let broken = if before.is_none() { Invariant::NothingUnwritten } else { invariant(field) };
-                return violated(broken, format!("{field:?} was {before:?} and is {value}, which nobody ordered"));
+                return violated(broken, format!("{field:?} was {before:?} and is {value}, which no client requested"));
             }
         }
         for key in view.keys().filter(|key| key.revoked.is_some()) {
@@ -251,11 +251,11 @@ fn effects(operation: &Operation) -> Vec<(Field, String)> {
     }
 }
 
-fn limited(name: &str, changes: &PlanChanges, anew: bool) -> Vec<(Field, String)> {
+fn limited(name: &str, changes: &PlanChanges, is_new: bool) -> Vec<(Field, String)> {
     let PlanChanges {
         storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, ..
     } = *changes;
     let all = [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas];
-    let moved = LIMITS.into_iter().zip(all).filter(|(_, change)| anew || *change != Change::Keep);
+    let moved = LIMITS.into_iter().zip(all).filter(|(_, change)| is_new || *change != Change::Keep);
     moved.map(|(limit, change)| ((plan(name), limit), format!("{:?}", change.apply(None)))).collect()
 }

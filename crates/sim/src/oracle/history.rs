@@ -2,14 +2,14 @@
 
 use super::batches::{Batches, Databases};
 use super::lifetime::Lifetime;
-use super::register::{Key, Place, Register, WriteIntent, body_head};
+use super::register::{Key, Register, WriteIntent, WriteLocation, body_head};
 use super::snapshots::Snapshots;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
 use highwater_base::{Digest, Incarnation, Offset};
 use std::collections::BTreeMap;
 
-/// What a stream's bytes are.
+/// The kind of data in a stream.
 #[derive(Debug, Clone)]
 pub enum Content {
     /// Bodies of raw writes.
@@ -27,7 +27,7 @@ pub struct History {
     /// The number of server restores that it reflects.
     restores: u64,
     seen: Vec<u8>,
-    /// Bytes of `seen` that are whole writes.
+    /// The prefix of `seen` that consists of complete writes, in bytes.
     parsed: usize,
     closed: bool,
     /// The newest write of each producer: epoch, number, and where it begins.
@@ -177,8 +177,8 @@ impl History {
             let start = self.parsed;
             let write = self.identify(path, start..start + length, register)?;
             let (start_offset, end) = (Offset(start as u64), Offset((start + length) as u64));
-            let place = Place { token: self.token_at(start_offset), start: start_offset, end };
-            register.found(write, place)?;
+            let location = WriteLocation { token: self.token_at(start_offset), start: start_offset, end };
+            register.found(write, location)?;
             if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|fact| fact.deed.clone()) {
                 self.key(path, &key, start_offset)?;
             }
@@ -218,7 +218,7 @@ impl History {
             Some(write) => Ok(write),
             None => violated(
                 Invariant::NothingUnwritten,
-                format!("{path} at {}: nobody wrote these {} bytes", at.start, bytes.len()),
+                format!("{path} at {}: no client wrote these {} bytes", at.start, bytes.len()),
             ),
         }
     }

@@ -7,7 +7,7 @@ use highwater_stream::Expiry;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetime {
     expiry: Expiry,
-    /// No sooner than this.
+    /// The earliest time at which the stream may expire.
     earliest: Millis,
 }
 

@@ -5,14 +5,14 @@ use super::control::Control;
 use super::history::{Content, History};
 use super::lifetime::Lifetime;
 use super::register::{Register, WriteIntent};
-use super::snapshots::Place;
+use super::snapshots::StreamRef;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
 use crate::server::Server;
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_node::{ReadAnswer, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
-use highwater_stream::{Outcome, Refusal};
+use highwater_stream::{Outcome, StreamRejection};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One path.
@@ -50,7 +50,7 @@ pub struct Oracle {
     pub control: Control,
     pub(super) paths: BTreeMap<String, Path>,
     /// The number of server crashes and stops.
-    life: u64,
+    server_run: u64,
     /// The number of server restores.
     restores: u64,
     /// Streams that expired since the last report.
@@ -127,7 +127,7 @@ impl Oracle {
 
     /// Records a crash. Writes without a reply may have been applied.
     pub fn server_died(&mut self) {
-        self.life += 1;
+        self.server_run += 1;
         self.control.server_died();
         for (path, known) in &mut self.paths {
             let Some(history) = &mut known.current else { continue };
@@ -148,7 +148,7 @@ impl Oracle {
 
     /// A request with a write reached the server.
     pub fn arrived(&mut self, write: WriteId, wall: Millis) {
-        self.register.arrived(write, wall, self.life);
+        self.register.arrived(write, wall, self.server_run);
         if let Some(fact) = self.register.get(write)
             && fact.deed == WriteIntent::Delete
             && let Some(path) = self.paths.get_mut(&fact.path)
@@ -232,7 +232,7 @@ impl Oracle {
             // The read was located before the stream was deleted; its bytes were checked when they were written.
             let over = known.over.as_ref().is_some_and(|history| history.is_named(answer.incarnation));
             return hold(Invariant::DeletedStaysDeleted, over || known.gone.contains(&answer.incarnation), || {
-                format!("{path} was read in the history {}, which nobody saw", answer.incarnation)
+                format!("{path} was read in the history {}, which the oracle never saw", answer.incarnation)
             });
         }
         match self.history(path) {
@@ -257,7 +257,7 @@ impl Oracle {
         let (restores, known) = (self.restores, self.paths.entry(path.to_owned()).or_default());
         let head = match head {
             Ok(head) => head,
-            Err(Refusal::StreamNotFound) => {
+            Err(StreamRejection::StreamNotFound) => {
                 known.vanish(path, None, wall)?;
                 self.ended += u64::from(known.token.is_none() && known.over.is_some());
                 return Ok(());
@@ -299,8 +299,8 @@ impl Oracle {
             hold(Invariant::DeletedStaysDeleted, close_requested, || format!("{path} was closed unasked"))?;
             history.close();
         }
-        let place = Place { path, token: head.incarnation };
-        history.snapshots.look(place, &head, &self.register, server)
+        let stream = StreamRef { path, token: head.incarnation };
+        history.snapshots.look(stream, &head, &self.register, server)
     }
 
     /// Rereads all observed data. Returns `false` if the server is unavailable.
@@ -310,13 +310,13 @@ impl Oracle {
         self.look(server, now_ms)?;
         for (path, known) in &mut self.paths {
             let (Some(history), Some(token)) = (&mut known.current, known.token) else { continue };
-            let place = Place { path, token };
-            let restore_reported = history.snapshots.verify_latest(place, server)?
-                && history.snapshots.verify_parts(place, &self.register, server)?;
+            let stream = StreamRef { path, token };
+            let restore_reported = history.snapshots.verify_latest(stream, server)?
+                && history.snapshots.verify_parts(stream, &self.register, server)?;
             if !restore_reported {
                 return Ok(false);
             }
-            self.register.settle_snapshots(path, self.life);
+            self.register.settle_snapshots(path, self.server_run);
             let mut at = history.snapshots.retained();
             while at < history.end() {
                 let answer = match server.probe_read(path, token, at) {
@@ -374,7 +374,9 @@ impl Path {
             return Ok(());
         }
         self.vanish(path, Some(token), wall)?;
-        self.gone.extend(self.over.take().map(|history| history.token()));
+        if let Some(expired) = self.over.take() {
+            self.gone.insert(expired.token());
+        }
         hold(Invariant::DeletedStaysDeleted, !self.gone.contains(&token), || {
             format!("{path}: the deleted history {token} is back")
         })?;
@@ -383,7 +385,7 @@ impl Path {
             _ => None,
         });
         let Some((expiry, at)) = made else {
-            return violated(Invariant::NothingUnwritten, format!("{path}: nobody made the history {token}"));
+            return violated(Invariant::NothingUnwritten, format!("{path}: no client created the incarnation {token}"));
         };
         self.token = Some(token);
         let content = if self.batches { Content::Batches(Box::default()) } else { Content::Raw };

@@ -62,7 +62,7 @@ impl WriteIntent {
 
 /// Where a write's bytes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct WriteLocation {
     /// The history.
     pub token: Incarnation,
     /// The first byte.
@@ -84,12 +84,12 @@ pub struct Fact {
     pub closes: bool,
     /// Its bytes.
     pub body: Bytes,
-    /// Whether some answer said that it applied.
+    /// Whether any response confirmed it.
     pub applied: bool,
     /// Executions with an unknown outcome.
     pub undecided: u32,
     /// Where it was found.
-    pub place: Option<Place>,
+    pub place: Option<WriteLocation>,
     /// The wall clock when it first reached the server.
     pub at: Option<Millis>,
     /// The server run in which it last arrived.
@@ -97,7 +97,7 @@ pub struct Fact {
 }
 
 impl Fact {
-    /// Whether it can have happened.
+    /// Whether it may have been applied.
     #[must_use]
     pub fn possible(&self) -> bool {
         self.applied || self.undecided > 0
@@ -209,7 +209,7 @@ impl Register {
     /// # Errors
     /// `NothingUnwritten` if it cannot have been applied; `RepeatHasTheReceipt` if it is there twice;
     /// `DeletedStaysDeleted` if it was meant for another history.
-    pub fn found(&mut self, id: WriteId, place: Place) -> Checked {
+    pub fn found(&mut self, id: WriteId, place: WriteLocation) -> Checked {
         let fact = &mut self.facts[id.0];
         let what = || format!("write {} ({:?}) at {} of {}", id.0, fact.deed, place.start, fact.path);
         let appended = fact.possible() && fact.deed.appends();
@@ -232,14 +232,14 @@ impl Register {
         let Some(place) = fact.place.filter(|place| place.token == receipt.incarnation) else { return Ok(()) };
         hold(Invariant::RepeatHasTheReceipt, (place.start, place.end) == (receipt.start, receipt.next), || {
             format!(
-                "write {} lies at {}..{}, its receipt says {}..{}",
+                "write {} is at {}..{}, its receipt says {}..{}",
                 id.0, place.start, place.end, receipt.start, receipt.next
             )
         })
     }
 }
 
-/// The body of a raw write: its number, its length and a filler that follows from both.
+/// The body of a raw write: its number, its length and a filler derived from both.
 #[must_use]
 pub fn body(id: WriteId, bytes: usize) -> Bytes {
     let length = bytes.max(BODY_HEAD_BYTES);
@@ -266,3 +266,6 @@ pub fn body_head(bytes: &[u8]) -> Option<(WriteId, usize)> {
 
 #[doc(hidden)]
 pub use self::WriteIntent as Deed;
+
+#[doc(hidden)]
+pub use self::WriteLocation as Place;

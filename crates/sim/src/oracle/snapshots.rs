@@ -43,7 +43,7 @@ pub struct Snapshots {
 
 /// The stream to query.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct StreamRef<'a> {
     /// Its path.
     pub path: &'a str,
     /// Its incarnation ID.
@@ -105,7 +105,7 @@ impl Snapshots {
     /// Checks the stream's metadata against the known state, and records the changes.
     /// # Errors
     /// `RetainedNeverGoesBack`, `SnapshotIsWhole`, `NothingUnwritten`.
-    pub fn look(&mut self, at: Place<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
+    pub fn look(&mut self, at: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
         let path = at.path;
         if head.retained != self.retained {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
@@ -114,7 +114,7 @@ impl Snapshots {
             let is_request = |fact: &Fact| fact.deed == WriteIntent::Retain(head.retained) && fact.possible();
             let requested = register.of_path(path).any(is_request);
             hold(Invariant::RetainedNeverGoesBack, requested, || {
-                format!("{path} is given up below {}, which nobody asked for", head.retained)
+                format!("{path} is truncated below {}, which no client requested", head.retained)
             })?;
             self.retained = head.retained;
         }
@@ -130,7 +130,7 @@ impl Snapshots {
 
     fn replaced(
         &mut self,
-        at: Place<'_>,
+        at: StreamRef<'_>,
         before: Option<SnapshotHead>,
         now: Option<SnapshotHead>,
         register: &Register,
@@ -150,7 +150,7 @@ impl Snapshots {
             _ => None,
         });
         let Some((fact, parts)) = published else {
-            return violated(Invariant::NothingUnwritten, format!("nobody published {named:?} of {path}"));
+            return violated(Invariant::NothingUnwritten, format!("no client published {named:?} of {path}"));
         };
         self.taken(parts);
         self.latest = Some((named, fact.body.clone()));
@@ -160,7 +160,7 @@ impl Snapshots {
     /// Reads and checks the latest snapshot. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole`.
-    pub fn verify_latest(&self, Place { path, token }: Place<'_>, server: &mut Server) -> Checked<bool> {
+    pub fn verify_latest(&self, StreamRef { path, token }: StreamRef<'_>, server: &mut Server) -> Checked<bool> {
         let Some((named, _)) = &self.latest else { return Ok(true) };
         let about = SnapshotAbout::Latest(named.offset);
         let query = SnapshotQuestion { path: path.to_owned(), incarnation: Some(token), about };
@@ -207,7 +207,7 @@ impl Snapshots {
     /// Checks every part, including those staged with an unknown outcome. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole` if a part is missing or differs.
-    pub fn verify_parts(&mut self, at: Place<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
+    pub fn verify_parts(&mut self, at: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
         let undecided = register.of_path(at.path).filter_map(|fact| match fact.deed {
             WriteIntent::Stage(drawn) if fact.undecided > 0 => {
                 Some((drawn.get(), Part { bytes: fact.body.clone(), doubtful: true, aged: true }))
@@ -245,3 +245,6 @@ impl Snapshots {
         Ok(true)
     }
 }
+
+#[doc(hidden)]
+pub use self::StreamRef as Place;

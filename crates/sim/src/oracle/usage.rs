@@ -8,7 +8,7 @@ use crate::message::WriteId;
 use crate::server::Server;
 use highwater_base::Incarnation;
 use highwater_stream::usage::bucket_of;
-use highwater_stream::{Outcome, Refusal, SnapshotScope};
+use highwater_stream::{Outcome, SnapshotScope, StreamRejection};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Oracle {
@@ -58,8 +58,8 @@ impl Oracle {
     /// Checks a rejection for an unknown part.
     /// # Errors
     /// `SnapshotIsWhole` if all parts exist.
-    pub fn refused_parts(&self, path: &str, parts: &[Incarnation], rejection: &Refusal) -> Checked {
-        let Refusal::UnknownPart { incarnation } = rejection else { return Ok(()) };
+    pub fn refused_parts(&self, path: &str, parts: &[Incarnation], rejection: &StreamRejection) -> Checked {
+        let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
         let sure = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::is_sure);

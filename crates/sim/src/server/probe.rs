@@ -6,7 +6,7 @@ use highwater_base::{Incarnation, Offset};
 use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuestion};
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
-use highwater_stream::{Head, ReadFrom, Refusal};
+use highwater_stream::{Head, ReadFrom, StreamRejection};
 
 /// The reply handle for probes.
 const PROBE: u64 = u64::MAX;
@@ -16,7 +16,7 @@ const ATTEMPTS_MAX: u32 = 4;
 
 impl Server {
     /// A stream's metadata; `None` if the server is unavailable.
-    pub fn probe_head(&mut self, path: &str, now_ms: u64) -> Option<Result<Head, Refusal>> {
+    pub fn probe_head(&mut self, path: &str, now_ms: u64) -> Option<Result<Head, StreamRejection>> {
         let at = self.wall(now_ms);
         match self.probe(Input::Head { token: PROBE, path: path.to_owned(), at })? {
             Answer::Head(Ok(answer)) => Some(answer),
@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// The reply to a snapshot query; `None` if the server is unavailable.
-    pub fn probe_snapshot(&mut self, query: SnapshotQuestion) -> Option<Result<SnapshotAnswer, Refusal>> {
+    pub fn probe_snapshot(&mut self, query: SnapshotQuestion) -> Option<Result<SnapshotAnswer, StreamRejection>> {
         match self.probe(Input::Snapshot { token: PROBE, question: query })? {
             Answer::Snapshot(Ok(answer)) => Some(answer),
             _ => None,

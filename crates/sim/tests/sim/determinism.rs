@@ -3,7 +3,7 @@
 use crate::worlds::WORLDS;
 use std::collections::BTreeSet;
 
-/// Two runs of one seed do the same things with the same bytes at the same times; another seed does others.
+/// Two runs of one seed are identical, and different seeds give different runs.
 #[test]
 fn the_same_seed_twice_gives_the_same_trace() {
     for world in WORLDS {

@@ -8,16 +8,16 @@ use crate::worlds::{WORLDS, World};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Seconds of the budget unless the environment says otherwise.
+/// The default time budget.
 const SECONDS: u64 = 5;
-/// Runs after which everything that the simulator is for must have happened.
+/// Runs within which every coverage event must have occurred.
 const COVERING_SEEDS: u64 = 500;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 
-/// How often a world was run, and what was met in it.
+/// A world's statistics and coverage events.
 struct Runs {
     world: &'static World,
     spent: Duration,

@@ -65,7 +65,7 @@ fn seq(server: &Server) -> u64 {
     server.host().expect("it runs").status().seq
 }
 
-/// A server that gives up nothing: what a relay needs hours for is read from the window of three days.
+/// A server that drops no events, so a relay that takes hours can still read them from the three-day window.
 fn kept() -> Swarm {
     Swarm {
         log_segments: 512,
@@ -265,8 +265,8 @@ fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
     }
 }
 
-/// The relay's limit of an hour is less than the frames of the restore: it stops reading, loses its connection and comes back, again and
-/// again, until the hour turns.
+/// The restore has more frames than the relay's hourly limit. The relay stalls, loses its connection and reconnects
+/// until the next hour begins.
 #[test]
 fn a_relay_reads_the_restore_of_three_thousand_accounts_however_often_it_begins_again() {
     let (mut wire, dids, _) = restored(3_000, 100);

@@ -30,7 +30,7 @@ fn a_server_may_die_at_any_operation() {
     }
 }
 
-/// Operations that the blocks of an account take at the most to be written together.
+/// The most disk operations that compacting an account takes.
 const TOGETHER: u64 = 24;
 
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.

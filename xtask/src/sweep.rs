@@ -13,7 +13,7 @@ const LENGTHS: [(&str, &str); 4] = [
 
 /// Arguments of `cargo test` that select the tests which read those variables.
 const SELECTIONS: [&str; 2] = [
-    "--package highwater-sim --package highwater-sqlite --package highwater-fuzz",
+    "--package highwater-sim --package highwater-sqlite --package highwater-store --package highwater-fuzz",
     "--package highwater --test e2e -- stress:: processes::workers_killed_at_random",
 ];
 

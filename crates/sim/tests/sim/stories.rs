@@ -63,6 +63,8 @@ const STRIDE: usize = 9;
 #[test]
 fn a_restore_that_is_gone_on_with_may_die_at_any_operation() {
     let operations = restore(1, &[], Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    let factor = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
+    let stride = STRIDE.div_ceil(usize::max(factor, 1));
     let mut pairs = 0;
     for first in points(1..=operations, STRIDE) {
         let left = restore(1, &[first], Death::Power).unwrap_or_else(|broken| panic!("died at {first}: {broken}"));

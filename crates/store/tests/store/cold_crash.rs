@@ -87,8 +87,10 @@ fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
 fn power_loss_during_offloading_loses_no_data_or_object() {
     let (before, total) = operations();
     assert!(total - before > 100, "{total} operations are no matrix");
+    // Each seed keeps other unsynced writes.
+    let seeds: u64 = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
     for stop in before + 1..=total {
-        for seed in 0..2 {
+        for seed in 0..seeds {
             let disk = new_disk(seed * 1000 + stop);
             let dead = run_script(&disk, stop);
             assert!(disk.stopped());

@@ -44,8 +44,8 @@ pub fn cells() -> Vec<Cell> {
                 let mut rows = rows(&load, &report, Some(limits));
                 if load.writers == 1 && load.bytes == 256 {
                     let least = calibrate::round_trip_synced(directory, duration)?.p50;
-                    rows.push(Row::figure("p50 of a no-op that writes and syncs", least, "µs"));
-                    rows.push(Row::figure("p50 / that", report.latency_us.p50 / least, ""));
+                    rows.push(Row::measured("p50 of a no-op that writes and syncs", least, "µs"));
+                    rows.push(Row::measured("p50 / that", report.latency_us.p50 / least, ""));
                 }
                 Ok(rows)
             };
@@ -76,12 +76,12 @@ pub fn run(subject: &Subject, load: &Load, duration: Duration) -> Result<Report>
 /// A workload's results, relative to the calibration if there is one.
 pub fn rows(load: &Load, report: &Report, limits: Option<&Calibration>) -> Vec<Row> {
     let mut rows = vec![
-        Row::figure("appends", report.per_second, "/s"),
-        Row::figure("p50", report.latency_us.p50, "µs"),
-        Row::figure("p99", report.latency_us.p99, "µs"),
+        Row::measured("appends", report.per_second, "/s"),
+        Row::measured("p50", report.latency_us.p50, "µs"),
+        Row::measured("p99", report.latency_us.p99, "µs"),
     ];
     if load.bytes >= KIB {
-        rows.push(Row::figure("payload", report.per_second * load.bytes as f64 / f64::from(1 << 20), "MiB/s"));
+        rows.push(Row::measured("payload", report.per_second * load.bytes as f64 / f64::from(1 << 20), "MiB/s"));
     }
     if let Some(limits) = limits {
         let floor = limits.round_trip_us.p50 + limits.sync_us.p50;
@@ -93,9 +93,9 @@ pub fn rows(load: &Load, report: &Report, limits: Option<&Calibration>) -> Vec<R
             rows.push(Row::at_least("rate / H", report.per_second / limits.no_op_per_second, 0.5, "≥ 0.5"));
         }
     }
-    rows.extend(report.cpu_us_each().map(|us| Row::figure("server's processor time for each", us, "µs")));
-    rows.extend(report.switches_each().map(|times| Row::figure("sleeps of a server's thread for each", times, "")));
-    rows.extend(report.used.map(|used| Row::figure("memory after it", used.memory_bytes as f64 / 1e6, "MB")));
+    rows.extend(report.cpu_us_each().map(|us| Row::measured("server's processor time for each", us, "µs")));
+    rows.extend(report.switches_each().map(|times| Row::measured("sleeps of a server's thread for each", times, "")));
+    rows.extend(report.used.map(|used| Row::measured("memory after it", used.memory_bytes as f64 / 1e6, "MB")));
     rows
 }
 
@@ -110,8 +110,8 @@ fn one_against_many(directory: &Path, _: &Calibration, duration: Duration) -> Re
         rates[turn] += run(&server.subject(), &load, duration)?.per_second / 2.0;
     }
     Ok(vec![
-        Row::figure("64 streams", rates[0], "/s"),
-        Row::figure("one stream", rates[1], "/s"),
+        Row::measured("64 streams", rates[0], "/s"),
+        Row::measured("one stream", rates[1], "/s"),
         Row::at_least("one stream / 64 streams", rates[1] / rates[0], 0.8, "within 20 %"),
     ])
 }
@@ -121,14 +121,14 @@ fn open_loop(directory: &Path, _: &Calibration, duration: Duration) -> Result<Ve
     let server = Highwater::start(directory)?;
     let load = Load { writers: 64, streams: 64, ..Load::default() };
     let highest = run(&server.subject(), &load, duration)?.per_second;
-    let mut rows = vec![Row::figure("highest rate, closed loop", highest, "/s")];
+    let mut rows = vec![Row::measured("highest rate, closed loop", highest, "/s")];
     for share in [0.25, 0.5, 0.75] {
         let load = Load { per_second: Some(highest * share), ..load };
         let report = run(&server.subject(), &load, duration)?;
         let at = format!("at {:.0} % of it", share * 100.0);
-        rows.push(Row::figure(format!("{at}, appends"), report.per_second, "/s"));
-        rows.push(Row::figure(format!("{at}, p50"), report.latency_us.p50, "µs"));
-        rows.push(Row::figure(format!("{at}, p99"), report.latency_us.p99, "µs"));
+        rows.push(Row::measured(format!("{at}, appends"), report.per_second, "/s"));
+        rows.push(Row::measured(format!("{at}, p50"), report.latency_us.p50, "µs"));
+        rows.push(Row::measured(format!("{at}, p99"), report.latency_us.p99, "µs"));
     }
     Ok(rows)
 }

@@ -39,17 +39,17 @@ fn idle(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row
     // Lets the checkpoints of the creates finish.
     std::thread::sleep(duration.min(Duration::from_secs(2)));
     let many = load::run(&server.subject(), "a64-64-256-", &load, duration)?.per_second;
-    rows.push(Row::figure("appends, 64 streams there", few, "/s"));
-    rows.push(Row::figure("appends, all of them there", many, "/s"));
+    rows.push(Row::measured("appends, 64 streams there", few, "/s"));
+    rows.push(Row::measured("appends, all of them there", many, "/s"));
     rows.push(Row::at_least("one / the other", many / few, 0.8, "flat"));
     let server = server.restart()?;
     let size = count as f64 / 100_000.0;
     rows.push(Row::at_most("restart after a clean stop, s / 1 s", server.started.as_secs_f64() / size, 1.0, "≤ 1"));
     let memory = server.subject().usage().context("its memory")?.memory_bytes;
-    rows.push(Row::figure("memory after it", memory as f64 / 1e6, "MB"));
-    rows.push(Row::figure("memory for each stream", memory as f64 / count as f64, "B"));
+    rows.push(Row::measured("memory after it", memory as f64 / 1e6, "MB"));
+    rows.push(Row::measured("memory for each stream", memory as f64 / count as f64, "B"));
     let server = server.kill_and_restart()?;
-    rows.push(Row::figure("restart after a kill", server.started.as_secs_f64(), "s"));
+    rows.push(Row::measured("restart after a kill", server.started.as_secs_f64(), "s"));
     Ok(rows)
 }
 
@@ -58,10 +58,10 @@ pub fn create(subject: &Subject, count: usize) -> Result<Vec<Row>> {
     let before = subject.usage();
     let begun = Instant::now();
     Runtime::new()?.block_on(subject.create("idle/s", count, "application/octet-stream"))?;
-    let mut rows = vec![Row::figure("creates", count as f64 / begun.elapsed().as_secs_f64(), "/s")];
+    let mut rows = vec![Row::measured("creates", count as f64 / begun.elapsed().as_secs_f64(), "/s")];
     if let Some((now, before)) = subject.usage().zip(before) {
         let each = now.memory_bytes.saturating_sub(before.memory_bytes) as f64 / count as f64;
-        rows.push(Row::figure("memory for each new stream", each, "B"));
+        rows.push(Row::measured("memory for each new stream", each, "B"));
     }
     Ok(rows)
 }
@@ -73,7 +73,7 @@ fn written(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<
     let report = appends::run(&server.subject(), &load, duration * 4)?;
     let used = report.used.context("its memory")?;
     Ok(vec![
-        Row::figure("written", report.latency_us.count as f64 * 16.0 / 1024.0, "MiB"),
+        Row::measured("written", report.latency_us.count as f64 * 16.0 / 1024.0, "MiB"),
         Row::at_most("memory / 150 MB", used.memory_bytes as f64 / 150e6, 1.0, "≤ 1"),
     ])
 }
@@ -107,7 +107,7 @@ fn lost(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row
         }
     }
     Ok(vec![
-        Row::figure("acknowledged", acknowledged as f64, "B"),
+        Row::measured("acknowledged", acknowledged as f64, "B"),
         Row::at_most("acknowledged and lost", missing as f64, 0.0, "0 B"),
     ])
 }
@@ -116,7 +116,7 @@ async fn until_killed(subject: Subject, template: crate::subject::Template, coun
     let (mut wire, mut append) = (Wire::connect(subject.address).await?, Vec::new());
     template.write(format_args!(""), &mut append);
     loop {
-        wire.ask(&append).await?;
+        wire.round_trip(&append).await?;
         count.fetch_add(1, Ordering::Relaxed);
     }
 }

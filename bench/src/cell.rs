@@ -40,7 +40,7 @@ pub struct Row {
 
 impl Row {
     /// A result without a target.
-    pub fn figure(what: impl Into<String>, value: f64, unit: &'static str) -> Self {
+    pub fn measured(what: impl Into<String>, value: f64, unit: &'static str) -> Self {
         Self { what: what.into(), value, unit, target: "", met: None }
     }
 
@@ -48,9 +48,9 @@ impl Row {
     pub fn against(peer: &str, ours: f64, theirs: Result<f64>, least: f64, target: &'static str) -> Vec<Self> {
         match theirs {
             Ok(rate) => {
-                vec![Self::figure(peer, rate, "/s"), Self::at_least("highwater / that", ours / rate, least, target)]
+                vec![Self::measured(peer, rate, "/s"), Self::at_least("highwater / that", ours / rate, least, target)]
             }
-            Err(error) => vec![Self { target, ..Self::figure(format!("{peer}: {error}"), f64::NAN, "") }],
+            Err(error) => vec![Self { target, ..Self::measured(format!("{peer}: {error}"), f64::NAN, "") }],
         }
     }
 

@@ -56,10 +56,10 @@ fn leaders(nodes: &Nodes, count: usize) -> Result<Vec<usize>> {
 
 fn latency(setup: Setup) -> Result<Vec<Row>> {
     let (one, nodes) = (single(setup, 1)?.latency_us.p50, Nodes::start(setup, 3)?);
-    let (mut rows, leader) = (vec![Row::figure("one node, p50", one, "µs")], leaders(&nodes, 1)?[0]);
+    let (mut rows, leader) = (vec![Row::measured("one node, p50", one, "µs")], leaders(&nodes, 1)?[0]);
     for (route, node) in [("at the leader", leader), ("through another node", (leader + 1) % 3)] {
         let p50 = write(setup, &nodes.subject(node), &[nodes.all[node].address], 1)?.latency_us.p50;
-        rows.push(Row::figure(format!("three nodes, {route}, p50"), p50, "µs"));
+        rows.push(Row::measured(format!("three nodes, {route}, p50"), p50, "µs"));
         rows.push(Row::at_most("that / one node", p50 / one, 2.5, "≤ 2.5"));
     }
     Ok(rows)
@@ -71,9 +71,9 @@ fn throughput(setup: Setup) -> Result<Vec<Row>> {
     let direct = write(setup, &nodes.subject(0), &leaders, 64)?.per_second;
     let spread = write(setup, &nodes.subject(0), &nodes.addresses(), 64)?.per_second;
     drop(nodes);
-    let mut rows = vec![Row::figure("one node", one, "/s")];
+    let mut rows = vec![Row::measured("one node", one, "/s")];
     for (route, rate) in [("each writer at its leader", direct), ("writers spread over all nodes", spread)] {
-        rows.push(Row::figure(format!("three nodes, {route}"), rate, "/s"));
+        rows.push(Row::measured(format!("three nodes, {route}"), rate, "/s"));
         rows.push(Row::at_least("that / one node", rate / one, 0.35, "≥ 0.35"));
     }
     for (fsync, least, target) in [("always", 3.0, "≥ 3"), ("never", 1.0, "≥ 1")] {
@@ -118,7 +118,7 @@ fn databases(setup: Setup) -> Result<Vec<Row>> {
     let (one, three) = (measure(1)?, measure(3)?);
     Ok(vec![
         Row::at_least("three nodes, commits/s", three.per_second, 4_000.0, "≥ 4,000"),
-        Row::figure("that / one node", three.per_second / one.per_second, ""),
+        Row::measured("that / one node", three.per_second / one.per_second, ""),
         Row::at_most("synced() p99, ms", three.latency_us.p99 / 1e3, 100.0, "< 100"),
     ])
 }
@@ -136,17 +136,17 @@ fn catch_up(setup: Setup) -> Result<Vec<Row>> {
     nodes.settle()?;
     let peak = |node: usize| peak_mib(nodes.all[node].pid());
     Ok(vec![
-        Row::figure("written", (each * WRITERS * BYTES) as f64 / 1e9, "GB"),
-        Row::figure("restart until no lag", began.elapsed().as_secs_f64(), "s"),
-        Row::figure("that / time to write", began.elapsed().div_duration_f64(writing), ""),
+        Row::measured("written", (each * WRITERS * BYTES) as f64 / 1e9, "GB"),
+        Row::measured("restart until no lag", began.elapsed().as_secs_f64(), "s"),
+        Row::measured("that / time to write", began.elapsed().div_duration_f64(writing), ""),
         Row::at_most("peak memory of a leader, MiB", peak(0)?.max(peak(1)?), 256.0, "< 256"),
-        Row::figure("peak memory of the follower", peak(2)?, "MiB"),
+        Row::measured("peak memory of the follower", peak(2)?, "MiB"),
     ])
 }
 
 fn idle(setup: Setup) -> Result<Vec<Row>> {
     let (nodes, count) = (Nodes::start(setup, 3)?, setup.scaled(100_000));
-    let mut rows = vec![Row::figure("streams", count as f64, "")];
+    let mut rows = vec![Row::measured("streams", count as f64, "")];
     rows.extend(bounds::create(&nodes.subject(0), count)?);
     // Lets the checkpoints of the creates finish.
     std::thread::sleep(setup.duration * 3);

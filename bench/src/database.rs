@@ -71,10 +71,10 @@ fn compare(directory: &Path, duration: Duration, synchronous: Synchronous) -> Re
 
 fn results([stock, ours]: [Quantiles; 2]) -> Vec<Row> {
     vec![
-        Row::figure("stock p50", stock.p50, "µs"),
-        Row::figure("stock p99", stock.p99, "µs"),
-        Row::figure("highwater p50", ours.p50, "µs"),
-        Row::figure("highwater p99", ours.p99, "µs"),
+        Row::measured("stock p50", stock.p50, "µs"),
+        Row::measured("stock p99", stock.p99, "µs"),
+        Row::measured("highwater p50", ours.p50, "µs"),
+        Row::measured("highwater p99", ours.p99, "µs"),
     ]
 }
 
@@ -111,10 +111,10 @@ fn synced(directory: &Path, limits: &Calibration, duration: Duration) -> Result<
     let (after_commit, idle) = (after_commit.finish(), idle.finish());
     let limit = 2.0 * limits.sync_us.p50 + 2000.0;
     Ok(vec![
-        Row::figure("commit + synced() p50", after_commit.p50, "µs"),
-        Row::figure("commit + synced() p99", after_commit.p99, "µs"),
+        Row::measured("commit + synced() p50", after_commit.p50, "µs"),
+        Row::measured("commit + synced() p99", after_commit.p99, "µs"),
         Row::at_most("commit + synced() p50 / (2 F + 2 ms)", after_commit.p50 / limit, 1.0, "≤ 1"),
-        Row::figure(
+        Row::measured(
             "commit + synced() p50 / (3 F + R1)",
             after_commit.p50 / (3.0 * limits.sync_us.p50 + limits.round_trip_us.p50),
             "",

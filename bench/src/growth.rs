@@ -27,7 +27,7 @@ impl<I: Iterator<Item = u64> + Send + 'static> Client for Writer<I> {
     async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
         let Self(method, bytes, streams) = self;
         let path = format!("{PREFIX}/{}", streams.next().unwrap_or_default());
-        wire.ask(&request(method, &path, "Content-Type: text/plain\r\n", &vec![b'x'; *bytes])).await.map(drop)
+        wire.round_trip(&request(method, &path, "Content-Type: text/plain\r\n", &vec![b'x'; *bytes])).await.map(drop)
     }
 }
 
@@ -70,8 +70,8 @@ fn growth(setup: Setup<'_>) -> Result<Vec<Row>> {
         [("server CPU", "µs"), ("elapsed time", "µs"), ("checkpoint bytes", "B")].into_iter().zip(few).zip(many);
     let rows = results.flat_map(|(((what, unit), few), many)| {
         [
-            Row::figure(format!("{what} per append, {} streams", setup.scaled(100_000)), few, unit),
-            Row::figure("with ten times as many", many, unit),
+            Row::measured(format!("{what} per append, {} streams", setup.scaled(100_000)), few, unit),
+            Row::measured("with ten times as many", many, unit),
             Row::at_most("ratio", many / few, 1.5, "≤ 1.5"),
         ]
     });

@@ -19,8 +19,8 @@ pub fn python(setup: Setup) -> Result<Vec<Row>> {
     let measure = |system, server, jobs| rate(&interpreter, "jobs.py", system, server, setup.scaled(jobs));
     let threads = measure("highwater", Nodes::start(setup, 1)?.all[0].address, JOBS)?;
     let tasks = measure("highwater-async", Nodes::start(setup, 1)?.all[0].address, JOBS)?;
-    let mut rows = vec![Row::figure("highwater, 16 threads", threads, "/s")];
-    rows.push(Row::figure("highwater, 16 asyncio tasks", tasks, "/s"));
+    let mut rows = vec![Row::measured("highwater, 16 threads", threads, "/s")];
+    rows.push(Row::measured("highwater, 16 asyncio tasks", tasks, "/s"));
     for (peer, system) in [("RQ, 16 threads", "rq-threads"), ("RQ, 16 processes", "rq-processes")] {
         let theirs = redis::start(setup).and_then(|redis| measure(system, redis.address, RQ_JOBS));
         rows.extend(Row::against(peer, threads.min(tasks), theirs, 1.0, "≥ 1"));
@@ -32,7 +32,7 @@ pub fn node(setup: Setup) -> Result<Vec<Row>> {
     let measure = |system, server| rate(Path::new("node"), "jobs.js", system, server, setup.scaled(JOBS));
     let ours = measure("highwater", Nodes::start(setup, 1)?.all[0].address)?;
     let theirs = redis::start(setup).and_then(|redis| measure("bullmq", redis.address));
-    let mut rows = vec![Row::figure("highwater", ours, "/s")];
+    let mut rows = vec![Row::measured("highwater", ours, "/s")];
     rows.extend(Row::against("BullMQ", ours, theirs, 1.0, "≥ 1"));
     Ok(rows)
 }

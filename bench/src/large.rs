@@ -135,24 +135,24 @@ pub fn measure(setup: Setup<'_>, megabytes: u64) -> Result<Vec<Row>> {
     let branch = highwater(&["branch", url, "bench/branch"])?;
 
     let mut results = vec![
-        Row::figure("database", bytes / 1e6, "MB"),
-        Row::figure("first snapshot", first.seconds, "s"),
+        Row::measured("database", bytes / 1e6, "MB"),
+        Row::measured("first snapshot", first.seconds, "s"),
         Row::at_most("first snapshot, peak MiB", first.peak_mib, MEMORY_MIB_MAX, "≤ 128"),
-        Row::figure("snapshot after changing 1 %", second.seconds, "s"),
+        Row::measured("snapshot after changing 1 %", second.seconds, "s"),
         Row::at_most("its upload, % of the database", 100.0 * uploaded / bytes, 3.0, "< 3"),
-        Row::figure("its growth on the server", 100.0 * growth / bytes, "%"),
+        Row::measured("its growth on the server", 100.0 * growth / bytes, "%"),
         Row::at_most("its peak MiB", second.peak_mib, MEMORY_MIB_MAX, "≤ 128"),
         Row::at_most("branch, seconds", branch.seconds, 1.0, "< 1"),
-        Row::figure("restore", ours.seconds, "s"),
+        Row::measured("restore", ours.seconds, "s"),
         Row::at_most("restore, peak MiB", ours.peak_mib, MEMORY_MIB_MAX, "≤ 128"),
     ];
     match theirs {
         Ok(theirs) => results.extend([
-            Row::figure("Litestream's restore", theirs.seconds, "s"),
-            Row::figure("Litestream's restore, peak", theirs.peak_mib, "MiB"),
+            Row::measured("Litestream's restore", theirs.seconds, "s"),
+            Row::measured("Litestream's restore, peak", theirs.peak_mib, "MiB"),
             Row::at_least("restore rate / Litestream's", theirs.seconds / ours.seconds, 1.0, "≥ 1"),
         ]),
-        Err(error) => results.push(Row::figure(format!("Litestream: {error:#}"), f64::NAN, "")),
+        Err(error) => results.push(Row::measured(format!("Litestream: {error:#}"), f64::NAN, "")),
     }
     Ok(results)
 }

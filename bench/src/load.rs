@@ -129,7 +129,7 @@ impl Client for Requests {
             }
         }
         self.sent += 1;
-        wire.ask(request).await.map(drop)
+        wire.round_trip(request).await.map(drop)
     }
 }
 
@@ -150,7 +150,7 @@ pub struct Repeat(pub Vec<u8>);
 
 impl Client for Repeat {
     async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
-        wire.ask(&self.0).await.map(drop)
+        wire.round_trip(&self.0).await.map(drop)
     }
 }
 
@@ -238,5 +238,5 @@ async fn connection(
 
 /// Sends one request on a new connection.
 pub async fn get(subject: &Subject, path: &str) -> Result<crate::wire::Head> {
-    Wire::connect(subject.address).await?.ask(&request("GET", path, "", b"")).await
+    Wire::connect(subject.address).await?.round_trip(&request("GET", path, "", b"")).await
 }

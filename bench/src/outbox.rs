@@ -144,7 +144,7 @@ fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
     Ok(vec![
         Row::at_most("relay threads", threads as f64, 0.0, "0"),
         Row::at_most("added tables and triggers", added as f64, 0.0, "0"),
-        Row::figure("commits", commits as f64 / setup.duration.as_secs_f64(), "/s"),
+        Row::measured("commits", commits as f64 / setup.duration.as_secs_f64(), "/s"),
         Row::at_least("rate / stock SQLite's", commits as f64 / stock_commits as f64, 0.9, "≥ 0.9"),
     ])
 }
@@ -167,10 +167,10 @@ fn commits(setup: Setup, synchronous: &str) -> Result<Vec<Row>> {
     let rows: i64 = shop.connection.query_row("SELECT count(*) FROM highwater_outbox", [], |row| row.get(0))?;
     let seconds = setup.duration.as_secs_f64();
     Ok(vec![
-        Row::figure("with a second plain insert", plain as f64 / seconds, "/s"),
-        Row::figure("with a job", with_job as f64 / seconds, "/s"),
+        Row::measured("with a second plain insert", plain as f64 / seconds, "/s"),
+        Row::measured("with a job", with_job as f64 / seconds, "/s"),
         Row::at_least("job / plain", with_job as f64 / plain as f64, 0.8, "≥ 0.8"),
-        Row::figure("rows left in the outbox", rows as f64, ""),
+        Row::measured("rows left in the outbox", rows as f64, ""),
     ])
 }
 
@@ -197,9 +197,9 @@ fn delivery(setup: Setup) -> Result<Vec<Row>> {
     let by_hand = by_hand.finish();
     let outbox = outbox.finish();
     Ok(vec![
-        Row::figure("commit, synced() and a send, p50", by_hand.p50, "µs"),
-        Row::figure("commit to delivery, p50", outbox.p50, "µs"),
-        Row::figure("commit to delivery, p99", outbox.p99, "µs"),
+        Row::measured("commit, synced() and a send, p50", by_hand.p50, "µs"),
+        Row::measured("commit to delivery, p50", outbox.p50, "µs"),
+        Row::measured("commit to delivery, p99", outbox.p99, "µs"),
         Row::at_most("p50 / that of commit, synced() and a send", outbox.p50 / by_hand.p50, 2.0, "≤ 2"),
     ])
 }

@@ -75,7 +75,7 @@ fn sends(setup: Setup) -> Result<Vec<Row>> {
     let (mut rows, body) = (Vec::new(), &"x".repeat(BYTES));
     for count in [64, 256] {
         let ours = rate(setup, 1, vec![Repeat(send()); count])?;
-        rows.push(Row::figure(format!("highwater, {count} connections"), ours, "/s"));
+        rows.push(Row::measured(format!("highwater, {count} connections"), ours, "/s"));
         let load = Load { writers: count, bytes: BYTES, ..Load::default() };
         let stream = appends::run(&Nodes::start(setup, 1)?.subject(0), &load, setup.duration)?.per_second;
         rows.extend(Row::against("appends to one stream", ours, Ok(stream), 0.8, "≥ 0.8"));
@@ -117,18 +117,18 @@ impl Client for Worker {
             lease: String,
         }
         if let Some(send) = &self.send {
-            wire.ask(send).await?;
+            wire.round_trip(send).await?;
         }
         let Received { messages: [Leased { lease }] } = wire.json(&self.receive).await.context("no message")?;
-        wire.ask(&post("ack", &json!({ "lease": lease }))).await.map(drop)
+        wire.round_trip(&post("ack", &json!({ "lease": lease }))).await.map(drop)
     }
 }
 
 fn cycle(setup: Setup) -> Result<Vec<Row>> {
     let (sends, cycles) = (rate(setup, 1, vec![Repeat(send()); 64])?, rate(setup, 1, workers(Some(send())))?);
     Ok(vec![
-        Row::figure("sends alone", sends, "/s"),
-        Row::figure("cycles", cycles, "/s"),
+        Row::measured("sends alone", sends, "/s"),
+        Row::measured("cycles", cycles, "/s"),
         Row::at_least("that / sends alone", cycles / sends, 0.3, "≥ 0.3"),
     ])
 }
@@ -136,8 +136,8 @@ fn cycle(setup: Setup) -> Result<Vec<Row>> {
 fn replicated(setup: Setup) -> Result<Vec<Row>> {
     let (one, three) = (rate(setup, 1, vec![Repeat(send()); 64])?, rate(setup, 3, vec![Repeat(send()); 64])?);
     let mut rows = vec![
-        Row::figure("one copy", one, "/s"),
-        Row::figure("three copies, at the primary", three, "/s"),
+        Row::measured("one copy", one, "/s"),
+        Row::measured("three copies, at the primary", three, "/s"),
         Row::at_least("that / one copy", three / one, 0.35, "≥ 0.35"),
     ];
     let theirs = nats::rate(setup, 3, 64, &"x".repeat(BYTES));
@@ -190,7 +190,7 @@ fn backlog(setup: Setup) -> Result<Vec<Row>> {
         let peak = filling.max(peak_mib(nodes.all[0].pid())?);
         rows.push(Row::at_most(format!("{count}: peak memory, MiB"), peak, 128.0, "< 128"));
         rows.push(Row::at_most(format!("{count}: restart after a kill, s"), restart, 10.0, "< 10"));
-        rows.push(Row::figure(format!("{count}: receive and ack, 64 workers"), rate, "/s"));
+        rows.push(Row::measured(format!("{count}: receive and ack, 64 workers"), rate, "/s"));
         rates.push(rate);
     }
     rows.push(Row::at_least("receive rate, large / small backlog", rates[1] / rates[0], 0.8, "within 20 %"));
@@ -230,7 +230,7 @@ impl Persistent {
 
 impl Client for Persistent {
     async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
-        while wire.ask(&self.request).await.is_err() {
+        while wire.round_trip(&self.request).await.is_err() {
             self.failures.fetch_add(1, Relaxed);
             tokio::time::sleep(Duration::from_millis(10)).await;
             wire.reconnect().await?;
@@ -306,8 +306,8 @@ fn live_move(setup: Setup) -> Result<Vec<Row>> {
     let left: u64 = ["ready", "leased"].iter().filter_map(|state| queue["stats"][state].as_u64()).sum();
     let miscounted = (left as usize + acked).abs_diff(count + sent);
     Ok(vec![
-        Row::figure("the move", seconds, "s"),
-        Row::figure("sends meanwhile", sent as f64, ""),
+        Row::measured("the move", seconds, "s"),
+        Row::measured("sends meanwhile", sent as f64, ""),
         Row::at_most("failed sends", sender.failures.load(Relaxed) as f64, 0.0, "0"),
         Row::at_most("longest pause of the sender, s", send_pause, 1.0, "< 1"),
         Row::at_most("longest pause of the receiver, s", receive_pause, 1.0, "< 1"),

@@ -57,7 +57,7 @@ async fn fill(subject: &Subject, name: &str, bytes: u64) -> Result<()> {
     let (mut wire, mut append) = (Wire::connect(subject.address).await?, Vec::new());
     template.write(format_args!(""), &mut append);
     for _ in 0..bytes / CHUNK_BYTES as u64 {
-        wire.ask(&append).await?;
+        wire.round_trip(&append).await?;
     }
     Ok(())
 }
@@ -93,10 +93,14 @@ pub fn catch_up(subject: &Subject, connections: usize, duration: Duration) -> Re
             done??;
         }
         let mib = read.load(Ordering::Relaxed) as f64 / f64::from(1 << 20);
-        let mut rows = vec![Row::figure("read", mib / begun.elapsed().as_secs_f64(), "MiB/s")];
+        let mut rows = vec![Row::measured("read", mib / begun.elapsed().as_secs_f64(), "MiB/s")];
         if let Some((after, before)) = subject.usage().zip(before) {
             let cpu_s = (after.cpu_us - before.cpu_us) as f64 / 1e6;
-            rows.push(Row::figure("read for each second of the server's processor time", mib / cpu_s.max(1e-6), "MiB"));
+            rows.push(Row::measured(
+                "read for each second of the server's processor time",
+                mib / cpu_s.max(1e-6),
+                "MiB",
+            ));
         }
         Ok(with_memory(rows, subject))
     })
@@ -119,7 +123,7 @@ pub fn tail(subject: &Subject, connections: usize, duration: Duration) -> Result
                 let (mut wire, mut latencies) = (Wire::connect(address).await?, Quantiles::recorder());
                 while begun.elapsed() < duration {
                     let sent_at = Instant::now();
-                    wire.ask(&read_request).await?;
+                    wire.round_trip(&read_request).await?;
                     latencies.record(sent_at.elapsed());
                 }
                 Ok(latencies)
@@ -128,9 +132,9 @@ pub fn tail(subject: &Subject, connections: usize, duration: Duration) -> Result
         let latency_us = merged(&mut readers).await?;
         let reads = latency_us.count as f64 / begun.elapsed().as_secs_f64();
         Ok(vec![
-            Row::figure("reads", reads, "/s"),
-            Row::figure("p50", latency_us.p50, "µs"),
-            Row::figure("p99", latency_us.p99, "µs"),
+            Row::measured("reads", reads, "/s"),
+            Row::measured("p50", latency_us.p50, "µs"),
+            Row::measured("p99", latency_us.p99, "µs"),
         ])
     })
 }
@@ -180,23 +184,25 @@ pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<
             let body = format!("t={:016x} {}\n", epoch.elapsed().as_nanos(), "z".repeat(236));
             let template = subject.append_template(&format!("{name}0"), body.as_bytes(), "text/plain");
             template.write(format_args!(""), &mut append);
-            wire.ask(&append).await?;
+            wire.round_trip(&append).await?;
         }
         let all = tokio::time::timeout(Duration::from_secs(30), merged(&mut tasks));
         let latency_us = all.await.context("not every event arrived within half a minute")??;
-        let mut rows =
-            vec![Row::figure("events received", latency_us.count as f64, ""), Row::figure("p50", latency_us.p50, "µs")];
-        rows.push(Row::figure("p99", latency_us.p99, "µs"));
+        let mut rows = vec![
+            Row::measured("events received", latency_us.count as f64, ""),
+            Row::measured("p50", latency_us.p50, "µs"),
+        ];
+        rows.push(Row::measured("p99", latency_us.p99, "µs"));
         rows.extend(
             (readers == 1_000).then(|| Row::at_most("p99 / 10 ms", latency_us.p99 / 10_000.0, 1.0, "≤ 1 (10 ms)")),
         );
-        rows.extend(memory.map(|bytes| Row::figure("memory for each reader", bytes as f64 / readers as f64, "B")));
+        rows.extend(memory.map(|bytes| Row::measured("memory for each reader", bytes as f64 / readers as f64, "B")));
         if let Some((after, before)) = subject.usage().zip(waiting) {
             let each = |used: u64| used as f64 / (events as f64 * readers as f64);
             let cpu_us = each(after.cpu_us - before.cpu_us);
-            rows.push(Row::figure("server's processor time for each event and reader", cpu_us, "µs"));
+            rows.push(Row::measured("server's processor time for each event and reader", cpu_us, "µs"));
             let sleeps = each(after.switches.saturating_sub(before.switches));
-            rows.push(Row::figure("sleeps of a server's thread for each", sleeps, ""));
+            rows.push(Row::measured("sleeps of a server's thread for each", sleeps, ""));
         }
         Ok(rows)
     })
@@ -259,19 +265,19 @@ pub fn waiting(subject: &Subject, duration: Duration) -> Result<Vec<Row>> {
         for number in 0..STREAMS {
             let template = subject.append_template(&format!("waiting{number}"), b"news", "application/octet-stream");
             template.write(format_args!(""), &mut append);
-            wire.ask(&append).await?;
+            wire.round_trip(&append).await?;
         }
         let latency_us = merged(&mut tasks).await?;
         let mut rows = vec![
-            Row::figure("readers woken", latency_us.count as f64, ""),
-            Row::figure("the last after", latency_us.max / 1000.0, "ms"),
+            Row::measured("readers woken", latency_us.count as f64, ""),
+            Row::measured("the last after", latency_us.max / 1000.0, "ms"),
         ];
-        rows.extend(memory.map(|bytes| Row::figure("memory for each", bytes as f64 / readers as f64, "B")));
+        rows.extend(memory.map(|bytes| Row::measured("memory for each", bytes as f64 / readers as f64, "B")));
         Ok(rows)
     })
 }
 
 fn with_memory(mut rows: Vec<Row>, subject: &Subject) -> Vec<Row> {
-    rows.extend(subject.usage().map(|used| Row::figure("memory after it", used.memory_bytes as f64 / 1e6, "MB")));
+    rows.extend(subject.usage().map(|used| Row::measured("memory after it", used.memory_bytes as f64 / 1e6, "MB")));
     rows
 }

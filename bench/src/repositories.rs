@@ -116,7 +116,7 @@ fn idle(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Resul
     let busy = (after.cpu_us - before.cpu_us) as f64 / duration.as_micros() as f64;
     Ok(vec![
         Row { unit: "MB", ..Row::at_most("memory, streams and all", megabytes, 50.0, "≤ 50 MB") },
-        Row::figure("processor time", busy * 100.0, "%"),
+        Row::measured("processor time", busy * 100.0, "%"),
     ])
 }
 
@@ -124,8 +124,8 @@ fn used(before: Option<Usage>, subject: &Subject, count: u64) -> Vec<Row> {
     let Some((before, after)) = before.zip(subject.usage()) else { return Vec::new() };
     let each = (after.cpu_us - before.cpu_us) as f64 / count.max(1) as f64;
     vec![
-        Row::figure("server's processor time for each", each, "µs"),
-        Row::figure("memory after it", after.memory_bytes as f64 / 1e6, "MB"),
+        Row::measured("server's processor time for each", each, "µs"),
+        Row::measured("memory after it", after.memory_bytes as f64 / 1e6, "MB"),
     ]
 }
 
@@ -133,9 +133,9 @@ fn lone(subject: &Subject, limits: Option<&Calibration>, duration: Duration) -> 
     let before = subject.usage();
     let report = writes::create(subject, 1, duration)?;
     let mut rows = vec![
-        Row::figure("records", report.per_second, "/s"),
-        Row::figure("p50", report.latency_us.p50, "µs"),
-        Row::figure("p99", report.latency_us.p99, "µs"),
+        Row::measured("records", report.per_second, "/s"),
+        Row::measured("p50", report.latency_us.p50, "µs"),
+        Row::measured("p99", report.latency_us.p99, "µs"),
     ];
     if let Some(limits) = limits {
         let extra = report.latency_us.p50 - limits.round_trip_us.p50 - limits.sync_us.p50;
@@ -152,7 +152,7 @@ fn fan_out(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Re
     let rate = Row::at_least("records", report.per_second, 2_000.0, "≥ 2,000/s");
     let tail = Row::at_most("p99", report.latency_us.p99, 60_000.0, "≤ 60 ms");
     let mut rows =
-        vec![Row { unit: "/s", ..rate }, Row::figure("p50", report.latency_us.p50, "µs"), Row { unit: "µs", ..tail }];
+        vec![Row { unit: "/s", ..rate }, Row::measured("p50", report.latency_us.p50, "µs"), Row { unit: "µs", ..tail }];
     rows.extend(used(before, subject, report.latency_us.count));
     Ok(rows)
 }
@@ -164,8 +164,8 @@ fn batches(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Re
     let rate = Row::at_least("records", records, 20_000.0, "≥ 20,000/s");
     let mut rows = vec![
         Row { unit: "/s", ..rate },
-        Row::figure("p50 of a batch", report.latency_us.p50, "µs"),
-        Row::figure("p99 of a batch", report.latency_us.p99, "µs"),
+        Row::measured("p50 of a batch", report.latency_us.p50, "µs"),
+        Row::measured("p99 of a batch", report.latency_us.p99, "µs"),
     ];
     rows.extend(used(before, subject, report.latency_us.count * writes::BATCH as u64));
     Ok(rows)
@@ -174,7 +174,7 @@ fn batches(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Re
 fn to_frame(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
     let latency = followers::to_frame(subject, duration)?;
     let row = Row::at_most("p50", latency.p50, 5_000.0, "≤ 5 ms");
-    Ok(vec![Row { unit: "µs", ..row }, Row::figure("p99", latency.p99, "µs")])
+    Ok(vec![Row { unit: "µs", ..row }, Row::measured("p99", latency.p99, "µs")])
 }
 
 fn replay(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
@@ -184,8 +184,8 @@ fn replay(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Res
     let row = Row::at_least("events", rate, 50_000.0, "≥ 50,000/s");
     Ok(vec![
         Row { unit: "/s", ..row },
-        Row::figure("events replayed", replayed.events as f64, ""),
-        Row::figure("bytes", replayed.bytes as f64 / replayed.took.as_secs_f64() / f64::from(1 << 20), "MiB/s"),
+        Row::measured("events replayed", replayed.events as f64, ""),
+        Row::measured("bytes", replayed.bytes as f64 / replayed.took.as_secs_f64() / f64::from(1 << 20), "MiB/s"),
     ])
 }
 
@@ -196,8 +196,8 @@ fn export(subject: &Subject, _: Option<&Calibration>, _: Duration) -> Result<Vec
     let row = Row::at_most("the fastest of five", exported.fastest.as_secs_f64() * 1_000.0, 50.0, "≤ 50 ms");
     Ok(vec![
         Row { unit: "ms", ..row },
-        Row::figure("the slowest of five", exported.slowest.as_secs_f64() * 1_000.0, "ms"),
-        Row::figure("bytes", exported.bytes as f64 / f64::from(1 << 20), "MiB"),
+        Row::measured("the slowest of five", exported.slowest.as_secs_f64() * 1_000.0, "ms"),
+        Row::measured("bytes", exported.bytes as f64 / f64::from(1 << 20), "MiB"),
     ])
 }
 
@@ -208,16 +208,16 @@ fn many_followers(subject: &Subject, _: Option<&Calibration>, duration: Duration
     let fan_out = followers::fan_out(subject, 50, 1_000.0, duration)?;
     let dropped = Row::at_most("followers dropped", fan_out.dropped as f64, 0.0, "none");
     let mut rows = vec![
-        Row::figure("idle followers", fan_out.idle as f64, ""),
+        Row::measured("idle followers", fan_out.idle as f64, ""),
         Row::at_most("idle followers dropped", fan_out.idle_dropped as f64, 0.0, "none"),
-        Row::figure("events written", fan_out.written as f64 / duration.as_secs_f64(), "/s"),
-        Row::figure("frames received", fan_out.received as f64 / duration.as_secs_f64(), "/s"),
+        Row::measured("events written", fan_out.written as f64 / duration.as_secs_f64(), "/s"),
+        Row::measured("frames received", fan_out.received as f64 / duration.as_secs_f64(), "/s"),
         Row { unit: "", ..dropped },
-        Row::figure("frames missing at a follower", fan_out.missing as f64, ""),
-        Row::figure("request to the last follower's frame, p50", fan_out.latency_us.p50, "µs"),
-        Row::figure("request to the last follower's frame, p99", fan_out.latency_us.p99, "µs"),
+        Row::measured("frames missing at a follower", fan_out.missing as f64, ""),
+        Row::measured("request to the last follower's frame, p50", fan_out.latency_us.p50, "µs"),
+        Row::measured("request to the last follower's frame, p99", fan_out.latency_us.p99, "µs"),
     ];
-    rows.extend(fan_out.idle_bytes.map(|bytes| Row::figure("memory for each idle follower", bytes / 1e3, "kB")));
+    rows.extend(fan_out.idle_bytes.map(|bytes| Row::measured("memory for each idle follower", bytes / 1e3, "kB")));
     rows.extend(used(before, subject, fan_out.written));
     Ok(rows)
 }

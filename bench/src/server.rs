@@ -3,7 +3,7 @@
 use crate::subject::{Dialect, Subject};
 use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_http::{Front, HttpOptions, Lanes, Listener, Server};
+use highwater_http::{ConnectionThreads, HttpOptions, Listener, ListenerPolicy, Server};
 use highwater_node::{Config, Node};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -92,8 +92,8 @@ pub fn child(directory: &Path) -> Result<()> {
     let mut out = std::io::stdout();
     writeln!(out, "{}", listener.local_addr()?)?;
     out.flush()?;
-    let listener = Listener { socket: listener, tls: None, front: Front::default() };
-    let server = Server::new(node.handle(), options).over(Lanes::start()?);
+    let listener = Listener { socket: listener, tls: None, front: ListenerPolicy::default() };
+    let server = Server::new(node.handle(), options).over(ConnectionThreads::start()?);
     runtime.spawn(server.serve(vec![listener], std::future::pending()));
     std::io::copy(&mut std::io::stdin(), &mut std::io::sink())?;
     runtime.shutdown_background();

@@ -42,7 +42,7 @@ impl Subject {
             tasks.spawn(async move {
                 let mut wire = Wire::connect(subject.address).await?;
                 for number in (worker..count).step_by(CONCURRENCY) {
-                    wire.ask(&subject.create_request(&format!("{name}{number}"), &content_type)).await?;
+                    wire.round_trip(&subject.create_request(&format!("{name}{number}"), &content_type)).await?;
                 }
                 anyhow::Ok(())
             });

@@ -101,7 +101,7 @@ impl Wire {
     }
 
     /// Sends a request and receives its response, which must be a success.
-    pub async fn ask(&mut self, request: &[u8]) -> Result<Head> {
+    pub async fn round_trip(&mut self, request: &[u8]) -> Result<Head> {
         self.send(request).await?;
         let mut body = Vec::new();
         let head = self.receive(|chunk| body.extend_from_slice(&chunk[..chunk.len().min(300)])).await?;

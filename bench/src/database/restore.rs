@@ -41,8 +41,8 @@ pub fn measure(directory: &Path, _: &Calibration, duration: Duration) -> Result<
     let mib = std::fs::metadata(&target)?.len() as f64 / f64::from(1 << 20);
     let copied = buffered_write_mib_per_second(directory, mib)?;
     Ok(vec![
-        Row::figure("database", mib, "MiB"),
-        Row::figure("restored", mib / seconds, "MiB/s"),
+        Row::measured("database", mib, "MiB"),
+        Row::measured("restored", mib / seconds, "MiB/s"),
         Row::at_least("rate / buffered write and sync", mib / seconds / copied, 0.5, "≥ 0.5"),
         Row::at_most("peak memory / 256 MiB", peak_mib / 256.0, 1.0, "≤ 1"),
     ])

@@ -36,7 +36,7 @@ pub fn start(directory: &Path, fsync: &str) -> Result<([Daemon; 3], Subject)> {
 pub async fn create(nodes: &[Daemon], subject: &Subject, stream: &str) -> Result<SocketAddr> {
     let request = subject.create_request(stream, "application/octet-stream");
     for node in nodes {
-        if Wire::connect(node.address).await?.ask(&request).await.is_ok() {
+        if Wire::connect(node.address).await?.round_trip(&request).await.is_ok() {
             return Ok(node.address);
         }
     }

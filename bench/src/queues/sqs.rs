@@ -76,17 +76,17 @@ struct Worker {
 }
 
 impl Worker {
-    async fn ask(&self, wire: &mut Wire, request: &[u8]) -> Result<()> {
+    async fn round_trip(&self, wire: &mut Wire, request: &[u8]) -> Result<()> {
         if self.reconnects {
             wire.reconnect().await?;
         }
-        wire.ask(request).await.map(drop)
+        wire.round_trip(request).await.map(drop)
     }
 }
 
 impl Client for Worker {
     async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
-        self.ask(wire, &self.send).await?;
+        self.round_trip(wire, &self.send).await?;
         let Some(receive) = &self.receive else { return Ok(()) };
         if self.reconnects {
             wire.reconnect().await?;
@@ -94,7 +94,7 @@ impl Client for Worker {
         let received: Value = wire.json(receive).await?;
         let handle = received["Messages"][0]["ReceiptHandle"].as_str().context("no message")?;
         let delete = self.signer.request("DeleteMessage", &json!({ "QueueUrl": QUEUE_URL, "ReceiptHandle": handle }));
-        self.ask(wire, &delete).await
+        self.round_trip(wire, &delete).await
     }
 }
 
@@ -124,7 +124,7 @@ fn moto(setup: Setup, cycle: bool) -> Result<f64> {
     server.start(command.env("AWS_EC2_METADATA_DISABLED", "true"))?;
     let signer = Signer::new("local", "local")?;
     let create = signer.request("CreateQueue", &json!({ "QueueName": "bench" }));
-    block_on(async { Wire::connect(address).await?.ask(&create).await })?;
+    block_on(async { Wire::connect(address).await?.round_trip(&create).await })?;
     drive(setup, address, signer, cycle, true)
 }
 
@@ -134,7 +134,7 @@ pub fn rows(setup: Setup) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (name, cycle, native) in [("sends", false, native_sends), ("cycles", true, native_cycles)] {
         let ours = highwater(setup, cycle)?;
-        rows.push(Row::figure(format!("signed {name}"), ours, "/s"));
+        rows.push(Row::measured(format!("signed {name}"), ours, "/s"));
         rows.extend(Row::against(&format!("native {name}"), ours, Ok(native), 0.7, "≥ 0.7"));
         rows.extend(Row::against(&format!("moto's server, in memory, {name}"), ours, moto(setup, cycle), 1.0, "≥ 1"));
     }

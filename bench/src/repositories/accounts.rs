@@ -121,11 +121,11 @@ pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Ve
     let row = Row::at_most("process start to the first answer", took, 3.0, "≤ 3 s");
     let records = accounts * commits * BATCH;
     Ok(vec![
-        Row::figure("accounts", accounts as f64, ""),
-        Row::figure("records", records as f64, ""),
-        Row::figure("written in this process before", records as f64 / built.as_secs_f64(), "/s"),
+        Row::measured("accounts", accounts as f64, ""),
+        Row::measured("records", records as f64, ""),
+        Row::measured("written in this process before", records as f64 / built.as_secs_f64(), "/s"),
         Row { unit: "s", ..row },
-        Row::figure("memory after it", host.usage()?.memory_bytes as f64 / 1e6, "MB"),
+        Row::measured("memory after it", host.usage()?.memory_bytes as f64 / 1e6, "MB"),
     ])
 }
 
@@ -154,9 +154,9 @@ pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<
     ensure!(!pds.join("pds.restored").exists(), "the restore was not done");
     let row = Row::at_most("start with the marker beyond one without", with - without, 1.0, "≤ 1 s");
     Ok(vec![
-        Row::figure("accounts", accounts as f64, ""),
+        Row::measured("accounts", accounts as f64, ""),
         Row { unit: "s", ..row },
-        Row::figure("start with the marker", with, "s"),
+        Row::measured("start with the marker", with, "s"),
     ])
 }
 
@@ -174,8 +174,8 @@ pub fn memory(directory: &Path, _: &Calibration, duration: Duration) -> Result<V
         let costs: Costs = serde_json::from_slice(&child.stdout)?;
         let bound = Row::at_most(format!("{count} accounts, under load, each"), costs.loaded / 1e3, 100.0, "≤ 100 kB");
         rows.push(Row { unit: "kB", ..bound });
-        rows.push(Row::figure(format!("{count} accounts, a moment later, each"), costs.rested / 1e3, "kB"));
-        rows.push(Row::figure(
+        rows.push(Row::measured(format!("{count} accounts, a moment later, each"), costs.rested / 1e3, "kB"));
+        rows.push(Row::measured(
             format!("{count} accounts, trees and places of blocks, each"),
             costs.counted / 1e3,
             "kB",

@@ -29,11 +29,11 @@ pub fn cells(baseline: Option<PathBuf>) -> Vec<Cell> {
 }
 
 /// The median result of each side.
-fn compare(sides: [Side; 2], duration: Duration, figure: fn(&Report) -> f64) -> Result<[f64; 2]> {
+fn compare(sides: [Side; 2], duration: Duration, measured: fn(&Report) -> f64) -> Result<[f64; 2]> {
     let mut results = [Vec::new(), Vec::new()];
     for side in [0, 1].repeat(ROUNDS) {
         let (address, clients) = sides[side].clone();
-        results[side].push(figure(&drive(&[address], clients, Until::Elapsed(duration / ROUNDS as u32))?));
+        results[side].push(measured(&drive(&[address], clients, Until::Elapsed(duration / ROUNDS as u32))?));
     }
     Ok(results.map(|mut results| *results.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1))
 }
@@ -67,7 +67,7 @@ fn validation(baseline: Option<PathBuf>, directory: &Path, duration: Duration) -
             (subject.address, accounts.map(|account| create(account, "app.bsky.feed.post", &post, *validate)).collect())
         });
         let [without, with] = compare(sides, duration, |report| report.per_second)?;
-        rows.push(Row::figure(format!("{clients} clients, validated posts"), with, "/s"));
+        rows.push(Row::measured(format!("{clients} clients, validated posts"), with, "/s"));
         rows.push(Row::at_least(format!("{clients} clients, against {against}"), with / without, 0.9, "≥ 0.9"));
     }
     Ok(rows)
@@ -104,7 +104,7 @@ fn references(directory: &Path, duration: Duration) -> Result<Vec<Row>> {
         for (kind, record) in &kinds[..if rows.is_empty() { 1 } else { 2 }] {
             let sides = pair.map(|account| (address, vec![create(account, FILES, record, false)]));
             let [none, many] = compare(sides, duration, |report| report.latency_us.p50)?;
-            rows.push(Row::figure(format!("{total} references, {kind} record, p50"), many, "µs"));
+            rows.push(Row::measured(format!("{total} references, {kind} record, p50"), many, "µs"));
             rows.push(Row::at_most(
                 format!("{total} references, {kind} record, against none"),
                 many / none,
@@ -125,5 +125,5 @@ fn proxy(directory: &Path, duration: Duration) -> Result<Vec<Row>> {
     let sides = [appview.address(), subject.address].map(|address| (address, vec![timeline.clone()]));
     let [direct, proxied] = compare(sides, duration, |report| report.latency_us.p50)?;
     let added = Row::at_most("added by the proxy, p50", proxied - direct, 1_000.0, "≤ 1,000 µs");
-    Ok(vec![Row::figure("16 KiB directly, p50", direct, "µs"), Row { unit: "µs", ..added }])
+    Ok(vec![Row::measured("16 KiB directly, p50", direct, "µs"), Row { unit: "µs", ..added }])
 }

@@ -56,7 +56,7 @@ pub fn to_frame(subject: &Subject, duration: Duration) -> Result<Quantiles> {
         let answered = runtime.spawn({
             let request = request.clone();
             async move {
-                wire.ask(&request).await?;
+                wire.round_trip(&request).await?;
                 anyhow::Ok(wire)
             }
         });
@@ -257,7 +257,7 @@ fn write(subject: &Subject, per_second: f64, duration: Duration) -> Result<Vec<I
                 while start.elapsed() < duration {
                     tokio::time::sleep_until(due.into()).await;
                     sent.push(Instant::now());
-                    wire.ask(&request).await?;
+                    wire.round_trip(&request).await?;
                     due += pause;
                 }
                 anyhow::Ok(sent)

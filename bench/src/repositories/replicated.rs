@@ -59,9 +59,9 @@ pub fn throughput(setup: Setup) -> Result<Vec<Row>> {
         }
     }
     let [single, direct, spread] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
-    let mut rows = vec![Row::figure("one node", single, "/s")];
+    let mut rows = vec![Row::measured("one node", single, "/s")];
     for (route, rate) in [("at the leader", direct), ("spread over all nodes", spread)] {
-        rows.push(Row::figure(format!("three nodes, {route}"), rate, "/s"));
+        rows.push(Row::measured(format!("three nodes, {route}"), rate, "/s"));
         rows.push(Row::at_least("that / one node", rate / single, 0.3, "≥ 0.3"));
     }
     Ok(rows)
@@ -156,7 +156,7 @@ pub fn large_blob(setup: Setup) -> Result<Vec<Row>> {
     let extra_bytes = peaks.iter().zip(before).map(|(peak, before)| peak - before).max().unwrap_or(0);
     let worst_p99 = latencies.into_iter().fold(0.0, f64::max);
     Ok(vec![
-        Row::figure("upload", uploaded.latency_us.max / 1e6, "s"),
+        Row::measured("upload", uploaded.latency_us.max / 1e6, "s"),
         Row::at_most("most extra memory on a node, MiB", extra_bytes as f64 / f64::from(1 << 20), 64.0, "< 64"),
         Row::at_most("other writers' p99 in the worst 50 ms, ms", worst_p99 / 1e3, 100.0, "< 100"),
     ])

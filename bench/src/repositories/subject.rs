@@ -118,8 +118,9 @@ impl Host {
         let begun = Instant::now();
         while begun.elapsed() < START_TIMEOUT {
             ensure!(self.child.try_wait()?.is_none(), "the server ended");
-            let ready = runtime
-                .block_on(async { Wire::connect(self.address).await?.ask(&request("GET", "/readyz", "", b"")).await });
+            let ready = runtime.block_on(async {
+                Wire::connect(self.address).await?.round_trip(&request("GET", "/readyz", "", b"")).await
+            });
             if ready.is_ok() {
                 return Ok(());
             }

@@ -77,7 +77,7 @@ async fn repeat(address: SocketAddr, request: Vec<u8>, duration: Duration) -> Re
     let start = Instant::now();
     while start.elapsed() < duration {
         let begun = Instant::now();
-        wire.ask(&request).await?;
+        wire.round_trip(&request).await?;
         latencies.record(begun.elapsed());
     }
     Ok(latencies)

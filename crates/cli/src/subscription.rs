@@ -114,13 +114,13 @@ pub fn run(command: Command, nodes: &Nodes) -> Result<()> {
             server.get(&path(id))?
         }
         Command::Remove { id, stream, .. } => {
-            server.ask(Verb::Delete, &format!("{}/streams/{}", path(id), segment(stream)), None, None)?;
+            server.request(Verb::Delete, &format!("{}/streams/{}", path(id), segment(stream)), None, None)?;
             server.get(&path(id))?
         }
         Command::Delete { id, .. } => {
             // DELETE succeeds for an unknown ID too, which would hide a typo.
             let last = server.get(&path(id))?;
-            server.ask(Verb::Delete, &path(id), None, None).map(|_| last)?
+            server.request(Verb::Delete, &path(id), None, None).map(|_| last)?
         }
         Command::RotateKey { .. } => server.change(Verb::Post, &format!("{ROOT}/keys"), &json!({}))?,
     };

@@ -183,7 +183,7 @@ impl Exchange {
         };
         let body = body.map_err(|(error, _)| {
             Box::new(if exchange.xrpc {
-                mount::refusal(&error)
+                mount::xrpc_error(&error)
             } else if is_queue_api(head.uri.path()) {
                 queues::rejection(&head, error)
             } else if is_sqs(&head) {

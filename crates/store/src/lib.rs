@@ -65,7 +65,8 @@ mod victims;
 
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointError, CheckpointFault};
 pub use cold::{
-    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, Life, MoveError, Outward, moved_files,
+    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, Outward,
+    moved_files,
 };
 pub use data::DataFault;
 pub use log::{LogError, LogSource};
@@ -83,3 +84,6 @@ pub use verify::{Verified, verify};
 pub const DATA_VERSION: u16 = data::VERSION;
 /// The format version of index files.
 pub const INDEX_VERSION: u16 = index::VERSION;
+
+#[doc(hidden)]
+pub use cold::Life;

@@ -20,7 +20,7 @@ pub struct Oldest {
 
 /// The progress of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RestoreFigures {
+pub struct RestoreStats {
     /// Its ID.
     pub id: u64,
     /// The number of accounts announced.
@@ -71,7 +71,7 @@ pub struct Status {
     /// Memory used by cached trees and block indexes at the last trim.
     pub memory_bytes: u64,
     /// The latest restore.
-    pub restore: Option<RestoreFigures>,
+    pub restore: Option<RestoreStats>,
     /// Whether relays must be asked to crawl.
     pub relay_poke_pending: bool,
     /// The path of the external witness file, if configured.
@@ -117,7 +117,7 @@ impl Host {
             status.ceiling = state.sequence.ceiling();
             status.oldest = state.events.oldest().map(|point| Oldest { seq: point.seq.0, at: point.at });
             status.events_bytes = state.events.oldest().map_or(0, |point| state.events.end - point.offset);
-            status.restore = state.restore.as_ref().map(|restore| RestoreFigures {
+            status.restore = state.restore.as_ref().map(|restore| RestoreStats {
                 id: restore.id,
                 accounts: restore.progress.len() as u64,
                 done: restore.done,
@@ -149,3 +149,6 @@ impl Host {
         status
     }
 }
+
+#[doc(hidden)]
+pub use self::RestoreStats as RestoreFigures;

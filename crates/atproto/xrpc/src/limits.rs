@@ -104,7 +104,7 @@ pub struct Limits {
     requests: RateLimit<Party>,
     hour: RateLimit<AccountId>,
     day: RateLimit<AccountId>,
-    sessions: RateLimit<(IpAddr, Whom)>,
+    sessions: RateLimit<(IpAddr, Requester)>,
     /// Logins per address, over all identifiers.
     logins: RateLimit<IpAddr>,
     emails: RateLimit<AccountId>,
@@ -112,7 +112,7 @@ pub struct Limits {
 
 /// The target of a login attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Whom {
+pub enum Requester {
     /// An account, by whichever identifier.
     Account(AccountId),
     /// An unknown identifier. It is counted too, or the limit would reveal which accounts exist.
@@ -121,7 +121,7 @@ pub enum Whom {
     Administrator,
 }
 
-impl Whom {
+impl Requester {
     /// Builds the key from an identifier and the account it resolves to.
     #[must_use]
     pub fn named(identifier: &str, account: Option<AccountId>) -> Self {
@@ -181,7 +181,7 @@ impl Limits {
     /// Counts a login attempt.
     /// # Errors
     /// `RateLimitExceeded`.
-    pub fn session(&self, address: IpAddr, whom: Whom, now: Millis) -> Result<Option<Rate>> {
+    pub fn session(&self, address: IpAddr, whom: Requester, now: Millis) -> Result<Option<Rate>> {
         if !self.enabled {
             return Ok(None);
         }
@@ -195,7 +195,7 @@ impl Limits {
     /// # Errors
     /// As [`Self::session`].
     pub fn anonymous(&self, address: IpAddr, now: Millis) -> Result<Option<Rate>> {
-        self.session(address, Whom::Nobody(String::new()), now)
+        self.session(address, Requester::Nobody(String::new()), now)
     }
 }
 
@@ -207,7 +207,7 @@ impl Limits {
         if !self.enabled {
             return Ok(());
         }
-        let rate = self.sessions.spend((network(address), Whom::Administrator), 0, now)?;
+        let rate = self.sessions.spend((network(address), Requester::Administrator), 0, now)?;
         if rate.remaining == 0 { Err(rate.refuse(now)) } else { Ok(()) }
     }
 
@@ -219,7 +219,7 @@ impl Limits {
     /// Counts a wrong admin password.
     pub fn admin_failed(&self, address: IpAddr, now: Millis) {
         // The limit is enforced on the next attempt.
-        let _rate = self.sessions.spend((network(address), Whom::Administrator), 1, now);
+        let _rate = self.sessions.spend((network(address), Requester::Administrator), 1, now);
     }
 }
 
@@ -230,6 +230,9 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64)),
     }
 }
+
+#[doc(hidden)]
+pub use self::Requester as Whom;
 
 #[cfg(test)]
 mod tests {

@@ -60,7 +60,7 @@ fn other_node(own: &ClusterStatus, mut target: Target) -> Result<Server> {
 }
 
 pub fn cancel(server: &Server, id: u64, json: bool) -> Result<()> {
-    server.ask(Verb::Delete, &path(id), None, None)?;
+    server.request(Verb::Delete, &path(id), None, None)?;
     eprintln!("Node {id} is active, and takes its share of replicas again.");
     status::print(&status::fetch(server)?, json)
 }

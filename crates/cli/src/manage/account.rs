@@ -33,7 +33,7 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
         }
         AccountCommand::Delete { name, target } => {
             let path = format!("/v1/accounts/{}", segment(&name));
-            let account = Server::new(&target)?.with_nodes(nodes).ask(Verb::Delete, &path, None, None)?;
+            let account = Server::new(&target)?.with_nodes(nodes).request(Verb::Delete, &path, None, None)?;
             if target.json {
                 return output::json(&account);
             }

@@ -30,12 +30,12 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
         KeyCommand::List { target } => list(&target, nodes),
         KeyCommand::Sqs { id, target } => {
             let path = format!("/v1/keys/{}/sqs", segment(id_of(&id)));
-            show_sqs(&Server::new(&target)?.with_nodes(nodes).ask(Verb::Post, &path, None, None)?, target.json)
+            show_sqs(&Server::new(&target)?.with_nodes(nodes).request(Verb::Post, &path, None, None)?, target.json)
         }
         KeyCommand::Revoke { id, last, target } => {
             let query = if last { "?last=true" } else { "" };
             let server = Server::new(&target)?.with_nodes(nodes);
-            let key = server.ask(Verb::Delete, &format!("/v1/keys/{}{query}", segment(id_of(&id))), None, None)?;
+            let key = server.request(Verb::Delete, &format!("/v1/keys/{}{query}", segment(id_of(&id))), None, None)?;
             print_change(&key, "is revoked", target.json)
         }
         KeyCommand::Expire { id, expires_in, never, target } => {
@@ -162,7 +162,7 @@ fn create(new: &New, target: &Target, nodes: &Nodes) -> Result<()> {
     let mut random = SystemRandom;
     let request_id = format!("cli-{:016x}{:016x}", random.next_u64(), random.next_u64());
     let server = Server::new(target)?.with_nodes(nodes);
-    let made = server.ask(Verb::Post, "/v1/keys", Some(&request_id), Some(&new.body()))?;
+    let made = server.request(Verb::Post, "/v1/keys", Some(&request_id), Some(&new.body()))?;
     show(&made, target.json)
 }
 

@@ -45,15 +45,15 @@ impl Server {
     }
 
     pub fn get(&self, path: &str) -> Result<Value> {
-        self.ask(Verb::Get, path, None, None)
+        self.request(Verb::Get, path, None, None)
     }
 
     pub fn change(&self, verb: Verb, path: &str, body: &Value) -> Result<Value> {
-        self.ask(verb, path, None, Some(body))
+        self.request(verb, path, None, Some(body))
     }
 
     /// Sends a request. Returns the response, or an error with the cause and advice.
-    pub fn ask(&self, verb: Verb, path: &str, request_id: Option<&str>, body: Option<&Value>) -> Result<Value> {
+    pub fn request(&self, verb: Verb, path: &str, request_id: Option<&str>, body: Option<&Value>) -> Result<Value> {
         let url = format!("{}{path}", self.url);
         let text = body.map(Value::to_string);
         let begun = Instant::now();

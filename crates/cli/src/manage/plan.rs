@@ -30,7 +30,7 @@ pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
         }
         PlanCommand::Delete { name, target } => {
             let path = format!("/v1/plans/{}", segment(&name));
-            let plan = Server::new(&target)?.with_nodes(nodes).ask(Verb::Delete, &path, None, None)?;
+            let plan = Server::new(&target)?.with_nodes(nodes).request(Verb::Delete, &path, None, None)?;
             if target.json {
                 return output::json(&plan);
             }

@@ -74,7 +74,7 @@ impl Routers {
 pub fn unavailable(path: &str, why: &str) -> Response {
     if is_xrpc(path) {
         // The reason names files and commands, and XRPC callers are anonymous.
-        refusal(&Error::new(Code::PdsUnavailable, "the PDS is unavailable"))
+        xrpc_error(&Error::new(Code::PdsUnavailable, "the PDS is unavailable"))
     } else {
         Error::new(Code::PdsUnavailable, why.to_owned()).into_response()
     }
@@ -101,7 +101,7 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
     let xrpc = is_xrpc(request.uri().path());
     let Some(mounted) = mounted else {
         let error = Error::new(Code::NotFound, "the PDS is disabled on this server (pds.enabled is false)");
-        return if xrpc { refusal(&error) } else { error.into_response() };
+        return if xrpc { xrpc_error(&error) } else { error.into_response() };
     };
     let routers = match &mounted.routers {
         Ok(routers) => routers,
@@ -113,7 +113,7 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
 }
 
 /// Renders an error of this crate as an XRPC error response.
-pub(crate) fn refusal(error: &Error) -> Response {
+pub(crate) fn xrpc_error(error: &Error) -> Response {
     let words = error.code().row().name.split('_').map(|word| {
         let (first, rest) = word.split_at(1);
         format!("{first}{}", rest.to_ascii_lowercase())

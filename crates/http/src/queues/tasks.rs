@@ -126,7 +126,7 @@ pub(super) async fn redrive(
     let mut caller = call.caller();
     // During a rolling upgrade a task cannot record its key. A redrive that needs the key's prefixes is then rejected.
     let needs_prefixes = to.is_none() && !caller.prefixes.is_empty();
-    if !needs_prefixes && !call.node.queues_are_upgraded() {
+    if !needs_prefixes && !call.node.supports_protocol_v4() {
         caller = api::Caller::default();
     }
     let start = Manage::Start(api::TaskKind::Redrive { to, max, rate, ids }, caller);

@@ -25,7 +25,7 @@ impl Handle {
     /// Whether every node can apply the records that carry an account's limits.
     #[must_use]
     pub fn supports_account_limits(&self) -> bool {
-        self.routes().topology.supports(V4)
+        self.supports_protocol_v4()
     }
 
     /// An account's limit; `None` if it is unlimited or there is no such account.

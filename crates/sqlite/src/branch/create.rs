@@ -2,7 +2,7 @@
 
 use crate::replicator::{ConnectOptions, StreamError};
 use highwater_base::Millis;
-use highwater_client::classify::proves_refusal;
+use highwater_client::classify::proves_rejection;
 use highwater_client::error_body::ErrorBody;
 use highwater_client::{Managed, StreamUrl, Unanswered, Verb, Why};
 use percent_encoding::percent_decode_str;
@@ -111,7 +111,7 @@ pub fn create(source: &str, new: &str, point: BranchPoint, mut client: ConnectOp
 fn is_temporary(response: &Result<Managed, Unanswered>) -> bool {
     match response {
         Ok(Managed { status, body }) => {
-            *status == 429 || ErrorBody::parse(body).is_some_and(|error| proves_refusal(*status, &error.code))
+            *status == 429 || ErrorBody::parse(body).is_some_and(|error| proves_rejection(*status, &error.code))
         }
         Err(unanswered) => matches!(unanswered.why, Why::Refused),
     }

@@ -10,7 +10,7 @@ use crate::replicator::{ConnectOptions, StreamError};
 use crate::settings;
 use crate::shared::Word;
 use highwater_base::Offset;
-use highwater_client::{Append, Head, Key, Options, Outcome, ProducerRefusal, Written};
+use highwater_client::{Append, Head, Key, Options, Outcome, ProducerRejection, Written};
 use highwater_disk::SystemRandom;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -128,11 +128,11 @@ impl Standby {
                 // The server confirms an old write of an epoch that is in use, without applying this one.
                 Outcome::Done(Written::Receipt(receipt)) => epoch = receipt.epoch + 1,
                 Outcome::Refused(rejection) => match rejection.producer? {
-                    ProducerRefusal::EpochClosed { epoch: current, .. }
-                    | ProducerRefusal::StaleEpoch { epoch: current }
-                    | ProducerRefusal::KeyConflict { epoch: current }
-                    | ProducerRefusal::Expired { epoch: current } => epoch = epoch.max(current) + 1,
-                    ProducerRefusal::SeqGap { .. } | ProducerRefusal::EpochNotClaimed => return None,
+                    ProducerRejection::EpochClosed { epoch: current, .. }
+                    | ProducerRejection::StaleEpoch { epoch: current }
+                    | ProducerRejection::KeyConflict { epoch: current }
+                    | ProducerRejection::Expired { epoch: current } => epoch = epoch.max(current) + 1,
+                    ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed => return None,
                 },
                 _ => return None,
             }

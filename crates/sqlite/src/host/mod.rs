@@ -8,6 +8,7 @@ pub mod fork;
 
 pub use crate::vfs::status::status;
 #[doc(hidden)]
+#[deprecated = "moved to `spawn` and `vfs::upkeep`"]
 pub use crate::{spawn as threads, vfs::upkeep};
 
 use crate::engine::OpenOptions;

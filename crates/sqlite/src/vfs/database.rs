@@ -222,6 +222,7 @@ impl Database {
     }
 
     #[doc(hidden)]
+    #[deprecated = "renamed to `last_error`"]
     pub fn refusal(&self) -> String {
         self.last_error()
     }

@@ -173,6 +173,7 @@ fn uri(path: &Path) -> CString {
 pub const PARAMETER: &CStr = c"highwater_upkeep";
 
 #[doc(hidden)]
+#[deprecated = "renamed to `schedule`"]
 pub use self::schedule as look_after;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Deletes the objects of data files that are no longer referenced.
 
 use super::upload::MoveError;
-use super::{Life, marker};
+use super::{GenerationId, marker};
 use crate::reader::StoreReader;
 use std::io;
 
@@ -22,7 +22,7 @@ impl StoreReader {
     /// Run only one move, recall or erasure per store at a time.
     /// # Errors
     /// [`MoveError`]. The marker stays for the next attempt.
-    pub fn erase(&self, file: u32, life: Life) -> Result<Erased, MoveError> {
+    pub fn erase(&self, file: u32, life: GenerationId) -> Result<Erased, MoveError> {
         let files = &self.files;
         let Some(cold) = files.cold(file).filter(|_| files.may_be_erased(file)) else { return Ok(Erased::Kept) };
         let own = cold.life == life;

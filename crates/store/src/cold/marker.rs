@@ -1,6 +1,6 @@
 //! The marker file that records where an offloaded data file is (`docs/formats/store.md`).
 
-use super::{Life, RemoteLocation};
+use super::{GenerationId, RemoteLocation};
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, OpenMode};
 use std::io;
@@ -102,7 +102,7 @@ impl Marker {
         let number = u32::from_le_bytes(array(take(4)?));
         let mut long = || Ok::<u64, MarkerError>(u64::from_le_bytes(array(take(8)?)));
         let of = long()?;
-        let life = Life(long()?);
+        let life = GenerationId(long()?);
         let nonce = long()?;
         let length = long()?;
         if (OwnerId(of), number) != (owner, file) {
@@ -145,8 +145,12 @@ mod tests {
     const OWNER: OwnerId = OwnerId(7);
 
     fn marker(moved: bool) -> Marker {
-        let cold =
-            RemoteLocation { life: Life(0x0102), nonce: 0x0304, bytes: if moved { 67_108_864 } else { 0 }, moved };
+        let cold = RemoteLocation {
+            life: GenerationId(0x0102),
+            nonce: 0x0304,
+            bytes: if moved { 67_108_864 } else { 0 },
+            moved,
+        };
         Marker { cold, digest: [if moved { 9 } else { 0 }; 32] }
     }
 

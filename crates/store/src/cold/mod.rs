@@ -12,7 +12,7 @@
 //!
 //! So one complete copy is always known, and every object is named by a marker until it is deleted. Only objects that a
 //! marker of this directory names are deleted. A directory that is restored from a backup gets a new generation
-//! ([`Life`]) and never changes the objects of another.
+//! ([`GenerationId`]) and never changes the objects of another.
 //!
 //! Checkpoints never call the object store, so it cannot block the WAL. Offloaded extents are not merged, and a file
 //! that is half dead is recalled before it is compacted.
@@ -95,7 +95,7 @@ impl fmt::Debug for ColdStore {
 
 /// The generation ID of a data directory. It is random, and changes when the directory is restored from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life(pub u64);
+pub struct GenerationId(pub u64);
 
 /// Decodes and re-encodes a marker, for fuzzing. `None` if it is not a valid marker of this file.
 #[doc(hidden)]
@@ -122,7 +122,7 @@ pub fn moved_files(disk: &dyn Disk, directory: &Path) -> io::Result<u64> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RemoteLocation {
     /// The generation that wrote the object.
-    pub life: Life,
+    pub life: GenerationId,
     /// Random for each object, so that no name is reused even if the directory is rolled back.
     pub nonce: u64,
     /// The object's size; 0 while the upload is in progress.
@@ -137,3 +137,6 @@ impl RemoteLocation {
         format!("life-{:016x}/{owner}/data-{file:08x}-{:016x}", self.life.0, self.nonce)
     }
 }
+
+#[doc(hidden)]
+pub use self::GenerationId as Life;

@@ -1,7 +1,7 @@
 //! Uploads a data file to the object store.
 
 use super::marker::{FileDigest, Marker};
-use super::{ColdError, ColdFile, ColdTier, Life, RemoteLocation};
+use super::{ColdError, ColdFile, ColdTier, GenerationId, RemoteLocation};
 use crate::data::{BLOCK_BYTES, BLOCK_HEADER_BYTES, DataFault, PAGE_BYTES};
 use crate::data::{check_file_header, is_block, next_block};
 use crate::files::Files;
@@ -61,7 +61,7 @@ pub enum MoveError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outward {
     /// The directory's current generation.
-    pub life: Life,
+    pub life: GenerationId,
     /// A random number for this move. A resumed move keeps its earlier one.
     pub nonce: u64,
 }

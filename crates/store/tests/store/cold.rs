@@ -5,7 +5,7 @@ use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, SimDisk};
-use highwater_store::{DataFault, Erased, Life, MoveError, OpenError, ReadError};
+use highwater_store::{DataFault, Erased, GenerationId, MoveError, OpenError, ReadError};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -230,7 +230,7 @@ fn generation_never_changes_objects_of_another() {
     let open = |options| World::open(Arc::new(copy.clone()), options, world.log.clone(), world.commands.clone());
     let mut older = open(with(fake.clone())).expect("sound");
     older.check_payload();
-    let life = Life(8);
+    let life = GenerationId(8);
     for candidate in older.store.plan_cold().candidates {
         older.move_one(candidate.file, life, 2).expect("sound").expect("moved");
     }

@@ -3,13 +3,13 @@
 use crate::world::{World, small};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
-use highwater_store::{ColdError, ColdStore, ColdTier, Erased, Folder, Life, MoveError, Options, Outward};
+use highwater_store::{ColdError, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, Options, Outward};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub const LIFE: Life = Life(7);
+pub const LIFE: GenerationId = GenerationId(7);
 
 /// An injected object store fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -132,7 +132,7 @@ pub fn damage(disk: &dyn Disk, path: &Path, offset: u64) {
 }
 
 impl World {
-    pub fn move_one(&self, file: u32, life: Life, nonce: u64) -> Result<Option<u64>, MoveError> {
+    pub fn move_one(&self, file: u32, life: GenerationId, nonce: u64) -> Result<Option<u64>, MoveError> {
         self.reader.move_outward(file, Outward { life, nonce }, &mut |_| true)
     }
 

@@ -12,7 +12,7 @@ use crate::call::{self, Call, Received};
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::jose::{SessionClaims, SessionKey, TokenError, TokenScope};
-use crate::limits::Whom;
+use crate::limits::Requester;
 use crate::passwords::{Cost, Passwords};
 use axum::http::header;
 use axum::http::request::Parts;
@@ -299,7 +299,7 @@ impl Received {
     /// `AuthenticationRequired`, `RateLimitExceeded`, or the error for the account's status.
     pub(crate) async fn verify_password(&self, identifier: &str, password: &str) -> Result<Caller> {
         let row = self.context.identified(identifier);
-        let whom = Whom::named(identifier, row.as_ref().map(|row| row.id));
+        let whom = Requester::named(identifier, row.as_ref().map(|row| row.id));
         self.context.limits.session(self.peer, whom, self.context.clock.wall())?;
         let hash = row.as_ref().and_then(|row| row.credentials.password.clone());
         let fits = self.context.auth()?.passwords.verify(self.party, password, hash.as_deref()).await?;

@@ -3,7 +3,7 @@
 use crate::app_texts::WRONG_LOGIN;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
-use crate::limits::Whom;
+use crate::limits::Requester;
 use crate::names;
 use crate::passwords::{fits_app_password, is_app_password};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
@@ -77,7 +77,7 @@ fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
 pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
     let kept = stored_credentials(&call, &login.identifier);
-    let whom = Whom::named(&login.identifier, kept.id);
+    let whom = Requester::named(&login.identifier, kept.id);
     call.context.limits.session(call.peer, whom, call.context.clock.wall())?;
     let looked_like = is_app_password(&login.password);
     let app_password = kept.app_passwords.iter().filter(|_| looked_like);

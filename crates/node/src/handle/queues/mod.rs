@@ -76,8 +76,14 @@ pub struct Served {
 impl Handle {
     /// Whether every node can apply version 2 of the queue format.
     #[must_use]
-    pub fn queues_are_upgraded(&self) -> bool {
+    pub fn supports_protocol_v4(&self) -> bool {
         self.routes().topology.supports(V4)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn queues_are_upgraded(&self) -> bool {
+        self.supports_protocol_v4()
     }
 
     /// The number of the spool that holds a queue.

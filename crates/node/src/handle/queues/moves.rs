@@ -35,7 +35,7 @@ impl Handle {
         if from == to {
             return Err(Error::Conflict("the queue is already in this spool".to_owned()).into());
         }
-        let start = if linked || self.queues_are_upgraded() {
+        let start = if linked || self.supports_protocol_v4() {
             Manage::Start(TaskKind::LiveMove { to, linked }, caller)
         } else {
             Manage::Start(TaskKind::Move(to), Caller::default())

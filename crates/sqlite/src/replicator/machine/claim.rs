@@ -6,7 +6,7 @@ use super::{Action, Environment, Machine, State};
 use crate::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
 use crate::engine::{ClaimWon, StopCode};
 use highwater_base::{Offset, limits};
-use highwater_client::{Answer, ClosedBy, Head, Outcome, Piece, ProducerRefusal, Receipt, TokenId, Written};
+use highwater_client::{Answer, ClosedBy, Head, Outcome, Piece, ProducerRejection, Receipt, TokenId, Written};
 
 /// The encoded size of a claim.
 const CLAIM_BYTES: u64 = (HEADER_BYTES + 2 * NONCE_BYTES) as u64;
@@ -237,14 +237,14 @@ impl Machine {
             }
             Outcome::Redirected => self.redirected(&answer, environment),
             Outcome::Refused(rejection) => match rejection.producer {
-                Some(ProducerRefusal::EpochClosed { by: ClosedBy::History, .. }) => {
+                Some(ProducerRejection::EpochClosed { by: ClosedBy::History, .. }) => {
                     self.probe_then(Some(answer.describe()), environment);
                 }
                 Some(
-                    ProducerRefusal::EpochClosed { epoch, .. }
-                    | ProducerRefusal::StaleEpoch { epoch }
-                    | ProducerRefusal::KeyConflict { epoch }
-                    | ProducerRefusal::Expired { epoch },
+                    ProducerRejection::EpochClosed { epoch, .. }
+                    | ProducerRejection::StaleEpoch { epoch }
+                    | ProducerRejection::KeyConflict { epoch }
+                    | ProducerRejection::Expired { epoch },
                 ) => {
                     // Another claim was faster, or our epoch is outdated. Check who owns it before claiming a higher
                     // one.
@@ -252,7 +252,7 @@ impl Machine {
                     self.reread_head();
                     self.retry(answer.describe(), answer.retry_after_ms, environment);
                 }
-                Some(ProducerRefusal::SeqGap { .. } | ProducerRefusal::EpochNotClaimed) => {
+                Some(ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed) => {
                     self.probe_then(Some(answer.describe()), environment);
                 }
                 None if rejection.status == 413 => {

@@ -5,7 +5,7 @@ use super::{Action, Environment, Machine, Prepare, State};
 use crate::batch::{HEADER_BYTES, Opening, opening};
 use crate::engine::{LogPosition, Seal, StopCode, StopReason};
 use highwater_base::planted::{self, Bug};
-use highwater_client::{Answer, ClosedBy, Outcome, Piece, ProducerRefusal, Receipt, Refusal, TokenId, Written};
+use highwater_client::{Answer, ClosedBy, Outcome, Piece, ProducerRejection, Receipt, Refusal, TokenId, Written};
 
 /// The size of a proof read. No bytes are expected, and one claim is enough to identify another writer.
 const PROOF_BYTES: u64 = 4 << 10;
@@ -168,13 +168,13 @@ impl Machine {
         &mut self,
         sealed: Sealed,
         body_bytes: u64,
-        producer: ProducerRefusal,
+        producer: ProducerRejection,
         answer: &Answer<Written>,
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
         match producer {
-            ProducerRefusal::EpochClosed { by: ClosedBy::Claim, epoch, closed } => {
+            ProducerRejection::EpochClosed { by: ClosedBy::Claim, epoch, closed } => {
                 if closed.epoch == sealed.epoch && closed.seq >= sealed.seq {
                     let end = sealed.stream_offset.0 + body_bytes;
                     self.acknowledge(sealed.to, highwater_base::Offset(end), environment.log, out);
@@ -182,25 +182,25 @@ impl Machine {
                 let text = format!("another process claimed the database's stream under epoch {epoch}");
                 self.stop(self.reset(StopCode::Fenced, &text), out);
             }
-            ProducerRefusal::StaleEpoch { epoch } => {
+            ProducerRejection::StaleEpoch { epoch } => {
                 let text = format!("another process claimed the database's stream under epoch {epoch}");
                 self.stop(self.reset(StopCode::Fenced, &text), out);
             }
-            ProducerRefusal::KeyConflict { epoch } => {
+            ProducerRejection::KeyConflict { epoch } => {
                 let text = format!("another process writes under this database's epoch {epoch}");
                 self.stop(self.reset(StopCode::Fenced, &text), out);
             }
-            ProducerRefusal::EpochClosed { by: ClosedBy::History, .. } => {
+            ProducerRejection::EpochClosed { by: ClosedBy::History, .. } => {
                 let text = "the server was restored or lost data since the last acknowledged commit";
                 self.stop(self.reset(StopCode::History, text), out);
             }
-            ProducerRefusal::Expired { epoch } => {
+            ProducerRejection::Expired { epoch } => {
                 // The server has expired our producer state. The check before the claim shows whether others wrote
                 // since.
                 self.claim_again(epoch, true);
                 self.retry(answer.describe(), answer.retry_after_ms, environment);
             }
-            ProducerRefusal::SeqGap { expected, .. } if expected < sealed.seq => {
+            ProducerRejection::SeqGap { expected, .. } if expected < sealed.seq => {
                 let text = format!(
                     "server_lost_data: the server expects sequence number {expected} but had acknowledged {}; the \
                      local files are kept",
@@ -208,7 +208,7 @@ impl Machine {
                 );
                 self.probe_then(Some(text), environment);
             }
-            ProducerRefusal::SeqGap { .. } | ProducerRefusal::EpochNotClaimed => {
+            ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed => {
                 self.probe_then(Some(answer.describe()), environment);
             }
         }

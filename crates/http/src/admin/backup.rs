@@ -105,7 +105,7 @@ impl From<BackupError> for Error {
             BackupError::Group { why, .. } => Self::from(why).saying(message),
             BackupError::Unknown => Self::new(Code::NotFound, message),
             BackupError::TooMany => Self::new(Code::BackupsLimit, message),
-            BackupError::Io { .. } => Self::new(Code::Internal, message),
+            BackupError::Io { .. } | BackupError::SpoolsChanging => Self::new(Code::Internal, message),
         }
     }
 }

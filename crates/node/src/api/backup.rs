@@ -27,6 +27,9 @@ pub enum BackupError {
     /// The limit on concurrent backups is reached.
     #[error("four backups are already running; wait for one to finish")]
     TooMany,
+    /// Spools were added or removed, or queues moved, during every attempt to checkpoint them.
+    #[error("cannot start a backup while spools and queues keep moving; try again when the moves have finished")]
+    SpoolsChanging,
     /// An I/O error.
     #[error("{path}: {error}")]
     Io {

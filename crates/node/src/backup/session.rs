@@ -23,6 +23,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+/// Attempts to checkpoint the control group and the spools while no spool or queue moves. Each costs a checkpoint of all.
+const PIN_ATTEMPTS_MAX: u32 = 10;
+
 /// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
 
@@ -114,7 +117,7 @@ impl Handle {
     /// Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
     async fn pin_control_and_spools(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
         let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
-        loop {
+        for _ in 0..PIN_ATTEMPTS_MAX {
             let mut checkpoints = Checkpoints::default();
             let spools = active();
             let listed = Arc::clone(&self.routes().topology.spools.queues);
@@ -130,6 +133,7 @@ impl Handle {
                 return Ok(checkpoints);
             }
         }
+        Err(BackupError::SpoolsChanging)
     }
 
     async fn pin_partition(

@@ -1,4 +1,4 @@
-//! `highwater key …`.
+//! `highwater key`: creates, lists, expires and revokes API keys.
 
 use super::arguments::{KeyCommand, Target};
 use super::{Server, columns, joined, segment, text};
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_given_whole_is_named_by_its_id_alone() {
+    fn full_key_is_reduced_to_its_id() {
         let id = "zd3abwxj9peg";
         for text in [id.to_owned(), format!("hw_{id}"), format!("hw_{id}_ymdj90y9tdxkfj6f37prqhjn")] {
             assert_eq!(id_of(&text), id, "{text}");

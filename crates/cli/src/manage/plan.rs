@@ -1,4 +1,4 @@
-//! `highwater plan …`.
+//! `highwater plan`: creates, changes, lists and deletes plans, which are named sets of account limits.
 
 use super::arguments::{Limits, PlanCommand};
 use super::{Server, columns, segment, text};

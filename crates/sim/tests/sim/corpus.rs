@@ -3,7 +3,7 @@
 use crate::worlds::WORLDS;
 
 #[test]
-fn the_corpus_keeps_every_promise() {
+fn corpus_violates_no_invariant() {
     for world in WORLDS {
         let seeds = world.corpus();
         assert!(!seeds.is_empty(), "{}", world.name);

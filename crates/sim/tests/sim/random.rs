@@ -61,7 +61,7 @@ impl Runs {
 }
 
 #[test]
-fn random_runs_keep_every_promise() {
+fn random_runs_violate_no_invariant() {
     for world in WORLDS {
         if let Some(seed) = number(world.seed_variable) {
             println!("{:#?}", world.keeps(seed, true));

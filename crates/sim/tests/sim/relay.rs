@@ -268,7 +268,7 @@ fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
 /// The restore has more frames than the relay's hourly limit. The relay stalls, loses its connection and reconnects
 /// until the next hour begins.
 #[test]
-fn a_relay_reads_the_restore_of_three_thousand_accounts_however_often_it_begins_again() {
+fn relay_reads_a_large_restore_across_reconnects() {
     let (mut wire, dids, _) = restored(3_000, 100);
     let minutes = read(&mut wire, &dids);
     assert!((60..300).contains(&minutes), "{minutes} minutes");

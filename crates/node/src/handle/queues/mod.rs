@@ -74,7 +74,7 @@ pub struct Served {
 }
 
 impl Handle {
-    /// Whether every node can apply version 2 of the queue format.
+    /// Whether every node supports peer protocol 4, which added account limits and version 2 of the queue format.
     #[must_use]
     pub fn supports_protocol_v4(&self) -> bool {
         self.routes().topology.supports(V4)

@@ -36,7 +36,7 @@ fn commit(capture: &mut Capture, last: u32, page: u32, size: u32, end: u64) -> V
 }
 
 #[test]
-fn a_commit_takes_of_each_page_the_highest_frame() {
+fn commit_uses_the_last_frame_of_each_page() {
     let mut capture = capture();
     for (number, page) in [(1, 3), (2, 4), (3, 3)] {
         assert_eq!(frame(&mut capture, number, page, 0), Ok(Piece::Plain));

@@ -49,6 +49,7 @@ fn random(run: Run, seeds: u64, expected: &[&str]) {
     explore(run, seeds, &[&FAULTS, expected].concat());
 }
 
+/// Runs `seeds` seeds, and then more until every expected coverage event has occurred.
 pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));

@@ -2,11 +2,11 @@
 
 mod cluster;
 mod corpus;
+mod crash_points;
 mod determinism;
 mod outbox;
 mod pds;
 mod planted;
 mod random;
 mod relay;
-mod stories;
 mod worlds;

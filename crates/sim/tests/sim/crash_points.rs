@@ -18,9 +18,9 @@ fn stride(death: Death) -> usize {
     if death == Death::Power { 2 } else { 5 }
 }
 
-/// What was seen and what was acknowledged is there, and everybody agrees.
+/// Published and acknowledged data survives, and all consumers agree with the server.
 #[test]
-fn a_server_may_die_at_any_operation() {
+fn pds_survives_a_crash_at_any_operation() {
     for death in DEATHS {
         let operations = life(None, death).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 80, "{operations} operations");
@@ -30,12 +30,12 @@ fn a_server_may_die_at_any_operation() {
     }
 }
 
-/// The most disk operations that compacting an account takes.
+/// Operations that the blocks of an account take at the most to be written together.
 const TOGETHER: u64 = 24;
 
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
-fn a_server_may_die_while_it_writes_blocks_together() {
+fn compaction_survives_a_crash_at_any_operation() {
     let operations = crowded(None, Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
     for last in points(operations - TOGETHER..=operations + 2, 4) {
         crowded(Some(last), Death::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
@@ -46,7 +46,7 @@ fn a_server_may_die_while_it_writes_blocks_together() {
 /// Subscribers of the lost run converge on the backup's state. A further start sends nothing, although no frame has
 /// been read yet.
 #[test]
-fn a_restore_may_die_at_any_operation() {
+fn restore_survives_a_crash_at_any_operation() {
     for death in DEATHS {
         let operations = restore(3, &[], death).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 20, "{operations} operations");
@@ -61,10 +61,8 @@ const STRIDE: usize = 9;
 
 /// Crashes a restore, and then also crashes the startup that resumes it.
 #[test]
-fn a_restore_that_is_gone_on_with_may_die_at_any_operation() {
+fn resumed_restore_survives_a_second_crash() {
     let operations = restore(1, &[], Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
-    let factor = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
-    let stride = STRIDE.div_ceil(usize::max(factor, 1));
     let mut pairs = 0;
     for first in points(1..=operations, STRIDE) {
         let left = restore(1, &[first], Death::Power).unwrap_or_else(|broken| panic!("died at {first}: {broken}"));

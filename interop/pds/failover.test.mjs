@@ -30,17 +30,22 @@ function keepPosting(post, posted) {
   }
 }
 
-/** Each logs in once, adds the URIs of its acknowledged posts to `posted`, and returns a function that stops it. */
+/**
+ * Each logs in once, adds the URIs of its acknowledged posts to `posted`, and returns a function that stops it.
+ * After a login the SDKs go to the URL in the DID document, where production has a load balancer. Here each keeps its node.
+ */
 const BOTS = {
   async "@atproto/api"(service, { handle, password }, posted) {
     const agent = new AtpAgent({ service })
     await agent.login({ identifier: handle, password })
+    agent.sessionManager.pdsUrl = new URL(service)
     return keepPosting(() => agent.post({ text: "Still here" }), posted)
   },
 
   async "@skyware/bot"(service, { handle, password }, posted) {
     const bot = new Bot({ service, emitEvents: false })
     await bot.login({ identifier: handle, password })
+    bot.handler.session.pdsUri = service
     return keepPosting(() => bot.post({ text: "Still here" }), posted)
   },
 

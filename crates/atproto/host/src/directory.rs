@@ -6,7 +6,7 @@ use crate::layout::Paths;
 use crate::options::Options;
 use crate::shared::zone;
 use highwater_base::OwnerId;
-use highwater_disk::Disk;
+use highwater_disk::{Disk, OverlayDisk};
 use highwater_node::pds::{NAME_BESIDE, NAME_INSIDE, Stopped, is_continued_by, store_directory};
 use highwater_pds::State;
 use highwater_wal::{Log, Recovered, Rollback, Verdict};
@@ -130,6 +130,17 @@ pub(crate) fn check_zone(options: &Options, paths: &Paths, state: &State) -> Res
         }),
         None => Ok(()),
     }
+}
+
+/// Checks that the store in the directory, if there is one, loads and belongs to the configured zone. Changes nothing.
+pub(crate) fn check_stored_zone(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options) -> Result<(), OpenError> {
+    if store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?.is_none() {
+        return Ok(());
+    }
+    let overlay: Arc<dyn Disk> = Arc::new(OverlayDisk::new(Arc::clone(disk)));
+    let stopped = Stopped::load(&overlay, &paths.directory, options.store.clone());
+    let stopped = stopped.map_err(|what| OpenError::Damaged { path: paths.store(), what })?;
+    check_zone(options, paths, &stopped.machine.state)
 }
 
 /// Loads a directory of layout 2 with the WAL that continues it, if any. The WAL's lock excludes a running server.

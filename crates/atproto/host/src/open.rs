@@ -93,6 +93,8 @@ impl Host {
             let has_begun = group.is_some_and(|group| group.lineage == replicated && !group.is_ready);
             if !has_begun {
                 prepare_adoption(&options, &dependencies, home)?;
+                // The next step makes the other nodes delete their replicas.
+                directory::check_stored_zone(&dependencies.disk, &paths, &options)?;
                 let lineage = Lineage::new(dependencies.random.next_u64());
                 link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
                 // With an older topology, the node would give the new replica up at once.

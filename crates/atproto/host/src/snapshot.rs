@@ -82,20 +82,15 @@ impl Snapshot {
         now: Micros,
     ) -> Result<Option<Self>, BackupError> {
         let is_replicated = link.is_replicated();
-        let replica = link.inspect(|replica| (is_used(&replica.machine.state), replica.machine.group.identity.clone()));
-        let (used, identity) = match (link.phase(), replica) {
-            (Phase::Leading | Phase::Following, Some(replica)) => replica,
-            _ if is_replicated => return Err(BackupError::Checkpoint(
-                "this node has no replica of the PDS; back up from one that `highwater cluster status` lists for it"
-                    .into(),
-            )),
-            (Phase::Failed(reason), _) => return Err(BackupError::Checkpoint(reason)),
-            _ => return Self::of_stopped(disk, directory),
-        };
-        // A follower may not have heard of the first account yet.
-        if !used && !is_replicated {
-            return Ok(None);
+        if !is_replicated {
+            match (link.phase(), link.inspect(|replica| is_used(&replica.machine.state))) {
+                (Phase::Leading | Phase::Following, Some(true)) => {}
+                (Phase::Leading | Phase::Following, Some(false)) => return Ok(None),
+                (Phase::Failed(reason), _) => return Err(BackupError::Checkpoint(reason)),
+                _ => return Self::of_stopped(disk, directory),
+            }
         }
+        let identity = link.summary().map_err(BackupError::Checkpoint)?.identity;
         let layout = Paths::new(directory).layout();
         let stored_key =
             files::read(&*disk, &layout).map_err(failed(&layout))?.and_then(|bytes| decode_layout(&bytes).ok());
@@ -109,7 +104,7 @@ impl Snapshot {
 
     fn add_checkpoint(&mut self, link: &Link, key: Option<u64>, now: Micros) -> Result<(), BackupError> {
         let names = Paths::new(Path::new(""));
-        self.applied = link.inspect(|replica| replica.applied).unwrap_or(0);
+        self.applied = link.summary().map_err(BackupError::Checkpoint)?.applied;
         let export = link.export().map_err(BackupError::Checkpoint)?;
         for (name, bytes) in export.list() {
             self.add(&names.store().join(&name), Content::Exported(name, bytes));

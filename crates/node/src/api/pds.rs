@@ -52,6 +52,16 @@ pub struct Identity {
     pub key: Option<u64>,
 }
 
+/// What a backup records beside the files of a checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The settings with which the PDS last became ready.
+    pub identity: Option<Identity>,
+    /// The last applied entry.
+    pub applied: u64,
+}
+
 /// An entry of the log. Changing it needs a new peer protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -74,6 +74,8 @@ pub(crate) enum Request {
     StreamCount(u32, Vec<String>),
     /// Since version 6: for the PDS's front end on the leader.
     Pds(Chunk),
+    /// Since version 6: what a backup needs to know of the PDS.
+    PdsSummary,
 }
 
 /// A byte string in a response.

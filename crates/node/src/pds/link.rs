@@ -3,7 +3,7 @@
 use super::embedded::Embedded;
 use super::simulated::SimulatedNode;
 use crate::api::config::Config;
-use crate::api::pds::{PdsRequest, Session};
+use crate::api::pds::{PdsRequest, Session, Summary};
 use crate::api::{ScrubPass, StorageFault, Unavailable};
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, Request, block_on};
@@ -210,6 +210,22 @@ impl Link {
             Driver::Simulated(node) => node.call(Box::new(move |token| Input::Export { token, group }))?,
         };
         if let Answer::Pin(result) = answer { result } else { Err(wrong_answer()) }
+    }
+
+    /// The summary of the leader's replica. This node need not have one.
+    /// # Errors
+    /// Why there is none.
+    pub fn summary(&self) -> Result<Summary, String> {
+        let leader = self.leader().filter(|leader| *leader != self.node());
+        let summary = match self.handle().and_then(Handle::forwarding).zip(leader) {
+            None => self.inspect(|replica| replica.summary()),
+            Some((network, leader)) => {
+                let caller = Arc::clone(network);
+                let call = async move { caller.call(leader, &Request::PdsSummary).await };
+                block_on(network, leader, call).map_err(|error| error.to_string())?
+            }
+        };
+        summary.ok_or_else(|| "the PDS has no leader".to_owned())
     }
 
     /// A checkpoint that holds every acknowledged write, from the leader.

@@ -5,7 +5,7 @@ mod link;
 mod simulated;
 mod stopped;
 
-pub use crate::api::pds::{Command, Identity, PdsRequest, Session, Space};
+pub use crate::api::pds::{Command, Identity, PdsRequest, Session, Space, Summary};
 pub use crate::data_dir::pds_run::{NAME_BESIDE, NAME_INSIDE, NAME_REPLACE};
 pub use crate::services::pds::machine::{EVENTS, Group, PdsState, row_object};
 pub use crate::shard::pds::{Membership, Phase, Replica};

@@ -1,7 +1,7 @@
 //! The shard's part in the PDS: which replica may take part in the cluster, and what the writer sees of it.
 
 use super::{Output, ShardCore, Slot, Token};
-use crate::api::pds::Session;
+use crate::api::pds::{Session, Summary};
 use crate::api::{GroupState, Unavailable};
 use crate::runtime::job::{Keep, Task};
 use crate::services::pds::Pds;
@@ -67,6 +67,12 @@ pub struct Replica<'a> {
     pub checkpoints: u64,
     /// Why the last checkpoint failed, if it did.
     pub checkpoint_error: Option<&'a str>,
+}
+
+impl Replica<'_> {
+    pub(crate) fn summary(&self) -> Summary {
+        Summary { identity: self.machine.group.identity.clone(), applied: self.applied }
+    }
 }
 
 impl<T> ShardCore<T> {

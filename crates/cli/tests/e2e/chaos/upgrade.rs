@@ -60,7 +60,7 @@ pub fn check(old: &Path) {
 
     // The PDS has gained replicas without an event, and no longer needs its first node.
     cluster::replicated(&lab, 2);
-    lab.act("wipe", 1);
+    lab.act("kill", 1);
     let survivor = cluster::node(&lab, 2);
     assert_eq!(cluster::download(&survivor, &blob), b"from the previous release");
     assert_eq!(pds::newest(&survivor), last_event);

@@ -136,3 +136,36 @@ fn only_a_restore_of_the_pds_is_announced() {
     assert_eq!((account.note(&other, "kept").as_deref(), account.note(&other, "lost")), (Some("kept"), None));
     assert!(newest(&other) > seq + 1_000_000);
 }
+
+/// The wrong backup must not cost the cluster its accounts.
+#[test]
+fn a_backup_of_another_zone_does_not_replace_the_pds() {
+    let folder = folder();
+    let backup = folder.path().join("backup");
+    let lab = Lab::with(folder.path(), &["--nodes", "4"], &[]);
+    let voters = wait_for("three replicas of the PDS", || {
+        let pds = lab.run(1, &["cluster", "status", "--json"]).json()["pds"].take();
+        pds["voters"].as_array().filter(|voters| voters.len() == 3 && pds["healthy"] == true).cloned()
+    });
+    let outsider = (1..=4).find(|id| !voters.contains(&json!(id))).expect("a node without a replica");
+    let account = create(&node(&lab, outsider), &[]);
+    account.write(&node(&lab, outsider), "kept", "kept");
+    let through_outsider = highwater(["backup", lab.url(outsider), text(&folder.path().join("all")), "--json"]);
+    assert_eq!(through_outsider.json()["pds_included"], 1);
+
+    let mut other = Server::new(folder.path());
+    other.options = vec!["--pds-zone".into(), "other.example.com".into()];
+    other.restart();
+    create(&other, &[]);
+    operate(&other, &["backup", text(&backup)]);
+
+    lab.act("stop", outsider);
+    let data = lab.data(outsider);
+    // It exists if the node had a replica before the others joined.
+    drop(std::fs::remove_dir_all(data.join("pds")));
+    highwater(["pds", "restore", text(&backup), "--data", text(&data)]).ok();
+    lab.act("start", outsider);
+    let status = || String::from_utf8_lossy(&lab.run(outsider, &["status"]).stdout).into_owned();
+    wait_for("the rejection", || status().contains("other.example.com").then_some(()));
+    assert_eq!(account.note(&node(&lab, outsider), "kept").as_deref(), Some("kept"));
+}

@@ -266,6 +266,10 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             };
             network.respond(call, &response);
         }
+        Request::PdsSummary => {
+            let summary = handle.query_core(|core| core.pds_replica().map(|replica| replica.summary())).await;
+            network.respond(call, &summary);
+        }
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => {
             network.respond(call, &handle.read_here(request, bytes, ClientId::UNMETERED).await)

@@ -70,6 +70,9 @@ pub struct ReplicaReport {
     /// rest of its epoch. Only while the spool has a pending `numSync`.
     #[serde(skip)]
     pub raised_sync: Option<usize>,
+    /// Since protocol version 6: whether the node of a PDS replica could serve it. `None` if the PDS is disabled there.
+    #[serde(skip)]
+    pub hosts: Option<bool>,
 }
 
 /// What protocol version 3 adds to a [`ReplicaReport`]. The default for an older peer.
@@ -135,15 +138,31 @@ impl NodeReport {
     }
 
     fn decode_v4(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
-        let raised: BTreeMap<u32, usize> = wire::decode(bytes)?;
+        let (raised, rest): (BTreeMap<u32, usize>, _) = wire::decode_prefix(bytes)?;
         for (partition, sync) in raised {
             let replica = self.replicas.get_mut(&partition).ok_or(DecodeError::Invalid("partition"))?;
             replica.raised_sync = Some(sync);
         }
+        if rest.is_empty() { Ok(()) } else { self.decode_v6(rest) }
+    }
+
+    /// Encodes the fields of version 6 after `prefix`, which ends with those of version 4.
+    #[must_use]
+    pub fn encode_v6(&self, prefix: &[u8]) -> Vec<u8> {
+        let hosts = self.replicas.iter().filter_map(|(partition, replica)| Some((*partition, replica.hosts?)));
+        wire::encode(prefix, &BTreeMap::from_iter(hosts))
+    }
+
+    fn decode_v6(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let hosts: BTreeMap<u32, bool> = wire::decode(bytes)?;
+        for (partition, hosts) in hosts {
+            let replica = self.replicas.get_mut(&partition).ok_or(DecodeError::Invalid("partition"))?;
+            replica.hosts = Some(hosts);
+        }
         Ok(())
     }
 
-    /// Reads what [`Self::encode_v3`] wrote, and the fields of version 4 if they follow.
+    /// Reads what [`Self::encode_v3`] wrote, and the fields of later versions if they follow.
     /// # Errors
     /// The decoder's, or `Invalid` if the fields belong to another report.
     pub fn decode_v3(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {

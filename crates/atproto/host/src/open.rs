@@ -15,7 +15,7 @@ use crate::slot::Slots;
 use crate::storage::Storage;
 use crate::witness::Witnesses;
 use crate::worker::{ShutdownGuard, Worker};
-use crate::{files, legacy};
+use crate::{files, legacy, restore_marker};
 use highwater_node::Config;
 use highwater_node::pds::{Lineage, Link, NAME_BESIDE, PdsRequest, Phase, store_directory};
 use highwater_pds::State;
@@ -92,16 +92,7 @@ impl Host {
             let group = link.inspect(|replica| replica.machine.group.clone());
             let has_begun = group.is_some_and(|group| group.lineage == replicated && !group.is_ready);
             if !has_begun {
-                prepare_adoption(&options, &dependencies, home)?;
-                // The next step makes the other nodes delete their replicas.
-                directory::check_stored_zone(&dependencies.disk, &paths, &options)?;
-                let lineage = Lineage::new(dependencies.random.next_u64());
-                link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
-                // With an older topology, the node would give the new replica up at once.
-                if !poll(link, || link.membership().is_some_and(|membership| membership.lineage == lineage)) {
-                    return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));
-                }
-                adopt(link, lineage);
+                replace_in_cluster(link, &options, &mut dependencies, home, replicated)?;
                 // The caller may take its settings from the restored data.
                 return Ok(None);
             }
@@ -114,6 +105,47 @@ impl Host {
             _ => Ok(None),
         }
     }
+}
+
+/// Makes the restored directory the only replica of a new lineage. The other nodes then delete theirs.
+fn replace_in_cluster(
+    link: &Link,
+    options: &Options,
+    dependencies: &mut Dependencies,
+    home: &Path,
+    replicated: Lineage,
+) -> Result<(), OpenError> {
+    let disk = Arc::clone(&dependencies.disk);
+    let paths = Paths::new(&options.directory);
+    let peers = link.peer_summaries();
+    let highest_seq = peers.iter().flatten().flatten().map(|replica| replica.seq).max();
+    let is_empty = store_directory(&disk, &paths.directory).map_err(OpenError::io(&paths.directory))?.is_none();
+    if is_empty && highest_seq.is_some() {
+        tracing::warn!(event = "pds_not_forgotten", "another node still has the PDS, so this one is rebuilt from it");
+        remove(&*disk, &paths.replace())?;
+        remove(&*disk, &paths.marker())?;
+        link.cancel_replacement();
+        return Ok(());
+    }
+    // An empty directory waits for every node, because any of them may still have the accounts.
+    let needs_response = is_empty || peers.iter().all(Result::is_err);
+    if needs_response && let Some(Err(why)) = peers.iter().find(|peer| peer.is_err()) {
+        return Err(OpenError::Cluster(why.clone()));
+    }
+    prepare_adoption(options, dependencies, home)?;
+    directory::check_stored_zone(&disk, &paths, options)?;
+    // This node's witness files do not know what was issued while it was down.
+    if let Some(seq) = highest_seq {
+        restore_marker::raise_min_seq(&*disk, &paths, seq)?;
+    }
+    let lineage = Lineage::new(dependencies.random.next_u64());
+    link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
+    // With an older topology, the node would give the new replica up at once.
+    if !poll(link, || link.membership().is_some_and(|membership| membership.lineage == lineage)) {
+        return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));
+    }
+    adopt(link, lineage);
+    Ok(())
 }
 
 /// Finds out before a failover whether this node could serve its replica.

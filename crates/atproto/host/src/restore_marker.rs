@@ -79,6 +79,15 @@ pub fn forget(
     write(disk, &paths, Marker { id: Some(id), rev_min: None, seq_min })
 }
 
+/// Makes the pending restore continue above `seq`.
+pub(crate) fn raise_min_seq(disk: &dyn Disk, paths: &Paths, seq: u64) -> Result<(), OpenError> {
+    let path = paths.marker();
+    let stored = files::read(disk, &path).map_err(OpenError::io(&path))?.unwrap_or_default();
+    let mut marker = Marker::parse(&stored).map_err(|error| OpenError::Restore(error.to_string()))?;
+    marker.seq_min = marker.seq_min.max(Some(seq));
+    files::replace(disk, &path, marker.to_string().as_bytes()).map_err(OpenError::io(&path))
+}
+
 fn write(disk: &dyn Disk, paths: &Paths, marker: Marker) -> Result<std::path::PathBuf, MarkError> {
     let path = paths.marker();
     files::replace(disk, &path, marker.to_string().as_bytes()).map_err(OpenError::io(&path))?;

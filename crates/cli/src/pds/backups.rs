@@ -78,7 +78,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         );
         return Err(exit::with(Status::Differs, words));
     }
-    restored::replace_in_cluster(data)?;
+    restored::replace_in_cluster(data, "this PDS replaces the cluster's on every node")?;
     let id = format!("{id:016x}");
     if json {
         return output::json(&json!({

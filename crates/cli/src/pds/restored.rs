@@ -80,18 +80,18 @@ pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
     Ok((id, replaced))
 }
 
-/// On a cluster member, makes the directory replace the cluster's PDS at the next start.
+/// On a cluster member, makes the directory replace the cluster's PDS at the next start, and prints that `effect`.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn replace_in_cluster(data: &Path) -> Result<()> {
+pub fn replace_in_cluster(data: &Path, effect: &str) -> Result<()> {
     if !crate::serve::data::is_member(data) {
         return Ok(());
     }
     let path = Paths::new(&data.join(crate::serve::pds::DIRECTORY)).replace();
     highwater_host::files::replace(&OsDisk::private_in(data), &path, b"")
         .with_context(|| format!("cannot write {}", path.display()))?;
-    eprintln!("highwater: when this node starts, this PDS replaces the cluster's on every node");
+    eprintln!("highwater: when this node starts, {effect}");
     Ok(())
 }
 
@@ -125,6 +125,14 @@ fn revision(text: Option<&str>) -> Result<Option<Tid>> {
 pub fn run(data: &Path, lost: &Lost, json: bool) -> Result<()> {
     let directory = directory(data)?;
     let (id, replaced) = mark(&directory, lost)?;
+    let is_member = directory.parent().is_some_and(crate::serve::data::is_member);
+    if is_member && !Paths::new(&directory).replace().exists() {
+        eprintln!(
+            "highwater: this node is a cluster member. If the cluster replicates the PDS, the mark and its --min-seq \
+             change nothing, because the other replicas are current. Use `highwater pds restore` with a new backup; \
+             see docs/pds/cluster.md"
+        );
+    }
     let id = format!("{id:016x}");
     if json {
         let min_rev = lost.min_rev.map(|rev| rev.to_string());
@@ -153,7 +161,7 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
         MarkError::Held { .. } => exit::with(Status::Failed, error.to_string()),
         other => other.into(),
     })?;
-    replace_in_cluster(data)?;
+    replace_in_cluster(data, "it abandons the cluster's PDS only if no other node has a replica")?;
     let id = format!("{id:016x}");
     if json {
         return output::json(&json!({ "directory": directory, "id": id, "min_seq": min_seq }));

@@ -59,7 +59,8 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
     let stale = logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.up && replica.stale);
     let stale = BTreeSet::from_iter(stale.map(|replica| replica.node)).into_iter();
     let stale = stale.map(|node| format!("node {node} is {} entries behind", status.lag(node)));
-    down.chain(impaired).chain(stale).chain(counts).collect()
+    let pds = format!("node {} cannot open the PDS; run `highwater status` there", status.pds_node);
+    down.chain(impaired).chain(stale).chain(counts).chain(status.pds_failed.then_some(pds)).collect()
 }
 
 /// What needs an operator, even if the cluster is healthy.

@@ -52,7 +52,7 @@ pub struct Identity {
     pub key: Option<u64>,
 }
 
-/// What a backup records beside the files of a checkpoint.
+/// What backups and restores need to know of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Summary {
@@ -60,6 +60,8 @@ pub struct Summary {
     pub identity: Option<Identity>,
     /// The last applied entry.
     pub applied: u64,
+    /// The highest sequence number that may have been issued.
+    pub seq: u64,
 }
 
 /// An entry of the log. Changing it needs a new peer protocol version.

@@ -74,7 +74,7 @@ pub(crate) enum Request {
     StreamCount(u32, Vec<String>),
     /// Since version 6: for the PDS's front end on the leader.
     Pds(Chunk),
-    /// Since version 6: what a backup needs to know of the PDS.
+    /// Since version 6: what backups and restores need to know of the node's replica of the PDS.
     PdsSummary,
 }
 

@@ -216,16 +216,33 @@ impl Link {
     /// # Errors
     /// Why there is none.
     pub fn summary(&self) -> Result<Summary, String> {
-        let leader = self.leader().filter(|leader| *leader != self.node());
-        let summary = match self.handle().and_then(Handle::forwarding).zip(leader) {
-            None => self.inspect(|replica| replica.summary()),
-            Some((network, leader)) => {
-                let caller = Arc::clone(network);
-                let call = async move { caller.call(leader, &Request::PdsSummary).await };
-                block_on(network, leader, call).map_err(|error| error.to_string())?
-            }
+        let leader = self.leader().unwrap_or(self.node());
+        self.summary_on(leader)?.ok_or_else(|| "the PDS has no leader".to_owned())
+    }
+
+    /// Asks every other member for the summary of its replica, if it has one.
+    #[must_use]
+    pub fn peer_summaries(&self) -> Vec<Result<Option<Summary>, String>> {
+        let Some(handle) = self.handle() else { return Vec::new() };
+        let topology = Arc::clone(&handle.routes().topology);
+        let others = topology.members().map(|(node, _)| node).filter(|node| *node != self.node());
+        others.map(|node| self.summary_on(node)).collect()
+    }
+
+    fn summary_on(&self, node: u64) -> Result<Option<Summary>, String> {
+        let Some(network) = self.handle().and_then(Handle::forwarding).filter(|_| node != self.node()) else {
+            return Ok(self.inspect(|replica| replica.summary()));
         };
-        summary.ok_or_else(|| "the PDS has no leader".to_owned())
+        let caller = Arc::clone(network);
+        let call = async move { caller.call(node, &Request::PdsSummary).await };
+        block_on(network, node, call).map_err(|error| error.to_string())
+    }
+
+    /// Lets the node rebuild its replica from the cluster's PDS, which its directory was to replace.
+    pub fn cancel_replacement(&self) {
+        if let Some(handle) = self.handle() {
+            handle.shard.post(ShardMessage::Input(Input::CancelPdsReplacement));
+        }
     }
 
     /// A checkpoint that holds every acknowledged write, from the leader.

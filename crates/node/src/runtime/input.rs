@@ -12,7 +12,7 @@ use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
 use highwater_cluster::PartitionId;
-use highwater_cluster::version::{V3, V4};
+use highwater_cluster::version::{V3, V4, V6};
 use highwater_cluster::{Change, Lineage, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
@@ -141,6 +141,7 @@ impl Packet {
         let bytes = wire::encode(&[], self);
         let Some(report) = &self.report else { return bytes };
         match version() {
+            Some(V6..) => report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))),
             Some(V4..) => report.encode_v4(&report.encode_v3(&bytes)),
             Some(V3) => report.encode_v3(&bytes),
             _ => bytes,
@@ -324,6 +325,8 @@ pub enum Input<T> {
     AdoptPds(Lineage),
     /// Whether this node has what it takes to serve the PDS. If not, it lets another replica lead.
     HostsPds(bool),
+    /// The PDS directory does not replace the cluster's PDS after all, and may be rebuilt from it.
+    CancelPdsReplacement,
 }
 
 impl<T> Input<T> {

@@ -295,7 +295,7 @@ impl<T: Token> ShardCore<T> {
             _ => Grants::default(),
         };
         let partitions = self.running_partitions().filter(|partition| partition.leaving.is_none());
-        let report = NodeReport {
+        let mut report = NodeReport {
             grants,
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
@@ -308,6 +308,9 @@ impl<T: Token> ShardCore<T> {
                 divergent_copies: self.cluster.divergent_copies,
             },
         };
+        if let Some(replica) = report.replicas.get_mut(&self.pds_number()) {
+            replica.hosts = self.pds.hosts;
+        }
         if self.cluster.report_due && !self.cluster.addresses.is_empty() {
             self.cluster.report = Some(Box::new(self.report_for_peers(&report)));
         }
@@ -329,6 +332,7 @@ impl<T: Token> ShardCore<T> {
             if is_pds {
                 placement = self.pds_goal(placement);
             }
+            let yielding = yielding || is_pds && self.should_pass_pds_on();
             let spool_number = self.id_of(number).as_spool();
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
 
@@ -340,7 +344,7 @@ impl<T: Token> ShardCore<T> {
                 partition: number,
                 placement: &placement,
                 peers: &self.cluster.peers,
-                yielding: yielding || is_pds && !self.pds.hosts,
+                yielding,
                 now: now.monotonic,
             });
             if partition.replication.has_ready() || partition.replication.current_term() != partition.serving {

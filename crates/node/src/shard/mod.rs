@@ -164,7 +164,8 @@ impl<T: Token> ShardCore<T> {
             }
             Input::Pds { token, request } => self.request(token, Request::Pds(request), now, out),
             Input::AdoptPds(lineage) => self.adopt_pds(lineage, out),
-            Input::HostsPds(hosts) => self.pds.hosts = hosts,
+            Input::HostsPds(hosts) => self.pds.hosts = Some(hosts),
+            Input::CancelPdsReplacement => self.pds.replaces = false,
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),

@@ -14,8 +14,8 @@ const REPLACED: &str = "the cluster's PDS was restored, so this replica is rebui
 /// What the shard knows of the PDS on this node.
 #[derive(Default)]
 pub(super) struct PdsSeat {
-    /// Whether the node can serve the PDS when it leads.
-    pub hosts: bool,
+    /// Whether the node can serve the PDS when it leads. `None` if the PDS is disabled or has not started.
+    pub hosts: Option<bool>,
     /// The directory waits to replace the cluster's PDS, and must not be rebuilt from it.
     pub replaces: bool,
     /// Why the last adoption failed.
@@ -71,7 +71,8 @@ pub struct Replica<'a> {
 
 impl Replica<'_> {
     pub(crate) fn summary(&self) -> Summary {
-        Summary { identity: self.machine.group.identity.clone(), applied: self.applied }
+        let seq = self.machine.state.sequence.ceiling();
+        Summary { identity: self.machine.group.identity.clone(), applied: self.applied, seq }
     }
 }
 
@@ -131,7 +132,14 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether this node has a replica and will serve it.
     pub(crate) fn is_hosting_pds(&self) -> bool {
-        self.pds.hosts && self.pds_service().is_some()
+        self.pds.hosts == Some(true) && self.pds_service().is_some()
+    }
+
+    /// Whether another node could serve the PDS, and this one cannot.
+    pub(super) fn should_pass_pds_on(&self) -> bool {
+        let peers = &self.cluster.peers;
+        let mut replicas = peers.up().filter_map(|(node, _)| peers.replica(node, self.pds_number()));
+        self.pds.hosts != Some(true) && replicas.any(|replica| replica.hosts == Some(true))
     }
 
     /// `None` on a single node.

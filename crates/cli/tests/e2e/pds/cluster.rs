@@ -169,3 +169,63 @@ fn a_backup_of_another_zone_does_not_replace_the_pds() {
     wait_for("the rejection", || status().contains("other.example.com").then_some(()));
     assert_eq!(account.note(&node(&lab, outsider), "kept").as_deref(), Some("kept"));
 }
+
+/// Stops a node and moves its PDS directory away.
+fn stop_without_pds(lab: &Lab, node: u64) {
+    lab.act("stop", node);
+    let data = lab.data(node);
+    std::fs::rename(data.join("pds"), data.with_extension("aside")).expect("moved");
+}
+
+#[test]
+fn forgetting_on_one_member_loses_nothing_and_a_second_restore_still_raises_the_numbers() {
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    replicated(&lab, 1);
+    let entry = node(&lab, 1);
+    let account = create(&entry, &[]);
+    account.write(&entry, "kept", "kept");
+    let seq = newest(&entry);
+    let backup = folder.path().join("backup");
+    highwater(["backup", lab.url(1), text(&backup)]).ok();
+
+    stop_without_pds(&lab, 2);
+    highwater(["pds", "forget", "--yes", "--data", text(&lab.data(2))]).ok();
+    lab.act("start", 2);
+    lab.healthy();
+    assert_eq!((account.note(&entry, "kept").as_deref(), newest(&entry)), (Some("kept"), seq));
+
+    // Node 3 is down during the first restore, so its own files do not know those numbers.
+    std::fs::remove_dir_all(lab.data(2).with_extension("aside")).expect("removed");
+    let mut highest = seq;
+    for (id, min_seq) in [(3, "1"), (2, "90000000000000")] {
+        stop_without_pds(&lab, id);
+        let data = lab.data(id);
+        highwater(["pds", "restore", text(&backup.join("pds")), "--data", text(&data), "--min-seq", min_seq]).ok();
+    }
+    for id in [2, 3] {
+        lab.act("start", id);
+        let status = || highwater(["pds", "status", "--json", "--url", lab.url(id)]);
+        let latest = || Some(status()).filter(|ran| ran.status == 0)?.json()["stream"]["newest"].as_u64();
+        highest = wait_for("higher numbers", || latest().filter(|seq| *seq > highest.max(90_000_000_000_000)));
+    }
+}
+
+#[test]
+fn cluster_status_shows_when_no_node_can_open_the_pds() {
+    let folder = folder();
+    let password = folder.path().join("password");
+    std::fs::write(&password, "a long admin password").expect("written");
+    let lab = Lab::with(folder.path(), &[], &["--pds-admin-password-file", text(&password)]);
+    let leader = replicated(&lab, 1);
+    let survivor = leader % 3 + 1;
+    let has_failed = || lab.run(survivor, &["cluster", "status", "--json"]).json()["pds_failed"] == true;
+
+    std::fs::remove_file(&password).expect("removed");
+    lab.act("kill", leader);
+    wait_for("the failure", || has_failed().then_some(()));
+    assert!(lab.run(survivor, &["cluster", "status"]).ok().contains("cannot open the PDS"));
+
+    std::fs::write(&password, "a long admin password").expect("written");
+    wait_for("the recovery", || (!has_failed()).then_some(()));
+}

@@ -25,6 +25,9 @@ pub struct ClusterStatus {
     /// The PDS group, once the cluster replicates it.
     #[serde(default)]
     pub pds: Option<PartitionStatus>,
+    /// Whether the node that leads the PDS cannot open it.
+    #[serde(default)]
+    pub pds_failed: bool,
     /// The peer protocol version that every node supports.
     #[serde(default = "oldest_protocol")]
     pub protocol: u16,
@@ -279,7 +282,10 @@ impl Handle {
             let pds = routes.topology.replicates_pds().then(|| core.partition_status(core.pds_number()));
             // A lone replica that is about to be replicated is not safe yet.
             let is_pds_pending = clustered && pds.is_none() && core.is_hosting_pds() && routes.topology.supports(V6);
+            let pds_failed = core.peers().leader(core.pds_number()).is_some_and(|leader| leader.hosts == Some(false));
+            let pds_failed = pds_failed && pds.is_some();
             let healthy = !impaired
+                && !pds_failed
                 && !is_pds_pending
                 && pds.as_ref().is_none_or(|pds| pds.healthy)
                 && control.healthy
@@ -294,6 +300,7 @@ impl Handle {
                 healthy,
                 pds_node,
                 pds,
+                pds_failed,
                 replace_after_s: routes.topology.v3.replace_after_ms.map(|delay| delay / 1_000),
                 protocol: routes.topology.version(),
                 nodes,

@@ -2,7 +2,7 @@
 
 use super::consumer::Consumer;
 use super::{Account, base, create, newest, operate};
-use crate::fixture::{Server, folder, highwater, text, wait_for};
+use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use highwater_consumer::follower::Output;
 use serde_json::json;
@@ -155,9 +155,13 @@ fn a_backup_of_another_zone_does_not_replace_the_pds() {
 
     let mut other = Server::new(folder.path());
     other.options = vec!["--pds-zone".into(), "other.example.com".into()];
+    let key = highwater(["key", "create", "--data", text(&other.data), "--scopes", "admin"]).ok();
     other.restart();
-    create(&other, &[]);
-    operate(&other, &["backup", text(&backup)]);
+    for words in [["account", "create"], ["backup", text(&backup)]] {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.env("HIGHWATER_TOKEN", key.trim()).env("HIGHWATER_URL", base(&other));
+        Ran::of(command.arg("pds").args(words), b"").ok();
+    }
 
     lab.act("stop", outsider);
     let data = lab.data(outsider);

@@ -65,6 +65,9 @@ impl Session {
 struct State {
     /// Present while connected.
     socket: Option<Arc<TcpStream>>,
+    /// Set while a call channel waits for the peer's last greeting. The peer may already be calling, and would wait in vain
+    /// for a response that was dropped.
+    is_opening: bool,
     /// The protocol version of the latest connection.
     version: u16,
     session: Option<Box<Session>>,
@@ -101,6 +104,7 @@ impl State {
         if let Some(socket) = self.socket.take() {
             drop(socket.shutdown(Shutdown::Both));
         }
+        self.is_opening = false;
         self.session = None;
         self.queue = VecDeque::new();
         self.queued_bytes = 0;
@@ -164,7 +168,8 @@ impl Link {
         // Heartbeats and error responses still fit after bulk data has filled the buffer.
         let limit = if frame.len() <= 4 << 10 { limit + FRAME_BYTES_MAX } else { limit };
         let mut state = self.state();
-        if state.socket.is_none() || state.queued_bytes >= limit || frame.len() > FRAME_BYTES_MAX {
+        let is_open = state.socket.is_some() || state.is_opening;
+        if !is_open || state.queued_bytes >= limit || frame.len() > FRAME_BYTES_MAX {
             state.status.dropped_frames += 1;
             return false;
         }
@@ -211,6 +216,11 @@ impl Link {
                     pause_ms = 0;
                 }
                 Err(error) => {
+                    let may_have_queued = self.state().is_opening;
+                    if may_have_queued {
+                        self.state().disconnect();
+                        receiver.closed(self.node, self.channel);
+                    }
                     let node = self.node;
                     let address = &self.address;
                     let error = format!("cannot connect to node {node} at {address}: {error}");
@@ -245,6 +255,9 @@ impl Link {
         let mut tls = ClientConnection::new(identity.client, name).map_err(io::Error::other)?;
         tls.set_buffer_limit(None);
         let mut stream = Stream::new(&mut tls, &mut socket);
+        // Completes the TLS handshake, so that a peer with the wrong certificate never counts as opening.
+        stream.flush().map_err(tls::explain)?;
+        self.state().is_opening = self.channel == Channel::Calls;
         stream.write_all(&hello.encode()).map_err(tls::explain)?;
         let version = hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
         socket.set_read_timeout(None)?;
@@ -257,6 +270,7 @@ impl Link {
         std::thread::scope(|scope| {
             let mut state = self.state();
             state.version = session.version;
+            state.is_opening = false;
             state.socket = Some(Arc::clone(&socket));
             state.session = Some(Box::new(session));
             state.status.error = None;

@@ -350,6 +350,45 @@ mod tests {
         stop(&pair);
     }
 
+    /// Forwards connections to `target`, and delays what comes back.
+    fn slow_return_path(target: String) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                let Ok(mut server) = std::net::TcpStream::connect(&target) else { return };
+                let mut from_client = client.try_clone().expect("a descriptor");
+                let mut to_server = server.try_clone().expect("a descriptor");
+                std::thread::spawn(move || std::io::copy(&mut from_client, &mut to_server));
+                std::thread::spawn(move || {
+                    let mut buffer = [0; 16 << 10];
+                    while let Ok(length @ 1..) = std::io::Read::read(&mut server, &mut buffer) {
+                        std::thread::sleep(Duration::from_millis(200));
+                        drop(std::io::Write::write_all(&mut client, &buffer[..length]));
+                    }
+                });
+            }
+        });
+        address
+    }
+
+    /// A node calls as soon as it hears its peer. A dropped response left a joining node without replicas for ten minutes.
+    #[test]
+    fn a_response_is_queued_as_soon_as_the_caller_hears_this_node() {
+        let (sender, inbox) = mpsc::sync_channel(16);
+        let pair = [1, 2].map(|node| {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+            Transport::start(listener, "a", node, &[1; 32], Arc::new(Inbox(sender.clone()))).expect("starts")
+        });
+        let proxy = slow_return_path(pair[1].listener().local_addr().expect("bound").to_string());
+        pair[0].set_peers(&[(2, proxy)].into()).expect("threads");
+        until(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        assert!(pair[0].send(2, Channel::Calls, Bytes::from_static(b"response")));
+        pair[0].flush(Channel::Calls);
+        assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), Ok(Bytes::from_static(b"response")));
+        stop(&pair);
+    }
+
     #[test]
     fn two_secrets_work_together_until_the_old_one_is_dropped() {
         let (pair, _inbox) = pair("a", 2, 9);

@@ -3,10 +3,11 @@
 use super::bots::validated_post;
 use super::subject::Account;
 use crate::cell::Row;
-use crate::daemon::retry;
+use crate::daemon::{block_on, retry};
 use crate::load::{Client, Repeat, Until, drive};
 use crate::nodes::{Nodes, Setup};
 use crate::process::Usage;
+use crate::quantiles::{Quantiles, Recorder};
 use crate::subject::request;
 use crate::wire::Wire;
 use anyhow::{Context as _, Result, ensure};
@@ -138,26 +139,47 @@ pub fn large_blob(setup: Setup) -> Result<Vec<Row>> {
     drive(&[addresses[leader]], subject.posts(4), Until::Elapsed(setup.duration / 4))?;
     let before = memory()?;
     let mut peaks = before.clone();
-    let (uploaded, latencies) = std::thread::scope(|scope| {
-        let uploader = scope.spawn(|| drive(&[addresses[(leader + 1) % 3]], vec![upload], Until::Operations(1)));
-        let mut latencies = Vec::new();
-        // In short runs, so that only writes during the upload count.
-        while latencies.is_empty() || !uploader.is_finished() {
-            let until = Until::Elapsed(Duration::from_millis(50));
-            latencies.push(drive(&[addresses[leader]], subject.posts(4), until)?.latency_us.p99);
-            let now = memory()?;
-            for (peak, now) in peaks.iter_mut().zip(now) {
+    let done = AtomicBool::new(false);
+    let mut latencies = Quantiles::recorder();
+    let uploaded = std::thread::scope(|scope| {
+        let (address, done) = (addresses[leader], &done);
+        let write = |Repeat(request)| scope.spawn(move || post_until(address, &request, done));
+        let writers = Vec::from_iter(subject.posts(4).into_iter().map(write));
+        let uploader = scope.spawn(|| {
+            let uploaded = drive(&[addresses[(leader + 1) % 3]], vec![upload], Until::Operations(1));
+            done.store(true, Ordering::Relaxed);
+            uploaded
+        });
+        while !uploader.is_finished() {
+            for (peak, now) in peaks.iter_mut().zip(memory()?) {
                 *peak = now.max(*peak);
             }
+            std::thread::sleep(Duration::from_millis(20));
         }
-        let uploaded = uploader.join().ok().context("the uploader panicked")??;
-        anyhow::Ok((uploaded, latencies))
+        for writer in writers {
+            latencies.merge(&writer.join().ok().context("a writer panicked")??);
+        }
+        uploader.join().ok().context("the uploader panicked")?
     })?;
     let extra_bytes = peaks.iter().zip(before).map(|(peak, before)| peak - before).max().unwrap_or(0);
-    let worst_p99 = latencies.into_iter().fold(0.0, f64::max);
+    let latency_us = latencies.finish();
     Ok(vec![
         Row::measured("upload", uploaded.latency_us.max / 1e6, "s"),
         Row::at_most("most extra memory on a node, MiB", extra_bytes as f64 / f64::from(1 << 20), 64.0, "< 64"),
-        Row::at_most("other writers' p99 in the worst 50 ms, ms", worst_p99 / 1e3, 100.0, "< 100"),
+        Row::at_most("other writers' p99 during the upload, ms", latency_us.p99 / 1e3, 100.0, "< 100"),
+        Row::measured("their slowest write", latency_us.max / 1e3, "ms"),
     ])
+}
+
+fn post_until(address: SocketAddr, request: &[u8], done: &AtomicBool) -> Result<Recorder> {
+    block_on(async {
+        let mut wire = Wire::connect(address).await?;
+        let mut latencies = Quantiles::recorder();
+        while !done.load(Ordering::Relaxed) {
+            let begun = Instant::now();
+            wire.round_trip(request).await?;
+            latencies.record(begun.elapsed());
+        }
+        Ok(latencies)
+    })
 }

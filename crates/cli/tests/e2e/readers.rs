@@ -119,7 +119,8 @@ fn restore_finishes_although_every_whole_snapshot_is_replaced_while_it_reads() {
 fn open_replica(replica: &Path) -> Session {
     wait_for("the replica", || replica.exists().then_some(()));
     let mut reader = Session::python();
-    reader.open("main", text(replica)).expect("stock SQLite opens it");
+    // Opening reads the file before a busy timeout can be set, and the follower may hold its lock for a moment.
+    wait_for("stock SQLite to open the replica", || reader.open("main", text(replica)).ok());
     reader.all(&["PRAGMA busy_timeout = 20000"]);
     reader
 }

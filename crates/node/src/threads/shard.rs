@@ -157,7 +157,7 @@ impl Shard {
     /// Reads the core without running a turn, so that the caller never waits for a sync. `None` after the shard has stopped.
     pub fn inspect<R>(&self, look: impl FnOnce(&ShardCore<Reply>) -> R) -> Option<R> {
         let found = self.engine().as_ref().map(|engine| look(&engine.core));
-        // Whoever posted meanwhile found the lock taken, and left its message to the holder.
+        // A thread that posted meanwhile found the lock taken, and left its message to the holder.
         if !self.inbox_may_wait() {
             self.wake();
         }

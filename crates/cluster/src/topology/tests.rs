@@ -1,0 +1,115 @@
+//! Tests of the topology and its stored formats.
+
+use super::*;
+use crate::report::NodeReport;
+use crate::spool::{Decision, Elected};
+
+#[test]
+fn the_version_rises_only_when_every_member_is_up_and_upgraded() {
+    let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
+    let report = |version| {
+        let mut report = NodeReport::default();
+        report.v3.version = version;
+        Some(report)
+    };
+    let mut topology = Topology::default();
+    let mut peers = Peers::default();
+    assert!(topology.supports(NEWEST) && !Topology::unknown().supports(V3));
+    topology.apply(Change::Init { id: 1, node: node(1), groups: 1 }).expect("accepted");
+    topology.apply(Change::Join(node(2))).expect("accepted");
+    peers.admit(1, 1, report(NEWEST), 0);
+    assert_eq!(topology.upgrade(&peers), None, "node 2 is down");
+    peers.admit(2, 1, report(0), 0);
+    assert_eq!(topology.upgrade(&peers), None, "node 2 runs 0.1.0");
+    assert!(!topology.supports(V3) && topology.encode().starts_with(&TAG));
+
+    peers.admit(2, 1, report(NEWEST), 0);
+    topology.apply(topology.upgrade(&peers).expect("due")).expect("accepted");
+    assert!(topology.supports(NEWEST) && topology.upgrade(&peers).is_none());
+    assert_eq!(Topology::decode(&topology.encode()), Ok(topology));
+}
+
+#[test]
+fn changes_and_their_result_keep_the_bytes_of_version_2() {
+    let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
+    let create = SpoolChange::Create { account: "a".into(), name: "s".into(), replicas: 2, sync: 1 };
+    let changes = vec![
+        Change::Init { id: 1, node: node(1), groups: 2 },
+        Change::RaiseVersion(3),
+        Change::Join(node(2)),
+        Change::Spool(create),
+        Change::Drain { id: 2, force: true },
+        Change::Drained(2),
+        Change::AcceptSingleCopy,
+        Change::Join(node(3)),
+        Change::SetZone(3, "b".into()),
+        Change::SetReplaceAfter(Some(600_000)),
+        Change::SetAbsent(3, true),
+    ];
+    let mut topology = Topology::default();
+    for change in &changes {
+        topology.apply(change.clone()).expect("accepted");
+    }
+    let golden: (Vec<Change>, Vec<u8>) = wire::decode(include_bytes!("../../golden/topology-2.bin")).expect("readable");
+    assert_eq!(golden, (changes, topology.encode()));
+    assert_eq!(Topology::decode(&golden.1), Ok(topology));
+}
+
+#[test]
+fn the_pds_lineage_keeps_its_bytes_and_is_replaced_once() {
+    let change = Change::SetPds { lineage: Lineage::new(6), replaces: Lineage::NONE };
+    assert_eq!(wire::encode(&[], &change), b"\x0f\x07\x00");
+    let mut topology = Topology::default();
+    assert_eq!(topology.apply(change.clone()), Ok(0));
+    assert!(matches!(topology.apply(change), Err(Rejection::Conflict(_))));
+    let stored = topology.encode();
+    assert!(stored.starts_with(&TAG_V6) && stored.ends_with(&[7]));
+    assert_eq!(Topology::decode(&stored), Ok(topology));
+}
+
+#[test]
+fn a_limited_change_keeps_its_bytes_and_refuses_only_what_is_new() {
+    let create = |name: &str| SpoolChange::Create { account: "a".into(), name: name.into(), replicas: 1, sync: 0 };
+    let first = Change::SpoolWithin(create("s"), 1);
+    assert_eq!(wire::encode(&[], &first), b"\x0c\x00\x01a\x01s\x01\x00\x01");
+    let mut topology = Topology::default();
+    assert_eq!(topology.apply(first.clone()), Ok(1));
+    assert_eq!(topology.apply(first), Err(Rejection::SpoolExists(1)));
+    assert!(matches!(topology.apply(Change::SpoolWithin(create("t"), 1)), Err(Rejection::Limit(_))));
+}
+
+#[test]
+fn changes_and_their_result_keep_the_bytes_of_version_1() {
+    use SpoolChange::*;
+    let node = |id: u64| Node {
+        peer_address: format!("n{id}:4439"),
+        url: format!("https://n{id}"),
+        witness: id == 5,
+        ..Node::default()
+    };
+    let create = |name: &str| Create { account: "a".into(), name: name.into(), replicas: 3, sync: 1 };
+    let id = ReplicaId::new(4, 9);
+    let elected = Elected { epoch: 1, primary: ReplicaId(2), process: 3, lsn: 4, hold_ms: 5, ..Elected::default() };
+    let decisions = [
+        Decision::Reset,
+        Decision::Elect(elected, vec![ReplicaId(2)]),
+        Decision::Add(id),
+        Decision::Retire(id),
+        Decision::Drop(id),
+        Decision::Begin(2),
+    ];
+    let bind = Bind { account: "a".into(), queue: "q".into(), from: None, to: Some(1) };
+    let spools = [create("s"), create("t"), Delete(2), Activate(1, vec![1, 2]), HandOver(1, 2), MoveCopy(1, 1, 4)];
+    let spools = spools.into_iter().chain(decisions.map(|decision| Decide(1, 1, decision))).chain([Promote(1), bind]);
+    let mut changes = vec![Change::Init { id: 1, node: node(1), groups: 16 }];
+    changes.extend((2..=5).map(|id| Change::Join(node(id))).chain(spools.map(Change::Spool)));
+    changes.extend([Change::Replace(2, node(6)), Change::Drain { id: 3, force: false }, Change::Drained(3)]);
+
+    let mut topology = Topology::default();
+    for change in &changes {
+        topology.apply(change.clone()).expect("accepted");
+    }
+    assert_eq!(topology.spools.by_number[&1].nodes, [2, 4, 1]);
+    assert!(matches!(topology.apply(Change::Drain { id: 4, force: false }), Err(Rejection::Conflict(_))));
+    assert_eq!(decode(include_bytes!("../../golden/topology-1.bin")), Ok((changes, topology)));
+}

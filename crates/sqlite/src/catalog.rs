@@ -20,7 +20,8 @@ const TAIL_BYTES: [u64; 2] = [1 << 20, 2 * BATCH_BYTES_MAX + (64 << 10)];
 /// The search for the last claim, which holds the window, narrows down to this many bytes and then reads them.
 const CLAIM_SEARCH_BYTES: u64 = 2 * TAIL_BYTES[1];
 
-/// Places in the tail that are tried as the start of a batch. Only a database that stores batches has false ones.
+/// The limit on offsets in the tail that are tried as the start of a batch. False matches occur only if the database
+/// stores batches as data.
 const CANDIDATES_MAX: usize = 64;
 
 /// Bytes of the first read of a replay, which may need no more than one batch.
@@ -339,7 +340,7 @@ fn batches(from: Offset, tail: &[u8]) -> impl Iterator<Item = (Offset, Batch)> {
     })
 }
 
-/// The first place in the last bytes of a stream where a record begins.
+/// The first record boundary in the last bytes of a stream.
 fn first_boundary(from: Offset, tail: &[u8]) -> Option<Boundary> {
     batches(from, tail).find_map(|(offset, batch)| {
         let Body::Data(payload) = &batch.body else { return None };

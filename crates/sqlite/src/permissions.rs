@@ -61,7 +61,8 @@ impl Disk for DatabaseDisk {
         else {
             return self.0.open(path, mode);
         };
-        // Fails for anybody but the folder's owner, who applies it at the next open.
+        // Only the folder's owner may change its mode. For other users this fails, and the owner's next open applies
+        // it.
         drop(restrict(folder, &database));
         match fs::File::options().write(true).create_new(true).mode(0o600).open(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && mode == OpenMode::Create => {}

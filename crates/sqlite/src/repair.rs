@@ -3,7 +3,7 @@
 use crate::bind::existing::Shape;
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
-use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_there};
+use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_exists};
 use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, lost, wall};
 use crate::journal_format;
 use crate::log::{Entry, Log};
@@ -116,7 +116,7 @@ pub fn adopt(
     let checksum = shape.encode(&*file, (last + 1, Some(wall())), &mut |bytes| record.write(bytes), progress)?;
     log.finish(&record, Entry { start: record.start, pages_after: shape.pages, checksum });
     log.sync()?;
-    remove_if_there(&**disk, &layout.shared())?;
+    remove_if_exists(&**disk, &layout.shared())?;
     // The next open recovers as after any crash, and the new record covers every page.
     meta_file.save(&Meta { image_end: record.end, ..meta }, true)?;
     Ok(Some(last + 1))
@@ -137,8 +137,8 @@ fn apply_leftover_wal(
         }
         wal_format::checkpoint(&*wal, database)?;
     }
-    remove_if_there(disk, &path)?;
-    remove_if_there(disk, &layout.beside("-shm"))?;
+    remove_if_exists(disk, &path)?;
+    remove_if_exists(disk, &layout.beside("-shm"))?;
     Ok(disk.sync_directory(&layout.parent())?)
 }
 

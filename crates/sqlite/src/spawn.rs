@@ -30,7 +30,7 @@ pub(crate) mod failures {
 
     thread_local!(static LEFT: Cell<u32> = const { Cell::new(0) });
 
-    /// The next `times` threads that the calling thread asks for are refused.
+    /// Makes the calling thread's next `times` attempts to start a thread fail.
     pub(crate) fn set(times: u32) {
         LEFT.set(times);
     }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_of_ours_blocks_all_signals_and_its_maker_does_not() {
+    fn only_the_spawned_thread_blocks_signals() {
         let blocked = || {
             // SAFETY: the set is initialised by the call.
             unsafe {

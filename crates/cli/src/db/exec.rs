@@ -106,7 +106,7 @@ fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> Connect
         };
         if !lost_race && matches!(prepared, Ok(Prepared::Bound(Bound::Created))) {
             // This fails if another process has opened the file meanwhile, which is then the owner.
-            drop(handover::stand_by(&*disk(), file));
+            drop(handover::become_standby(&*disk(), file));
         }
         if !lost_race || Instant::now() >= deadline {
             return prepared.map_err(exit::of(StreamError::code));

@@ -24,7 +24,7 @@ pub fn send(file: &Path, timeout_s: Option<u64>, client: ConnectOptions) -> Resu
     drop(progress);
     match result {
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {
-            Err(exit::with(Status::Later, late(commits, waited_ms, &trouble)))
+            Err(exit::with(Status::Later, timeout_message(commits, waited_ms, &trouble)))
         }
         result => result.map_err(exit::of(PushError::code)),
     }
@@ -47,7 +47,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
 }
 
 /// The timeout message. Replication does not continue, because this process exits.
-fn late(commits: u64, waited_ms: u64, trouble: &str) -> String {
+fn timeout_message(commits: u64, waited_ms: u64, trouble: &str) -> String {
     let why = if trouble.is_empty() { "no response yet" } else { trouble };
     format!(
         "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log; fix the cause and run \

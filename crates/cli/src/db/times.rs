@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_people_and_tools_write_them() {
+    fn parses_common_time_formats() {
         for text in [
             "2026-03-01",
             "2026-03-01 00:00",

@@ -14,9 +14,11 @@ use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::TokenId;
 use highwater_node::ReadRequest;
 use highwater_sqlite::batch::{CONTENT_TYPE, ClaimNote, PRODUCER_ID, encode_claim};
-use highwater_sqlite::engine::{Engine, Seal, StopReason};
+use highwater_sqlite::engine::{Engine, InFlightBatch, StopReason};
 use highwater_sqlite::replicator::batch_bytes;
-use highwater_sqlite::replicator::machine::{Action, Environment, Event, Machine, Reply, Request, Sealed, WaiterId};
+use highwater_sqlite::replicator::machine::{
+    Action, Environment, Event, Machine, PreparedBatch, Reply, Request, WaiterId,
+};
 use highwater_stream::{Append, Operation, ProducerKey, ReadFrom};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -289,27 +291,27 @@ impl Database {
                 let body = encode_claim(claim);
                 return Ok(self.append(incarnation, (claim.epoch, 0), body, context));
             }
-            Request::Append(sealed) => {
+            Request::Append(prepared) => {
                 let read = |from, length, into: &mut Vec<u8>| engine.read_log(from, length, into);
-                let (body, digest) = batch_bytes(sealed, &**engine, read)?;
-                self.write_seal(sealed, digest, incarnation, engine, context)?;
-                return Ok(self.append(incarnation, (sealed.epoch, sealed.seq), body, context));
+                let (body, digest) = batch_bytes(prepared, &**engine, read)?;
+                self.record_in_flight(prepared, digest, incarnation, engine, context)?;
+                return Ok(self.append(incarnation, (prepared.epoch, prepared.seq), body, context));
             }
         };
         Ok(Prepared { outgoing, sent: Sent::default() })
     }
 
-    fn write_seal(
+    fn record_in_flight(
         &mut self,
-        sealed: &Sealed,
+        prepared: &PreparedBatch,
         digest: Digest,
         incarnation: Incarnation,
         engine: &Arc<Engine>,
         context: &mut Context<'_>,
     ) -> io::Result<()> {
-        let Sealed { epoch, seq, from, to, stream_offset, .. } = *sealed;
-        if sealed.digest.is_none() {
-            engine.save_seal(Seal { incarnation, epoch, seq, from, to, digest, stream_offset })?;
+        let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *prepared;
+        if prepared.digest.is_none() {
+            engine.save_in_flight(InFlightBatch { incarnation, epoch, seq, from, to, digest, stream_offset })?;
         }
         // Every record with a byte in the batch must now survive any fault.
         let below = engine.lsn_below(to).unwrap_or(0);

@@ -3,7 +3,7 @@
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Millis;
 use highwater_sqlite::batch::{Sink, StreamReader};
-use highwater_sqlite::snapshot::Facts;
+use highwater_sqlite::snapshot::PolicyInput;
 use std::io;
 
 /// The point-in-time window. It is longer than any run.
@@ -37,9 +37,14 @@ pub fn check_nothing_expires(stream: &[u8], server_time: Millis) -> Checked {
         }
         for error_ms in CLOCK_ERRORS_MS {
             let now_ms = server_time.0.saturating_add_signed(error_ms);
-            let facts =
-                Facts { now_ms, retention_ms: Some(WINDOW_MS), stream_end: u64::MAX, commit: 0, database_bytes: 0 };
-            let expired = facts.agreed_with(Some(server_time)).has_expired(reader.boundary());
+            let input = PolicyInput {
+                now_ms,
+                retention_ms: Some(WINDOW_MS),
+                stream_end: u64::MAX,
+                commit: 0,
+                database_bytes: 0,
+            };
+            let expired = input.agreed_with(Some(server_time)).has_expired(reader.boundary());
             hold(Invariant::HistoryIsKept, !expired, || {
                 format!("{:?} expires at {server_time:?} for a clock that is off by {error_ms} ms", reader.boundary())
             })?;

@@ -9,7 +9,7 @@ use crate::swarm::chance;
 use highwater_base::{Offset, Random};
 use highwater_sqlite::batch::StreamFault;
 use highwater_sqlite::engine::{Engine, StopCode, StopReason};
-use highwater_sqlite::handover::{CatchUp, stand_by};
+use highwater_sqlite::handover::{CatchUp, become_standby};
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -28,7 +28,7 @@ impl Database {
         }
         self.die(Death::Process);
         // After a failure the start finds out which state the files have.
-        drop(stand_by(&self.disk, Path::new(FILE)));
+        drop(become_standby(&self.disk, Path::new(FILE)));
         self.retired = None;
         self.redeployed = true;
         true

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pages_do_not_unpack() {
+    fn unpack_rejects_mismatched_pages() {
         let (chunk, stored) = Chunk::pack(&[1; 1_024]).expect("packed");
         assert_eq!(chunk.unpack(&stored, 1_024), Some(vec![1; 1_024]));
         assert_eq!(chunk.unpack(&stored, 512), None);

@@ -212,7 +212,7 @@ impl Header {
         if bytes[..8] != MAGIC {
             return Err(Fault::Magic);
         }
-        // The version comes before the checksum: a later format may place that elsewhere.
+        // Check the version before the checksum: a later format may move the checksum.
         let version = version_of(bytes);
         if version != VERSION && version != VERSION_COMPRESSED {
             return Err(Fault::Version(version));

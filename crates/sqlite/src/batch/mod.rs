@@ -22,7 +22,7 @@ pub const CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vfs.v2";
 /// The producer under whose key every batch is appended.
 pub const PRODUCER_ID: &str = "sqlite-ursula-vfs/2";
 
-/// Bytes of the largest batch that is sealed, its header included.
+/// The size limit of a batch, including its header.
 pub const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ fn split(bytes: &[u8], chunk: usize) -> Result<Vec<Batch>, Fault> {
 }
 
 #[test]
-fn batches_read_back_however_the_bytes_arrive() {
+fn batches_decode_from_any_chunking() {
     let mut bytes = encode_claim(&claim(4));
     bytes.extend(data(4, 4, 0, b"first"));
     bytes.extend(data(4, 4, 5, b"second"));
@@ -40,7 +40,7 @@ fn batches_read_back_however_the_bytes_arrive() {
 }
 
 #[test]
-fn only_a_claim_of_ours_opens_a_stream() {
+fn stream_must_start_with_a_claim() {
     assert_eq!(opening(b""), Opening::Empty);
     assert_eq!(opening(&encode_claim(&claim(1))), Opening::Ours(claim(1)));
     assert_eq!(
@@ -55,14 +55,14 @@ fn only_a_claim_of_ours_opens_a_stream() {
 }
 
 #[test]
-fn the_next_versions_batches_are_refused() {
+fn newer_batch_version_is_rejected() {
     let mut bytes = data(1, 1, 0, b"payload");
     bytes[8..10].copy_from_slice(&3u16.to_le_bytes());
     assert_eq!(split(&bytes, 64), Err(Fault::Version(3)));
 }
 
 #[test]
-fn a_batch_is_compressed_only_if_that_pays_and_reads_back() {
+fn batch_is_compressed_only_if_smaller() {
     let compress = |records: &[u8]| encode_compressed_data(7, 3, 1, records).expect("a compressor");
     let text = b"order 1234 was shipped".repeat(100);
     let mut noise = vec![0; 2_000];
@@ -91,7 +91,7 @@ proptest! {
         let mut bytes = data(7, 3, 1, &payload);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        // A longer length makes the batch wait for bytes, which its header's checksum already forbids.
+        // A flip that increases the length must fail the header's checksum instead of waiting for more bytes.
         prop_assert!(split(&bytes, 64).is_err());
     }
 
@@ -181,7 +181,7 @@ mod reading {
     }
 
     #[test]
-    fn records_cut_anywhere_and_runs_that_were_voided_read_back() {
+    fn split_and_voided_records_decode() {
         let (one, two, three) = (record(1, 1), record(2, 40), record(3, 2));
         let both = [two.clone(), three.clone()].concat();
         let mut stream = claim_of(3, 0);
@@ -202,7 +202,7 @@ mod reading {
     }
 
     #[test]
-    fn the_golden_stream_reads_as_ever() {
+    fn golden_stream_decodes() {
         let golden = include_bytes!("../../golden/batch-v1.bin");
         let (reader, seen) = read(golden, 64).expect("version 1");
         assert_eq!((reader.lsn(), reader.epoch(), seen.voids), (1, 2, 1));
@@ -218,7 +218,7 @@ mod reading {
     }
 
     #[test]
-    fn every_broken_rule_is_named_and_placed() {
+    fn format_violations_report_rule_and_offset() {
         let (one, two) = (record(1, 1), record(2, 1));
         let first = [claim_of(3, 0), data(3, 1, 0, &one)].concat();
         let end = first.len() as u64;
@@ -242,13 +242,13 @@ mod reading {
             let stream = [first.clone(), next.clone()].concat();
             let Err((at, found)) = read(&stream, 1_000) else { panic!("{text}") };
             assert!(found.starts_with(text), "{found}");
-            // A fault is found once its whole batch is there, and placed where the batch begins or ends.
+            // An error is detected once its batch is complete, and reported at the batch's start or end.
             assert!(at == end || at == end + next.len() as u64, "{at}");
         }
     }
 
     #[test]
-    fn a_stream_that_does_not_open_with_a_claim_is_another_makers() {
+    fn stream_without_a_leading_claim_is_foreign() {
         let (mut reader, mut seen) = (StreamReader::new(), Seen::default());
         let stream = data(1, 1, 0, &record(1, 1));
         assert!(matches!(reader.push(&stream, &mut seen), Err(StreamFault::Foreign(_))));
@@ -270,7 +270,7 @@ mod reading {
 }
 
 #[test]
-fn the_golden_snapshot_restores_both_images_and_another_version_is_refused() {
+fn golden_snapshot_restores_and_unknown_version_is_rejected() {
     use super::manifest::Manifest;
     let mut bytes = include_bytes!("../../golden/snapshot-1.bin").to_vec();
     let manifest = Manifest::decode(&bytes).expect("version 1");

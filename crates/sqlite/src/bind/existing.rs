@@ -25,7 +25,7 @@ pub(crate) struct Shape {
 }
 
 /// Rejects a database whose last transactions are still in a journal or `-wal`.
-pub(crate) fn refuse_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
+pub(crate) fn reject_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     for suffix in ["-wal", "-journal"] {
         let journal = layout.beside(suffix);
         if is_hot(disk, &journal).map_err(BindError::io(layout))? {

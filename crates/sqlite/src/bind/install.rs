@@ -1,7 +1,7 @@
 //! The steps that bind and restore share.
 
 use super::{BindError, BoundStream, Lineage};
-use crate::engine::open::{bytes_of, remove_if_there};
+use crate::engine::open::{bytes_of, remove_if_exists};
 use crate::engine::{Binding, Layout, LogPosition};
 use crate::log::{SEGMENT_HEADER_BYTES, SegmentHeader, create_segment};
 use crate::meta::{Meta, MetaFile};
@@ -12,13 +12,13 @@ use std::sync::Arc;
 /// Removes the leftovers of an interrupted attempt. The folder must be locked.
 pub(super) fn clear(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     clear_log(disk, layout)?;
-    remove_if_there(disk, &layout.database_new)
+    remove_if_exists(disk, &layout.database_new)
 }
 
 /// Like [`clear`], but keeps the database file of an interrupted restore.
 pub(super) fn clear_log(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     for path in [&layout.meta_new, &layout.record_new, &layout.wal] {
-        remove_if_there(disk, path)?;
+        remove_if_exists(disk, path)?;
     }
     for name in disk.list(&layout.log)? {
         disk.remove(&layout.log.join(name))?;
@@ -29,7 +29,7 @@ pub(super) fn clear_log(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
 /// Removes the locked folder of a database that is not bound.
 pub(super) fn remove_folder(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     clear(disk, layout)?;
-    remove_if_there(disk, &layout.lock)?;
+    remove_if_exists(disk, &layout.lock)?;
     // A folder that holds anything else stays.
     drop(disk.remove_directory(&layout.log).and_then(|()| disk.remove_directory(&layout.folder)));
     Ok(())
@@ -72,7 +72,7 @@ pub(super) fn new_binding(stream: &BoundStream, page_size: u32, lineage: Lineage
 }
 
 /// 128 bits of the system's entropy.
-pub(super) fn fresh_lineage() -> io::Result<Lineage> {
+pub(super) fn random_lineage() -> io::Result<Lineage> {
     let mut bytes = [0u8; 16];
     // SAFETY: the buffer has the length that is passed.
     match unsafe { libc::getentropy(bytes.as_mut_ptr().cast(), bytes.len()) } {

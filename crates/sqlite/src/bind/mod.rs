@@ -12,7 +12,7 @@ mod tests;
 
 pub use restored::Restoring;
 
-use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
+use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::engine::{Binding, Layout, OpenError};
 use crate::meta::{CLUSTER_ID_BYTES_MAX, MetaFile, URL_BYTES_MAX};
 use crate::settings::{RETENTION_MS_DEFAULT, set_retention_ms};
@@ -168,7 +168,7 @@ pub fn bind(
     stream: &BoundStream,
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
-    bind_at(disk, path, options, stream, (install::fresh_lineage()?, Some(crate::engine::wall())), progress)
+    bind_at(disk, path, options, stream, (install::random_lineage()?, Some(crate::engine::wall())), progress)
 }
 
 /// As [`bind`], with a given lineage, for deterministic simulations.
@@ -202,7 +202,7 @@ fn bind_at(
     install::require_regular_file(&layout)?;
     disk.create_directory(&layout.log).map_err(&io_error)?;
     // Workers that start together all bind.
-    let _entrance = lock_entrance(&**disk, &layout).map_err(&io_error)?;
+    let _attach_lock = lock_attach(&**disk, &layout).map_err(&io_error)?;
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
         return Ok(bound);
     }
@@ -218,7 +218,7 @@ fn bind_at(
         Some(file) => file.length().map_err(&io_error)? > 0,
         None => false,
     };
-    existing::refuse_journals(&**disk, &layout)?;
+    existing::reject_journals(&**disk, &layout)?;
     if origin.1.is_some() {
         // Before the binding exists, because another worker's first claim records the window in the stream.
         set_retention_ms(&**disk, path, Some(RETENTION_MS_DEFAULT)).map_err(&io_error)?;
@@ -240,7 +240,7 @@ pub(crate) fn check(disk: &dyn Disk, path: &Path, options: BindOptions) -> Resul
         Err(OpenError::InUse { .. }) if disk.exists(&layout.folder).map_err(&io_error)? => return Ok(()),
         locked => locked?,
     };
-    existing::refuse_journals(disk, &layout)?;
+    existing::reject_journals(disk, &layout)?;
     if let Some((file, _)) = file
         && file.length().map_err(&io_error)? > 0
     {

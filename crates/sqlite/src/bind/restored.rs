@@ -44,7 +44,7 @@ struct State {
     lsn: u64,
     /// No record is complete yet.
     first: bool,
-    /// Pages changed since they were last taken, once a replica asks for them.
+    /// Pages changed since the last call of `take_changed`. Tracked only after its first call.
     changed: Option<BTreeSet<PageNumber>>,
     page_size: u32,
     table: PageTable,
@@ -292,7 +292,7 @@ impl Restoring {
     /// # Errors
     /// See [`BindError`]; `Empty` if no commit was complete.
     pub fn finish(self, stream: &BoundStream) -> Result<(), BindError> {
-        let lineage = install::fresh_lineage().map_err(BindError::io(&self.layout))?;
+        let lineage = install::random_lineage().map_err(BindError::io(&self.layout))?;
         self.finish_as(stream, lineage)
     }
 

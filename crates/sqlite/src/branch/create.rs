@@ -1,4 +1,4 @@
-//! Asks the server for a branch.
+//! Requests a branch from the server.
 
 use crate::replicator::{ConnectOptions, StreamError};
 use highwater_base::Millis;

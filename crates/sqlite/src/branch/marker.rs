@@ -2,7 +2,7 @@
 
 use crate::engine::Layout;
 use crate::engine::inspect::read_json;
-use crate::engine::open::remove_if_there;
+use crate::engine::open::remove_if_exists;
 use crate::settings::replace;
 use highwater_disk::Disk;
 use std::io;
@@ -30,6 +30,6 @@ pub fn source(disk: &dyn Disk, database: &Path) -> io::Result<Option<String>> {
 pub(crate) fn record(disk: &dyn Disk, layout: &Layout, source: Option<&str>) -> io::Result<()> {
     match source {
         Some(source) => replace(disk, &marker(layout), &serde_json::json!({ "source": source }).to_string()),
-        None => remove_if_there(disk, &marker(layout)),
+        None => remove_if_exists(disk, &marker(layout)),
     }
 }

@@ -1,6 +1,6 @@
 //! Opening a database beside other processes. The first one recovers it, and the last one cleans up.
 
-use super::file_locks::{Locks, busy, lock_database, lock_entrance, lock_folder, lock_process};
+use super::file_locks::{Locks, busy, lock_attach, lock_database, lock_folder, lock_process};
 use super::open::{self, Opened};
 use super::{Engine, Layout, OpenError, OpenOptions};
 use crate::log::Log;
@@ -30,10 +30,10 @@ impl Engine {
     /// See [`OpenError`]. `Busy` while a process has the database open exclusively.
     pub fn attach(disk: Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<Arc<Self>, OpenError> {
         let layout = open::bound(&*disk, path)?;
-        let _entrance = lock_entrance(&*disk, &layout).map_err(OpenError::io(&layout))?;
+        let _attach_lock = lock_attach(&*disk, &layout).map_err(OpenError::io(&layout))?;
         let attempt = || match lock_process(&*disk, &layout) {
             Err(OpenError::Busy { .. }) => Self::join(&disk, &layout, &options),
-            process => Self::lead(&disk, open::recover(&disk, layout.clone(), process?)?, &options),
+            process => Self::attach_first(&disk, open::recover(&disk, layout.clone(), process?)?, &options),
         };
         for _ in 1..ATTEMPTS {
             match attempt() {
@@ -53,7 +53,7 @@ impl Engine {
         }
     }
 
-    fn lead(disk: &Arc<dyn Disk>, opened: Opened, options: &OpenOptions) -> Result<Arc<Self>, OpenError> {
+    fn attach_first(disk: &Arc<dyn Disk>, opened: Opened, options: &OpenOptions) -> Result<Arc<Self>, OpenError> {
         let io_error = OpenError::io(&opened.layout);
         let process = opened.locks.process.clone();
         let shared = match create_shared(&**disk, &opened) {
@@ -112,9 +112,9 @@ impl Engine {
         if !self.is_at_original_path() || self.shared.is_private() {
             return (None, self.is_at_original_path());
         }
-        let entrance = lock_entrance(&*self.disk, &self.layout).ok();
-        let last = entrance.is_some() && locks.process.try_lock().unwrap_or(false);
-        (entrance, last)
+        let attach_lock = lock_attach(&*self.disk, &self.layout).ok();
+        let last = attach_lock.is_some() && locks.process.try_lock().unwrap_or(false);
+        (attach_lock, last)
     }
 
     /// `false` once the files were deleted or replaced. Their paths may then belong to another database.

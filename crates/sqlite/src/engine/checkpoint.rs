@@ -132,7 +132,7 @@ impl Engine {
         let reset = self.stop_reason().is_some_and(|reason| reason.code.is_reset());
         // Failures from here on only leave work for the next recovery.
         drop(self.cut().and_then(|()| self.sync_log()));
-        let (entrance, last) = self.begin_detach(&locks);
+        let (attach_lock, last) = self.begin_detach(&locks);
         let healthy = self.writable().is_ok();
         if last {
             if healthy {
@@ -162,7 +162,7 @@ impl Engine {
             // Recovery writes the rest of the log into the file.
             drop(open::open(&self.disk, &self.layout.database));
         }
-        drop(entrance);
+        drop(attach_lock);
     }
 
     fn leave(&self) -> io::Result<()> {

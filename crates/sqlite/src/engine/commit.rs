@@ -33,13 +33,13 @@ pub(super) struct CommitState {
 }
 
 /// Which of a commit's pages go into its record: a range of the page list, without the lock-byte page.
-struct Kept {
+struct LoggedPages {
     range: Range<usize>,
     lock: PageNumber,
     count: u32,
 }
 
-impl Kept {
+impl LoggedPages {
     fn of(commit: &CommitShape<'_>) -> Result<Self, AppendFailed> {
         let ascending = commit.pages.windows(2).all(|pair| pair[0] < pair[1]);
         if !ascending || commit.pages.first() == Some(&0) || commit.pages_after == 0 {
@@ -108,7 +108,7 @@ impl Engine {
         if commit.page_size != expected {
             return Err(AppendFailed::PageSize { expected, found: commit.page_size });
         }
-        let kept = Kept::of(&commit)?;
+        let kept = LoggedPages::of(&commit)?;
         let _committing = self.shared.lock(Lock::Commit);
         if self.log.has_unconfirmed() {
             return Err(AppendFailed::Unconfirmed);
@@ -154,7 +154,7 @@ impl Engine {
     fn encode(
         &self,
         commit: &CommitShape<'_>,
-        kept: &Kept,
+        kept: &LoggedPages,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
         record: &mut Appending,
     ) -> Result<Change, AppendFailed> {
@@ -195,7 +195,7 @@ impl Engine {
         }
         let change = self.hashes().stage(commit.pages_after, hashes).map_err(full_or_io)?;
         encoder.finish(change.checksum, &mut sink).map_err(full_or_io)?;
-        encoder.give_back();
+        encoder.release();
         Ok(change)
     }
 

@@ -1,7 +1,7 @@
 //! Why a database does not open.
 
 use crate::engine::{Layout, StopReason};
-use crate::log::Damage;
+use crate::log::ScanError;
 use crate::meta::MetaError;
 use std::io;
 use thiserror::Error;
@@ -66,7 +66,7 @@ pub enum OpenError {
         /// The database's path.
         path: String,
         /// Where and why.
-        damage: Damage,
+        damage: ScanError,
         /// The stream's URL.
         url: String,
     },

@@ -79,7 +79,7 @@ fn open(disk: &dyn Disk, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File
 }
 
 /// Waits until no other process is attaching or detaching, which may include recovery.
-pub(crate) fn lock_entrance(disk: &dyn Disk, layout: &Layout) -> io::Result<Arc<dyn File>> {
+pub(crate) fn lock_attach(disk: &dyn Disk, layout: &Layout) -> io::Result<Arc<dyn File>> {
     let file = open(disk, &layout.lock, OpenMode::Create)?;
     while !file.try_lock_range(0, 1)? {
         std::thread::sleep(Duration::from_millis(2));

@@ -31,7 +31,7 @@ pub struct StatusRead {
     pub age_ms: u64,
     /// The process that published it.
     pub pid: u32,
-    /// Whether the process that has the database open lives.
+    /// Whether a running process has the database open.
     pub owner_lives: bool,
 }
 
@@ -107,8 +107,9 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
     let is_open = || {
         disk.open(&layout.lock, OpenMode::Read).is_ok_and(|lock| {
             // Releases that do not count processes hold no byte lock.
-            let earlier = published["processes"].is_null() && published["ownership"]["state"] != "closed";
-            has_member(&*lock).unwrap_or(false) || (earlier && published.is_object() && lives(read_pid(&*lock)))
+            let is_older_release = published["processes"].is_null() && published["ownership"]["state"] != "closed";
+            has_member(&*lock).unwrap_or(false)
+                || (is_older_release && published.is_object() && process_exists(read_pid(&*lock)))
         })
     };
     let owner_lives = is_open();
@@ -154,12 +155,13 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
     let now = SystemClock::new().wall();
     let pid = published["pid"].as_u64().unwrap_or(0) as u32;
     let published_ms = published["published_ms"].as_u64().unwrap_or(now.0);
-    (status["pid"], status["published_ms"]) = (pid.into(), published_ms.into());
+    status["pid"] = pid.into();
+    status["published_ms"] = published_ms.into();
     Ok(StatusRead { status, age_ms: now.since(Millis(published_ms)), pid, owner_lives })
 }
 
 /// Whether a process with this ID exists. Testing the lock instead could make a concurrent open fail.
-fn lives(pid: u32) -> bool {
+fn process_exists(pid: u32) -> bool {
     let Ok(pid) = libc::pid_t::try_from(pid) else { return false };
     if pid <= 0 {
         return false;

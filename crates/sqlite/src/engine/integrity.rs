@@ -1,7 +1,7 @@
 //! Keeps local corruption out of the stream: the source of the page checksums, and the check of log bytes before they are sent.
 
 use super::checked::{UNKNOWN, checksum};
-use super::open::remove_if_there;
+use super::open::remove_if_exists;
 use super::pages::PageTable;
 use super::{Engine, LogPosition, OpenError, StopCode, StopReason, lock};
 use crate::meta::Checkpoint;
@@ -81,7 +81,7 @@ impl Engine {
     /// Saves the next open a scan of the whole file. Not synced: a lost cache costs only that scan.
     pub(super) fn save_cache(&self) -> io::Result<()> {
         if self.corruption().is_some() {
-            return remove_if_there(&*self.disk, &self.cache_path());
+            return remove_if_exists(&*self.disk, &self.cache_path());
         }
         let at = self.meta().checkpoint;
         let small = u64::from(at.pages) * u64::from(self.page_size()) < CACHED_BYTES_MIN;
@@ -104,7 +104,7 @@ impl Engine {
         file.set_length(bytes.len() as u64)
     }
 
-    /// Decodes log bytes as a restore would, before they are sealed into a batch. Stops the database if they are corrupt.
+    /// Decodes log bytes as a restore would, before they are put into a batch. Stops the database if they are corrupt.
     pub(crate) fn verify_log(&self, from: LogPosition, bytes: &[u8]) -> io::Result<()> {
         let corrupt = |error: io::Error| self.fail("the log is corrupt and was not sent", error);
         let decode = |decoder: &mut Decoder, mut input: &[u8]| -> io::Result<()> {

@@ -108,7 +108,7 @@ pub struct Engine {
     synchronous: AtomicU8,
     wake: Mutex<Option<Arc<dyn Fn() + Send + Sync>>>,
     drain: Mutex<Option<Drain>>,
-    status: Mutex<status::Publishing>,
+    status: Mutex<status::PublishSchedule>,
     scheduled: AtomicBool,
     /// The time that commits carry if there is no timer.
     simulated_time: Mutex<Option<Millis>>,
@@ -186,7 +186,7 @@ impl Engine {
             synchronous: AtomicU8::new(Synchronous::default() as u8),
             wake: Mutex::new(None),
             drain: Mutex::new(None),
-            status: Mutex::new(status::Publishing::default()),
+            status: Mutex::new(status::PublishSchedule::default()),
             scheduled: AtomicBool::new(false),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
@@ -458,7 +458,7 @@ impl Engine {
         }
     }
 
-    /// What `meta` says now.
+    /// The current `meta`.
     #[cfg(test)]
     pub(crate) fn meta_for_test(&self) -> Meta {
         self.meta().clone()

@@ -8,7 +8,7 @@ use crate::engine::checked::{UNKNOWN, checksum};
 use crate::engine::file_locks::{Locks, lock_database, lock_process};
 use crate::engine::pages::PageTable;
 use crate::engine::{Layout, OpenError, dry_run};
-use crate::log::{Damage, Log, Scanned, read_records_onto, scan};
+use crate::log::{Log, ScanError, Scanned, read_records_onto, scan};
 use crate::meta::{Checkpoint, FINGERPRINT_HEADER_BYTES, Fingerprint, Meta, MetaError, MetaFile};
 use crate::record::pages_of;
 use crate::shared::leftover_checksums;
@@ -56,7 +56,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, layout: Layout, process: Arc<dyn Fil
 
     let recovery = Recovery { disk: &**disk, layout: &layout };
     let (meta_file, meta, log) = recovery.run(disk, &database, meta_file, meta)?;
-    remove_if_there(&**disk, &layout.wal).map_err(&io_error)?;
+    remove_if_exists(&**disk, &layout.wal).map_err(&io_error)?;
     if let Some(reason) = meta.stop {
         // Report the reset only now, so that a copy of the file contains every logged commit.
         return Err(OpenError::Reset { reason, url: meta.binding.url });
@@ -88,7 +88,7 @@ fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), Op
 }
 
 /// A journal next to a bound database comes from stock SQLite. Ours are inside the folder.
-fn refuse_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
+fn reject_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     for suffix in ["-wal", "-journal"] {
         if is_hot(disk, &layout.beside(suffix)).map_err(OpenError::io(layout))? {
             return Err(OpenError::Foreign {
@@ -120,7 +120,7 @@ pub(crate) fn bytes_of(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
 }
 
 /// Removes a file that may not be there.
-pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -155,7 +155,7 @@ impl Recovery<'_> {
         let target = scanned.index.checkpoint_at(end).unwrap_or(from);
         let target = if end == from.position { from } else { target };
         let changed = self.check(&**database, &meta, &scanned)?;
-        remove_if_there(self.disk, &self.layout.shared()).map_err(&io_error)?;
+        remove_if_exists(self.disk, &self.layout.shared()).map_err(&io_error)?;
         let segments = scanned.segments.clone();
         let replay = end > from.position;
         if !scanned.obsolete.is_empty() {
@@ -187,7 +187,7 @@ impl Recovery<'_> {
 
     /// Whether the file changed since `meta` was saved. An error if the log does not explain the change.
     pub fn check(&self, database: &dyn File, meta: &Meta, scanned: &Scanned) -> Result<bool, OpenError> {
-        refuse_foreign_journals(self.disk, self.layout, meta)?;
+        reject_foreign_journals(self.disk, self.layout, meta)?;
         let boot_id = highwater_disk::system::boot_id(self.disk);
         // Without a boot ID, assume the worst.
         let lost_power = meta.unsynced && (boot_id.is_none() || meta.boot_id != boot_id);
@@ -218,7 +218,7 @@ impl Recovery<'_> {
         if scanned.index.checkpoint_at(at.position).map(|found| (found.lsn, found.checksum))
             != Some((at.lsn, at.checksum))
         {
-            return Err(corrupt(Damage::Record {
+            return Err(corrupt(ScanError::Record {
                 lsn: at.lsn,
                 position: at.position,
                 segment: self.layout.meta.display().to_string(),

@@ -1,6 +1,6 @@
 //! The engine's interface for the replicator.
 
-use super::{Acknowledgement, Binding, ClaimWon, Engine, LogPosition, Progress, Seal};
+use super::{Acknowledgement, Binding, ClaimWon, Engine, InFlightBatch, LogPosition, Progress};
 use std::io;
 
 /// `meta` is synced each time this much of the log has been sent. That limits what must be read back after a power loss.
@@ -66,32 +66,38 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
-    /// A hint that [`Self::save_seal`] will follow soon.
+    /// A hint that [`Self::save_in_flight`] will follow soon.
     pub(crate) fn start_log_writeback(&self) {
         self.log.start_writeback();
     }
 
-    /// Records a batch as in flight before it is sent, and syncs the log up to `seal.to`.
+    /// Records a batch as in flight before it is sent, and syncs the log up to `batch.to`.
     ///
     /// A power loss may drop this record and the latest acknowledgements. The check before the next claim then
     /// recognizes the batches by comparing them with the log.
     /// # Errors
     /// `InvalidInput` if the range is unconfirmed or does not start at the acknowledged position, or an I/O error.
-    pub fn save_seal(&self, seal: Seal) -> io::Result<()> {
+    pub fn save_in_flight(&self, batch: InFlightBatch) -> io::Result<()> {
         let end = self.confirmed_end();
-        if seal.from != self.meta().acknowledged || seal.to < seal.from || seal.to > end {
+        if batch.from != self.meta().acknowledged || batch.to < batch.from || batch.to > end {
             return Err(invalid(format!(
                 "cannot batch log range {}..{}: commits are confirmed only up to {end}",
-                seal.from, seal.to
+                batch.from, batch.to
             )));
         }
         self.refresh()?;
-        if self.log.synced() < seal.to {
+        if self.log.synced() < batch.to {
             self.sync_log()?;
         }
-        let crosses_interval = seal.from.0 / META_SYNC_BYTES != seal.to.0 / META_SYNC_BYTES;
+        let crosses_interval = batch.from.0 / META_SYNC_BYTES != batch.to.0 / META_SYNC_BYTES;
         // An older release recognizes only the batch that `meta` names.
-        self.update_meta(crosses_interval || self.shared.uses_old_formats(), |meta| meta.in_flight = Some(seal))
+        self.update_meta(crosses_interval || self.shared.uses_old_formats(), |meta| meta.in_flight = Some(batch))
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `save_in_flight`"]
+    pub fn save_seal(&self, batch: InFlightBatch) -> io::Result<()> {
+        self.save_in_flight(batch)
     }
 
     /// Advances the acknowledged position and clears the in-flight record. This is not synced: after a power loss, the

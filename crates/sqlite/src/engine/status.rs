@@ -15,9 +15,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// takes the counts from the log anyway.
 const COUNTS_TICKS: u8 = 25;
 
-/// What waits to be published. The timer's period is the rate limit.
+/// When the status page is next published. The timer's period is the rate limit.
 #[derive(Default)]
-pub(super) struct Publishing {
+pub(super) struct PublishSchedule {
     source: Option<StatusSource>,
     /// Ticks until the page is due.
     due_in: Option<u8>,

@@ -23,8 +23,7 @@ struct Due {
     /// The generation of the process in which the threads run.
     generation: u64,
     threads: usize,
-    /// Idle threads.
-    free: usize,
+    idle_threads: usize,
 }
 
 /// The threads and what they wait for.
@@ -43,11 +42,11 @@ pub(crate) fn freeze() -> Frozen {
     Frozen(TIMER.due())
 }
 
-/// Has [`Engine::tick`] called at `at`, or a little later; `false` if there is no thread to do it.
+/// Schedules [`Engine::tick`] for `at`. Returns `false` if no timer thread can be started.
 #[must_use]
 pub(super) fn schedule(engine: Weak<Engine>, at: Instant) -> bool {
     #[cfg(test)]
-    if let Some(timer) = own::get() {
+    if let Some(timer) = isolated::get() {
         return timer.schedule(engine, at);
     }
     TIMER.schedule(engine, at)
@@ -55,7 +54,7 @@ pub(super) fn schedule(engine: Weak<Engine>, at: Instant) -> bool {
 
 impl Timer {
     const fn new() -> Self {
-        let due = Due { engines: BTreeMap::new(), scheduled: 0, generation: 0, threads: 0, free: 0 };
+        let due = Due { engines: BTreeMap::new(), scheduled: 0, generation: 0, threads: 0, idle_threads: 0 };
         Self { due: Mutex::new(due), changed: Condvar::new() }
     }
 
@@ -64,11 +63,11 @@ impl Timer {
     }
 
     /// Starts another thread if none is idle. If that fails, the existing threads carry on.
-    fn staff(&'static self, due: &mut Due) {
+    fn ensure_idle_thread(&'static self, due: &mut Due) {
         let run = || self.run();
-        if due.free == 0 && due.threads < THREADS_MAX && spawn("highwater-timer", run).is_ok() {
+        if due.idle_threads == 0 && due.threads < THREADS_MAX && spawn("highwater-timer", run).is_ok() {
             due.threads += 1;
-            due.free += 1;
+            due.idle_threads += 1;
         }
     }
 
@@ -80,9 +79,9 @@ impl Timer {
             due.engines.clear();
             due.generation = generation;
             due.threads = 0;
-            due.free = 0;
+            due.idle_threads = 0;
         }
-        self.staff(&mut due);
+        self.ensure_idle_thread(&mut due);
         if due.threads == 0 {
             return false;
         }
@@ -98,23 +97,23 @@ impl Timer {
 
     fn run(&'static self) {
         let mut due = self.due();
-        let mut worked = Instant::now();
+        let mut last_work_at = Instant::now();
         loop {
             let now = Instant::now();
             let first = due.engines.first_key_value().map(|(key, _)| *key);
             let Some(first) = first.filter(|first| first.0 <= now) else {
-                if due.free > 1 && worked.elapsed() >= IDLE {
+                if due.idle_threads > 1 && last_work_at.elapsed() >= IDLE {
                     due.threads -= 1;
-                    due.free -= 1;
+                    due.idle_threads -= 1;
                     return;
                 }
                 due = self.wait(due, first.map(|first| first.0 - now));
                 continue;
             };
             let engine = due.engines.remove(&first).and_then(|engine| engine.upgrade());
-            due.free -= 1;
+            due.idle_threads -= 1;
             if due.engines.first_key_value().is_some_and(|(next, _)| next.0 <= now) {
-                self.staff(&mut due);
+                self.ensure_idle_thread(&mut due);
             }
             drop(due);
             if let Some(engine) = engine {
@@ -123,30 +122,30 @@ impl Timer {
                 drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| engine.tick())));
             }
             due = self.due();
-            due.free += 1;
-            worked = Instant::now();
+            due.idle_threads += 1;
+            last_work_at = Instant::now();
         }
     }
 
     /// Waits for something to be due; the last thread of an idle process is not woken at all.
     fn wait<'a>(&self, due: MutexGuard<'a, Due>, first: Option<Duration>) -> MutexGuard<'a, Due> {
-        if first.is_none() && due.free == 1 {
+        if first.is_none() && due.idle_threads == 1 {
             return self.changed.wait(due).unwrap_or_else(PoisonError::into_inner);
         }
         self.changed.wait_timeout(due, first.unwrap_or(IDLE)).unwrap_or_else(PoisonError::into_inner).0
     }
 }
 
-/// Gives a test a timer that no other test has threads in.
+/// Gives a test its own timer, which other tests do not share.
 #[cfg(test)]
-pub(super) mod own {
+pub(super) mod isolated {
     use super::Timer;
     use std::cell::Cell;
 
     thread_local!(static OWN: Cell<Option<&'static Timer>> = const { Cell::new(None) });
 
-    /// What the calling thread schedules from now on goes to a new timer.
-    pub fn make() {
+    /// Makes the calling thread use a new timer from now on.
+    pub fn install() {
         OWN.set(Some(Box::leak(Box::new(Timer::new()))));
     }
 

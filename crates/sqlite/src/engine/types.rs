@@ -214,7 +214,7 @@ pub struct Binding {
 
 /// The in-flight record of a batch, saved before the batch is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seal {
+pub struct InFlightBatch {
     /// The incarnation ID of the target stream.
     pub incarnation: Incarnation,
     /// The producer epoch.
@@ -270,7 +270,7 @@ pub struct Progress {
     /// The sequence number of the next append under that epoch.
     pub next_seq: u64,
     /// The batch whose outcome is not known yet.
-    pub in_flight: Option<Seal>,
+    pub in_flight: Option<InFlightBatch>,
     /// The last confirmed commit.
     pub last_lsn: u64,
     /// The end of its record.
@@ -307,3 +307,7 @@ impl Default for StatusParts {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `InFlightBatch`"]
+pub use self::InFlightBatch as Seal;

@@ -11,7 +11,7 @@ use std::path::Path;
 /// The oldest SQLite whose table holds every routine used here.
 pub const VERSION_MIN: c_int = 3_040_001;
 /// The oldest SQLite whose table has the routines needed to report that it is too old.
-const VERSION_TELL_MIN: c_int = 3_008_007;
+const VERSION_ERROR_REPORTING_MIN: c_int = 3_008_007;
 
 /// The table as the host passes it: pointers to functions of many types.
 #[repr(C)]
@@ -56,7 +56,7 @@ impl Api {
         let api = Self(routines);
         match if routines.is_null() { 0 } else { api.version() } {
             VERSION_MIN.. => Ok(api),
-            version @ VERSION_TELL_MIN.. => {
+            version @ VERSION_ERROR_REPORTING_MIN.. => {
                 let major = version / 1_000_000;
                 let minor = version / 1_000 % 1_000;
                 let patch = version % 1_000;
@@ -411,7 +411,7 @@ impl OwnConnection {
     #[must_use]
     pub fn checkpoint(&self, mode: c_int, wait_ms: c_int) -> c_int {
         let null: *mut c_int = std::ptr::null_mut();
-        // SAFETY: the connection is open and the counts are not asked for.
+        // SAFETY: the connection is open and the optional output pointers are null.
         unsafe {
             routine!(self.api, index::BUSY_TIMEOUT, fn(*mut Connection, c_int) -> c_int)(self.connection, wait_ms);
             routine!(
@@ -426,7 +426,7 @@ impl OwnConnection {
     #[must_use]
     pub fn run(&self, sql: &CStr) -> c_int {
         let null: *const c_void = std::ptr::null();
-        // SAFETY: the connection is open, and no callback, argument or error text is asked for.
+        // SAFETY: the connection is open, and the optional callback, argument and error pointers are null.
         unsafe {
             routine!(
                 self.api,

@@ -104,7 +104,7 @@ impl Follower<'_> {
             return Err(StreamError::Replaced { url: self.remote.url() });
         }
         // Retries happen here, where they are reported.
-        let impatient = self.remote.clone().until(Some(Instant::now()));
+        let without_retries = self.remote.clone().until(Some(Instant::now()));
         let mut applied = 0;
         let mut caught_up = false;
         loop {
@@ -124,7 +124,7 @@ impl Follower<'_> {
                 incarnation: Some(self.incarnation),
                 wait_ms: Some(LONG_POLL_MS),
             };
-            caught_up = match impatient.request(|| self.remote.stream.read(&request).1) {
+            caught_up = match without_retries.request(|| self.remote.stream.read(&request).1) {
                 Err(error) if is_temporary(&error) => {
                     report(Event::Retrying(error));
                     true

@@ -38,14 +38,14 @@ pub struct Options {
 fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nodes>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "nodes must be an array of URLs, or one string with commas between them")]
-    enum Given {
+    enum NodeList {
         Text(String),
         List(Vec<String>),
     }
     let text = match Option::deserialize(deserializer)? {
         None => return Ok(None),
-        Some(Given::Text(text)) => text,
-        Some(Given::List(list)) => list.join(","),
+        Some(NodeList::Text(text)) => text,
+        Some(NodeList::List(list)) => list.join(","),
     };
     text.parse().map(Some).map_err(serde::de::Error::custom)
 }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_options_are_refused() {
+    fn unknown_options_are_rejected() {
         assert_eq!(Options::parse(""), Ok(Options::default()));
         let options = Options::parse(r#"{"page_size": 8192, "token": "hw_1_x"}"#).expect("options");
         assert_eq!(options.bind(), BindOptions { page_size: 8192, auto_vacuum: 0 });

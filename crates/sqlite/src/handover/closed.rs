@@ -3,9 +3,9 @@
 use super::fetch::{self, Round};
 use crate::batch::Until;
 use crate::bind::BindError;
-use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
+use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
 use crate::engine::lost::SetAside;
-use crate::engine::open::{Recovery, open_meta, remove_if_there};
+use crate::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, StopCode, StopReason};
 use crate::log::read_blocks;
 use crate::meta::Meta;
@@ -57,7 +57,7 @@ pub(super) fn catch_up(
 ) -> Result<Check, StreamError> {
     let layout = Layout::of(path);
     // Processes that start together wait here.
-    let _entrance = lock_entrance(&**disk, &layout).map_err(BindError::io(&layout))?;
+    let _attach_lock = lock_attach(&**disk, &layout).map_err(BindError::io(&layout))?;
     match lock_process(&**disk, &layout) {
         Err(OpenError::Busy { .. }) => return Ok(Check::Unchanged),
         locked => drop(locked.map_err(BindError::Open)?),
@@ -75,7 +75,7 @@ pub(super) fn catch_up(
                 Ok(false) => return Ok(Check::Unchanged),
                 Err(StreamError::Replaced { .. }) => return Ok(Check::Replaced),
                 Err(error) => {
-                    Closed { disk, layout: &layout, remote: &remote }.stand_by_if_acknowledged(&meta)?;
+                    Closed { disk, layout: &layout, remote: &remote }.become_standby_if_acknowledged(&meta)?;
                     return Ok(Check::Failed(error));
                 }
             }
@@ -138,7 +138,7 @@ fn has_other_writer(remote: &Remote, meta: &Meta, recovery: &Recovery<'_>) -> Re
 /// # Errors
 /// The database is open, or its files cannot be written.
 #[doc(hidden)]
-pub fn stand_by(disk: &dyn Disk, path: &Path) -> Result<(), BindError> {
+pub fn become_standby(disk: &dyn Disk, path: &Path) -> Result<(), BindError> {
     update_meta(disk, &Layout::of(path), Meta::become_standby)
 }
 
@@ -148,7 +148,7 @@ fn update_meta(disk: &dyn Disk, layout: &Layout, change: impl FnOnce(&mut Meta))
     change(&mut meta);
     file.save(&meta, true)?;
     // The published status describes the earlier state.
-    Ok(remove_if_there(disk, &layout.status)?)
+    Ok(remove_if_exists(disk, &layout.status)?)
 }
 
 struct Closed<'a> {
@@ -173,10 +173,10 @@ impl Closed<'_> {
     }
 
     /// Lets a file with nothing to send catch up later, when the server responds again.
-    fn stand_by_if_acknowledged(&self, meta: &Meta) -> Result<(), BindError> {
+    fn become_standby_if_acknowledged(&self, meta: &Meta) -> Result<(), BindError> {
         let recovery = Recovery { disk: &**self.disk, layout: self.layout };
         if meta.epoch > 0 && recovery.scan(meta)?.index.last_lsn() == meta.acknowledged_lsn {
-            stand_by(&**self.disk, &self.layout.database)?;
+            become_standby(&**self.disk, &self.layout.database)?;
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl Closed<'_> {
     /// Applies the missing commits. Returns `None` if the stream does not continue the file.
     fn replay(&self, head: &Head, report: Report<'_>) -> Result<Option<u64>, StreamError> {
         // If this is interrupted, the replicator finds the other writer again before it sends anything.
-        stand_by(&**self.disk, &self.layout.database)?;
+        become_standby(&**self.disk, &self.layout.database)?;
         let engine = self.open().map_err(BindError::Open)?;
         let round = fetch::round(&engine, self.remote, head, u64::MAX, report);
         let lsn = engine.progress().last_lsn;
@@ -235,10 +235,10 @@ impl Closed<'_> {
             set_aside = Some(record);
         }
         for path in [layout.database.clone(), layout.beside("-wal"), layout.beside("-shm"), layout.beside("-journal")] {
-            remove_if_there(disk, &path)?;
+            remove_if_exists(disk, &path)?;
         }
         disk.sync_directory(&layout.parent())?;
-        remove_if_there(disk, &layout.meta)?;
+        remove_if_exists(disk, &layout.meta)?;
         disk.sync_directory(&layout.folder)?;
         Ok(set_aside)
     }

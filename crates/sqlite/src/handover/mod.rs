@@ -10,7 +10,7 @@ pub(crate) mod standby;
 
 pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;
-pub use closed::{CaughtUp, stand_by};
+pub use closed::{CaughtUp, become_standby};
 
 use closed::Check;
 

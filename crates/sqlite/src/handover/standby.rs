@@ -23,8 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stream bytes that one round applies, so that the `-wal` can be checkpointed between rounds.
 const ROUND_BYTES: u64 = 16 << 20;
-/// How long the stream must be at rest before its owner counts as gone.
-const REST_MS: u64 = 30_000;
+/// How long the stream must be idle before its owner is assumed to be gone.
+const OWNER_IDLE_MS: u64 = 30_000;
 /// Claims per takeover. The first one usually only learns the current epoch.
 const CLAIMS_MAX: u32 = 4;
 
@@ -52,10 +52,10 @@ impl Standby {
         Self { engine, client, remote: Mutex::new(None), failing: AtomicBool::new(false) }
     }
 
-    /// Asks the server whether there is something to apply.
+    /// Checks whether the stream has commits to apply.
     pub fn is_behind(&self) -> bool {
         let head = self.remote(Duration::ZERO).and_then(|remote| self.head(&remote));
-        self.record(head).flatten().is_some_and(|head| self.lacks(&head))
+        self.record(head).flatten().is_some_and(|head| self.has_unread_commits(&head))
     }
 
     /// Applies new commits. The caller holds the write lock. Returns whether this changed the database and reached the head.
@@ -65,7 +65,9 @@ impl Standby {
         }
         let before = self.engine.progress().last_lsn;
         let round = self.remote(Duration::ZERO).and_then(|remote| match self.head(&remote)? {
-            Some(head) if self.lacks(&head) => fetch::round(&self.engine, &remote, &head, ROUND_BYTES, &mut |_| ()),
+            Some(head) if self.has_unread_commits(&head) => {
+                fetch::round(&self.engine, &remote, &head, ROUND_BYTES, &mut |_| ())
+            }
             _ => Ok(Round::Complete),
         });
         let round = self.record(round);
@@ -96,7 +98,7 @@ impl Standby {
                 }
                 // The old owner is fenced now, so the next attempt finds the stream at rest.
                 Some(_) => return Err(MISSED_COMMIT),
-                None if self.lacks(&head) => return Err(MISSED_COMMIT),
+                None if self.has_unread_commits(&head) => return Err(MISSED_COMMIT),
                 None => {}
             }
         }
@@ -120,7 +122,7 @@ impl Standby {
             let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
             let incarnation = Some(head.incarnation);
             let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
-            match remote.patiently(|| remote.stream.append(&append).1).ok()?.outcome {
+            match remote.with_retries(|| remote.stream.append(&append).1).ok()?.outcome {
                 Outcome::Done(Written::Receipt(receipt)) if receipt.epoch == epoch && receipt.seq == 0 => {
                     let (start, stream_end) = receipt.range?;
                     return Some((start, ClaimWon { epoch, stream_end, resume: progress.acknowledged, next_seq: 1 }));
@@ -157,14 +159,14 @@ impl Standby {
         let now = wall().0;
         match &head {
             None => self.engine.leave_standby(),
-            Some(head) if self.lacks(head) => shared.set(Word::OwnerSeenAt, now),
-            Some(_) if now.abs_diff(shared.get(Word::OwnerSeenAt)) > REST_MS => shared.set(Word::OwnerSeenAt, 0),
+            Some(head) if self.has_unread_commits(head) => shared.set(Word::OwnerSeenAt, now),
+            Some(_) if now.abs_diff(shared.get(Word::OwnerSeenAt)) > OWNER_IDLE_MS => shared.set(Word::OwnerSeenAt, 0),
             Some(_) => {}
         }
         Ok(head)
     }
 
-    fn lacks(&self, head: &Head) -> bool {
+    fn has_unread_commits(&self, head: &Head) -> bool {
         head.next > self.engine.progress().stream_end
     }
 

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_and_lsns_find_each_other() {
+    fn maps_between_positions_and_lsns() {
         let base = Checkpoint { position: LogPosition(100), lsn: 4, pages: 1, checksum: 10 };
         let mut index = Index::new(base);
         assert_eq!(index.checkpoint_at(LogPosition(100)), Some(base));

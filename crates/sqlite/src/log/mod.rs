@@ -11,7 +11,7 @@ mod view;
 
 pub use index::{Entry, Index};
 pub(crate) use scan::read_blocks;
-pub use scan::{Damage, Scanned, read_records, read_records_onto, scan};
+pub use scan::{ScanError, Scanned, read_records, read_records_onto, scan};
 pub use segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::engine::{Layout, LogPosition};
@@ -440,3 +440,7 @@ impl Log {
         LogPosition(self.shared.get(Word::Segment))
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `ScanError`"]
+pub use self::ScanError as Damage;

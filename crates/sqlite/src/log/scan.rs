@@ -15,7 +15,7 @@ const BLOCK_BYTES: usize = 256 << 10;
 
 /// Why a log is rejected. Nothing was changed.
 #[derive(Debug, Error)]
-pub enum Damage {
+pub enum ScanError {
     /// A record that was durable is corrupt or missing.
     #[error("the record of commit {lsn} at log position {position} ({segment}) is corrupt: {why}")]
     Record {
@@ -65,7 +65,7 @@ pub struct Scanned {
 }
 
 /// The first invalid record.
-struct Bad {
+struct InvalidRecord {
     error: RecordError,
 }
 
@@ -73,14 +73,14 @@ struct Bad {
 ///
 /// `floor` is the position below which `meta` knows the log to be durable.
 /// # Errors
-/// See [`Damage`].
+/// See [`ScanError`].
 pub fn scan(
     disk: &dyn Disk,
     layout: &Layout,
     lineage: [u8; 16],
     base: Checkpoint,
     floor: LogPosition,
-) -> Result<Scanned, Damage> {
+) -> Result<Scanned, ScanError> {
     let mut starts = segments(disk, layout)?;
     let first = first_needed(disk, layout, &starts, base.position)?;
     let obsolete: Vec<_> = starts.drain(..first).collect();
@@ -92,11 +92,11 @@ pub fn scan(
         clean: true,
         durable: floor,
     };
-    let mut bad = None;
+    let mut invalid = None;
     for (number, start) in starts.iter().enumerate() {
         let expected = if number == 0 { *start <= base.position } else { *start == scanned.index.end() };
         let file = disk.open(&layout.segment(*start), OpenMode::Read)?;
-        bad = match expected.then(|| header(&*file)).transpose()? {
+        invalid = match expected.then(|| header(&*file)).transpose()? {
             Some(Ok(header)) => {
                 let belongs = check_segment(layout, lineage, *start, &header, number, &scanned.index)?;
                 if belongs {
@@ -107,24 +107,24 @@ pub fn scan(
                     scanned.segments.push_back(*start);
                     segment(&*file, *start, &mut scanned)?
                 } else {
-                    Some(Bad { error: RecordError::Field("lsn") })
+                    Some(InvalidRecord { error: RecordError::Field("lsn") })
                 }
             }
             Some(Err(RecordError::Version(version))) => {
-                return Err(Damage::Version { segment: name(layout, *start), version });
+                return Err(ScanError::Version { segment: name(layout, *start), version });
             }
-            Some(Err(error)) => Some(Bad { error }),
-            None => Some(Bad { error: RecordError::Magic }),
+            Some(Err(error)) => Some(InvalidRecord { error }),
+            None => Some(InvalidRecord { error: RecordError::Magic }),
         };
-        if bad.is_some() {
+        if invalid.is_some() {
             scanned.condemned = starts[number..].iter().copied().filter(|s| !scanned.segments.contains(s)).collect();
             break;
         }
     }
     // A segment without a byte below the floor may itself not be durable yet.
     let tail = scanned.segments.back().copied().unwrap_or(floor);
-    scanned.clean = bad.is_none() && scanned.index.end() <= floor && tail < floor;
-    verdict(disk, layout, &scanned, bad, floor)?;
+    scanned.clean = invalid.is_none() && scanned.index.end() <= floor && tail < floor;
+    check_tail(disk, layout, &scanned, invalid, floor)?;
     Ok(scanned)
 }
 
@@ -148,54 +148,54 @@ fn check_segment(
     header: &SegmentHeader,
     number: usize,
     index: &Index,
-) -> Result<bool, Damage> {
+) -> Result<bool, ScanError> {
     if header.lineage != lineage {
-        return Err(Damage::Lineage { segment: name(layout, start) });
+        return Err(ScanError::Lineage { segment: name(layout, start) });
     }
     Ok(header.position == start && (number == 0 || header.first_lsn == index.last_lsn() + 1))
 }
 
 /// Accepts a torn tail, and rejects corruption.
-fn verdict(
+fn check_tail(
     disk: &dyn Disk,
     layout: &Layout,
     scanned: &Scanned,
-    bad: Option<Bad>,
+    invalid: Option<InvalidRecord>,
     floor: LogPosition,
-) -> Result<(), Damage> {
+) -> Result<(), ScanError> {
     let position = scanned.index.end();
     let lsn = scanned.index.last_lsn() + 1;
     let segment = scanned.segments.back().copied().unwrap_or(position);
-    let damage = |why: String| Damage::Record { lsn, position, segment: name(layout, segment), why };
-    let error = bad.as_ref().map(|bad| bad.error);
+    let corrupt = |why: String| ScanError::Record { lsn, position, segment: name(layout, segment), why };
+    let error = invalid.as_ref().map(|invalid| invalid.error);
     if let Some(RecordError::Version(version)) = error {
-        return Err(Damage::Version { segment: name(layout, segment), version });
+        return Err(ScanError::Version { segment: name(layout, segment), version });
     }
     if scanned.segments.is_empty() {
-        return Err(damage("its segment is missing or truncated".into()));
+        return Err(corrupt("its segment is missing or truncated".into()));
     }
     if position < floor {
         let why = error.map_or("the log ends before it".to_owned(), |error| error.to_string());
-        return Err(damage(format!("{why}, and the log was synced up to {floor}")));
+        return Err(corrupt(format!("{why}, and the log was synced up to {floor}")));
     }
     let Some(error) = error else { return Ok(()) };
     let file = disk.open(&layout.segment(segment), OpenMode::Read)?;
     let after = SEGMENT_HEADER_BYTES + position.since(segment) + 1;
-    let mut proof = find_proof(&*file, after, position, lsn)?;
+    let mut later_lsn = find_later_record(&*file, after, position, lsn)?;
     for later in &scanned.condemned {
-        if proof.is_none() {
-            proof = find_proof(&*disk.open(&layout.segment(*later), OpenMode::Read)?, 0, position, lsn)?;
+        if later_lsn.is_none() {
+            later_lsn = find_later_record(&*disk.open(&layout.segment(*later), OpenMode::Read)?, 0, position, lsn)?;
         }
     }
-    match proof {
-        Some(later) => Err(damage(format!("{error}, and commit {later} was logged after it was synced"))),
+    match later_lsn {
+        Some(later) => Err(corrupt(format!("{error}, and commit {later} was logged after it was synced"))),
         None => Ok(()),
     }
 }
 
 /// Searches from `offset` for a record that began after the bad one was synced, which proves corruption. Returns its
 /// LSN.
-fn find_proof(file: &dyn File, offset: u64, bad: LogPosition, lsn: u64) -> io::Result<Option<u64>> {
+fn find_later_record(file: &dyn File, offset: u64, invalid: LogPosition, lsn: u64) -> io::Result<Option<u64>> {
     let mut block = vec![0; BLOCK_BYTES];
     let mut offset = offset;
     loop {
@@ -207,7 +207,7 @@ fn find_proof(file: &dyn File, offset: u64, bad: LogPosition, lsn: u64) -> io::R
             let mut bytes = [0; HEADER_BYTES];
             bytes.copy_from_slice(&block[at..at + HEADER_BYTES]);
             if let Ok(header) = Header::decode(&bytes)
-                && header.synced > bad.0
+                && header.synced > invalid.0
                 && header.lsn > lsn
             {
                 return Ok(Some(header.lsn));
@@ -245,7 +245,7 @@ fn header(file: &dyn File) -> io::Result<Result<SegmentHeader, RecordError>> {
 }
 
 /// Adds a segment's complete records to the index. Returns the error for any invalid bytes after them.
-fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Result<Option<Bad>> {
+fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Result<Option<InvalidRecord>> {
     let Scanned { index, durable, .. } = scanned;
     let mut decoder = Decoder::checking();
     let mut offset = SEGMENT_HEADER_BYTES + index.end().since(start);
@@ -257,7 +257,7 @@ fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Re
         loop {
             match decoder.next(&mut input) {
                 Ok(Some(Event::Begin(header))) if header.lsn != index.last_lsn() + 1 => {
-                    return Ok(Some(Bad { error: RecordError::Field("lsn") }));
+                    return Ok(Some(InvalidRecord { error: RecordError::Field("lsn") }));
                 }
                 Ok(Some(Event::Commit { header, checksum, length })) => {
                     let entry = Entry { start: index.end(), pages_after: header.pages_after, checksum };
@@ -268,15 +268,15 @@ fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Re
                 Ok(None) => break,
                 Err(error) => {
                     let end = SEGMENT_HEADER_BYTES + index.end().since(start);
-                    let bad = !zeros_from(file, end)?;
-                    return Ok(bad.then_some(Bad { error }));
+                    let invalid = !zeros_from(file, end)?;
+                    return Ok(invalid.then_some(InvalidRecord { error }));
                 }
             }
         }
         if read < BLOCK_BYTES {
             let end = SEGMENT_HEADER_BYTES + index.end().since(start);
             let complete = decoder.at_boundary() || zeros_from(file, end)?;
-            return Ok((!complete).then_some(Bad { error: RecordError::TrailerChecksum }));
+            return Ok((!complete).then_some(InvalidRecord { error: RecordError::TrailerChecksum }));
         }
     }
 }

@@ -46,7 +46,7 @@ pub struct MetaFile {
     /// Whether a save since then waits for a sync.
     unsynced: bool,
     /// Whether `synced_slot` may be only in the page cache, left by a process that died.
-    unsettled: bool,
+    inherited_slot: bool,
 }
 
 impl MetaFile {
@@ -54,7 +54,7 @@ impl MetaFile {
     /// # Errors
     /// Any I/O error.
     pub fn create(file: Arc<dyn File>, meta: &Meta) -> io::Result<Self> {
-        let mut new = Self { file, generation: 0, synced_slot: 1, unsynced: false, unsettled: false };
+        let mut new = Self { file, generation: 0, synced_slot: 1, unsynced: false, inherited_slot: false };
         // Write zeros instead of extending the file, so that a save succeeds on a full disk.
         new.file.write_at(&[0; 2 * SLOT_BYTES], 0)?;
         new.save(meta, true)?;
@@ -77,7 +77,7 @@ impl MetaFile {
         }
         let (generation, slot, body) = newest.ok_or(MetaError::Damaged)?;
         let meta = Meta::decode(body)?;
-        Ok((Self { file, generation, synced_slot: slot, unsynced: false, unsettled: true }, meta))
+        Ok((Self { file, generation, synced_slot: slot, unsynced: false, inherited_slot: true }, meta))
     }
 
     /// Whether nothing was saved since creation. Its directory entry may then not be durable.
@@ -96,7 +96,7 @@ impl MetaFile {
     }
 
     pub(crate) fn save_encoded(&mut self, body: &[u8], sync: bool) -> io::Result<()> {
-        self.settle()?;
+        self.sync_inherited_slot()?;
         let bytes = write_slot(self.generation + 1, body)?;
         self.file.write_at(&bytes, ((1 - self.synced_slot) * SLOT_BYTES) as u64)?;
         self.generation += 1;
@@ -108,7 +108,7 @@ impl MetaFile {
     /// # Errors
     /// Any I/O error.
     pub fn sync(&mut self) -> io::Result<()> {
-        self.settle()?;
+        self.sync_inherited_slot()?;
         if self.unsynced {
             self.file.sync_data()?;
             self.unsynced = false;
@@ -122,7 +122,7 @@ impl MetaFile {
         self.generation << 3
             | (self.synced_slot as u64) << 2
             | u64::from(self.unsynced) << 1
-            | u64::from(self.unsettled)
+            | u64::from(self.inherited_slot)
     }
 
     pub(crate) fn resume(file: Arc<dyn File>, state: u64) -> Self {
@@ -131,7 +131,7 @@ impl MetaFile {
             generation: state >> 3,
             synced_slot: (state >> 2 & 1) as usize,
             unsynced: state & 2 != 0,
-            unsettled: state & 1 != 0,
+            inherited_slot: state & 1 != 0,
         }
     }
 
@@ -139,10 +139,10 @@ impl MetaFile {
         self.file
     }
 
-    fn settle(&mut self) -> io::Result<()> {
-        if self.unsettled {
+    fn sync_inherited_slot(&mut self) -> io::Result<()> {
+        if self.inherited_slot {
             self.file.sync_data()?;
-            self.unsettled = false;
+            self.inherited_slot = false;
         }
         Ok(())
     }

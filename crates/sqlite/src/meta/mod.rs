@@ -8,7 +8,7 @@ mod tests;
 
 pub use file::{MetaError, MetaFile, SLOT_BYTES};
 
-use crate::engine::types::{Binding, LogPosition, PageNumber, Seal, StopCode, StopReason};
+use crate::engine::types::{Binding, InFlightBatch, LogPosition, PageNumber, StopCode, StopReason};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Incarnation, Offset};
@@ -64,7 +64,7 @@ pub struct Meta {
     /// The end of the last acknowledged write in the stream.
     pub stream_end: Offset,
     /// The batch whose outcome is not known.
-    pub in_flight: Option<Seal>,
+    pub in_flight: Option<InFlightBatch>,
     /// The database file's checkpoint.
     pub checkpoint: Checkpoint,
     /// The end of the initial image that bind logged. It does not count as backlog.
@@ -119,8 +119,8 @@ impl Meta {
     /// The position below which the log is certainly durable. A bad record there is corruption, not a torn tail.
     #[must_use]
     pub fn durable_floor(&self) -> LogPosition {
-        let sealed = self.in_flight.map_or(LogPosition::default(), |seal| seal.to);
-        self.checkpoint.position.max(self.acknowledged).max(sealed)
+        let in_flight_end = self.in_flight.map_or(LogPosition::default(), |batch| batch.to);
+        self.checkpoint.position.max(self.acknowledged).max(in_flight_end)
     }
 
     /// The slot's body.
@@ -131,9 +131,9 @@ impl Meta {
         w.u64(self.binding.incarnation.get()).u32(self.binding.protocol);
         w.u64(self.epoch).u64(self.next_seq);
         w.u64(self.acknowledged.0).u64(self.acknowledged_record.0).u64(self.acknowledged_lsn).u64(self.stream_end.0);
-        w.option(self.in_flight, |w, seal| {
-            w.u64(seal.incarnation.get()).u64(seal.epoch).u64(seal.seq).u64(seal.from.0).u64(seal.to.0);
-            w.raw(&seal.digest.0).u64(seal.stream_offset.0);
+        w.option(self.in_flight, |w, batch| {
+            w.u64(batch.incarnation.get()).u64(batch.epoch).u64(batch.seq).u64(batch.from.0).u64(batch.to.0);
+            w.raw(&batch.digest.0).u64(batch.stream_offset.0);
         });
         let at = &self.checkpoint;
         w.u64(at.position.0).u64(at.lsn).u32(at.pages).u64(at.checksum);
@@ -169,7 +169,7 @@ impl Meta {
         let acknowledged_record = LogPosition(r.u64()?);
         let acknowledged_lsn = r.u64()?;
         let stream_end = Offset(r.u64()?);
-        let in_flight = r.option(seal)?;
+        let in_flight = r.option(batch)?;
         let checkpoint =
             Checkpoint { position: LogPosition(r.u64()?), lsn: r.u64()?, pages: r.u32()?, checksum: r.u64()? };
         let image_end = LogPosition(r.u64()?);
@@ -212,8 +212,8 @@ fn incarnation(r: &mut Reader) -> Result<Incarnation, DecodeError> {
     Incarnation::new(r.u64()?).ok_or(DecodeError::Invalid("incarnation"))
 }
 
-fn seal(r: &mut Reader) -> Result<Seal, DecodeError> {
-    Ok(Seal {
+fn batch(r: &mut Reader) -> Result<InFlightBatch, DecodeError> {
+    Ok(InFlightBatch {
         incarnation: incarnation(r)?,
         epoch: r.u64()?,
         seq: r.u64()?,

@@ -16,7 +16,7 @@ fn sample(epoch: u64) -> Meta {
         lineage: [7; 16],
     };
     let checkpoint = Checkpoint { position: LogPosition(1000), lsn: 4, pages: 9, checksum: 0xfeed };
-    let seal = Seal {
+    let batch = InFlightBatch {
         incarnation: binding.incarnation,
         epoch,
         seq: 3,
@@ -31,7 +31,7 @@ fn sample(epoch: u64) -> Meta {
         acknowledged: LogPosition(500),
         acknowledged_record: LogPosition(400),
         acknowledged_lsn: 2,
-        in_flight: Some(seal),
+        in_flight: Some(batch),
         image_end: LogPosition(100),
         fingerprint: Some(Fingerprint { length: 36_864, header: [3; 76], modified_ns: Some(1) }),
         unsynced: true,
@@ -94,7 +94,7 @@ fn a_torn_save_leaves_the_last_synced_one() {
 }
 
 #[test]
-fn every_single_bit_flip_in_the_newest_slot_falls_back_or_is_refused() {
+fn bit_flip_in_the_newest_slot_falls_back_or_is_rejected() {
     let disk = SimDisk::new(1);
     let mut meta = MetaFile::create(file(&disk), &sample(1)).expect("create");
     meta.save(&sample(2), true).expect("save");

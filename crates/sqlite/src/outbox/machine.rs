@@ -384,7 +384,8 @@ impl Machine {
         }
         let Some(backlog) = self.backlogs.get_mut(queue) else { return };
         if cause.rejected && batch.rows.len() > 1 {
-            // A batch is stored whole or not at all. The queue may have room for a part, or object to one row only.
+            // A batch is stored whole or not at all. A smaller one may fit into the queue, or leave out the row that
+            // was rejected.
             backlog.batch_rows = 1;
         } else {
             backlog.failure = Some(Failure::after(backlog.failure.as_ref(), cause, now_ms, took_ms));
@@ -409,7 +410,7 @@ impl Machine {
     pub fn prunable_ids(&self) -> Option<RangeInclusive<i64>> {
         let ids = match &self.newest {
             Some(newest) => self.sent_ids?.0..=self.ages.old_id.min(newest.id - 1),
-            // A process that lives for one commit makes it before the first scan.
+            // A short-lived process may make its only commit before the first scan.
             None => 1..=self.ages.old_id,
         };
         (!ids.is_empty()).then_some(ids)

@@ -42,7 +42,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder of the process's pool; [`Encoder::give_back`] returns it.
+    /// Takes an encoder from the process's pool. [`Encoder::release`] returns it.
     /// # Errors
     /// `OutOfMemory`-like errors of the compressor.
     pub fn take() -> io::Result<Self> {
@@ -51,13 +51,19 @@ impl Encoder {
         idle.map_or_else(Self::new, Ok)
     }
 
-    /// Keeps the encoder for the next commit of any database.
-    pub fn give_back(self) {
+    /// Returns the encoder to the pool, for the next commit of any database.
+    pub fn release(self) {
         if let Ok(mut idle) = IDLE.try_lock()
             && idle.len() < IDLE_MAX
         {
             idle.push(self);
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `release`"]
+    pub fn give_back(self) {
+        self.release();
     }
 
     fn new() -> io::Result<Self> {
@@ -262,6 +268,6 @@ pub(crate) fn encode_image(
         checksum ^= encoder.page(number, &mut |page| read(number, page), sink)?;
     }
     encoder.finish(checksum, sink)?;
-    encoder.give_back();
+    encoder.release();
     Ok(checksum)
 }

@@ -32,7 +32,7 @@ fn record(previous: Option<&[u8]>, image: &[u8], compress_bytes_min: usize) -> V
     encoder.begin_ranges(header, None, compress_bytes_min);
     encoder.changed_page(1, previous, image, &mut sink).expect("a page");
     encoder.finish(0, &mut sink).expect("the end");
-    encoder.give_back();
+    encoder.release();
     bytes
 }
 

@@ -29,7 +29,7 @@ fn encode(commit: &Commit) -> Vec<u8> {
         assert_eq!(hash, page_hash(*number, image));
     }
     let length = encoder.finish(commit.checksum, &mut sink).expect("the end");
-    encoder.give_back();
+    encoder.release();
     assert_eq!(length, bytes.len() as u64);
     bytes
 }
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_refused_without_panic_or_allocation(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
+    fn random_bytes_are_rejected_without_panic_or_allocation(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
         prop_assert!(!matches!(decode(&bytes, 100), Ok(commits) if !commits.is_empty()));
     }
 
@@ -136,7 +136,8 @@ fn every_single_bit_flip_is_detected() {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        // A flip in a length may make the record longer than what is there: then it is not whole, which is as good.
+        // A flip in a length may make the record longer than what is there: it then counts as incomplete, which is
+        // acceptable.
         assert!(!matches!(decode(&flipped, 4096), Ok(commits) if !commits.is_empty()), "bit {bit}");
     }
 }
@@ -152,7 +153,7 @@ fn every_prefix_is_incomplete() {
 /// A batch may end inside a record's header. The byte count must restart at that record, or a restore would report an
 /// intact stream as corrupt.
 #[test]
-fn the_bytes_of_a_record_are_counted_from_its_own_start() {
+fn byte_count_restarts_at_each_record() {
     let record = encode(&sample());
     let mut decoder = Decoder::checking();
     for (taken, byte) in (1..).zip([record.as_slice(), &record].concat()) {
@@ -163,7 +164,7 @@ fn the_bytes_of_a_record_are_counted_from_its_own_start() {
 }
 
 #[test]
-fn a_record_put_together_from_two_attempts_is_refused() {
+fn record_mixed_from_two_attempts_is_rejected() {
     let mut pages: Vec<_> = (1..=128u32).map(|n| (n, vec![n as u8; 512])).collect();
     let header = Header { lsn: 1, synced: 0, page_size: 512, pages_after: 200, page_count: 128 };
     let first = encode(&Commit { header, pages: pages.clone(), checksum: 1 });
@@ -179,22 +180,22 @@ fn a_record_put_together_from_two_attempts_is_refused() {
 }
 
 #[test]
-fn an_unknown_version_and_unknown_flags_are_refused() {
-    let reseal = |at: usize, value: u8| {
+fn unknown_version_and_flags_are_rejected() {
+    let decode_with_byte = |at: usize, value: u8| {
         let mut bytes = sample().header.encode();
         bytes[at] = value;
         let checksum = crc32c::crc32c(&bytes[..44]);
         bytes[44..].copy_from_slice(&checksum.to_le_bytes());
         Header::decode(&bytes)
     };
-    assert_eq!(reseal(4, 4), Err(RecordError::Version(4)));
-    assert_eq!(reseal(6, 1), Err(RecordError::Field("flags")));
-    assert_eq!(reseal(40, 1), Err(RecordError::Field("reserved")));
-    assert_eq!(reseal(24, 3), Err(RecordError::Field("page size")));
+    assert_eq!(decode_with_byte(4, 4), Err(RecordError::Version(4)));
+    assert_eq!(decode_with_byte(6, 1), Err(RecordError::Field("flags")));
+    assert_eq!(decode_with_byte(40, 1), Err(RecordError::Field("reserved")));
+    assert_eq!(decode_with_byte(24, 3), Err(RecordError::Field("page size")));
 }
 
 #[test]
-fn the_lock_byte_page_is_refused() {
+fn lock_byte_page_is_rejected() {
     let lock = lock_page(65_536);
     assert_eq!((lock, lock_page(4096)), (16_385, 262_145));
     let header = Header { lsn: 1, synced: 0, page_size: 65_536, pages_after: lock + 1, page_count: 1 };
@@ -231,7 +232,7 @@ fn encoder_memory_is_bounded() {
 }
 
 #[test]
-fn a_zero_page_hashes_to_nothing_wherever_it_is() {
+fn zero_page_hashes_to_zero() {
     assert_eq!(page_hash(3, &[0; 512]), 0);
     let mut page = [0; 512];
     page[511] = 1;

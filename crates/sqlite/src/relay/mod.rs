@@ -27,7 +27,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use table::{Reader, Snapshot};
 
-/// How often a waiting relay asks the machine again.
+/// How often a waiting relay polls the state machine.
 const TICK: Duration = Duration::from_millis(50);
 /// The wait while another process takes a step.
 const LOCK_RETRY: Duration = Duration::from_millis(5);
@@ -48,7 +48,7 @@ pub(crate) struct Relay {
     thread: Mutex<Thread>,
     woken: Condvar,
     woken_for_commit: AtomicU64,
-    /// The queues that were reported as held. The empty name stands for the whole outbox.
+    /// The queues that were reported as held. The empty name means the whole outbox.
     reported: Mutex<BTreeSet<String>>,
 }
 

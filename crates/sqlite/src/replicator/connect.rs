@@ -5,7 +5,9 @@ use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
 use crate::replicator::nodes::ConnectOptions;
 use highwater_base::{Incarnation, Millis, Offset, Random};
-use highwater_client::{Answer, From, Head, Identity, Outcome, PROTOCOL, Piece, Read, Refusal, Stream, StreamUrl};
+use highwater_client::{
+    Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
+};
 use highwater_disk::SystemRandom;
 use std::sync::Arc;
 use std::thread;
@@ -53,7 +55,7 @@ impl Remote {
     /// The stream's metadata; `None` if our server reports that it does not exist.
     pub(crate) fn find(&self) -> Result<Option<Found>, StreamError> {
         let mut identity = None;
-        let answer = self.patiently(|| {
+        let answer = self.with_retries(|| {
             let (_, answer) = self.stream.head();
             identity = answer.identity;
             answer.answer
@@ -84,7 +86,7 @@ impl Remote {
             }
             Err(error) => return Err(error),
         }
-        let answer = self.patiently(|| self.stream.create(CONTENT_TYPE, None, false).1)?;
+        let answer = self.with_retries(|| self.stream.create(CONTENT_TYPE, None, false).1)?;
         if !matches!(answer.outcome, Outcome::Done(_)) {
             return Err(self.rejection(&answer));
         }
@@ -119,7 +121,12 @@ impl Remote {
     }
 
     /// The bytes from `at` on, as the leader has them.
-    pub(crate) fn read(&self, at: Offset, bytes_max: u64, incarnation: Incarnation) -> Result<Piece, StreamError> {
+    pub(crate) fn read(
+        &self,
+        at: Offset,
+        bytes_max: u64,
+        incarnation: Incarnation,
+    ) -> Result<ReadResponse, StreamError> {
         let from = From::At(at);
         let bytes_max = Some(bytes_max);
         let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
@@ -129,11 +136,11 @@ impl Remote {
 
     /// Sends a request that is safe to repeat, with retries.
     pub(crate) fn request<T>(&self, attempt: impl FnMut() -> Answer<T>) -> Result<T, StreamError> {
-        let answer = self.patiently(attempt)?;
+        let answer = self.with_retries(attempt)?;
         match answer.outcome {
             Outcome::Done(done) => Ok(done),
-            Outcome::Refused(Refusal { status: 412, .. }) => Err(StreamError::Replaced { url: self.url() }),
-            Outcome::Refused(Refusal { status: 410, next: Some(next), .. }) => {
+            Outcome::Refused(Rejection { status: 412, .. }) => Err(StreamError::Replaced { url: self.url() }),
+            Outcome::Refused(Rejection { status: 410, next: Some(next), .. }) => {
                 Err(StreamError::Retained { url: self.url(), retained: next.0 })
             }
             _ => Err(self.rejection(&answer)),
@@ -152,21 +159,21 @@ impl Remote {
     }
 
     /// Retries an idempotent request while its error is temporary.
-    pub(crate) fn patiently<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
+    pub(crate) fn with_retries<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
         let mut random = SystemRandom;
         for attempts in 1.. {
             let answer = attempt();
-            let may_pass = match &answer.outcome {
+            let is_temporary = match &answer.outcome {
                 // A web page at the URL does not go away.
                 Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
                 Outcome::Refused(rejection) => matches!(rejection.status, 408 | 429 | 500..=599),
                 _ => false,
             };
-            if !may_pass {
+            if !is_temporary {
                 return Ok(answer);
             }
-            let late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if late || attempts >= self.attempts_max {
+            let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            if is_past_deadline || attempts >= self.attempts_max {
                 return Err(match answer.status {
                     0 => StreamError::Unreachable { url: self.url(), found: answer.describe() },
                     _ => self.rejection(&answer),

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Idle time after which the connection is closed.
-const REST_MS: u64 = 10_000;
+const CONNECTION_IDLE_MS: u64 = 10_000;
 /// Wait before a failed write of the local files is retried.
 const LOCAL_RETRY_MS: u64 = 1_000;
 /// How often a process looks for work that a dead one left.
@@ -57,18 +57,18 @@ pub(super) struct Driver {
     pub urgent: AtomicBool,
     pub has_sent: AtomicBool,
     pub poll: OnceLock<Poll>,
-    pub shown: Mutex<Snapshot>,
+    pub last_snapshot: Mutex<Snapshot>,
     pub closed: AtomicBool,
-    /// A turn is scheduled for pending commits, so further ones need not wake a thread.
-    armed: AtomicBool,
+    /// A run is scheduled for pending commits, so further ones need not wake a thread.
+    scheduled: AtomicBool,
     /// A `synced()` call was resolved in the last [`POLL_MS`], so another probably follows the next commit.
     expects_caller: AtomicBool,
-    /// The version of the shared report that describes `shown`, or 0.
+    /// The version of the shared report that describes `last_snapshot`, or 0.
     report_version: AtomicU64,
     /// The last request succeeded within [`DIRECT_RESPONSE_MS_MAX`].
     responsive: AtomicBool,
     /// Whether this process holds the replicator lock. Locked while the database's files are written.
-    leading: Mutex<bool>,
+    holds_lock: Mutex<bool>,
     core: Mutex<Core>,
     clock: SystemClock,
     schedule: Schedule,
@@ -77,7 +77,7 @@ pub(super) struct Driver {
 struct Core {
     machine: Machine,
     performer: Performer,
-    todo: VecDeque<Action>,
+    pending_actions: VecDeque<Action>,
     /// The machine sees the log up to here.
     limit: LogPosition,
     /// The last `synced()` call given to the machine.
@@ -86,8 +86,8 @@ struct Core {
     claim_requested: bool,
     /// `Word::ReplicationSteps` as the machine knows it.
     steps: Option<u64>,
-    /// [`Driver::successes`] when the lock was released.
-    successes: (Offset, u64),
+    /// [`Driver::success_marker`] when the lock was released.
+    success_marker: (Offset, u64),
     pending_since: Option<u64>,
     sent_at: Option<u64>,
     /// When a `synced()` call was last resolved.
@@ -96,9 +96,9 @@ struct Core {
     local_retry_at: u64,
 }
 
-struct Limited<'a>(&'a Engine, LogPosition);
+struct LogPrefix<'a>(&'a Engine, LogPosition);
 
-impl LogView for Limited<'_> {
+impl LogView for LogPrefix<'_> {
     fn confirmed_end(&self) -> LogPosition {
         self.1
     }
@@ -133,37 +133,37 @@ fn start(engine: &Engine) -> Start {
 impl Driver {
     pub fn new(engine: Arc<Engine>, stream: Stream) -> Arc<Self> {
         let machine = Machine::new(start(&engine)).without_idle_claims();
-        let shown = Mutex::new(machine.snapshot());
+        let last_snapshot = Mutex::new(machine.snapshot());
         let performer = Performer { stream, incarnation: engine.binding().incarnation };
         let core = Core {
             machine,
             performer,
-            todo: VecDeque::new(),
+            pending_actions: VecDeque::new(),
             limit: LogPosition(0),
             requested: 0,
             claim_requested: false,
             steps: None,
-            successes: Default::default(),
+            success_marker: Default::default(),
             pending_since: None,
             sent_at: None,
             resolved_at: None,
             polled_at: 0,
             local_retry_at: 0,
         };
-        let [active, urgent, has_sent, closed, armed, expects_caller, responsive] = Default::default();
+        let [active, urgent, has_sent, closed, scheduled, expects_caller, responsive] = Default::default();
         Arc::new(Self {
             engine,
             active,
             urgent,
             has_sent,
             poll: OnceLock::new(),
-            shown,
+            last_snapshot,
             closed,
-            armed,
+            scheduled,
             expects_caller,
             report_version: AtomicU64::new(0),
             responsive,
-            leading: Mutex::new(false),
+            holds_lock: Mutex::new(false),
             core: Mutex::new(core),
             clock: SystemClock::new(),
             schedule: Schedule::default(),
@@ -174,38 +174,43 @@ impl Driver {
         Pool::shared().wake(&(self.clone() as Arc<dyn Task>));
     }
 
-    /// Takes the next turn on this thread, for at most [`DIRECT`] of network time, if it is likely to be short. That
-    /// saves waking a sender thread and being woken by it.
+    /// Runs the task on this thread, for at most [`DIRECT`] of network time, if it is likely to be short. That saves
+    /// waking a sender thread and being woken by it.
     pub fn run_or_wake(self: &Arc<Self>) {
         if !self.responsive.load(SeqCst) || self.is_bulk() {
             return self.wake();
         }
         Pool::shared().run_or_wake(&(self.clone() as Arc<dyn Task>), || {
-            highwater_client::with_deadline(Instant::now() + DIRECT, || self.take_turn(false))
+            highwater_client::with_deadline(Instant::now() + DIRECT, || self.run_once(false))
         });
     }
 
     pub fn committed(self: &Arc<Self>) {
-        let was_armed = self.armed.swap(true, SeqCst);
-        if !was_armed && self.expects_caller.load(SeqCst) && !self.is_eager() {
+        let was_scheduled = self.scheduled.swap(true, SeqCst);
+        if !was_scheduled && self.expects_caller.load(SeqCst) && !self.is_eager() {
             self.engine.start_log_writeback();
             // The caller will send this commit. A thread that did so first would cost it a second round trip.
             let at = Instant::now() + Duration::from_millis(INTERVAL_MS - LINGER_MS);
             Pool::shared().wake_by(&(self.clone() as Arc<dyn Task>), at);
-        } else if !was_armed || (self.is_eager() && !self.urgent.swap(true, SeqCst)) {
+        } else if !was_scheduled {
             self.wake();
+        } else if self.is_eager() {
+            let was_urgent = self.urgent.swap(true, SeqCst);
+            if !was_urgent {
+                self.wake();
+            }
         }
     }
 
     /// When this returns, nothing writes the database's files. The next sender repeats a request in flight.
     pub fn close(&self) {
         self.closed.store(true, SeqCst);
-        self.resign();
+        self.release_lock();
         self.engine.shared.notify();
     }
 
-    fn resign(&self) {
-        if std::mem::take(&mut *lock(&self.leading)) {
+    fn release_lock(&self) {
+        if std::mem::take(&mut *lock(&self.holds_lock)) {
             self.engine.shared.unlock(Lock::Replicator);
         }
     }
@@ -215,33 +220,33 @@ impl Driver {
     }
 
     /// Changes when any process gets through to the stream.
-    fn successes(&self) -> (Offset, u64) {
+    fn success_marker(&self) -> (Offset, u64) {
         (self.engine.meta().stream_end, self.engine.shared.get(Word::SyncResolved))
     }
 
-    /// Sends at most one request. Returns the time of the next turn.
+    /// Sends at most one request. Returns when to run again.
     fn round(&self, core: &mut Core, now: u64) -> u64 {
         if let Some(reason) = self.engine.stop_reason() {
             self.step(core, Event::Stopped(reason));
-            core.todo.clear();
-            *lock(&self.shown) = core.machine.snapshot();
-            self.resign();
+            core.pending_actions.clear();
+            *lock(&self.last_snapshot) = core.machine.snapshot();
+            self.release_lock();
             return u64::MAX;
         }
         self.engine.supervise();
-        if !*lock(&self.leading) {
+        if !*lock(&self.holds_lock) {
             let due = self.due(core, now);
             if due > now {
                 return due;
             }
-            if !self.lead(core) {
+            if !self.acquire_lock(core) {
                 return now + TAKEOVER_MS;
             }
         }
         if core.local_retry_at > now {
             return core.local_retry_at;
         }
-        if core.todo.is_empty() {
+        if core.pending_actions.is_empty() {
             core.limit = self.engine.confirmed_end();
             let request = self.next_request(core);
             if let Some((id, target_lsn)) = request {
@@ -250,15 +255,15 @@ impl Driver {
             let wanted = std::mem::take(&mut core.claim_requested) || self.engine.pending_bytes() > 0;
             self.step(core, if wanted { Event::Wanted } else { Event::Timer });
         }
-        let sends = !core.todo.is_empty();
+        let sends = !core.pending_actions.is_empty();
         self.perform_actions(core);
         let now = self.clock.monotonic();
         match core.machine.deadline() {
-            _ if !core.todo.is_empty() => now,
+            _ if !core.pending_actions.is_empty() => now,
             Some(at) if at < now + POLL_MS => at,
             _ => {
-                core.successes = self.successes();
-                self.resign();
+                core.success_marker = self.success_marker();
+                self.release_lock();
                 // Another process may have added work and found the lock taken.
                 self.due(core, now).max(now + u64::from(!sends))
             }
@@ -269,24 +274,24 @@ impl Driver {
     fn due(&self, core: &mut Core, now: u64) -> u64 {
         let shared = &self.engine.shared;
         self.follow_address(core);
-        if core.successes != self.successes() {
+        if core.success_marker != self.success_marker() {
             core.machine.retry_now();
         }
         self.expects_caller.store(core.resolved_at.is_some_and(|at| now < at + POLL_MS), SeqCst);
-        self.armed.store(false, SeqCst);
+        self.scheduled.store(false, SeqCst);
         let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
         // A standby's log holds another machine's commits, which look pending until a round of catching up ends.
         let may_send = self.active.load(SeqCst) && !self.engine.is_standby();
         if !may_send || (!awaited && self.engine.pending_bytes() == 0) {
             core.pending_since = None;
-            if core.sent_at.take_if(|at| *at + REST_MS <= now).is_some() {
+            if core.sent_at.take_if(|at| *at + CONNECTION_IDLE_MS <= now).is_some() {
                 core.performer.stream.client().rest();
             }
             return u64::MAX;
         }
-        self.armed.store(true, SeqCst);
-        let batched =
-            (*core.pending_since.get_or_insert(now) + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
+        self.scheduled.store(true, SeqCst);
+        let pending_since = *core.pending_since.get_or_insert(now);
+        let batched = (pending_since + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
         core.machine.deadline().unwrap_or(if awaited || self.is_eager() { now } else { batched })
     }
 
@@ -302,15 +307,15 @@ impl Driver {
         }
     }
 
-    fn lead(&self, core: &mut Core) -> bool {
+    fn acquire_lock(&self, core: &mut Core) -> bool {
         let shared = &self.engine.shared;
-        let mut leading = lock(&self.leading);
-        *leading = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
-        if *leading && self.engine.refresh().is_err() {
-            *leading = false;
+        let mut holds_lock = lock(&self.holds_lock);
+        *holds_lock = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
+        if *holds_lock && self.engine.refresh().is_err() {
+            *holds_lock = false;
             shared.unlock(Lock::Replicator);
         }
-        if *leading {
+        if *holds_lock {
             if self.must_record_server_time(core) {
                 shared.set(Word::Claimed, 0);
                 shared.increment(Word::ReplicationSteps);
@@ -325,7 +330,7 @@ impl Driver {
             core.pending_since = None;
             core.claim_requested |= self.urgent.swap(false, SeqCst);
         }
-        *leading
+        *holds_lock
     }
 
     /// A clock that is behind makes commits look old, and retention would delete them early.
@@ -341,11 +346,12 @@ impl Driver {
         let requested = self.engine.shared.get(Word::SyncRequested);
         let target_lsn = self.engine.shared.get(Word::SyncTarget);
         let progress = self.engine.progress();
-        (requested > core.requested && target_lsn <= progress.last_lsn).then(|| {
-            core.requested = requested;
-            core.limit = progress.confirmed_end;
-            (WaiterId(requested), target_lsn)
-        })
+        if requested <= core.requested || target_lsn > progress.last_lsn {
+            return None;
+        }
+        core.requested = requested;
+        core.limit = progress.confirmed_end;
+        Some((WaiterId(requested), target_lsn))
     }
 
     fn step(&self, core: &mut Core, event: Event) {
@@ -354,21 +360,22 @@ impl Driver {
             core.machine.set_claim_note(ClaimNote::new(window, core.performer.stream.client().server_time()));
         }
         let mut out = Vec::new();
-        let log = Limited(&self.engine, core.limit);
+        let log = LogPrefix(&self.engine, core.limit);
         core.machine.step(
             event,
             &mut Environment { now_ms: self.clock.monotonic(), log: &log, random: &mut SystemRandom },
             &mut out,
         );
-        core.todo.extend(out);
+        core.pending_actions.extend(out);
     }
 
     /// Performs actions in order, and stops before a second request.
     fn perform_actions(&self, core: &mut Core) {
         let mut sent = false;
-        while let Some(action) = core.todo.pop_front_if(|action| !sent || !matches!(action, Action::Send(_))) {
-            let leading = lock(&self.leading);
-            if !*leading || self.engine.stop_reason().is_some() {
+        while let Some(action) = core.pending_actions.pop_front_if(|action| !sent || !matches!(action, Action::Send(_)))
+        {
+            let holds_lock = lock(&self.holds_lock);
+            if !*holds_lock || self.engine.stop_reason().is_some() {
                 return;
             }
             if !matches!(action, Action::Send(Request::Head | Request::Opening | Request::Tail { .. })) {
@@ -379,14 +386,15 @@ impl Driver {
                     self.engine.shared.set(Word::Claimed, 0);
                 }
                 let prepared = core.performer.prepare(request, &self.engine);
-                drop(leading);
+                drop(holds_lock);
                 self.send(core, request, prepared);
                 sent = true;
             } else if let Err(error) = self.save(core, &action) {
-                core.todo.push_front(action);
+                core.pending_actions.push_front(action);
                 core.local_retry_at = self.clock.monotonic() + LOCAL_RETRY_MS;
-                drop(leading);
-                return self.show(Snapshot { last_error: format!("local: {error}"), ..core.machine.snapshot() });
+                drop(holds_lock);
+                return self
+                    .publish_status(Snapshot { last_error: format!("local: {error}"), ..core.machine.snapshot() });
             }
         }
         self.engine.shared.notify();
@@ -414,8 +422,8 @@ impl Driver {
         let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;
         self.responsive.store(was_quick && core.machine.deadline().is_none(), SeqCst);
         // A stop is shown only once it is in force.
-        if !core.todo.iter().any(|action| matches!(action, Action::Stop(_))) {
-            self.show(core.machine.snapshot());
+        if !core.pending_actions.iter().any(|action| matches!(action, Action::Stop(_))) {
+            self.publish_status(core.machine.snapshot());
         }
     }
 
@@ -433,7 +441,7 @@ impl Driver {
             }
             Action::Stop(reason) => {
                 self.engine.stop(reason.clone());
-                *lock(&self.shown) = core.machine.snapshot();
+                *lock(&self.last_snapshot) = core.machine.snapshot();
             }
             Action::RereadToken => core.performer.stream.client().reread_token(),
             Action::Resolve { id, result: Ok(()) } => {
@@ -445,28 +453,28 @@ impl Driver {
         Ok(())
     }
 
-    fn show(&self, snapshot: Snapshot) {
-        let leading = lock(&self.leading);
+    fn publish_status(&self, snapshot: Snapshot) {
+        let holds_lock = lock(&self.holds_lock);
         // The next sender must not continue an epoch that this one gave up.
-        if *leading && snapshot.state == "claiming" {
+        if *holds_lock && snapshot.state == "claiming" {
             self.engine.shared.set(Word::Claimed, 0);
         }
         let shared = &self.engine.shared;
         let stored_version = self.report_version.swap(0, SeqCst);
-        if *leading {
+        if *holds_lock {
             let is_stored = stored_version != 0
                 && stored_version == shared.version(Text::Replication)
-                && Report::is_same(&lock(&self.shown), &snapshot);
+                && Report::is_same(&lock(&self.last_snapshot), &snapshot);
             if !is_stored && Report::store(shared, &snapshot, self.clock.monotonic()) {
                 self.engine.status_changed();
             }
             self.report_version.store(shared.version(Text::Replication), SeqCst);
         }
-        *lock(&self.shown) = snapshot;
+        *lock(&self.last_snapshot) = snapshot;
     }
 
     /// Only a sender thread may poll, because the hook can close the database.
-    fn take_turn(&self, may_poll: bool) -> Next {
+    fn run_once(&self, may_poll: bool) -> Next {
         if self.closed.load(SeqCst) {
             return Next::Idle;
         }
@@ -497,12 +505,12 @@ impl Driver {
 }
 
 impl Task for Driver {
-    fn turn(&self) -> Next {
-        self.take_turn(true)
+    fn run(&self) -> Next {
+        self.run_once(true)
     }
 
     fn is_bulk(&self) -> bool {
-        // The turn meets the same panic, and stops the database.
+        // If this panics, so does the next run, which stops the database.
         !self.closed.load(SeqCst)
             && catch_unwind(AssertUnwindSafe(|| self.engine.pending_bytes() > BULK_BYTES)).unwrap_or(false)
     }

@@ -12,7 +12,7 @@ pub enum SyncedError {
     #[error(
         "synced_timeout: {commits} {} not acknowledged after {waited_ms} ms; replication continues{}",
         if *.commits == 1 { "commit" } else { "commits" },
-        because(trouble)
+        cause_suffix(trouble)
     )]
     Timeout {
         /// Commits up to the target that the stream has not acknowledged.
@@ -33,7 +33,7 @@ pub enum SyncedError {
 }
 
 /// The suffix that adds the cause to a timeout message.
-pub(crate) fn because(trouble: &str) -> String {
+pub(crate) fn cause_suffix(trouble: &str) -> String {
     if trouble.is_empty() { String::new() } else { format!(" ({trouble})") }
 }
 

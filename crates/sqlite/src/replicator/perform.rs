@@ -1,8 +1,8 @@
 //! Performs one request: builds its body from the log and sends it.
 
-use super::machine::{LogView, Reply, Request, Sealed};
+use super::machine::{LogView, PreparedBatch, Reply, Request};
 use crate::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_compressed_data, encode_data_header};
-use crate::engine::{Engine, LogPosition, Seal};
+use crate::engine::{Engine, InFlightBatch, LogPosition};
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::{Append, From, Key, Read, Stream, TokenId};
 use std::io;
@@ -37,36 +37,36 @@ impl LogView for Engine {
     }
 }
 
-/// The bytes of a sealed batch: its header and a slice of the log, compressed if that pays. The same seal gives the same
-/// bytes every time.
+/// Builds a batch's body: its header and a slice of the log, compressed if that saves enough. The same batch gives the
+/// same bytes every time.
 /// # Errors
-/// Those of `read`; `InvalidData` if the log no longer holds the range, or if its bytes are not those that were sealed.
+/// Those of `read`; `InvalidData` if the log no longer holds the range, or if its bytes do not match the saved digest.
 pub fn batch_bytes(
-    sealed: &Sealed,
+    batch: &PreparedBatch,
     log: &dyn LogView,
     read: impl FnOnce(LogPosition, usize, &mut Vec<u8>) -> io::Result<()>,
 ) -> io::Result<(Vec<u8>, Digest)> {
     let missing = || io::Error::new(io::ErrorKind::InvalidData, "the log no longer holds the commits to be sent");
-    let start = log.record_start(sealed.from).ok_or_else(missing)?;
-    let lsn = log.lsn_below(sealed.from).ok_or_else(missing)? + 1;
-    let length = usize::try_from(sealed.to.since(sealed.from)).map_err(|_| missing())?;
+    let start = log.record_start(batch.from).ok_or_else(missing)?;
+    let lsn = log.lsn_below(batch.from).ok_or_else(missing)? + 1;
+    let length = usize::try_from(batch.to.since(batch.from)).map_err(|_| missing())?;
     let mut payload = Vec::with_capacity(length);
-    read(sealed.from, length, &mut payload)?;
+    read(batch.from, length, &mut payload)?;
     if payload.len() != length || payload.is_empty() {
         return Err(missing());
     }
-    let offset = sealed.from.since(start);
+    let offset = batch.from.since(start);
     if log.allows_compression()
-        && let Some(compressed) = encode_compressed_data(sealed.epoch, lsn, offset, &payload)?
+        && let Some(compressed) = encode_compressed_data(batch.epoch, lsn, offset, &payload)?
     {
         payload = compressed;
     } else {
-        let header = encode_data_header(sealed.epoch, lsn, offset, &payload);
+        let header = encode_data_header(batch.epoch, lsn, offset, &payload);
         payload.splice(..0, header);
     }
     let digest = Digest::of(&payload);
-    match sealed.digest {
-        Some(sealed) if sealed != digest => {
+    match batch.digest {
+        Some(saved) if saved != digest => {
             Err(io::Error::new(io::ErrorKind::InvalidData, "the commit log does not match the batch in flight"))
         }
         _ => Ok((payload, digest)),
@@ -93,14 +93,14 @@ impl Performer {
                 let digest = Digest::of(&body);
                 Ok(Some((body, digest)))
             }
-            Request::Append(sealed) => {
+            Request::Append(batch) => {
                 let read = |from, length, into: &mut Vec<u8>| {
                     engine.read_log(from, length, into)?;
-                    // A retry is checked against the digest in its seal.
-                    if sealed.digest.is_none() { engine.verify_log(from, into) } else { Ok(()) }
+                    // A retry is checked against its saved digest.
+                    if batch.digest.is_none() { engine.verify_log(from, into) } else { Ok(()) }
                 };
-                let batch = batch_bytes(sealed, engine, read)?;
-                self.write_down(sealed, batch, engine).map(Some)
+                let body = batch_bytes(batch, engine, read)?;
+                self.record_in_flight(batch, body, engine).map(Some)
             }
             _ => Ok(None),
         }
@@ -115,7 +115,7 @@ impl Performer {
             Request::Opening => return self.read(Offset(0), OPENING_BYTES),
             Request::Tail { at, bytes_max } => return self.read(*at, *bytes_max),
             Request::Claim(claim) => (claim.epoch, 0),
-            Request::Append(sealed) => (sealed.epoch, sealed.seq),
+            Request::Append(batch) => (batch.epoch, batch.seq),
         };
         match body {
             Some((body, digest)) => self.append(&body, digest, epoch, seq, now_ms),
@@ -124,15 +124,23 @@ impl Performer {
     }
 
     /// Makes a new batch's log bytes durable, and records it as in flight.
-    fn write_down(
+    fn record_in_flight(
         &self,
-        sealed: &Sealed,
+        batch: &PreparedBatch,
         (body, digest): (Vec<u8>, Digest),
         engine: &Engine,
     ) -> io::Result<(Vec<u8>, Digest)> {
-        if sealed.digest.is_none() {
-            let Sealed { epoch, seq, from, to, stream_offset, .. } = *sealed;
-            engine.save_seal(Seal { incarnation: self.incarnation, epoch, seq, from, to, digest, stream_offset })?;
+        if batch.digest.is_none() {
+            let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *batch;
+            engine.save_in_flight(InFlightBatch {
+                incarnation: self.incarnation,
+                epoch,
+                seq,
+                from,
+                to,
+                digest,
+                stream_offset,
+            })?;
         }
         Ok((body, digest))
     }

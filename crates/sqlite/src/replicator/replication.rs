@@ -18,7 +18,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-/// How often a waiting caller asks again for a thread that the system refused.
+/// How often a waiting caller retries starting a sender thread.
 const THREAD_RETRY: Duration = Duration::from_millis(100);
 
 /// Replicates one open database until it is stopped or dropped.
@@ -261,13 +261,20 @@ impl Replication {
         self.driver.engine.status()
     }
 
-    /// What the machine shows.
+    /// The state machine's status.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let crate::engine::Progress { acknowledged, acknowledged_lsn, stream_end, epoch, .. } =
             self.driver.engine.progress();
         let waiters = self.waiting.load(SeqCst);
-        Snapshot { acknowledged, acknowledged_lsn, stream_end, epoch, waiters, ..lock(&self.driver.shown).clone() }
+        Snapshot {
+            acknowledged,
+            acknowledged_lsn,
+            stream_end,
+            epoch,
+            waiters,
+            ..lock(&self.driver.last_snapshot).clone()
+        }
     }
 }
 

@@ -27,23 +27,23 @@ impl Report {
         serde_json::from_slice(&shared.text(Text::Replication)).unwrap_or_default()
     }
 
-    /// Stores `shown`, whose clock reads `now`. Returns whether more than the batch size changed.
-    pub fn store(shared: &Shared, shown: &Snapshot, now: u64) -> bool {
+    /// Stores `snapshot`, whose clock reads `now`. Returns whether more than the batch size changed.
+    pub fn store(shared: &Shared, snapshot: &Snapshot, now: u64) -> bool {
         let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
         let before = Self::load(shared);
-        let condition = shown.condition.map(|(condition, _)| condition.as_str().to_owned());
+        let condition = snapshot.condition.map(|(condition, _)| condition.as_str().to_owned());
         let report = Self {
-            state: Some(shown.state.to_owned()),
+            state: Some(snapshot.state.to_owned()),
             since: before
                 .since
                 .filter(|_| before.condition == condition)
-                .or(shown.condition.map(|(_, since)| to_wall(since))),
+                .or(snapshot.condition.map(|(_, since)| to_wall(since))),
             condition,
-            attempts: shown.attempts,
-            retry_at: shown.retry_at.map(to_wall),
-            last_error: (!shown.last_error.is_empty())
-                .then(|| shown.last_error.chars().take(ERROR_CHARACTERS_MAX).collect()),
-            batch_bytes: Some(shown.batch_bytes),
+            attempts: snapshot.attempts,
+            retry_at: snapshot.retry_at.map(to_wall),
+            last_error: (!snapshot.last_error.is_empty())
+                .then(|| snapshot.last_error.chars().take(ERROR_CHARACTERS_MAX).collect()),
+            batch_bytes: Some(snapshot.batch_bytes),
         };
         shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
         report != Self { batch_bytes: report.batch_bytes, ..before }

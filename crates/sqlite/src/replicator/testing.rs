@@ -3,7 +3,7 @@
 use super::machine::tests::model::{CLUSTER, INCARNATION, Raw, Server};
 use crate::batch::CONTENT_TYPE;
 use highwater_base::Offset;
-use highwater_client::{Outcome, Piece};
+use highwater_client::{Outcome, ReadResponse};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -48,7 +48,7 @@ impl TestServer {
         thread::spawn(move || {
             for connection in listener.incoming().flatten() {
                 let shared = Arc::clone(&shared);
-                // A connection that breaks is the client's affair.
+                // The client handles a broken connection.
                 thread::spawn(move || drop(serve(connection, &shared)));
             }
         });
@@ -138,7 +138,7 @@ fn serve(mut connection: TcpStream, served: &Mutex<Served>) -> std::io::Result<(
 }
 
 impl Served {
-    /// The answer, the bytes of a read, and how long it is held back (zero: for ever).
+    /// Returns the response, the body of a read, and the delay before responding (zero means never).
     fn answer(&mut self, incoming: &Incoming) -> (Raw, Vec<u8>, Option<Duration>) {
         let plain = |raw| (raw, Vec::new(), None);
         if let Some(token) = &self.token
@@ -190,7 +190,7 @@ impl Served {
         let number = |name| incoming.query(name).and_then(|text| text.parse::<u64>().ok());
         let at = Offset(number("offset").unwrap_or(0));
         match self.server.read(at, number("max_bytes").unwrap_or(8 << 20)).outcome {
-            Outcome::Done(Piece { body, next, up_to_date, .. }) => {
+            Outcome::Done(ReadResponse { body, next, up_to_date, .. }) => {
                 let raw = Raw::plain(200, "").with("stream-next-offset", next).with("stream-incarnation", INCARNATION);
                 let raw = if up_to_date { raw.with("stream-up-to-date", true) } else { raw };
                 (raw, body.to_vec(), None)

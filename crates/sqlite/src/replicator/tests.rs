@@ -147,7 +147,7 @@ fn binding_takes_an_empty_stream_only_and_needs_no_network_the_second_time() {
 }
 
 #[test]
-fn a_stream_of_another_maker_is_neither_bound_nor_restored() {
+fn foreign_stream_is_neither_bound_nor_restored() {
     let (server, disk) = (TestServer::start(), disk());
     {
         let mut served = server.lock();
@@ -180,7 +180,7 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
 }
 
 #[test]
-fn an_answer_that_breaks_off_is_unknown_and_the_repeat_applies_once() {
+fn retry_after_a_broken_response_applies_once() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
@@ -198,7 +198,7 @@ fn an_answer_that_breaks_off_is_unknown_and_the_repeat_applies_once() {
 }
 
 #[test]
-fn the_sql_timeout_is_a_signal_and_cancels_nothing() {
+fn synced_timeout_does_not_cancel_replication() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
@@ -211,7 +211,7 @@ fn the_sql_timeout_is_a_signal_and_cancels_nothing() {
     let text = format!("synced_timeout: 3 commits not acknowledged after {waited_ms} ms; replication continues");
     let text = if trouble.is_empty() { text } else { format!("{text} ({trouble})") };
     assert_eq!((refused.to_string(), refused.code()), (text, "synced_timeout"));
-    database.eventually("the refusals are seen", |database| database.condition() == Some("retrying"));
+    database.eventually("the errors are reported", |database| database.condition() == Some("retrying"));
     server.lock().faults.clear();
     database.synced();
     assert_eq!(database.condition(), None);
@@ -265,7 +265,7 @@ fn close_drains_for_a_while_and_push_sends_the_rest_later() {
     database.synced();
     server.lock().faults = (0..500).map(|_| Fault::Refuse(Raw::plain(402, "PAYMENT_REQUIRED"))).collect();
     database.commit(1, 1);
-    database.eventually("the refusal is seen", |database| database.condition() == Some("payment_required"));
+    database.eventually("the rejection is reported", |database| database.condition() == Some("payment_required"));
     let started = Instant::now();
     database.engine.close();
     assert!(started.elapsed() < Duration::from_secs(2), "the next attempt comes too late to wait for");
@@ -294,7 +294,7 @@ fn close_waits_for_the_last_commit() {
 }
 
 #[test]
-fn verify_finds_nothing_in_a_good_database_and_the_page_in_a_bad_one() {
+fn verify_reports_only_the_corrupt_page() {
     let (server, disk) = (TestServer::start(), disk());
     let path = Path::new("/a.db");
     bound(&disk, path, &server).expect("an empty stream");
@@ -345,7 +345,7 @@ fn restoring_a_corrupt_stream_fails_and_leaves_no_files() {
 }
 
 #[test]
-fn a_run_that_was_never_finished_is_left_out_of_a_restore() {
+fn restore_skips_an_incomplete_commit() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
@@ -366,13 +366,13 @@ fn a_run_that_was_never_finished_is_left_out_of_a_restore() {
 }
 
 #[test]
-fn status_has_the_names_that_are_promised() {
+fn status_has_the_documented_fields() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
     server.lock().faults = [Fault::Refuse(Raw::plain(403, "FORBIDDEN"))].into();
     database.commit(1, 1);
-    database.eventually("the refusal is seen", |database| database.condition() == Some("forbidden"));
+    database.eventually("the rejection is reported", |database| database.condition() == Some("forbidden"));
     let status = database.replication.status_json();
     assert_eq!(status["replication"]["condition"], "forbidden");
     assert!(status["replication"]["since"].as_u64() > Some(1_500_000_000_000), "{status}");
@@ -386,7 +386,7 @@ fn status_has_the_names_that_are_promised() {
 
 /// A database that is shown as stopped must already reject commits.
 #[test]
-fn a_database_that_is_shown_as_stopped_takes_nothing_any_more() {
+fn database_reported_as_stopped_rejects_commits() {
     let (server, disk) = (TestServer::start(), disk());
     let (first, second) = (Path::new("/a/app.db"), Path::new("/b/app.db"));
     bound(&disk, first, &server).expect("an empty stream");
@@ -414,7 +414,7 @@ fn disk_failure_ends_a_wait_without_timeout() {
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
     database.synced();
-    // The seal of the next batch can be written, its acknowledgement cannot.
+    // The next batch's in-flight record can be written, but its acknowledgement cannot.
     sim.fail(Operation::Write, "meta", 1, u64::MAX, EIO);
     database.commit(1, 1);
     let (sender, receiver) = channel();
@@ -480,7 +480,7 @@ fn synced_syncs_only_the_log() {
 }
 
 #[test]
-fn batches_that_a_power_loss_made_meta_forget_are_recognized_in_the_stream() {
+fn own_batches_are_recognized_after_power_loss() {
     let mut forgotten_max = 0;
     for seed in 0..8 {
         let server = TestServer::start();

@@ -10,28 +10,29 @@ use std::time::{Duration, Instant};
 /// and the server batch their syncs. An idle process keeps one.
 const THREADS_MAX: usize = 64;
 
-/// Concurrent turns that may hold a large batch. This bounds memory when many databases catch up after an outage.
-const BULK_TURNS_MAX: u64 = 16;
+/// The limit on concurrent runs that may hold a large batch. This bounds memory when many databases catch up after an
+/// outage.
+const BULK_RUNS_MAX: u64 = 16;
 
 /// Time after which a thread with nothing to do ends.
 const THREAD_IDLE: Duration = Duration::from_secs(5);
 
-/// What a turn of a task wants next.
+/// When a task runs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Another turn, after the others' turns.
+    /// Run again, after the tasks that are already queued.
     Again,
     /// Run at this time, unless woken earlier.
     At(Instant),
-    /// No turn until it is woken.
+    /// Run only when woken.
     Idle,
 }
 
-/// A task for the pool. Its turns never overlap.
+/// A task for the pool. Its runs never overlap.
 pub(super) trait Task: Send + Sync + 'static {
-    /// Takes a turn. Does not panic.
-    fn turn(&self) -> Next;
-    /// Whether the next turn may hold a large batch.
+    /// Does one unit of work. Must not panic.
+    fn run(&self) -> Next;
+    /// Whether the next run may hold a large batch.
     fn is_bulk(&self) -> bool {
         false
     }
@@ -71,8 +72,8 @@ pub(super) struct Pool {
 struct State {
     ready: VecDeque<Arc<dyn Task>>,
     timers: BTreeMap<(Instant, u64), Weak<dyn Task>>,
-    timers_made: u64,
-    /// Bulk turns requested and finished, as tickets of a fair queue.
+    timers_created: u64,
+    /// Bulk runs requested and finished, as tickets of a fair queue.
     bulk_requested: u64,
     bulk_finished: u64,
     threads: usize,
@@ -85,8 +86,8 @@ struct State {
 impl State {
     /// Replaces the task's timer.
     fn set_timer(&mut self, task: &Arc<dyn Task>, task_state: &mut TaskState, at: Instant) {
-        self.timers_made += 1;
-        let timer = (at, self.timers_made);
+        self.timers_created += 1;
+        let timer = (at, self.timers_created);
         if let Some(earlier) = task_state.timer.replace(timer) {
             self.timers.remove(&earlier);
         }
@@ -126,13 +127,13 @@ impl Pool {
         }
     }
 
-    /// Requests a turn of `task`, soon.
+    /// Queues `task` to run soon.
     pub(super) fn wake(&'static self, task: &Arc<dyn Task>) {
         let mut state = self.lock();
         self.enqueue(&mut state, task);
     }
 
-    /// Requests a turn of `task` no later than `at`. Usually that wakes no thread.
+    /// Schedules `task` to run no later than `at`. Usually that wakes no thread.
     pub(super) fn wake_by(&'static self, task: &Arc<dyn Task>, at: Instant) {
         let mut state = self.lock();
         let mut task_state = task.schedule().lock();
@@ -145,12 +146,12 @@ impl Pool {
         }
         drop(task_state);
         if state.unwatched_timer().is_some() {
-            self.call_thread(&mut state);
+            self.wake_thread(&mut state);
         }
     }
 
-    /// Takes a turn of `task` on this thread by calling `turn`. If a turn is running or due, it only wakes the task.
-    pub(super) fn run_or_wake(&'static self, task: &Arc<dyn Task>, turn: impl FnOnce() -> Next) {
+    /// Runs `task` on this thread by calling `run`. If the task is already running or queued, only wakes it.
+    pub(super) fn run_or_wake(&'static self, task: &Arc<dyn Task>, run: impl FnOnce() -> Next) {
         let mut state = self.lock();
         let mut task_state = task.schedule().lock();
         if task_state.running || task_state.queued {
@@ -163,11 +164,11 @@ impl Pool {
         }
         drop(task_state);
         drop(state);
-        let next = turn();
+        let next = run();
         let mut state = self.lock();
-        self.settle(&mut state, task, next);
+        self.reschedule(&mut state, task, next);
         if state.unwatched_timer().is_some() {
-            self.call_thread(&mut state);
+            self.wake_thread(&mut state);
         }
     }
 
@@ -187,11 +188,11 @@ impl Pool {
         }
         drop(task_state);
         state.ready.push_back(Arc::clone(task));
-        self.call_thread(state);
+        self.wake_thread(state);
     }
 
     /// Wakes a waiting thread, or starts one.
-    fn call_thread(&'static self, state: &mut State) {
+    fn wake_thread(&'static self, state: &mut State) {
         if state.waiting > 0 {
             self.changed.notify_one();
         } else if state.threads < THREADS_MAX {
@@ -216,14 +217,16 @@ impl Pool {
     fn spawn(&'static self, state: &mut State) {
         let spawned = spawn("highwater-send", || self.work());
         // If no thread starts, the task stays queued. The next wake, or a caller that waits for it, tries again.
-        state.threads += usize::from(spawned.is_ok());
+        if spawned.is_ok() {
+            state.threads += 1;
+        }
     }
 
     fn work(&'static self) {
         let mut state = self.lock();
         loop {
-            let (now, task) = self.take(state);
-            state = now;
+            let (guard, task) = self.take(state);
+            state = guard;
             let Some(task) = task else { break };
             drop(state);
             let bulk = task.is_bulk();
@@ -231,23 +234,23 @@ impl Pool {
                 let mut state = self.lock();
                 state.bulk_requested += 1;
                 let ticket = state.bulk_requested;
-                drop(self.bulk_ended.wait_while(state, |state| ticket > state.bulk_finished + BULK_TURNS_MAX));
+                drop(self.bulk_ended.wait_while(state, |state| ticket > state.bulk_finished + BULK_RUNS_MAX));
             }
-            let next = task.turn();
+            let next = task.run();
             state = self.lock();
             if bulk {
                 state.bulk_finished += 1;
                 self.bulk_ended.notify_all();
             }
-            self.settle(&mut state, &task, next);
+            self.reschedule(&mut state, &task, next);
         }
         state.threads -= 1;
     }
 
-    /// The next task that is due; waits for one, and gives up when nothing is to be waited for.
+    /// Waits for the next task that is due. Returns `None` if this thread has been idle long enough to exit.
     fn take(&'static self, mut state: Guard) -> (Guard, Option<Arc<dyn Task>>) {
         loop {
-            self.fire(&mut state, Instant::now());
+            self.fire_timers(&mut state, Instant::now());
             if let Some(task) = state.ready.pop_front() {
                 let mut task_state = task.schedule().lock();
                 task_state.queued = false;
@@ -255,7 +258,7 @@ impl Pool {
                 drop(task_state);
                 // This thread may have been watching the timers, and its request may block.
                 if state.unwatched_timer().is_some() {
-                    self.call_thread(&mut state);
+                    self.wake_thread(&mut state);
                 }
                 return (state, Some(task));
             }
@@ -264,8 +267,8 @@ impl Pool {
             let wait = first.map_or(THREAD_IDLE, |at| at.saturating_duration_since(Instant::now()));
             state.waiting += 1;
             state.watched_until = first.or(state.watched_until);
-            let (now, result) = self.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner);
-            state = now;
+            let (guard, result) = self.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner);
+            state = guard;
             state.waiting -= 1;
             if first.is_some() && state.watched_until == first {
                 state.watched_until = None;
@@ -277,7 +280,7 @@ impl Pool {
         }
     }
 
-    fn fire(&'static self, state: &mut State, now: Instant) {
+    fn fire_timers(&'static self, state: &mut State, now: Instant) {
         while let Some(entry) = state.timers.first_entry()
             && entry.key().0 <= now
         {
@@ -288,8 +291,8 @@ impl Pool {
         }
     }
 
-    /// Schedules what follows a turn. The caller must see to it that a new timer is watched.
-    fn settle(&'static self, state: &mut State, task: &Arc<dyn Task>, next: Next) {
+    /// Schedules a task's next run. The caller must ensure that a thread watches any new timer.
+    fn reschedule(&'static self, state: &mut State, task: &Arc<dyn Task>, next: Next) {
         let mut task_state = task.schedule().lock();
         task_state.running = false;
         let again = std::mem::take(&mut task_state.again);
@@ -317,17 +320,17 @@ mod tests {
     #[derive(Default)]
     struct Counting {
         schedule: Schedule,
-        turns: AtomicU32,
+        runs: AtomicU32,
         running: AtomicU32,
         overlaps: AtomicU32,
         timed: AtomicU32,
     }
 
     impl Task for Counting {
-        fn turn(&self) -> Next {
+        fn run(&self) -> Next {
             self.overlaps.fetch_max(self.running.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
             thread::sleep(Duration::from_millis(1));
-            self.turns.fetch_add(1, Ordering::SeqCst);
+            self.runs.fetch_add(1, Ordering::SeqCst);
             self.running.fetch_sub(1, Ordering::SeqCst);
             match self.timed.load(Ordering::SeqCst) {
                 0 => Next::Idle,
@@ -352,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_takes_one_turn_at_a_time_and_none_is_lost() {
+    fn runs_never_overlap_and_no_wake_is_lost() {
         let tasks: Vec<Arc<Counting>> = (0..20).map(|_| Arc::default()).collect();
         for _ in 0..50 {
             for task in &tasks {
@@ -360,15 +363,15 @@ mod tests {
             }
         }
         for task in &tasks {
-            let before = task.turns.load(Ordering::SeqCst);
+            let before = task.runs.load(Ordering::SeqCst);
             Pool::shared().wake(&(Arc::clone(task) as Arc<dyn Task>));
-            eventually("a turn after the last wake", || task.turns.load(Ordering::SeqCst) > before);
+            eventually("a run after the last wake", || task.runs.load(Ordering::SeqCst) > before);
             assert_eq!(task.overlaps.load(Ordering::SeqCst), 0);
         }
     }
 
     #[test]
-    fn a_turn_on_the_callers_thread_overlaps_no_other_and_its_timer_fires() {
+    fn inline_run_does_not_overlap_and_keeps_its_timer() {
         let counting: Arc<Counting> = Arc::default();
         let task = Arc::clone(&counting) as Arc<dyn Task>;
         counting.timed.store(1, Ordering::SeqCst);
@@ -376,25 +379,25 @@ mod tests {
         let mut ran_on = None;
         Pool::shared().run_or_wake(&task, || {
             ran_on = Some(thread::current().id());
-            Pool::shared().run_or_wake(&task, || unreachable!("a turn is running"));
-            task.turn()
+            Pool::shared().run_or_wake(&task, || unreachable!("the task is running"));
+            task.run()
         });
         assert_eq!(ran_on, Some(caller));
-        eventually("the turn of the second call", || counting.turns.load(Ordering::SeqCst) == 2);
+        eventually("the run for the second call", || counting.runs.load(Ordering::SeqCst) == 2);
         let timed: Arc<Counting> = Arc::default();
         Pool::shared().run_or_wake(&(Arc::clone(&timed) as Arc<dyn Task>), || Next::At(Instant::now()));
-        eventually("the timer", || timed.turns.load(Ordering::SeqCst) == 1);
+        eventually("the timer", || timed.runs.load(Ordering::SeqCst) == 1);
         assert_eq!(counting.overlaps.load(Ordering::SeqCst), 0);
     }
 
     #[test]
-    fn the_earliest_requested_time_gets_the_turn() {
+    fn task_runs_at_the_earliest_requested_time() {
         let counting: Arc<Counting> = Arc::default();
         let task = Arc::clone(&counting) as Arc<dyn Task>;
         for wait_ms in [3_600_000, 5, 3_600_000] {
             Pool::shared().wake_by(&task, Instant::now() + Duration::from_millis(wait_ms));
         }
-        eventually("a turn", || counting.turns.load(Ordering::SeqCst) > 0);
+        eventually("a run", || counting.runs.load(Ordering::SeqCst) > 0);
     }
 
     #[test]
@@ -413,12 +416,12 @@ mod tests {
             pool.wake(&task);
             assert_eq!(pool.lock().threads, 0, "refused");
             again(pool, &task);
-            eventually("a turn", || counting.turns.load(Ordering::SeqCst) == 1);
+            eventually("a run", || counting.runs.load(Ordering::SeqCst) == 1);
         }
     }
 
     #[test]
-    fn a_timer_set_while_other_threads_idle_is_not_left_to_them() {
+    fn timer_fires_while_other_threads_idle() {
         // Several threads are idle when one of them sets a timer and goes to wait as well.
         let busy: Vec<Arc<Counting>> = (0..8).map(|_| Arc::default()).collect();
         for _ in 0..20 {
@@ -430,17 +433,17 @@ mod tests {
             timed.timed.store(1, Ordering::SeqCst);
             let started = Instant::now();
             Pool::shared().wake(&(Arc::clone(&timed) as Arc<dyn Task>));
-            eventually("the turn that the timer requests", || timed.turns.load(Ordering::SeqCst) >= 2);
+            eventually("the timer's run", || timed.runs.load(Ordering::SeqCst) >= 2);
             assert!(started.elapsed() < THREAD_IDLE / 2, "{:?}", started.elapsed());
         }
     }
 
     #[test]
-    fn few_bulk_turns_run_at_once_and_all_finish() {
+    fn concurrent_bulk_runs_are_limited() {
         static RUNNING: Mutex<(u64, Vec<u64>)> = Mutex::new((0, Vec::new()));
         struct Bulk(Schedule);
         impl Task for Bulk {
-            fn turn(&self) -> Next {
+            fn run(&self) -> Next {
                 RUNNING.lock().unwrap().0 += 1;
                 thread::sleep(Duration::from_millis(30));
                 let (running, seen) = &mut *RUNNING.lock().unwrap();
@@ -464,8 +467,8 @@ mod tests {
         for _ in 0..THREADS_MAX {
             pool.wake(&(Arc::new(Bulk(Schedule::default())) as Arc<dyn Task>));
         }
-        eventually("every turn", || RUNNING.lock().unwrap().1.len() == THREADS_MAX);
-        assert!(RUNNING.lock().unwrap().1.iter().all(|running| *running <= BULK_TURNS_MAX));
+        eventually("every run", || RUNNING.lock().unwrap().1.len() == THREADS_MAX);
+        assert!(RUNNING.lock().unwrap().1.iter().all(|running| *running <= BULK_RUNS_MAX));
     }
 
     #[test]
@@ -477,7 +480,7 @@ mod tests {
         }
         let started = Instant::now();
         for task in &tasks {
-            eventually("three timers and the first turn", || task.turns.load(Ordering::SeqCst) >= 4);
+            eventually("the first run and three timers", || task.runs.load(Ordering::SeqCst) >= 4);
         }
         // Well below the idle timeout, which shows that a thread always watches the next timer.
         assert!(started.elapsed() < THREAD_IDLE / 2, "{:?}", started.elapsed());

@@ -98,6 +98,10 @@ impl Shared {
     /// Sets a text unless it has been set before. Returns whether this call did.
     pub fn set_text_once(&self, which: Text, bytes: &[u8]) -> bool {
         let _once = self.lock(super::mutex::Lock::Once);
-        (self.version(which) == 0).then(|| self.set_text(which, bytes)).is_some()
+        let is_unset = self.version(which) == 0;
+        if is_unset {
+            self.set_text(which, bytes);
+        }
+        is_unset
     }
 }

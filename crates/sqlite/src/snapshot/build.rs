@@ -1,7 +1,7 @@
 //! The start of an attempt. On a server without chunks also its rest: build and publish a snapshot, read it back, then
 //! move retention.
 
-use super::policy::{Facts, State};
+use super::policy::{PolicyInput, State};
 use super::upload::{Verifier, bytes_max, upload};
 use crate::batch::Until;
 use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
@@ -32,7 +32,7 @@ pub(super) struct Attempt<'a> {
     pub remote: &'a Remote,
     /// Durable, so that after a power loss the owner never has to read what retention removed.
     pub meta: &'a Meta,
-    pub facts: Facts,
+    pub input: PolicyInput,
     /// Whether the stream, if it ends at this offset, has nothing of another writer after this database's commits.
     pub is_last_writer: &'a dyn Fn(Offset) -> bool,
 }
@@ -64,7 +64,7 @@ impl<'a> Attempt<'a> {
             let found = "with commits of another machine; take the snapshot there".to_owned();
             return Err(StreamError::Refused { code: "fenced", url: self.remote.url(), found });
         }
-        self.facts = self.facts.agreed_with(self.remote.server_time());
+        self.input = self.input.agreed_with(self.remote.server_time());
         // A process of an older release that shares the database must be able to continue from the snapshot.
         let takes_chunks = source.snapshot.takes_chunks
             && (state.incremental || !self.engine.shared.uses_old_formats())
@@ -72,7 +72,7 @@ impl<'a> Attempt<'a> {
         let repairs = takes_chunks && trigger.repairs(state);
         tolerate(repairs, self.examine(&source, state))?;
         let wanted =
-            trigger == Trigger::Command || state.is_outdated(self.facts) || state.has_overdue_history(self.facts);
+            trigger == Trigger::Command || state.is_outdated(self.input) || state.has_overdue_history(self.input);
         let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
         let takes_image = publishes || (repairs && self.meta.acknowledged_lsn > 0);
         if takes_chunks && (takes_image || source.manifest.is_chunked()) {
@@ -83,8 +83,8 @@ impl<'a> Attempt<'a> {
             source = self.find(state, false)?;
         }
         let images = &source.manifest.images;
-        let expired = images.iter().map(|image| image.boundary).find(|at| self.facts.has_expired(*at));
-        let limit = if publishes && trigger == Trigger::Busy { self.facts.trailing_limit() } else { u64::MAX };
+        let expired = images.iter().map(|image| image.boundary).find(|at| self.input.has_expired(*at));
+        let limit = if publishes && trigger == Trigger::Busy { self.input.trailing_limit() } else { u64::MAX };
         let retained = expired.map(|at| at.offset.0.min(limit)).filter(|offset| *offset > state.retained_offset);
         for image in images.iter().filter(|_| publishes || retained.is_some()) {
             let mut verifier = Verifier::new(image.bytes.end - image.bytes.start).map_err(BindError::Io)?;
@@ -103,22 +103,22 @@ impl<'a> Attempt<'a> {
     pub fn examine(&self, source: &Source<'_>, state: &mut State) -> Result<(), StreamError> {
         let oldest = source.oldest();
         if state.oldest_commit_ms.is_none()
-            && self.facts.retention_ms.is_some()
+            && self.input.retention_ms.is_some()
             && self.meta.acknowledged_lsn > oldest.lsn
             && oldest.offset >= source.snapshot.head.retained
         {
             let mut reader = source.reader(oldest, Until { lsn: oldest.lsn + 1, time: Millis(0) });
             source.replay(&mut reader, &mut History::default(), &mut |_, _| ())?;
             // A commit of the first release has no time.
-            state.oldest_commit_ms = Some(reader.stopped_at().map_or(self.facts.now_ms, |time| time.0));
+            state.oldest_commit_ms = Some(reader.stopped_at().map_or(self.input.now_ms, |time| time.0));
         }
-        state.examined_offset = self.facts.stream_end;
+        state.examined_offset = self.input.stream_end;
         Ok(())
     }
 
     /// The owner may have extended the window during the attempt.
     pub fn check_window(&self) -> Result<(), StreamError> {
-        if crate::settings::retention_ms(&**self.disk, &self.layout.database) == self.facts.retention_ms {
+        if crate::settings::retention_ms(&**self.disk, &self.layout.database) == self.input.retention_ms {
             return Ok(());
         }
         Err(BindError::Io(io::Error::other("the retention window changed during the snapshot; nothing was deleted"))
@@ -152,7 +152,7 @@ impl<'a> Attempt<'a> {
     /// Working copies must not take the space that commits need.
     pub fn require_space(&self, databases: u64) -> Result<(), BindError> {
         let io_error = BindError::io(self.layout);
-        let needed = databases * self.facts.database_bytes;
+        let needed = databases * self.input.database_bytes;
         if self.disk.free_bytes(&self.layout.folder).map_err(&io_error)? < needed {
             let text = format!("a snapshot needs {needed} bytes of free space");
             return Err(io_error(io::Error::new(io::ErrorKind::StorageFull, text)));
@@ -172,7 +172,7 @@ impl<'a> Attempt<'a> {
         self.disk.remove(&path).map_err(&io_error)?;
 
         let mut manifest = Manifest {
-            retention_ms: self.facts.retention_ms,
+            retention_ms: self.input.retention_ms,
             window_start: source.manifest.window_start,
             images: Vec::new(),
         };
@@ -191,11 +191,11 @@ impl<'a> Attempt<'a> {
         }
         let oldest = source.oldest();
         let cutoff =
-            self.facts.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
-        if !self.facts.has_expired(latest) {
+            self.input.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
+        if !self.input.has_expired(latest) {
             if let Some(time) = cutoff {
                 add(&mut manifest, Until { lsn: commit, time }, &|rebuilt| {
-                    self.facts.has_expired(rebuilt.reader.boundary())
+                    self.input.has_expired(rebuilt.reader.boundary())
                 })?;
             }
             if manifest.images.len() == 1 && oldest.lsn > 0 {

@@ -44,9 +44,9 @@ impl<'a> Attempt<'a> {
         (trigger, takes_image): (Trigger, bool),
         report: Report<'_>,
     ) -> Result<(), StreamError> {
-        let records_window = !source.manifest.images.is_empty() && state.retention_ms != self.facts.retention_ms;
+        let records_window = !source.manifest.images.is_empty() && state.retention_ms != self.input.retention_ms;
         let expires = |image: &Image| {
-            image.boundary.offset.0 > state.retained_offset && self.facts.has_expired(image.restorable())
+            image.boundary.offset.0 > state.retained_offset && self.input.has_expired(image.restorable())
         };
         if !takes_image && !records_window && !source.manifest.images.iter().any(expires) {
             return Ok(());
@@ -70,24 +70,24 @@ impl<'a> Attempt<'a> {
 
 impl Run<'_, '_> {
     fn publish(&mut self, takes_image: bool) -> Result<(), StreamError> {
-        let mut manifest = Manifest { retention_ms: self.attempt.facts.retention_ms, ..self.source.manifest.clone() };
+        let mut manifest = Manifest { retention_ms: self.attempt.input.retention_ms, ..self.source.manifest.clone() };
         manifest.images.retain(|image| self.uploader.is_readable(image));
-        let mut is_exact = self.attempt.facts.rebuilds_window_start() || !self.source.manifest.is_chunked();
+        let mut is_exact = self.attempt.input.rebuilds_window_start() || !self.source.manifest.is_chunked();
         if takes_image {
             let latest = self.latest_image()?;
             let boundary = latest.boundary;
-            let has_expired = self.attempt.facts.has_expired(latest.restorable());
+            let has_expired = self.attempt.input.has_expired(latest.restorable());
             add(&mut manifest, latest);
             if is_exact && !has_expired {
                 is_exact = tolerate(self.repairs, self.add_window_start(&mut manifest, boundary.lsn))?.is_some();
             }
         }
-        let facts = self.attempt.facts;
+        let input = self.attempt.input;
         let retained = self.source.snapshot.head.retained;
-        let limit = if takes_image && self.trigger == Trigger::Busy { facts.trailing_limit() } else { u64::MAX };
+        let limit = if takes_image && self.trigger == Trigger::Busy { input.trailing_limit() } else { u64::MAX };
         let start = self.drop_expired(&mut manifest, Offset(limit))?;
         if takes_image {
-            facts.thin(&mut manifest.images, start.is_some() || retained > Offset(0), !is_exact);
+            input.thin(&mut manifest.images, start.is_some() || retained > Offset(0), !is_exact);
         }
         self.attempt.check_window()?;
         if !manifest.images.is_empty() && (takes_image || manifest != self.source.manifest) {
@@ -102,8 +102,8 @@ impl Run<'_, '_> {
 
     /// Finds the newest image outside the window that is intact, and drops older ones. Returns its offset.
     fn drop_expired(&mut self, manifest: &mut Manifest, limit: Offset) -> Result<Option<Offset>, StreamError> {
-        let facts = self.attempt.facts;
-        while let Some(position) = manifest.images.iter().position(|image| facts.has_expired(image.restorable())) {
+        let input = self.attempt.input;
+        while let Some(position) = manifest.images.iter().position(|image| input.has_expired(image.restorable())) {
             let image = &manifest.images[position];
             let offset = image.boundary.offset;
             let deletes =
@@ -135,7 +135,7 @@ impl Run<'_, '_> {
         match self.copy_local_file() {
             // The file is corrupt, was closed, or has commits that no process is sending.
             Err(StreamError::Files(_))
-                if self.trigger == Trigger::Command || self.attempt.facts.rebuilds_window_start() =>
+                if self.trigger == Trigger::Command || self.attempt.input.rebuilds_window_start() =>
             {
                 let commit = self.attempt.meta.acknowledged_lsn;
                 let (image, _) = self.rebuild(Until::commit(commit), &|at| at.lsn == commit)?;
@@ -157,7 +157,7 @@ impl Run<'_, '_> {
         self.wait_for_replication(chunked.consistent_lsn)?;
 
         // After a power loss, the owner must not need what retention removes.
-        self.attempt.facts.stream_end = engine.progress().stream_end.0;
+        self.attempt.input.stream_end = engine.progress().stream_end.0;
         engine.sync_meta().map_err(BindError::Io)?;
         self.source.snapshot.head = self.attempt.remote.request(|| self.source.snapshots().head())?.head;
         let boundary = self.boundary_of(at.lsn)?;
@@ -218,14 +218,14 @@ impl Run<'_, '_> {
     /// Adds an image of the last commit outside the window, up to commit `lsn`. Otherwise converts an oldest image of
     /// version 1.
     fn add_window_start(&mut self, manifest: &mut Manifest, lsn: u64) -> Result<(), StreamError> {
-        let facts = self.attempt.facts;
+        let input = self.attempt.input;
         let oldest = self.source.oldest_restorable();
         let has_start = oldest.lsn > 0 || self.source.snapshot.head.retained == Offset(0);
         let cutoff =
-            facts.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
+            input.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
         let mut start = None;
         if let Some(time) = cutoff.filter(|_| has_start) {
-            let (image, window_start) = self.rebuild(Until { lsn, time }, &|at| facts.has_expired(at))?;
+            let (image, window_start) = self.rebuild(Until { lsn, time }, &|at| input.has_expired(at))?;
             manifest.window_start = window_start.or(manifest.window_start);
             start = image;
         }
@@ -243,7 +243,7 @@ impl Run<'_, '_> {
     fn working_copy(&mut self, until: Until) -> Result<Rebuilt, StreamError> {
         let disk = self.attempt.disk;
         let path = self.attempt.layout.snapshot_copy();
-        if self.attempt.facts.rebuilds_window_start() {
+        if self.attempt.input.rebuilds_window_start() {
             if Layout::of(&path).folder.exists() {
                 // An interrupted attempt left it.
                 Restoring::begin(disk, &path)?.abandon().map_err(BindError::Io)?;
@@ -291,7 +291,8 @@ impl Run<'_, '_> {
     }
 }
 
-/// Adds an image in its place, newest first. It replaces one from which the same commits can be restored.
+/// Inserts an image into the list, which is sorted newest first. It replaces one from which the same commits can be
+/// restored.
 fn add(manifest: &mut Manifest, image: Image) {
     let lsn = image.restorable().lsn;
     manifest.images.retain(|other| other.restorable().lsn != lsn);

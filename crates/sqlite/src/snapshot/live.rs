@@ -94,7 +94,7 @@ impl<'a> LiveImage<'a> {
         }
         let last = self.engine.visible_lsn();
         self.require_open()?;
-        // Only the check of each page that was read stands in for the check of the whole.
+        // The database checksum cannot be checked here, so the result relies on each page read being verified.
         if last > self.at.lsn && self.engine.shared.get(Word::Verifying) != 0 {
             return Ok(last);
         }

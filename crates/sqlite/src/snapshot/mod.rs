@@ -16,7 +16,7 @@ mod uploader;
 #[doc(hidden)]
 pub use live::LiveImage;
 #[doc(hidden)]
-pub use policy::Facts;
+pub use policy::PolicyInput;
 pub use policy::State;
 pub(crate) use scheduler::Scheduler;
 pub use scheduler::snapshot;

@@ -62,9 +62,9 @@ pub struct State {
     pub next_attempt_ms: u64,
 }
 
-/// What the decisions depend on.
+/// The inputs of the snapshot policy.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts {
+pub struct PolicyInput {
     /// The current time.
     pub now_ms: u64,
     /// The point-in-time window. `None` keeps all history.
@@ -77,7 +77,7 @@ pub struct Facts {
     pub database_bytes: u64,
 }
 
-impl Facts {
+impl PolicyInput {
     /// Takes the earlier of the local time and the server's, so that neither clock alone deletes history.
     /// Without the server's time nothing is old. That time comes in whole seconds.
     #[must_use]
@@ -120,7 +120,7 @@ impl Facts {
         images.extend(kept.into_iter().rev());
     }
 
-    /// As these facts were `ms` ago.
+    /// The same input with the clock set back by `ms`.
     fn earlier(self, ms: u64) -> Self {
         Self { now_ms: self.now_ms.saturating_sub(ms), ..self }
     }
@@ -145,35 +145,35 @@ impl Facts {
 
 impl State {
     /// Whether a new snapshot would about halve what a restore reads, or must record a new window.
-    pub(super) fn is_outdated(&self, facts: Facts) -> bool {
-        let tail = facts.stream_end.saturating_sub(self.offset);
-        let replay = tail.max(facts.commit.saturating_sub(self.commit).saturating_mul(COMMIT_BYTES_MIN));
+    pub(super) fn is_outdated(&self, input: PolicyInput) -> bool {
+        let tail = input.stream_end.saturating_sub(self.offset);
+        let replay = tail.max(input.commit.saturating_sub(self.commit).saturating_mul(COMMIT_BYTES_MIN));
         match self.offset {
-            0 => replay >= TAIL_BYTES_MIN.max(2 * facts.database_bytes),
+            0 => replay >= TAIL_BYTES_MIN.max(2 * input.database_bytes),
             _ => {
-                replay >= TAIL_BYTES_MIN.max(facts.database_bytes)
-                    || (tail > 0 && self.retention_ms != facts.retention_ms)
+                replay >= TAIL_BYTES_MIN.max(input.database_bytes)
+                    || (tail > 0 && self.retention_ms != input.retention_ms)
             }
         }
     }
 
     /// Whether history has been outside the window for so long that it is worth a snapshot, however little was written.
-    pub(super) fn has_overdue_history(&self, facts: Facts) -> bool {
-        let slack_ms = (facts.retention_ms.unwrap_or(0) / 4).max(facts.database_bytes / EXPIRY_BYTES_PER_MS);
-        if self.incremental && !facts.rebuilds_window_start() {
+    pub(super) fn has_overdue_history(&self, input: PolicyInput) -> bool {
+        let slack_ms = (input.retention_ms.unwrap_or(0) / 4).max(input.database_bytes / EXPIRY_BYTES_PER_MS);
+        if self.incremental && !input.rebuilds_window_start() {
             // Retention waits for an image to expire, and another one so soon after the last would not be kept.
             let due_ms =
-                self.commit_ms.map_or(0, |ms| ms.saturating_add(slack_ms.max(facts.spacing_ms().unwrap_or(0))));
-            if facts.now_ms < due_ms {
+                self.commit_ms.map_or(0, |ms| ms.saturating_add(slack_ms.max(input.spacing_ms().unwrap_or(0))));
+            if input.now_ms < due_ms {
                 return false;
             }
         }
-        self.oldest_commit_ms.is_some() && self.oldest_commit_ms <= facts.earlier(slack_ms).cutoff()
+        self.oldest_commit_ms.is_some() && self.oldest_commit_ms <= input.earlier(slack_ms).cutoff()
     }
 
     /// Whether it is not known yet when the first commit will leave the window.
-    pub(super) fn is_unexamined(&self, facts: Facts) -> bool {
-        facts.retention_ms.is_some() && self.oldest_commit_ms.is_none() && facts.stream_end > self.examined_offset
+    pub(super) fn is_unexamined(&self, input: PolicyInput) -> bool {
+        input.retention_ms.is_some() && self.oldest_commit_ms.is_none() && input.stream_end > self.examined_offset
     }
 
     pub(super) fn is_paused(&self, now_ms: u64, quiet: bool) -> bool {
@@ -183,15 +183,15 @@ impl State {
     }
 
     /// Whether the history before the current snapshot can be deleted.
-    pub(super) fn can_trim(&self, facts: Facts, quiet: bool) -> bool {
-        let long_expired = self.commit_ms.is_some() && self.commit_ms <= facts.earlier(TRAILING_MS_MAX).cutoff();
-        self.retained_offset < self.offset && facts.is_old(self.commit_ms) && (quiet || long_expired)
+    pub(super) fn can_trim(&self, input: PolicyInput, quiet: bool) -> bool {
+        let long_expired = self.commit_ms.is_some() && self.commit_ms <= input.earlier(TRAILING_MS_MAX).cutoff();
+        self.retained_offset < self.offset && input.is_old(self.commit_ms) && (quiet || long_expired)
     }
 
     /// `quiet` says that writing has stopped, so that there is no load to make way for.
-    pub(super) fn is_due(&self, facts: Facts, quiet: bool) -> bool {
-        !self.is_paused(facts.now_ms, quiet)
-            && (self.corrupt_attempts > 0 || self.can_trim(facts, quiet) || self.is_outdated(facts))
+    pub(super) fn is_due(&self, input: PolicyInput, quiet: bool) -> bool {
+        !self.is_paused(input.now_ms, quiet)
+            && (self.corrupt_attempts > 0 || self.can_trim(input, quiet) || self.is_outdated(input))
     }
 
     pub(super) fn finish(&mut self, error: Option<String>, now_ms: u64, took_ms: u64) {
@@ -208,8 +208,13 @@ mod tests {
     use super::*;
     use highwater_base::Offset;
 
-    const FACTS: Facts =
-        Facts { now_ms: 100_000, retention_ms: Some(1_000), stream_end: 9 << 20, commit: 0, database_bytes: 4 << 20 };
+    const INPUT: PolicyInput = PolicyInput {
+        now_ms: 100_000,
+        retention_ms: Some(1_000),
+        stream_end: 9 << 20,
+        commit: 0,
+        database_bytes: 4 << 20,
+    };
 
     #[test]
     fn only_acknowledged_history_known_to_be_outside_a_set_window_expires() {
@@ -218,79 +223,79 @@ mod tests {
             time: time.map(Millis),
             ..Boundary::default()
         };
-        assert!(FACTS.has_expired(at(5, Some(99_000))));
-        assert!(!FACTS.has_expired(at(5, Some(99_001))));
-        assert!(!FACTS.has_expired(at(10 << 20, Some(1))));
-        assert!(!FACTS.has_expired(at(5, None)));
-        assert!(Facts { retention_ms: Some(0), ..FACTS }.has_expired(at(5, None)));
-        assert!(!Facts { retention_ms: None, ..FACTS }.has_expired(at(5, Some(1))));
+        assert!(INPUT.has_expired(at(5, Some(99_000))));
+        assert!(!INPUT.has_expired(at(5, Some(99_001))));
+        assert!(!INPUT.has_expired(at(10 << 20, Some(1))));
+        assert!(!INPUT.has_expired(at(5, None)));
+        assert!(PolicyInput { retention_ms: Some(0), ..INPUT }.has_expired(at(5, None)));
+        assert!(!PolicyInput { retention_ms: None, ..INPUT }.has_expired(at(5, Some(1))));
     }
 
     #[test]
     fn many_small_commits_make_a_snapshot_outdated() {
         let state =
-            State { offset: FACTS.stream_end - 1, commit: 10, retention_ms: FACTS.retention_ms, ..State::default() };
-        assert!(!state.is_outdated(Facts { commit: 2_057, ..FACTS }));
-        assert!(state.is_outdated(Facts { commit: 2_058, ..FACTS }));
+            State { offset: INPUT.stream_end - 1, commit: 10, retention_ms: INPUT.retention_ms, ..State::default() };
+        assert!(!state.is_outdated(PolicyInput { commit: 2_057, ..INPUT }));
+        assert!(state.is_outdated(PolicyInput { commit: 2_058, ..INPUT }));
     }
 
     #[test]
     fn large_database_keeps_images_half_a_window_apart() {
-        let thinned = |facts: Facts, keeps_oldest, keeps_spaced| {
+        let thinned = |input: PolicyInput, keeps_oldest, keeps_spaced| {
             let at = |ms| Boundary { time: Some(Millis(ms)), ..Boundary::default() };
             let image = |ms| Image { boundary: at(ms), bytes: 0..1, chunked: None };
             let mut images = [1_300, 1_200, 1_100, 700, 600, 200, 100].map(image).to_vec();
-            facts.thin(&mut images, keeps_oldest, keeps_spaced);
+            input.thin(&mut images, keeps_oldest, keeps_spaced);
             Vec::from_iter(images.iter().filter_map(|image| Some(image.boundary.time?.0)))
         };
-        assert_eq!(thinned(FACTS, false, true), [1_300, 1_100, 600, 100]);
-        assert_eq!(thinned(FACTS, true, false), [1_300, 100]);
-        assert_eq!(thinned(Facts { retention_ms: None, ..FACTS }, false, true), [1_300]);
+        assert_eq!(thinned(INPUT, false, true), [1_300, 1_100, 600, 100]);
+        assert_eq!(thinned(INPUT, true, false), [1_300, 100]);
+        assert_eq!(thinned(PolicyInput { retention_ms: None, ..INPUT }, false, true), [1_300]);
     }
 
     #[test]
     fn large_database_takes_no_image_for_expiry_until_the_last_is_old() {
         let state = State { incremental: true, oldest_commit_ms: Some(1), commit_ms: Some(DAY_MS), ..State::default() };
         const DAY_MS: u64 = 86_400_000;
-        let at = |now_ms| Facts { now_ms, retention_ms: Some(DAY_MS), database_bytes: 1 << 30, ..FACTS };
+        let at = |now_ms| PolicyInput { now_ms, retention_ms: Some(DAY_MS), database_bytes: 1 << 30, ..INPUT };
         assert!(!state.has_overdue_history(at(DAY_MS * 3 / 2 - 1)) && state.has_overdue_history(at(DAY_MS * 3 / 2)));
     }
 
     #[test]
     fn one_clock_alone_expires_nothing() {
         let recent = Boundary { time: Some(Millis(99_500)), ..Boundary::default() };
-        let ahead = Facts { now_ms: 9_000_000, ..FACTS };
+        let ahead = PolicyInput { now_ms: 9_000_000, ..INPUT };
         assert!(ahead.agreed_with(Some(Millis(9_000_000))).has_expired(recent));
         assert!(!ahead.agreed_with(Some(Millis(99_000))).has_expired(recent));
         assert!(!ahead.agreed_with(None).has_expired(recent));
-        assert!(!FACTS.agreed_with(Some(Millis(9_000_000))).has_expired(recent));
+        assert!(!INPUT.agreed_with(Some(Millis(9_000_000))).has_expired(recent));
     }
 
     #[test]
     fn little_history_is_overdue_a_quarter_of_a_window_after_it_expires() {
         let state = State { oldest_commit_ms: Some(100_000), ..State::default() };
-        let at = |now_ms| Facts { now_ms, database_bytes: 8_192, ..FACTS };
+        let at = |now_ms| PolicyInput { now_ms, database_bytes: 8_192, ..INPUT };
         assert!(!state.has_overdue_history(at(101_249)) && state.has_overdue_history(at(101_250)));
-        assert!(!state.has_overdue_history(Facts { retention_ms: None, ..at(u64::MAX) }));
+        assert!(!state.has_overdue_history(PolicyInput { retention_ms: None, ..at(u64::MAX) }));
     }
 
     #[test]
     fn attempts_pause_under_load_and_back_off_after_failures() {
         let mut state = State::default();
-        assert!(state.is_due(FACTS, false));
-        state.finish(None, FACTS.now_ms, 60_000);
-        assert!(state.is_due(Facts { now_ms: 102_000, ..FACTS }, false));
-        assert!(!state.is_due(FACTS, false) && state.is_due(FACTS, true));
-        state.finish(Some("forbidden".into()), FACTS.now_ms, 1);
-        assert!(!state.is_due(Facts { now_ms: 103_999, ..FACTS }, true));
-        assert!(state.is_due(Facts { now_ms: 104_000, ..FACTS }, false));
+        assert!(state.is_due(INPUT, false));
+        state.finish(None, INPUT.now_ms, 60_000);
+        assert!(state.is_due(PolicyInput { now_ms: 102_000, ..INPUT }, false));
+        assert!(!state.is_due(INPUT, false) && state.is_due(INPUT, true));
+        state.finish(Some("forbidden".into()), INPUT.now_ms, 1);
+        assert!(!state.is_due(PolicyInput { now_ms: 103_999, ..INPUT }, true));
+        assert!(state.is_due(PolicyInput { now_ms: 104_000, ..INPUT }, false));
     }
 
     #[test]
     fn an_idle_database_is_due_once_when_its_snapshot_leaves_the_window() {
-        let state = State { offset: FACTS.stream_end, commit_ms: Some(100_000), ..State::default() };
-        let later = Facts { now_ms: 101_000, ..FACTS };
-        assert!(!state.is_due(FACTS, true) && state.is_due(later, true));
+        let state = State { offset: INPUT.stream_end, commit_ms: Some(100_000), ..State::default() };
+        let later = PolicyInput { now_ms: 101_000, ..INPUT };
+        assert!(!state.is_due(INPUT, true) && state.is_due(later, true));
         assert!(!State { retained_offset: state.offset, ..state }.is_due(later, true));
     }
 }

@@ -1,7 +1,7 @@
 //! Runs snapshot attempts: in the background, at process exit, or on request.
 
 use super::build::{Attempt, Trigger};
-use super::policy::{Facts, State};
+use super::policy::{PolicyInput, State};
 use crate::batch::HEADER_BYTES;
 use crate::bind::BindError;
 use crate::engine::inspect::read_json;
@@ -86,15 +86,15 @@ impl Scheduler {
             return false;
         }
         let state = state(engine);
-        let facts = facts(engine, progress.stream_end.0);
-        let overdue = state.has_overdue_history(facts) && progress.acknowledged_lsn > state.commit;
+        let input = input(engine, progress.stream_end.0);
+        let overdue = state.has_overdue_history(input) && progress.acknowledged_lsn > state.commit;
         let expiring =
-            !state.is_paused(facts.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(facts)));
+            !state.is_paused(input.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(input)));
         if engine.is_standby() {
             // While an owner is writing, it takes the snapshots.
-            return quiet && may_examine && (expiring || (state.can_trim(facts, quiet) && state.is_due(facts, quiet)));
+            return quiet && may_examine && (expiring || (state.can_trim(input, quiet) && state.is_due(input, quiet)));
         }
-        expiring || state.is_due(facts, quiet)
+        expiring || state.is_due(input, quiet)
     }
 
     fn start(self: &Arc<Self>, trigger: Trigger) {
@@ -154,7 +154,7 @@ fn attempt(
             layout,
             remote: &remote,
             meta: &meta,
-            facts: facts(engine, meta.stream_end.0),
+            input: input(engine, meta.stream_end.0),
             is_last_writer,
         }
         .run(&mut state, trigger, progress)
@@ -175,7 +175,7 @@ fn attempt(
 
 fn is_last_writer(engine: &Engine, stream_end: Offset) -> bool {
     let progress = engine.progress();
-    let in_flight_bytes = progress.in_flight.map_or(0, |seal| HEADER_BYTES as u64 + seal.to.since(seal.from));
+    let in_flight_bytes = progress.in_flight.map_or(0, |batch| HEADER_BYTES as u64 + batch.to.since(batch.from));
     stream_end.0 <= progress.stream_end.0 + in_flight_bytes
 }
 
@@ -184,8 +184,8 @@ fn state(engine: &Engine) -> State {
         .unwrap_or_default()
 }
 
-fn facts(engine: &Engine, stream_end: u64) -> Facts {
+fn input(engine: &Engine, stream_end: u64) -> PolicyInput {
     let retention_ms = settings::retention_ms(engine.disk(), &engine.layout().database);
     let commit = engine.progress().acknowledged_lsn;
-    Facts { now_ms: wall().0, retention_ms, stream_end, commit, database_bytes: engine.database_bytes() }
+    PolicyInput { now_ms: wall().0, retention_ms, stream_end, commit, database_bytes: engine.database_bytes() }
 }

@@ -232,9 +232,9 @@ fn differences(one: &dyn File, other: &dyn File, page_bytes: u64) -> io::Result<
         let found_right = fill(other, &mut right, at)?;
         let longer = found_left.max(found_right);
         let pages = left[..longer].chunks(page_bytes as usize).zip(right[..longer].chunks(page_bytes as usize));
-        for (number, (mine, theirs)) in (at / page_bytes + 1..).zip(pages) {
+        for (number, (local_page, stream_page)) in (at / page_bytes + 1..).zip(pages) {
             // A page that only one of them has differs, zeros or not.
-            if mine != theirs || number * page_bytes > shorter {
+            if local_page != stream_page || number * page_bytes > shorter {
                 different += 1;
                 if numbers.len() < DIFFERENT_MAX {
                     numbers.push(u32::try_from(number).unwrap_or(u32::MAX));

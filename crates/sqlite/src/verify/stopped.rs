@@ -63,7 +63,7 @@ fn compare(
     Ok((reader.lsn(), differences(&*ours, &*theirs, page_bytes(&header)?)?))
 }
 
-/// Bytes of a page, of which 1 stands for 65,536.
+/// The header stores a page size of 65,536 as 1.
 fn page_bytes(header: &[u8; 100]) -> io::Result<u64> {
     match u16::from_be_bytes([header[PAGE_SIZE_AT], header[PAGE_SIZE_AT + 1]]) {
         1 => Ok(65_536),

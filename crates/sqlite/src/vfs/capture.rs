@@ -63,9 +63,9 @@ pub struct Commit {
     pub pages_after: u32,
 }
 
-/// What a write to the `-wal` is.
+/// Whether a write to the `-wal` completes a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Piece {
+pub enum WalWrite {
     /// A write that does not complete a commit.
     Plain,
     /// The write that completes a commit: the last frame's page or its header, whichever comes second.
@@ -145,7 +145,7 @@ impl Capture {
     /// Records a write of one file header, frame header or page, and classifies it.
     /// # Errors
     /// The write cannot be captured; nothing is recorded then.
-    pub fn write(&mut self, connection: ConnectionId, bytes: &[u8], offset: u64) -> Result<Piece, Unexpected> {
+    pub fn write(&mut self, connection: ConnectionId, bytes: &[u8], offset: u64) -> Result<WalWrite, Unexpected> {
         let running = self.transaction.as_mut().filter(|running| running.connection == connection);
         let running = running.ok_or(Unexpected::NoTransaction)?;
         let shape = Unexpected::Shape { offset, length: bytes.len() };
@@ -162,7 +162,7 @@ impl Capture {
                 self.backfilled = *end;
             }
             self.positions.clear();
-            return Ok(Piece::Plain);
+            return Ok(WalWrite::Plain);
         }
         let frame_bytes = FRAME_HEADER_BYTES + u64::from(self.page_size);
         let inside = offset.checked_sub(HEADER_BYTES).ok_or(shape)?;
@@ -176,7 +176,7 @@ impl Capture {
             // SQLite may rewrite checksums, but only of the same pages and up to the commit.
             let known_page = self.frames.get(frame as usize - 1).filter(|_| frame <= logged.commit.frame);
             let same_page = header.is_some_and(|header| known_page == Some(&header.page));
-            return if same_page { Ok(Piece::Plain) } else { Err(Unexpected::AfterCommit { frame }) };
+            return if same_page { Ok(WalWrite::Plain) } else { Err(Unexpected::AfterCommit { frame }) };
         }
         let last = u32::try_from(self.frames.len()).unwrap_or(u32::MAX);
         if frame <= running.base || frame - 1 > last {
@@ -186,7 +186,7 @@ impl Capture {
         let Some(header) = header else {
             running.page_ahead |= is_new;
             let commit = running.announced.take().filter(|commit| commit.frame == frame);
-            return Ok(commit.map_or(Piece::Plain, Piece::CommitPage));
+            return Ok(commit.map_or(WalWrite::Plain, WalWrite::CommitPage));
         };
         if is_new {
             self.frames.push(header.page);
@@ -197,10 +197,10 @@ impl Capture {
         let commit = (header.pages_after != 0).then_some(Commit { frame, pages_after: header.pages_after });
         if has_page {
             running.announced = None;
-            return Ok(commit.map_or(Piece::Plain, Piece::CommitPage));
+            return Ok(commit.map_or(WalWrite::Plain, WalWrite::CommitPage));
         }
         running.announced = commit;
-        Ok(Piece::Plain)
+        Ok(WalWrite::Plain)
     }
 
     /// The commit that the last header marked, if its page has not followed.
@@ -305,6 +305,10 @@ impl Capture {
         self.page_size
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `WalWrite`"]
+pub use self::WalWrite as Piece;
 
 #[cfg(test)]
 mod tests;

@@ -346,36 +346,55 @@ impl Database {
     /// Takes shared locks on wal-index slots.
     /// # Errors
     /// `SQLITE_BUSY`, or why the database is stopped.
-    pub fn share(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
+    pub fn lock_shared(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
         self.usable()?;
-        self.locks.acquire(connection, |locks| locks.share(connection, slots)).map_err(|_| Failure::code(code::BUSY))
+        self.locks
+            .acquire(connection, |locks| locks.lock_shared(connection, slots))
+            .map_err(|_| Failure::code(code::BUSY))
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `lock_shared`"]
+    pub fn share(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
+        self.lock_shared(connection, slots)
     }
 
     /// Takes exclusive locks on wal-index slots. Taking the writer's slot begins a transaction.
     /// # Errors
     /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; or why the database is stopped.
-    pub fn seize(&self, connection: ConnectionId, slots: Slots, synchronous: Synchronous) -> Result<(), Failure> {
-        self.seize_unless(connection, slots, synchronous, |_| false)
-    }
-
-    /// Like [`Self::seize`], for the extension's own connections, which must not make the application busy.
-    ///
-    /// A reader that sees the wal-index header half written takes the writer's slot to read it again. By the time the
-    /// slot is free the header is valid, and SQLite's retry needs no lock.
-    pub(super) fn seize_in_background(
+    pub fn lock_exclusive(
         &self,
         connection: ConnectionId,
         slots: Slots,
         synchronous: Synchronous,
     ) -> Result<(), Failure> {
-        self.seize_unless(connection, slots, synchronous, |locks| {
+        self.lock_exclusive_unless(connection, slots, synchronous, |_| false)
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `lock_exclusive`"]
+    pub fn seize(&self, connection: ConnectionId, slots: Slots, synchronous: Synchronous) -> Result<(), Failure> {
+        self.lock_exclusive(connection, slots, synchronous)
+    }
+
+    /// Like [`Self::lock_exclusive`], for the extension's own connections, which must not make the application busy.
+    ///
+    /// A reader that sees the wal-index header half written takes the writer's slot to read it again. By the time the
+    /// slot is free the header is valid, and SQLite's retry needs no lock.
+    pub(super) fn lock_exclusive_in_background(
+        &self,
+        connection: ConnectionId,
+        slots: Slots,
+        synchronous: Synchronous,
+    ) -> Result<(), Failure> {
+        self.lock_exclusive_unless(connection, slots, synchronous, |locks| {
             let empties_standby_wal = locks.holds(connection, SLOT_CHECKPOINT) && self.engine.is_standby();
             let rereads_header = slots.has(SLOT_WRITE) && !locks.is_reading(connection) && !empties_standby_wal;
             rereads_header && self.index.frame_max().is_some()
         })
     }
 
-    fn seize_unless(
+    fn lock_exclusive_unless(
         &self,
         connection: ConnectionId,
         slots: Slots,
@@ -387,7 +406,9 @@ impl Database {
         if writes {
             wait_until(|| !self.engine.shared.is_locked(Lock::PauseWriters));
         }
-        let take = |locks: &mut LockTable| if is_needless(locks) { Err(Busy) } else { locks.seize(connection, slots) };
+        let take = |locks: &mut LockTable| {
+            if is_needless(locks) { Err(Busy) } else { locks.lock_exclusive(connection, slots) }
+        };
         self.locks.acquire(connection, take).map_err(|_| Failure::code(code::BUSY))?;
         if !writes {
             return Ok(());

@@ -34,7 +34,9 @@ impl Frames {
 
     /// On failure the bytes stay buffered, because SQLite considers them written.
     pub fn flush(&mut self, wal: &dyn File) -> io::Result<()> {
-        self.write_through(wal).map(|()| self.bytes.clear())
+        self.write_through(wal)?;
+        self.bytes.clear();
+        Ok(())
     }
 
     /// Reads a page after [`Self::write_through`].

@@ -158,12 +158,18 @@ impl LockTable {
     /// Takes shared locks on wal-index slots.
     /// # Errors
     /// `Busy` if any connection holds one of them exclusively.
-    pub fn share(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
+    pub fn lock_shared(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
         if self.held.values().any(|held| held.exclusive.meets(slots)) {
             return Err(Busy);
         }
         self.held.entry(connection).or_default().shared.add(slots);
         Ok(())
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `lock_shared`"]
+    pub fn share(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
+        self.lock_shared(connection, slots)
     }
 
     /// Takes exclusive locks on wal-index slots.
@@ -172,7 +178,7 @@ impl LockTable {
     /// could move its own connection's read mark during a read.
     /// # Errors
     /// `Busy` if any connection holds one of them, or under rules (a) and (b).
-    pub fn seize(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
+    pub fn lock_exclusive(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
         let restarts = slots.covers(RESTART);
         let checkpoints = slots.has(SLOT_CHECKPOINT);
         let taken = |held: &Held| held.exclusive.meets(slots) || held.shared.meets(slots);
@@ -184,6 +190,12 @@ impl LockTable {
         }
         self.held.entry(connection).or_default().exclusive.add(slots);
         Ok(())
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `lock_exclusive`"]
+    pub fn seize(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
+        self.lock_exclusive(connection, slots)
     }
 
     /// Releases wal-index slots.
@@ -263,18 +275,18 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_shared_by_readers_and_seized_by_one() {
+    fn slots_have_shared_and_exclusive_locks() {
         let mut table = LockTable::default();
-        assert_eq!(table.share(A, slots(4, 1)), Ok(()));
-        assert_eq!(table.share(B, slots(4, 1)), Ok(()));
-        assert_eq!(table.seize(A, slots(4, 1)), Err(Busy));
+        assert_eq!(table.lock_shared(A, slots(4, 1)), Ok(()));
+        assert_eq!(table.lock_shared(B, slots(4, 1)), Ok(()));
+        assert_eq!(table.lock_exclusive(A, slots(4, 1)), Err(Busy));
         table.release(B, slots(4, 1));
-        assert_eq!(table.seize(A, slots(4, 1)), Err(Busy), "its own read mark");
+        assert_eq!(table.lock_exclusive(A, slots(4, 1)), Err(Busy), "its own read mark");
         table.release(A, slots(4, 1));
-        assert_eq!(table.seize(A, slots(3, 3)), Ok(()));
-        assert_eq!(table.share(B, slots(5, 1)), Err(Busy));
+        assert_eq!(table.lock_exclusive(A, slots(3, 3)), Ok(()));
+        assert_eq!(table.lock_shared(B, slots(5, 1)), Err(Busy));
         table.forget(A);
-        assert_eq!(table.share(B, slots(5, 1)), Ok(()));
+        assert_eq!(table.lock_shared(B, slots(5, 1)), Ok(()));
         assert_eq!(Slots::range(7, 2), None);
         assert_eq!(Slots::range(0, 0), None);
         assert_eq!(Slots::range(usize::MAX, 2), None);
@@ -287,15 +299,15 @@ mod tests {
         let restart = slots(4, 4);
         let checkpoint = slots(SLOT_CHECKPOINT, 1);
         let mut table = LockTable::default();
-        assert_eq!(table.seize(A, checkpoint), Ok(()));
-        assert_eq!(table.seize(B, restart), Err(Busy), "rule (a)");
-        assert_eq!(table.seize(B, slots(4, 1)), Ok(()), "a single read mark is not a restart");
+        assert_eq!(table.lock_exclusive(A, checkpoint), Ok(()));
+        assert_eq!(table.lock_exclusive(B, restart), Err(Busy), "rule (a)");
+        assert_eq!(table.lock_exclusive(B, slots(4, 1)), Ok(()), "a single read mark is not a restart");
         table.release(B, slots(4, 1));
-        assert_eq!(table.seize(A, restart), Ok(()), "RESTART and TRUNCATE hold both themselves");
+        assert_eq!(table.lock_exclusive(A, restart), Ok(()), "RESTART and TRUNCATE hold both themselves");
         table.forget(A);
-        assert_eq!(table.seize(B, restart), Ok(()));
-        assert_eq!(table.seize(A, checkpoint), Err(Busy), "rule (b)");
+        assert_eq!(table.lock_exclusive(B, restart), Ok(()));
+        assert_eq!(table.lock_exclusive(A, checkpoint), Err(Busy), "rule (b)");
         table.release(B, restart);
-        assert_eq!(table.seize(A, checkpoint), Ok(()));
+        assert_eq!(table.lock_exclusive(A, checkpoint), Ok(()));
     }
 }

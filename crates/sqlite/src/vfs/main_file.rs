@@ -272,11 +272,11 @@ impl VfsFile for MainFile {
                 self.after_write(slots);
                 Ok(())
             }
-            f if f & code::SHM_EXCLUSIVE == 0 => self.database.share(self.connection, slots),
+            f if f & code::SHM_EXCLUSIVE == 0 => self.database.lock_shared(self.connection, slots),
             _ if self.usage == Some(Use::Application) => {
-                self.database.seize(self.connection, slots, self.synchronous())
+                self.database.lock_exclusive(self.connection, slots, self.synchronous())
             }
-            _ => self.database.seize_in_background(self.connection, slots, self.synchronous()),
+            _ => self.database.lock_exclusive_in_background(self.connection, slots, self.synchronous()),
         }
     }
 

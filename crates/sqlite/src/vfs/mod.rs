@@ -345,8 +345,8 @@ fn guarded(or: c_int, body: impl FnOnce() -> c_int) -> c_int {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or(or)
 }
 
-// SAFETY of all below: SQLite calls them with a VFS that `Registered::new` made, names that end in NUL and places for
-// the answers; `below` has all the members that the unix VFS of 3.40.1 has.
+// SAFETY of all below: SQLite calls them with a VFS that `Registered::new` made, names that end in NUL and valid output
+// pointers; `below` has all the members that the unix VFS of 3.40.1 has.
 
 unsafe extern "C" fn x_open(
     vfs: *mut Vfs,

@@ -61,7 +61,13 @@ impl ProcessLocks {
     /// Clears the locks of dead processes. Returns whether there were any.
     pub fn remove_dead(&self) -> bool {
         let clear = |seen: u64| (seen as u32 != 0 && !self.shared.is_alive(seen >> 32)).then_some(0);
-        self.peers().filter(|member| member.fetch_update(SeqCst, SeqCst, clear).is_ok()).count() > 0
+        let mut removed = false;
+        for member in self.peers() {
+            if member.fetch_update(SeqCst, SeqCst, clear).is_ok() {
+                removed = true;
+            }
+        }
+        removed
     }
 
     fn publish(&self, table: &LockTable) {

@@ -12,14 +12,14 @@ use std::ffi::{c_char, c_int, c_void};
 /// `xFileControl` of our own: stores a pointer to the file's [`Failure`].
 pub const FCNTL_REASON: c_int = 0x4857_0001;
 
-/// The file of a database that was refused.
+/// The placeholder file of a database that could not be opened.
 pub struct RefusedFile {
     api: Api,
     failure: Failure,
 }
 
 impl RefusedFile {
-    /// A file that fails with this.
+    /// A file whose operations return `failure`.
     #[must_use]
     pub fn new(api: Api, failure: Failure) -> Self {
         api.log(failure.code, &format!("highwater: {}", failure.text));
@@ -66,7 +66,7 @@ impl VfsFile for RefusedFile {
                 Ok(())
             }
             code::FCNTL_PRAGMA => {
-                // SAFETY: SQLite passes four pointers, the first for the answer.
+                // SAFETY: SQLite passes four pointers, the first for the result.
                 unsafe { *argument.cast::<*mut c_char>() = self.api.allocate_text(&self.failure.text) };
                 self.fail()
             }

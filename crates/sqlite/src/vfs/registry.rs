@@ -86,7 +86,7 @@ impl Settings {
     }
 }
 
-/// Whether commits are sent.
+/// Where commits are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sending {
     /// To the stream the database is bound to.

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_survives_its_uri() {
+    fn path_is_escaped_in_the_uri() {
         let uri = uri(Path::new("/tmp/ö ?#%&.db"));
         assert_eq!(uri.to_str(), Ok("file:%2Ftmp%2F%C3%B6%20%3F%23%25%26%2Edb?highwater_upkeep=1"));
     }

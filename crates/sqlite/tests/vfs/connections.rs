@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-fn patient(fixture: &Fixture) -> Connection {
+fn open_with_busy_timeout(fixture: &Fixture) -> Connection {
     let connection = fixture.open();
     connection.busy_timeout(Duration::from_secs(20)).expect("timeout");
     connection
@@ -25,7 +25,7 @@ fn concurrent_threads_see_only_complete_commits() {
             let fixture = fixture.clone();
             std::thread::spawn(move || {
                 let process = Fixture::on(&fixture.disk);
-                let connection = patient(if writer == 0 { &fixture } else { &process });
+                let connection = open_with_busy_timeout(if writer == 0 { &fixture } else { &process });
                 for n in 0..COMMITS {
                     connection.execute_batch("BEGIN IMMEDIATE").expect("begin");
                     connection.execute("INSERT INTO t VALUES (?1, ?2, randomblob(600))", [writer, n]).expect("insert");
@@ -38,7 +38,7 @@ fn concurrent_threads_see_only_complete_commits() {
     let reader = std::thread::spawn({
         let (fixture, over) = (fixture.clone(), over.clone());
         move || {
-            let connection = patient(&fixture);
+            let connection = open_with_busy_timeout(&fixture);
             let mut last = 0;
             while !over.load(Ordering::Relaxed) {
                 let (rows, total): (i64, i64) = connection
@@ -52,7 +52,9 @@ fn concurrent_threads_see_only_complete_commits() {
             }
         }
     });
-    writers.into_iter().for_each(|writer| writer.join().expect("a writer"));
+    for writer in writers {
+        writer.join().expect("a writer");
+    }
     over.store(true, Ordering::Relaxed);
     reader.join().expect("the reader");
     assert_eq!(number(&fixture.open(), "SELECT count(*) FROM t"), WRITERS * COMMITS);
@@ -85,7 +87,7 @@ fn checkpoints_and_restarts_of_the_wal_at_full_speed_lose_no_page() {
             })
         })
         .collect();
-    let writer = patient(&fixture);
+    let writer = open_with_busy_timeout(&fixture);
     writer.execute_batch("PRAGMA synchronous=NORMAL; PRAGMA wal_autocheckpoint=4").expect("pragmas");
     for round in 1..=400_i64 {
         writer.execute("UPDATE t SET v = ?1, b = randomblob(500) WHERE id % 5 = ?1 % 5", [round]).expect("update");
@@ -93,7 +95,9 @@ fn checkpoints_and_restarts_of_the_wal_at_full_speed_lose_no_page() {
         assert_eq!(wrong, 0, "round {round}");
     }
     over.store(true, Ordering::Relaxed);
-    checkpointers.into_iter().for_each(|thread| thread.join().expect("a checkpointer"));
+    for thread in checkpointers {
+        thread.join().expect("a checkpointer");
+    }
     assert_eq!(integrity(&writer), "ok");
     assert_eq!(number(&writer, "SELECT min(v) FROM t"), 396);
     fixture.disk.crash_process();
@@ -111,12 +115,14 @@ fn a_database_opened_and_closed_by_many_threads_is_one_database() {
             let fixture = fixture.clone();
             std::thread::spawn(move || {
                 for n in 0..25_i64 {
-                    patient(&fixture).execute("INSERT INTO t VALUES (?1)", [n]).expect("insert");
+                    open_with_busy_timeout(&fixture).execute("INSERT INTO t VALUES (?1)", [n]).expect("insert");
                 }
             })
         })
         .collect();
-    threads.into_iter().for_each(|thread| thread.join().expect("a thread"));
+    for thread in threads {
+        thread.join().expect("a thread");
+    }
     assert_eq!(number(&fixture.open(), "SELECT count(*) FROM t"), 100);
 }
 

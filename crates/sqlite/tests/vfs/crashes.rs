@@ -10,7 +10,7 @@ const ROWS: i64 = 5;
 /// Commits of the script.
 const COMMITS: i64 = 9;
 
-/// What a run got to.
+/// How far a run got before the crash.
 #[derive(Debug, Default)]
 struct Progress {
     attempted: i64,
@@ -21,7 +21,7 @@ fn prepare(connection: &Connection, synchronous: &str) -> rusqlite::Result<()> {
     connection.execute_batch(&format!("PRAGMA synchronous={synchronous}; PRAGMA cache_size=5"))
 }
 
-/// Commits number by number, with a checkpoint of each kind in between, and once a shrink.
+/// Runs numbered commits, with each kind of checkpoint and one shrink in between.
 fn script(fixture: &Fixture, synchronous: &str, progress: &mut Progress) -> rusqlite::Result<()> {
     let connection = fixture.try_open("app.db")?;
     prepare(&connection, synchronous)?;
@@ -72,13 +72,13 @@ fn check(disk: &SimDisk, progress: &Progress, durable: bool, context: &str) -> i
 }
 
 #[derive(Clone, Copy)]
-enum Death {
+enum Crash {
     Process,
     Power,
 }
 
 /// Runs the script with a crash at every `stride`-th operation, and then to its end.
-fn matrix(synchronous: &str, death: Death, stride: usize) {
+fn matrix(synchronous: &str, crash: Crash, stride: usize) {
     let base = start(7);
     let dry = base.fork(1);
     let before = dry.operations();
@@ -96,11 +96,11 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
         let mut progress = Progress::default();
         let ended = script(&Fixture::on(&disk), synchronous, &mut progress);
         assert!(disk.stopped() || ended.is_ok(), "{context}: {ended:?}");
-        match death {
-            Death::Process => disk.crash_process(),
-            Death::Power => disk.power_loss(),
+        match crash {
+            Crash::Process => disk.crash_process(),
+            Crash::Power => disk.power_loss(),
         }
-        let durable = matches!(death, Death::Process) || synchronous == "FULL";
+        let durable = matches!(crash, Crash::Process) || synchronous == "FULL";
         let found = check(&disk, &progress, durable, &context);
 
         // The database accepts more commits, and survives a second crash without loss.
@@ -114,20 +114,20 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
 
 #[test]
 fn power_fails_at_every_operation_under_full() {
-    matrix("FULL", Death::Power, 3);
+    matrix("FULL", Crash::Power, 3);
 }
 
 #[test]
 fn power_fails_at_every_operation_under_normal() {
-    matrix("NORMAL", Death::Power, 7);
+    matrix("NORMAL", Crash::Power, 7);
 }
 
 #[test]
 fn the_process_dies_at_every_operation_under_full() {
-    matrix("FULL", Death::Process, 7);
+    matrix("FULL", Crash::Process, 7);
 }
 
 #[test]
 fn the_process_dies_at_every_operation_under_off() {
-    matrix("OFF", Death::Process, 7);
+    matrix("OFF", Crash::Process, 7);
 }

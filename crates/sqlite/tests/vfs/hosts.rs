@@ -132,7 +132,7 @@ fn a_forked_child_leaves_its_parents_database_alone() {
 
 /// A worker that outlives the process it was forked from, which is killed and started again.
 #[test]
-fn a_child_that_lives_on_does_not_keep_its_dead_parents_database_locked() {
+fn orphaned_child_does_not_keep_the_database_locked() {
     let (_folder, path) = bound();
     let shown = python("fork_lives.py", &path, &[]);
     assert!(shown.contains("opened while the child lives"), "{shown}");
@@ -145,7 +145,7 @@ fn killed_python_keeps_every_acknowledged_commit() {
     assert!(shown.contains("nothing acknowledged is lost"), "{shown}");
 }
 
-/// The WAL-reset bug lives in Debian 12's SQLite 3.40.1, among others: the status says so, and no page is lost.
+/// Debian 12's SQLite 3.40.1 has the WAL-reset bug. The status must report that, and no page may be lost.
 #[test]
 fn checkpoints_and_restarts_of_the_wal_on_an_affected_sqlite_lose_no_page() {
     let (_folder, path) = bound();

@@ -7,10 +7,10 @@ use highwater_base::Offset;
 use highwater_disk::{Disk, SimDisk};
 use highwater_sqlite::batch::{BATCH_BYTES_MAX, Boundary, Claim, HEADER_BYTES, StreamReader, Until, encode_claim};
 use highwater_sqlite::bind::Restoring;
-use highwater_sqlite::engine::{Acknowledgement, ClaimWon, Engine, LogPosition, Seal};
+use highwater_sqlite::engine::{Acknowledgement, ClaimWon, Engine, InFlightBatch, LogPosition};
 use highwater_sqlite::record::{Encoder, Header};
 use highwater_sqlite::replicator::batch_bytes;
-use highwater_sqlite::replicator::machine::Sealed;
+use highwater_sqlite::replicator::machine::PreparedBatch;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -108,11 +108,13 @@ impl Mirror {
             let upto = from.plus((1 + self.random.below(most)).min(to.since(from)));
             let (epoch, seq, stream_offset) = (progress.epoch, progress.next_seq, progress.stream_end);
             assert_eq!(stream_offset.0, self.bytes.len() as u64, "the database knows where its stream ends");
-            let sealed = Sealed { epoch, seq, from, to: upto, stream_offset, digest: None };
+            let batch = PreparedBatch { epoch, seq, from, to: upto, stream_offset, digest: None };
             let read = |from, length, into: &mut Vec<u8>| engine.read_log(from, length, into);
-            let (body, digest) = batch_bytes(&sealed, engine, read).expect("what is confirmed can be sent");
+            let (body, digest) = batch_bytes(&batch, engine, read).expect("what is confirmed can be sent");
             let incarnation = engine.binding().incarnation;
-            engine.save_seal(Seal { incarnation, epoch, seq, from, to: upto, digest, stream_offset }).expect("seal");
+            engine
+                .save_in_flight(InFlightBatch { incarnation, epoch, seq, from, to: upto, digest, stream_offset })
+                .expect("save the batch");
             self.bytes.extend(&body);
             self.count(engine, from, upto);
             let stream_end = Offset(self.bytes.len() as u64);
@@ -148,8 +150,11 @@ impl Mirror {
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         let path = path("restored.db");
         let mut target = Restoring::begin(&disk, &path).expect("nothing is there");
-        let start =
-            snapshot.inspect(|(at, file)| load(&mut target, at.lsn, file)).map(|(at, _)| at).unwrap_or_default();
+        let mut start = Boundary::default();
+        if let Some((boundary, file)) = snapshot {
+            load(&mut target, boundary.lsn, &file);
+            start = boundary;
+        }
         let (mut reader, mut rest) = (StreamReader::resume(start, until), &self.bytes[start.offset.0 as usize..]);
         while !rest.is_empty() {
             let most = [100, 10_000, 1 << 20][self.random.below(3) as usize];

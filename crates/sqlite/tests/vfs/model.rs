@@ -1,4 +1,4 @@
-//! The model test: random SQL through the VFS and through stock SQLite gives the same answers and the same file, byte
+//! The model test: random SQL through the VFS and through stock SQLite gives the same results and the same file, byte
 //! for byte: after a checkpoint, after the log was replayed over what a killed process left, and after a rebuild from
 //! the stream.
 
@@ -61,7 +61,7 @@ impl Pair {
         }
     }
 
-    /// Does something to both streams.
+    /// Performs a random replication step on both streams.
     fn replicate(&mut self, action: impl Fn(&mut Mirror, &Engine)) {
         for (name, mirror) in NAMES.iter().zip(&mut self.mirrors) {
             let database = self.fixture.registry.find(&path(name)).expect("it is open");
@@ -151,7 +151,7 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
             pair.step(connection, &step, &format!("seed {seed}, round {round}, step {at}"));
             match random.below(40) {
                 0 | 1 => pair.replicate(Mirror::send_some),
-                // Its owner is not sure of its stream any more.
+                // The owner claims its stream again.
                 2 => pair.replicate(Mirror::claim),
                 _ => {}
             }
@@ -174,8 +174,8 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
             pair.compare(&context);
         }
         pair.compare_rebuilt(&context);
-        // On both sides, so that what it loads (an FTS5 table keeps a statement open) is loaded on both. FTS5 has its
-        // own opinion of its tables after some rolled-back savepoints; it must be the same.
+        // On both sides, so that what it loads (an FTS5 table keeps a statement open) is loaded on both. FTS5 may
+        // report its tables as corrupt after a rolled-back savepoint. Both sides must then report the same.
         let (ours, stock) = (integrity(&pair.ours[0]), integrity(&pair.stock[0]));
         assert_eq!(ours, stock, "{context}");
         assert!(ours == "ok" || ours.starts_with("fts5"), "{context}: {ours}");

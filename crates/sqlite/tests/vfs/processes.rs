@@ -142,7 +142,7 @@ fn descriptor_exhaustion_leaves_the_sync_to_another_process() {
 }
 
 #[test]
-fn a_build_with_another_memory_layout_is_refused_and_changes_nothing() {
+fn another_shared_memory_layout_is_rejected() {
     use highwater_disk::{Disk, OpenMode};
     let fixture = Fixture::bound(4, 1_024, 0);
     let connection = fixture.open();

@@ -23,7 +23,7 @@ fn unbound_file_is_a_clear_error() {
 
 /// `journal_mode=MEMORY` bypassed the capture.
 #[test]
-fn a_journal_mode_other_than_wal_is_refused_at_the_pragma() {
+fn non_wal_journal_mode_is_rejected() {
     let fixture = Fixture::bound(2, 4_096, 0);
     let connection = fixture.open();
     connection.execute_batch("CREATE TABLE t(a)").expect("create");
@@ -82,7 +82,7 @@ fn mmap_is_always_off() {
 }
 
 #[test]
-fn a_full_backlog_refuses_the_first_write_and_nothing_else() {
+fn full_backlog_rejects_only_writes() {
     let fixture = Fixture::bound(6, 4_096, 0);
     fixture.open().execute_batch("CREATE TABLE t(a, b)").expect("create");
     let options = OpenOptions { timer: false, max_pending_bytes: 1, ..OpenOptions::default() };
@@ -144,7 +144,7 @@ fn a_stopped_database_fails_every_read_and_write_with_its_reason() {
 }
 
 #[test]
-fn functions_are_not_for_schemas() {
+fn schemas_cannot_call_the_functions() {
     let fixture = Fixture::bound(10, 4_096, 0);
     let connection = fixture.open();
     connection.execute_batch("CREATE VIEW v AS SELECT highwater_default_vfs(1)").expect("a view");
@@ -160,7 +160,7 @@ fn functions_are_not_for_schemas() {
 }
 
 #[test]
-fn a_fault_of_our_own_stops_the_database_and_not_the_host() {
+fn panic_stops_the_database_but_not_the_process() {
     let fixture = Fixture::bound(11, 4_096, 0);
     let connection = fixture.open();
     connection.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES (1)").expect("create");

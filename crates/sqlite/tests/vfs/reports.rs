@@ -33,7 +33,7 @@ fn spilled_commit_survives_an_immediate_kill() {
 
 /// A rolled-back spill hid another connection's later frames, because the overlay belonged to a handle.
 #[test]
-fn a_rolled_back_spill_hides_nothing_of_another_connection() {
+fn rolled_back_spill_does_not_hide_another_connections_frames() {
     let fixture = Fixture::bound(2, 1_024, 0);
     let (first, second) = (fixture.open(), fixture.open());
     first.execute_batch(&format!("PRAGMA cache_size=5; {TABLE}; BEGIN; {}; ROLLBACK", fill(60))).expect("rollback");
@@ -149,7 +149,7 @@ fn a_growth_during_a_checkpoint_loses_no_page() {
 
 /// P6 (Litestream #422): a long read transaction beside bulk writes.
 #[test]
-fn a_long_reader_keeps_its_snapshot_and_then_lets_the_wal_go() {
+fn wal_shrinks_after_a_long_reader_ends() {
     let fixture = Fixture::bound(14, 1_024, 0);
     let (writer, reader) = (fixture.open(), fixture.open());
     writer.execute_batch(&format!("{TABLE}; {}", fill(10))).expect("fill");

@@ -1,4 +1,4 @@
-//! Images that are copied while another process commits and checkpoints, and the places where a stream is branched.
+//! Tests of snapshot images copied during commits and checkpoints, and of branch offsets.
 
 use crate::fixture::{Fixture, number, path};
 use crate::mirror::Mirror;
@@ -105,13 +105,17 @@ fn image_copied_during_commits_and_checkpoints_restores_the_database() {
         let mut application = Application::new(seed);
         let engine = application.engine.clone();
         for round in 0..4 {
-            (0..40).for_each(|_| application.step());
+            for _ in 0..40 {
+                application.step();
+            }
             let live = LiveImage::open(&engine).expect("an image");
             let mut image = Chunked::new(live.at.lsn, (PAGE_SIZE, live.at.pages), live.at.checksum, 4);
             let mut pages = vec![0; image.database_bytes() as usize];
             let mut checksum = 0;
             for chunk in 0..image.count() {
-                (0..round).for_each(|_| application.step());
+                for _ in 0..round {
+                    application.step();
+                }
                 let range = image.range(chunk);
                 let read = &mut pages[range.start as usize..range.end as usize];
                 live.read(read, range.start).expect("pages");
@@ -142,7 +146,9 @@ fn branch_ends_exactly_at_any_commit() {
     let mut cut_batches = 0;
     for seed in 0..4 {
         let mut application = Application::new(seed);
-        (0..80).for_each(|_| application.step());
+        for _ in 0..80 {
+            application.step();
+        }
         application.mirror.send_some(&application.engine);
         let stream = application.mirror.bytes();
         let read = |at: Offset, length: u64| {

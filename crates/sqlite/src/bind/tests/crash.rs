@@ -42,7 +42,7 @@ fn open(disk: &SimDisk) -> Arc<Engine> {
     Engine::open(dynamic(disk), &path(), options).expect("a bound database opens")
 }
 
-/// A database of some pages in rollback mode, as far as binding looks at it.
+/// A fake database in rollback mode, with only the header fields that bind reads.
 fn populated(pages: u32) -> Vec<u8> {
     let mut bytes = crate::bind::fresh::empty_page(512, 0);
     bytes[18..20].copy_from_slice(&[1, 1]);
@@ -53,8 +53,8 @@ fn populated(pages: u32) -> Vec<u8> {
     bytes
 }
 
-/// The file as it is once it is in WAL mode: its counter moved too, which is SQLite's way of saying so.
-fn same_but_for_the_mode(found: &[u8], original: &[u8]) -> bool {
+/// The same file after the switch to WAL mode, which also increments its change counter.
+fn in_wal_mode(found: &[u8], original: &[u8]) -> bool {
     let mut original = original.to_vec();
     if found.get(18..20) == Some(&[2, 2]) {
         original[18..20].copy_from_slice(&[2, 2]);
@@ -66,7 +66,7 @@ fn same_but_for_the_mode(found: &[u8], original: &[u8]) -> bool {
 
 /// Runs `attempt` on forks of `before`, crashing at each operation. `check` inspects the result, and a retry must
 /// succeed.
-fn every_death(
+fn crash_at_every_operation(
     before: &SimDisk,
     attempt: &dyn Fn(&SimDisk) -> Result<(), BindError>,
     check: &dyn Fn(&SimDisk, &str),
@@ -100,7 +100,7 @@ fn every_death(
 }
 
 #[test]
-fn a_new_file_appears_bound_or_not_at_all() {
+fn binding_a_new_file_is_atomic() {
     let attempt = |disk: &SimDisk| {
         let options = BindOptions { page_size: 512, auto_vacuum: 0 };
         bind(&dynamic(disk), &path(), options, &stream(), &mut |_, _| ()).map(drop)
@@ -115,7 +115,7 @@ fn a_new_file_appears_bound_or_not_at_all() {
             assert!(contents(disk).is_none_or(|bytes| bytes.is_empty()), "{context}");
         }
     };
-    assert!(every_death(&disk(1), &attempt, &check) > 15);
+    assert!(crash_at_every_operation(&disk(1), &attempt, &check) > 15);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn binding_an_existing_file_is_atomic() {
         |disk: &SimDisk| bind(&dynamic(disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).map(drop);
     let check = |disk: &SimDisk, context: &str| {
         let found = contents(disk).expect("it was there");
-        assert!(same_but_for_the_mode(&found, &original), "{context}");
+        assert!(in_wal_mode(&found, &original), "{context}");
         if Engine::is_bound(disk, &path()).expect("query") {
             let engine = open(disk);
             assert_eq!(found[18..20], [2, 2], "{context}");
@@ -140,7 +140,7 @@ fn binding_an_existing_file_is_atomic() {
             engine.close();
         }
     };
-    assert!(every_death(&before, &attempt, &check) > 15);
+    assert!(crash_at_every_operation(&before, &attempt, &check) > 15);
 }
 
 /// Some commits, as log bytes, the database after each, and where each ends.
@@ -189,12 +189,12 @@ fn restore_is_atomic() {
             assert!(contents(disk).is_none(), "{context}");
         }
     };
-    assert!(every_death(&disk(4), &attempt, &check) > 20);
+    assert!(crash_at_every_operation(&disk(4), &attempt, &check) > 20);
 }
 
-/// A restore ends with any commit, whatever came of the next one: a part of it that a claim voided, or nothing.
+/// A restore can end at any commit, even if a voided part of the next one follows.
 #[test]
-fn a_voided_run_leaves_no_trace_in_a_restore() {
+fn restore_ignores_a_voided_record() {
     let (log, states, ends) = history();
     for lsn in 0..=states.len() {
         for cut in [1, 47, 60, 200] {
@@ -266,7 +266,7 @@ fn large_record_spills_to_a_file() {
 
 /// A commit that was altered in transit fails its checksum.
 #[test]
-fn a_restore_refuses_a_commit_that_does_not_follow() {
+fn restore_rejects_a_gap_in_commits() {
     let (log, _, ends) = history();
     let disk = disk(7);
     let mut restoring = Restoring::begin(&dynamic(&disk), &path()).expect("begin");

@@ -135,7 +135,9 @@ fn existing_file_restores_from_its_first_record() {
 
         let copy = folder.path().join("copy.db");
         let mut restoring = Restoring::begin(&disk(), &copy).expect("begin");
-        log.chunks(10_000).for_each(|chunk| restoring.push(chunk).expect("push"));
+        for chunk in log.chunks(10_000) {
+            restoring.push(chunk).expect("push");
+        }
         assert_eq!((restoring.lsn(), restoring.pages()), (1, pages));
         assert!(!copy.exists());
         restoring.finish(&stream(URL)).expect("finish");
@@ -188,7 +190,7 @@ fn invalid_or_open_database_is_rejected_unchanged() {
 /// Looking at a file that this very process has open in stock SQLite must not take that connection's locks away, as
 /// closing any descriptor of the file would.
 #[test]
-fn a_file_that_is_open_elsewhere_is_refused_and_keeps_its_locks() {
+fn bind_rejects_an_open_file_and_keeps_its_locks() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     let open = populate(&path, 4096);
@@ -220,7 +222,7 @@ fn stock_sqlite_is_locked_out_while_the_engine_has_the_file() {
 /// A user edits a row with the sqlite3 shell while the application is down. In WAL mode the length and header may not
 /// change, so the modification time and the rolling checksum must detect it.
 #[test]
-fn a_write_by_stock_sqlite_while_closed_is_found_and_explained() {
+fn write_by_stock_sqlite_is_detected_at_open() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     drop(populate(&path, 4096));
@@ -248,7 +250,7 @@ fn a_file_that_was_only_touched_is_verified_and_opens() {
 }
 
 #[test]
-fn a_journal_left_beside_a_bound_file_is_explained() {
+fn leftover_journal_is_reported() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     bind_to(&path, BindOptions::default(), URL).expect("bind");
@@ -257,7 +259,7 @@ fn a_journal_left_beside_a_bound_file_is_explained() {
 }
 
 #[test]
-fn a_restore_refuses_a_taken_name_and_an_empty_stream() {
+fn restore_rejects_an_existing_path_and_an_empty_stream() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     std::fs::write(&path, "precious").expect("write");

@@ -39,7 +39,7 @@ fn behind() -> (SimDisk, Vec<u8>, Vec<u8>) {
         let page = 3 + host.random.below(u64::from(PAGES) - 2) as u32;
         host.commit(PAGES, &[2, page], false).expect("commit");
     }
-    (standby, batch_from(&host, from), bytes_of(host.promise.latest()))
+    (standby, batch_from(&host, from), bytes_of(host.guarantees.latest()))
 }
 
 fn catch_up(disk: &SimDisk, batch: &[u8]) -> Result<(), String> {

@@ -11,19 +11,19 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-/// How a machine is lost.
+/// A kind of crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Loss {
-    /// The process alone.
+enum Crash {
+    /// The process is killed.
     Process,
-    /// The power.
+    /// The machine loses power.
     Power,
 }
 
-fn lose(disk: &SimDisk, loss: Loss) {
-    match loss {
-        Loss::Process => disk.crash_process(),
-        Loss::Power => disk.power_loss(),
+fn inject(disk: &SimDisk, crash: Crash) {
+    match crash {
+        Crash::Process => disk.crash_process(),
+        Crash::Power => disk.power_loss(),
     }
 }
 
@@ -31,7 +31,7 @@ fn lose(disk: &SimDisk, loss: Loss) {
 fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
     let text = |error: io::Error| error.to_string();
     host.edits = true;
-    let pages = host.promise.latest().len() as u32;
+    let pages = host.guarantees.latest().len() as u32;
     let kind = host.random.below(20);
     let pages_after = match host.random.below(6) {
         0 => (pages / 2).max(1),
@@ -60,44 +60,48 @@ fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
         _ => {
             host.engine.close();
             if disk.stopped() {
-                return Err("the machine died".into());
+                return Err("the disk has stopped".into());
             }
-            host.promise.durable = host.promise.states.len();
+            host.guarantees.durable = host.guarantees.states.len();
             let engine = open(disk).map_err(|error| error.to_string())?;
             // The log then mixes record versions, as after an upgrade or a rollback.
             if host.random.below(3) == 0 {
                 engine.use_old_formats();
             }
-            let promise = host.promise.clone();
-            *host = Host::new(engine, promise, seed ^ host.random.next_u64());
+            let guarantees = host.guarantees.clone();
+            *host = Host::new(engine, guarantees, seed ^ host.random.next_u64());
             Ok(())
         }
     }
 }
 
 /// Runs `steps` steps, or until one fails. Returns the guarantees made so far.
-fn live(disk: &SimDisk, seed: u64, steps: usize, bound: Promise) -> (Promise, Result<(), String>) {
+fn run_workload(disk: &SimDisk, seed: u64, steps: usize, bound: Guarantees) -> (Guarantees, Result<(), String>) {
     let mut host = match open(disk) {
         Ok(engine) => Host::new(engine, bound, seed),
         Err(error) => return (bound, Err(error.to_string())),
     };
     for _ in 0..steps {
         if let Err(error) = step(&mut host, disk, seed) {
-            return (host.promise, Err(error));
+            return (host.guarantees, Err(error));
         }
     }
-    (host.promise, Ok(()))
+    (host.guarantees, Ok(()))
 }
 
-/// Opens after a loss and checks everything that was promised.
-fn check(disk: &SimDisk, promise: &Promise, loss: Loss, context: &str) {
+/// Opens the database after a crash and checks every guarantee.
+fn check(disk: &SimDisk, guarantees: &Guarantees, crash: Crash, context: &str) {
     let engine = open(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
     let progress = engine.progress();
     let lsn = progress.last_lsn as usize;
-    let least = if loss == Loss::Power { promise.durable } else { promise.states.len() };
-    let mut states = promise.states.clone();
-    states.extend(promise.attempted.clone());
-    assert!((least..=states.len()).contains(&lsn), "{context}: {least} promised, {} made, {lsn} there", states.len());
+    let least = if crash == Crash::Power { guarantees.durable } else { guarantees.states.len() };
+    let mut states = guarantees.states.clone();
+    states.extend(guarantees.attempted.clone());
+    assert!(
+        (least..=states.len()).contains(&lsn),
+        "{context}: {least} commits guaranteed, {} made, {lsn} recovered",
+        states.len()
+    );
     let expected = bytes_of(&states[lsn - 1]);
     let found = read_file(disk, Path::new(PATH));
     assert!(found == expected, "{context}: commit {lsn} differs from what it was");
@@ -106,10 +110,13 @@ fn check(disk: &SimDisk, promise: &Promise, loss: Loss, context: &str) {
     assert_eq!((checkpoint.lsn, checkpoint.position), (progress.last_lsn, progress.confirmed_end), "{context}");
     assert_eq!(checkpoint.checksum, checksum(disk, checkpoint.pages), "{context}");
     // A power loss may take the record of a batch, but never its bytes in the log.
-    assert!(promise.seal.is_none_or(|seal| seal.to <= progress.confirmed_end), "{context}: sent bytes are gone");
-    if let Some(seal) = promise.seal.filter(|_| loss == Loss::Process) {
-        let kept = progress.in_flight == Some(seal) || progress.in_flight == promise.seal_attempted;
-        assert!(kept || progress.acknowledged >= seal.to, "{context}: the seal is gone");
+    assert!(
+        guarantees.in_flight.is_none_or(|batch| batch.to <= progress.confirmed_end),
+        "{context}: sent bytes are gone"
+    );
+    if let Some(batch) = guarantees.in_flight.filter(|_| crash == Crash::Process) {
+        let kept = progress.in_flight == Some(batch) || progress.in_flight == guarantees.in_flight_attempted;
+        assert!(kept || progress.acknowledged >= batch.to, "{context}: the in-flight record was lost");
     }
     assert!(progress.acknowledged <= progress.confirmed_end, "{context}");
     let pending = progress.confirmed_end.since(progress.acknowledged);
@@ -124,31 +131,31 @@ fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
     bind_new(&bound);
     bound.power_loss();
     let baseline = bound.fork(seed);
-    live(&baseline, seed, steps, promise(&bound)).1.expect("a run without faults");
+    run_workload(&baseline, seed, steps, guarantees(&bound)).1.expect("a run without faults");
     let mut random = SplitMix::new(seed);
     let mut stop = 1 + seed % stride;
     while stop <= baseline.operations() - bound.operations() {
         let disk = bound.fork(seed ^ (stop << 20));
         disk.stop_at(disk.operations() + stop);
         let context = format!("seed {seed}, stop {stop}");
-        let (promise, _) = live(&disk, seed, steps, promise(&bound));
+        let (guarantees, _) = run_workload(&disk, seed, steps, guarantees(&bound));
         assert!(disk.stopped(), "{context}");
-        let loss = if random.below(3) == 0 { Loss::Process } else { Loss::Power };
-        lose(&disk, loss);
-        // The recovery dies too, once or twice; what it had to keep it must still keep.
-        let mut worst = loss;
+        let crash = if random.below(3) == 0 { Crash::Process } else { Crash::Power };
+        inject(&disk, crash);
+        // Recovery crashes too, up to twice. The same guarantees must hold.
+        let mut worst = crash;
         for _ in 0..random.below(3) {
             disk.stop_at(disk.operations() + 1 + random.below(12));
             drop(open(&disk));
-            let again = if random.below(2) == 0 { Loss::Process } else { Loss::Power };
-            lose(&disk, again);
-            if again == Loss::Power {
-                worst = Loss::Power;
+            let again = if random.below(2) == 0 { Crash::Process } else { Crash::Power };
+            inject(&disk, again);
+            if again == Crash::Power {
+                worst = Crash::Power;
             }
         }
         cases.set(cases.get() + 1);
-        check(&disk, &promise, worst, &context);
-        check(&disk, &promise, worst, &format!("{context}, once more"));
+        check(&disk, &guarantees, worst, &context);
+        check(&disk, &guarantees, worst, &format!("{context}, once more"));
         stop += stride;
     }
 }
@@ -156,14 +163,16 @@ fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
 /// Synced commits survive a power loss, and confirmed ones a process crash. Any other commit is atomic. An interrupted
 /// recovery starts over.
 #[test]
-fn promised_commits_survive_a_death_at_every_operation() {
+fn durable_commits_survive_a_crash_at_every_operation() {
     let seeds = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(16);
     let cases = Cell::new(0);
-    (1..=seeds).for_each(|seed| matrix(seed, 60, 3, &cases));
+    for seed in 1..=seeds {
+        matrix(seed, 60, 3, &cases);
+    }
     assert!(cases.get() > 900, "{cases:?}");
 }
 
-/// Deaths until the matrix notices a planted fault.
+/// The number of crashes until the matrix detects a planted bug.
 fn cases_until_found(bug: Bug) -> u64 {
     let cases = Cell::new(0);
     plant(Some(bug));
@@ -194,11 +203,11 @@ fn segments_are_deleted_only_after_the_checkpoint_is_durable() {
     while host.engine.progress().acknowledged < host.engine.confirmed_end() {
         host.replicate(true).expect("acknowledge");
     }
-    let promise = host.promise;
+    let guarantees = host.guarantees;
     drop(host.engine);
     before.power_loss();
     let checkpoint = |disk: &SimDisk| {
-        let image = bytes_of(promise.latest());
+        let image = bytes_of(guarantees.latest());
         let Ok(engine) = open(disk) else { return };
         let Ok(()) = engine.database().write_at(&image, 0).and_then(|()| engine.database().sync_data()) else { return };
         drop(engine.checkpointed(engine.confirmed_end()));
@@ -219,7 +228,7 @@ fn segments_are_deleted_only_after_the_checkpoint_is_durable() {
                 break;
             }
             disk.power_loss();
-            check(&disk, &promise, Loss::Power, &format!("stop {stop}, then {again}, seed {seed}"));
+            check(&disk, &guarantees, Crash::Power, &format!("stop {stop}, then {again}, seed {seed}"));
             cases += 1;
         }
     }

@@ -34,7 +34,7 @@ fn workload() -> (SimDisk, Vec<u8>) {
     host.replicate(false).expect("in flight");
     host.commit(5, &[1, 2], true).expect("shrink");
     host.commit(6, &[1, 6], false).expect("grow by one");
-    let expected = bytes_of(host.promise.latest());
+    let expected = bytes_of(host.guarantees.latest());
     assert_eq!(host.engine.log.tail_for_test(), Default::default(), "a golden log has one segment");
     disk.crash_process();
     (disk, expected)
@@ -73,7 +73,7 @@ fn a_compressed_batch_of_mixed_records_restores() {
         let claim = encode_claim(&Claim { epoch: 1, nonce: [1; 16], lineage: [2; 16], base_lsn: 0 });
         let batch = encode_compressed_data(1, 1, 0, &records).expect("a compressor").expect("it compresses");
         std::fs::write(&stream_path, [claim, batch].concat()).expect("write");
-        std::fs::write(&expected_path, bytes_of(host.promise.latest())).expect("write");
+        std::fs::write(&expected_path, bytes_of(host.guarantees.latest())).expect("write");
     }
     let disk = disk(2);
     let mut restoring = Restoring::begin(&dynamic(&disk), Path::new(PATH)).expect("a free path");
@@ -103,8 +103,8 @@ fn opens_and_recovers(name: &str) {
     assert!(read_file(&disk, Path::new(PATH)) == golden("expected.db"));
     let progress = engine.progress();
     assert_eq!((progress.last_lsn, progress.epoch, progress.next_seq), (5, 3, 2));
-    let seal = progress.in_flight.expect("a batch in flight");
-    assert_eq!((seal.from, seal.epoch, seal.seq), (progress.acknowledged, 3, 2));
+    let batch = progress.in_flight.expect("a batch in flight");
+    assert_eq!((batch.from, batch.epoch, batch.seq), (progress.acknowledged, 3, 2));
     assert_eq!(engine.binding().url, stream().url);
     assert_eq!(engine.binding().page_size, PAGE as u32);
 }

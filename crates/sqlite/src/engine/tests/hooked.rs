@@ -23,10 +23,9 @@ impl Watcher for Hooks {
         let call = if call == Call::SyncDirectory { Call::Sync } else { call };
         let hook = {
             let mut hooks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            hooks.iter().position(|(on, at, _)| *on == call && at == path).map(|at| hooks.remove(at).2)
+            let Some(index) = hooks.iter().position(|(on, at, _)| *on == call && at == path) else { return };
+            hooks.remove(index).2
         };
-        if let Some(hook) = hook {
-            hook();
-        }
+        hook();
     }
 }

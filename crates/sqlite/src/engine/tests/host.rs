@@ -2,7 +2,9 @@
 
 use crate::bind::{BindOptions, BoundStream, bind};
 use crate::engine::pages::PageTable;
-use crate::engine::{Acknowledgement, AppendFailed, CommitShape, Engine, OpenError, OpenOptions, Seal, Synchronous};
+use crate::engine::{
+    Acknowledgement, AppendFailed, CommitShape, Engine, InFlightBatch, OpenError, OpenOptions, Synchronous,
+};
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Incarnation, Offset, Random};
 use highwater_disk::{Disk, File, SimDisk};
@@ -61,37 +63,37 @@ pub fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {
     files.into_iter().find(|(name, _)| name == path).map(|(_, bytes)| bytes).unwrap_or_default()
 }
 
-/// What was promised so far.
+/// The durability guarantees that the engine has given so far.
 #[derive(Debug, Clone, Default)]
-pub struct Promise {
+pub struct Guarantees {
     /// The database after each confirmed commit; the first is the database as bound, lsn 1.
     pub states: Vec<Image>,
     /// The commit in flight, which may or may not survive a crash.
     pub attempted: Option<Image>,
     /// Commits that survive a loss of power.
     pub durable: usize,
-    /// The last seal that was saved.
-    pub seal: Option<Seal>,
-    /// The last one that was to be saved.
-    pub seal_attempted: Option<Seal>,
+    /// The last in-flight record that was saved.
+    pub in_flight: Option<InFlightBatch>,
+    /// The last one whose save was attempted.
+    pub in_flight_attempted: Option<InFlightBatch>,
 }
 
-impl Promise {
+impl Guarantees {
     pub fn latest(&self) -> &Image {
         self.states.last().expect("bound")
     }
 }
 
-/// What binding promises.
-pub fn promise(disk: &SimDisk) -> Promise {
+/// The guarantees of a newly bound database.
+pub fn guarantees(disk: &SimDisk) -> Guarantees {
     let page = Arc::new(read_file(disk, Path::new(PATH)));
-    Promise { states: vec![vec![Some(page)]], durable: 1, ..Promise::default() }
+    Guarantees { states: vec![vec![Some(page)]], durable: 1, ..Guarantees::default() }
 }
 
 /// A host process.
 pub struct Host {
     pub engine: Arc<Engine>,
-    pub promise: Promise,
+    pub guarantees: Guarantees,
     pub random: SplitMix,
     /// Whether most writes change only a few bytes of a page.
     pub edits: bool,
@@ -100,13 +102,13 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(engine: Arc<Engine>, promise: Promise, seed: u64) -> Self {
-        Self { engine, promise, random: SplitMix::new(seed), edits: false, dirty: BTreeMap::new() }
+    pub fn new(engine: Arc<Engine>, guarantees: Guarantees, seed: u64) -> Self {
+        Self { engine, guarantees, random: SplitMix::new(seed), edits: false, dirty: BTreeMap::new() }
     }
 
     /// Opens a freshly bound database.
     pub fn fresh(disk: &SimDisk, seed: u64) -> Self {
-        Self::new(open(disk).expect("open"), promise(disk), seed)
+        Self::new(open(disk).expect("open"), guarantees(disk), seed)
     }
 
     pub fn page(&mut self, number: u32) -> Arc<Vec<u8>> {
@@ -135,7 +137,7 @@ impl Host {
 
     /// Writes some pages, grows or shrinks; the unconfirmed record is logged.
     pub fn append(&mut self, pages_after: u32, changed: &[u32]) -> Result<(), AppendFailed> {
-        let mut image = self.promise.latest().clone();
+        let mut image = self.guarantees.latest().clone();
         image.resize(pages_after as usize, None);
         let mut written = Vec::new();
         for number in changed.iter().copied().filter(|number| *number <= pages_after) {
@@ -148,14 +150,14 @@ impl Host {
         }
         let numbers: Vec<u32> = written.iter().map(|(number, _)| *number).collect();
         let shape = CommitShape { page_size: PAGE as u32, pages_after, pages: &numbers };
-        self.promise.attempted = Some(image);
+        self.guarantees.attempted = Some(image);
         let appended = self.engine.append_commit(shape, &mut |index, buffer| {
             buffer.copy_from_slice(&written[index].1);
             Ok(())
         });
         if let Err(failed) = appended {
             if !matches!(failed, AppendFailed::Stopped(_)) && self.engine.stop_reason().is_none() {
-                self.promise.attempted = None;
+                self.guarantees.attempted = None;
             }
             return Err(failed);
         }
@@ -165,12 +167,14 @@ impl Host {
 
     pub fn confirm(&mut self) {
         self.engine.confirm();
-        self.promise.states.extend(self.promise.attempted.take());
+        if let Some(image) = self.guarantees.attempted.take() {
+            self.guarantees.states.push(image);
+        }
     }
 
     pub fn sync(&mut self) -> io::Result<()> {
         self.engine.sync_log()?;
-        self.promise.durable = self.promise.states.len();
+        self.guarantees.durable = self.guarantees.states.len();
         Ok(())
     }
 
@@ -182,7 +186,7 @@ impl Host {
         }
         self.confirm();
         if full {
-            self.promise.durable = self.promise.states.len();
+            self.guarantees.durable = self.guarantees.states.len();
         }
         Ok(())
     }
@@ -192,7 +196,7 @@ impl Host {
         let dirty = self.dirty.clone();
         self.append(pages_after, changed)?;
         self.engine.cut()?;
-        self.promise.attempted = None;
+        self.guarantees.attempted = None;
         self.dirty = dirty;
         Ok(())
     }
@@ -203,7 +207,7 @@ impl Host {
         if !off {
             self.sync()?;
         }
-        let pages = self.promise.latest().len() as u32;
+        let pages = self.guarantees.latest().len() as u32;
         for (number, page) in self.dirty.iter().filter(|(number, _)| **number <= pages) {
             database.write_at(page, u64::from(number - 1) * PAGE as u64)?;
         }
@@ -218,7 +222,7 @@ impl Host {
         Ok(())
     }
 
-    /// Seals everything up to some confirmed byte, and perhaps has it acknowledged.
+    /// Records a batch up to a random confirmed byte as in flight, and optionally acknowledges it.
     pub fn replicate(&mut self, acknowledge: bool) -> io::Result<()> {
         let progress = self.engine.progress();
         let pending = progress.confirmed_end.since(progress.acknowledged);
@@ -226,7 +230,7 @@ impl Host {
         if pending == 0 {
             return Ok(());
         }
-        let seal = Seal {
+        let batch = InFlightBatch {
             incarnation: self.engine.binding().incarnation,
             epoch: progress.epoch,
             seq: progress.next_seq,
@@ -235,14 +239,14 @@ impl Host {
             digest: Digest::of(&length.to_le_bytes()),
             stream_offset: progress.stream_end,
         };
-        self.promise.seal_attempted = Some(seal);
-        self.engine.save_seal(seal)?;
-        self.promise.seal = Some(seal);
-        let held = self.engine.lsn_below(seal.to).expect("in the log") as usize;
-        self.promise.durable = self.promise.durable.max(held);
+        self.guarantees.in_flight_attempted = Some(batch);
+        self.engine.save_in_flight(batch)?;
+        self.guarantees.in_flight = Some(batch);
+        let held = self.engine.lsn_below(batch.to).expect("in the log") as usize;
+        self.guarantees.durable = self.guarantees.durable.max(held);
         if acknowledge {
             let stream_end = Offset(progress.stream_end.0 + length);
-            let acknowledged = Acknowledgement { upto: seal.to, stream_end, next_seq: seal.seq + 1 };
+            let acknowledged = Acknowledgement { upto: batch.to, stream_end, next_seq: batch.seq + 1 };
             self.engine.save_acknowledged(acknowledged)?;
         }
         Ok(())

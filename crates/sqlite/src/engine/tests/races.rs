@@ -2,8 +2,8 @@
 
 use super::hooked::Hooks;
 use super::host::*;
-use crate::engine::timer::own;
-use crate::engine::{Acknowledgement, CommitShape, Engine, Layout, OpenOptions, Seal, StopCode, Synchronous};
+use crate::engine::timer::isolated;
+use crate::engine::{Acknowledgement, CommitShape, Engine, InFlightBatch, Layout, OpenOptions, StopCode, Synchronous};
 use crate::spawn::failures;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Offset, Random};
@@ -72,12 +72,12 @@ fn page_of_segment(number: u32) -> Vec<u8> {
     (0..PAGE / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect()
 }
 
-/// The stream takes everything.
+/// Acknowledges the whole log.
 fn acknowledge(engine: &Engine) {
     let progress = engine.progress();
     let (from, to) = (progress.acknowledged, progress.confirmed_end);
     let incarnation = engine.binding().incarnation;
-    let seal = Seal {
+    let batch = InFlightBatch {
         incarnation,
         epoch: progress.epoch,
         seq: progress.next_seq,
@@ -86,20 +86,20 @@ fn acknowledge(engine: &Engine) {
         digest: Digest::of(b"all of it"),
         stream_offset: progress.stream_end,
     };
-    engine.save_seal(seal).expect("seal");
+    engine.save_in_flight(batch).expect("save the batch");
     let stream_end = Offset(progress.stream_end.0 + to.since(from));
-    engine.save_acknowledged(Acknowledgement { upto: to, stream_end, next_seq: seal.seq + 1 }).expect("acknowledge");
+    engine.save_acknowledged(Acknowledgement { upto: to, stream_end, next_seq: batch.seq + 1 }).expect("acknowledge");
 }
 
 /// A FULL commit begins a segment while another thread syncs the log. The new directory entry must be synced with the
 /// commit, because the other sync does not cover it.
 #[test]
-fn a_segment_that_begins_during_another_threads_sync_keeps_its_name_when_the_power_fails() {
+fn segment_created_during_a_sync_survives_power_loss() {
     for seed in 0..16 {
         let disk = disk(seed);
         bind_new(&disk);
         let (engine, hooks) = open_hooked(&disk);
-        // Two full segments: the next record begins the third, and the second one's name waits for a sync.
+        // Two full segments: the next record begins the third, and the second one's directory entry is not synced yet.
         for _ in 0..2 {
             append_segment(&engine, &|| ());
             engine.confirm();
@@ -173,7 +173,7 @@ fn later_of_two_concurrent_checkpoints_wins() {
 /// SQLite has published a commit that is not confirmed yet, and another connection has checkpointed its pages. A gap
 /// page that the commit wrote must not be zeroed.
 #[test]
-fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() {
+fn checkpoint_does_not_zero_pages_of_an_unconfirmed_commit() {
     let disk = disk(1);
     bind_new(&disk);
     let mut host = Host::fresh(&disk, 1);
@@ -183,7 +183,7 @@ fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() 
     host.commit(5, &[1, 5], true).expect("grow, and leave two pages out");
     let before = host.engine.confirmed_end();
     host.append(5, &[1, 3]).expect("append");
-    let page = host.promise.attempted.as_ref().and_then(|image| image[2].clone()).expect("page 3");
+    let page = host.guarantees.attempted.as_ref().and_then(|image| image[2].clone()).expect("page 3");
     file.write_at(&page, 2 * PAGE as u64).expect("the other connection's copy");
     host.engine.checkpointed(before).expect("checkpoint");
     host.confirm();
@@ -192,13 +192,13 @@ fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() 
     assert!(found == *page, "page 3 is what was committed");
     host.checkpoint(&*file).expect("checkpoint");
     assert_eq!(host.engine.meta_for_test().checkpoint.position, host.engine.confirmed_end());
-    assert!(read_file(&disk, Path::new(PATH)) == bytes_of(host.promise.latest()));
+    assert!(read_file(&disk, Path::new(PATH)) == bytes_of(host.guarantees.latest()));
 }
 
 /// If no timer thread can be started, a NORMAL commit is synced at once, and the next commit tries to start one again.
 #[test]
 fn normal_commit_syncs_inline_if_the_timer_cannot_start() {
-    own::make();
+    isolated::install();
     let (engine, _) = timed(1);
     // Once for the sync, once for the status page.
     failures::set(2);
@@ -212,8 +212,8 @@ fn normal_commit_syncs_inline_if_the_timer_cannot_start() {
 
 /// A disk that hangs in one database's sync does not keep the others from theirs.
 #[test]
-fn a_sync_that_hangs_leaves_the_background_syncs_of_other_databases_alone() {
-    own::make();
+fn hung_sync_does_not_block_other_databases() {
+    isolated::install();
     let ((hung, hooks), (other, _)) = (timed(1), timed(2));
     let ((hangs, hanging), (release, released)) = (channel(), channel::<()>());
     let segment = layout().segment(hung.log.tail_for_test());
@@ -236,9 +236,9 @@ fn a_sync_that_hangs_leaves_the_background_syncs_of_other_databases_alone() {
     other.close();
 }
 
-/// A commit was promised its sync, and the next transaction's writer runs with OFF.
+/// A commit has a background sync scheduled, and the next transaction uses `synchronous=OFF`.
 #[test]
-fn a_writer_with_off_does_not_cancel_the_sync_that_the_commit_before_was_promised() {
+fn synchronous_off_does_not_cancel_a_scheduled_sync() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, _) = open_hooked(&disk);
@@ -253,7 +253,7 @@ fn a_writer_with_off_does_not_cancel_the_sync_that_the_commit_before_was_promise
 
 /// After a failed write or sync, the OS may report success for the next one although the data is not on disk.
 #[test]
-fn a_database_that_a_failed_write_of_meta_stopped_writes_nothing_more() {
+fn failed_meta_write_stops_all_writes() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, _) = open_hooked(&disk);
@@ -306,7 +306,8 @@ fn acknowledged_position_never_exceeds_the_log() {
     thread::sleep(Duration::from_millis(100));
     commit(&engine);
     let end = engine.confirmed_end();
-    (meta.acknowledged, meta.acknowledged_lsn) = (end, 2);
+    meta.acknowledged = end;
+    meta.acknowledged_lsn = 2;
     drop(meta);
     let progress = watcher.join().expect("progress");
     assert!(progress.acknowledged_lsn <= progress.last_lsn, "{progress:?}");

@@ -33,7 +33,7 @@ fn found(disk: &SimDisk) -> Vec<u8> {
 /// dqlite #309, P16: the disk runs full in the middle of a commit. The commit fails, the database stays usable, and
 /// accepts commits again once there is space.
 #[test]
-fn a_commit_that_does_not_fit_on_the_disk_fails_alone() {
+fn full_disk_fails_only_the_current_commit() {
     let disk = bound(1);
     let mut host = Host::fresh(&disk, 1);
     host.commit(3, &[1, 2, 3], true).expect("fits");
@@ -52,7 +52,7 @@ fn a_commit_that_does_not_fit_on_the_disk_fails_alone() {
     disk.crash_process();
     let engine = open(&disk).expect("open");
     assert_eq!(engine.progress().last_lsn, 6, "the failed ones left nothing");
-    assert!(found(&disk) == bytes_of(host.promise.latest()));
+    assert!(found(&disk) == bytes_of(host.guarantees.latest()));
 }
 
 /// lxd #6226: the machine stops with a full disk. The growth of the database file was reserved before the commit was
@@ -69,7 +69,7 @@ fn recovery_works_with_zero_free_bytes() {
     disk.crash_process();
     let engine = open(&disk).expect("open on a full disk");
     assert_eq!(engine.progress().last_lsn, 4);
-    assert!(found(&disk) == bytes_of(host.promise.latest()));
+    assert!(found(&disk) == bytes_of(host.guarantees.latest()));
 }
 
 /// After a failed sync, the page cache still shows the commits and the next sync does nothing. Reopening must make them
@@ -98,7 +98,7 @@ fn state_recovered_after_a_failed_sync_survives_power_loss() {
 
 /// A bit flip in a synced commit is reported as corruption with its position. It is not truncated as a torn tail.
 #[test]
-fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
+fn log_corruption_is_reported_with_its_position() {
     let disk = bound(3);
     let mut host = Host::fresh(&disk, 3);
     let mut starts = vec![host.engine.confirmed_end()];
@@ -128,17 +128,17 @@ fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
     torn.flip_bit(&layout().segment(LogPosition(0)), 64 + length - 1).expect("flip");
     assert_eq!(open(&torn).expect("opens").progress().last_lsn, 6);
     // Unless `meta` knows that the stream has it.
-    let sealed = bound(4);
-    let mut host = Host::fresh(&sealed, 4);
+    let replicated = bound(4);
+    let mut host = Host::fresh(&replicated, 4);
     host.commit(4, &[1, 2, 3, 4], true).expect("commit");
     let last = 63 + host.engine.confirmed_end().0;
     while host.engine.progress().acknowledged < host.engine.confirmed_end() {
         host.replicate(true).expect("acknowledge");
     }
     drop(host);
-    sealed.crash_process();
-    sealed.flip_bit(&layout().segment(LogPosition(0)), last).expect("flip");
-    assert_eq!(open(&sealed).err().expect("refused").code(), "log_damaged");
+    replicated.crash_process();
+    replicated.flip_bit(&layout().segment(LogPosition(0)), last).expect("flip");
+    assert_eq!(open(&replicated).err().expect("refused").code(), "log_damaged");
 }
 
 /// Trailing zeros, as a file system leaves them when it made the file longer before it wrote the data.
@@ -162,7 +162,7 @@ fn trailing_zeros_and_garbage_are_truncated() {
 }
 
 #[test]
-fn files_of_another_version_or_another_log_are_refused() {
+fn unknown_version_or_lineage_is_rejected() {
     let disk = bound(5);
     let mut host = Host::fresh(&disk, 5);
     host.commit(2, &[1, 2], true).expect("commit");
@@ -190,7 +190,7 @@ fn files_of_another_version_or_another_log_are_refused() {
 /// Litestream #1083 and #422: with acknowledgements and checkpoints the log stays small; while a long reader keeps
 /// checkpoints away it grows, and shrinks when the reader ends.
 #[test]
-fn log_segments_go_once_the_file_and_the_stream_have_them() {
+fn segments_are_deleted_after_checkpoint_and_acknowledgement() {
     let disk = bound(6);
     let mut host = Host::fresh(&disk, 6);
     let database = host.engine.database();
@@ -228,12 +228,12 @@ fn log_segments_go_once_the_file_and_the_stream_have_them() {
 
 /// The backlog limit is checked on exact sizes before a transaction, so one commit may exceed it.
 #[test]
-fn a_full_backlog_refuses_the_next_write_and_nothing_else() {
+fn full_backlog_rejects_only_new_writes() {
     let disk = bound(7);
     let mut options = options();
     options.max_pending_bytes = 4_000;
     let engine = Engine::open(dynamic(&disk), Path::new(PATH), options).expect("open");
-    let mut host = Host::new(engine, promise(&disk), 7);
+    let mut host = Host::new(engine, guarantees(&disk), 7);
     host.commit(30, &(1..=30).collect::<Vec<_>>(), false).expect("one commit larger than the limit");
     let pending = host.engine.pending_bytes();
     assert!(pending >= 4_000);
@@ -283,7 +283,7 @@ fn regrown_unwritten_page_is_zero() {
         host.checkpoint(&*database).expect("checkpoint");
         host.commit(4, &[1], true).expect("shrink");
         host.commit(8, &[1, 6], true).expect("grow, without 5, 7 and 8");
-        let image = bytes_of(host.promise.latest());
+        let image = bytes_of(host.guarantees.latest());
         assert!(image[4 * PAGE..5 * PAGE].iter().all(|byte| *byte == 0));
         if recover {
             drop((host, database));
@@ -317,7 +317,7 @@ fn second_owner_error_names_the_first() {
 }
 
 #[test]
-fn a_reset_outlives_the_process_and_a_failed_sync_does_not() {
+fn reset_persists_across_restart_but_sync_failure_does_not() {
     let disk = bound(11);
     let mut host = Host::fresh(&disk, 11);
     disk.fail_next(Operation::Sync, "/log/");
@@ -329,7 +329,7 @@ fn a_reset_outlives_the_process_and_a_failed_sync_does_not() {
     let engine = open(&disk).expect("recovery checks it again");
     assert_eq!(engine.progress().last_lsn, 2);
     engine.stop(StopReason::new(StopCode::Fenced, "another process claimed epoch 9"));
-    engine.stop(StopReason::new(StopCode::History, "later, and not noted"));
+    engine.stop(StopReason::new(StopCode::History, "a later stop, which is ignored"));
     engine.close();
     disk.power_loss();
     let error = open(&disk).err().expect("refused");
@@ -340,14 +340,14 @@ fn a_reset_outlives_the_process_and_a_failed_sync_does_not() {
 /// The runbook copies a stopped database's file without its folder. The file must therefore contain the commits since
 /// the last checkpoint too.
 #[test]
-fn the_file_of_a_stopped_database_holds_every_commit_that_was_logged() {
+fn stopped_database_file_has_every_logged_commit() {
     for dies in [false, true] {
         let disk = bound(11);
         let mut host = Host::fresh(&disk, 11);
         for pages in 2..40 {
             host.commit(pages, &[1, pages], true).expect("logged");
         }
-        host.engine.stop(StopReason::new(StopCode::Recreated, "the stream was made anew"));
+        host.engine.stop(StopReason::new(StopCode::Recreated, "the stream was recreated"));
         if dies {
             drop(host.engine);
             disk.crash_process();
@@ -355,12 +355,12 @@ fn the_file_of_a_stopped_database_holds_every_commit_that_was_logged() {
         } else {
             host.engine.close();
         }
-        assert!(found(&disk) == bytes_of(host.promise.latest()), "dies: {dies}");
+        assert!(found(&disk) == bytes_of(host.guarantees.latest()), "dies: {dies}");
     }
 }
 
 #[test]
-fn commits_that_no_replica_could_apply_are_refused() {
+fn invalid_commits_are_rejected() {
     let disk = bound(12);
     let engine = open(&disk).expect("open");
     let append = |page_size, pages_after, pages: &[u32], version: u8| {
@@ -381,8 +381,8 @@ fn commits_that_no_replica_could_apply_are_refused() {
     assert_eq!(engine.confirmed_end(), end);
 }
 
-/// Under `synchronous=OFF` nothing is synced, so a loss of power may take anything that the stream does not have;
-/// but what opens is a state that once was, or it is refused.
+/// Under `synchronous=OFF` nothing is synced, so a power loss may drop anything that the stream does not have. The
+/// database must then open at an earlier commit or be rejected.
 #[test]
 fn power_loss_with_synchronous_off_is_detected() {
     let (mut opened, mut refused) = (0, 0);
@@ -405,7 +405,7 @@ fn power_loss_with_synchronous_off_is_detected() {
         match open(&disk) {
             Ok(engine) => {
                 let lsn = engine.progress().last_lsn as usize;
-                let (is, should) = (found(&disk), bytes_of(&host.promise.states[lsn - 1]));
+                let (is, should) = (found(&disk), bytes_of(&host.guarantees.states[lsn - 1]));
                 let differ = is.iter().zip(&should).position(|(a, b)| a != b);
                 assert!(is == should, "seed {seed} lsn {lsn} {} {} {differ:?}", is.len(), should.len());
                 assert!(seed % 3 != 0 || lsn == 7, "closed means synced");
@@ -421,7 +421,7 @@ fn power_loss_with_synchronous_off_is_detected() {
     assert!(opened > 50 && refused > 0, "{opened} opened, {refused} refused");
 }
 
-/// A claim inside a run of parts: the partly sent record starts over.
+/// After a claim in the middle of a multipart record, that record is sent again from its start.
 #[test]
 fn claim_rewinds_to_the_start_of_the_voided_record() {
     let disk = bound(13);

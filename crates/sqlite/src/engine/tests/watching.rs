@@ -40,7 +40,7 @@ fn watch(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
 }
 
 #[test]
-fn a_status_beside_commits_never_shows_more_acknowledged_than_logged() {
+fn status_never_shows_more_acknowledged_than_logged() {
     let disk = disk(5);
     bind_new(&disk);
     let mut host = Host::fresh(&disk, 5);
@@ -53,7 +53,7 @@ fn a_status_beside_commits_never_shows_more_acknowledged_than_logged() {
         while (commits <= 100 || Instant::now() < end) && watchers.iter().all(|watcher| !watcher.is_finished()) {
             commits += 1;
             host.commit(3, &[1, 2], commits % 3 == 0).expect("commit");
-            // All that is logged is acknowledged at once: the next commit is the whole distance.
+            // Acknowledge everything at once, so that one further commit is enough to expose a wrong read order.
             while host.engine.progress().acknowledged < host.engine.confirmed_end() {
                 host.replicate(true).expect("acknowledge");
             }

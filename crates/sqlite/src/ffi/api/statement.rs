@@ -62,7 +62,7 @@ impl Api {
     /// # Safety
     /// `value` is an argument of a running function, and is not converted during `'a`.
     pub(crate) unsafe fn value<'a>(self, value: *mut Value) -> SqlValue<'a> {
-        // SAFETY: the caller's promise. The length is asked for after the bytes, as SQLite requires.
+        // SAFETY: the caller's promise. The length is read after the bytes, as SQLite requires.
         unsafe {
             let length = || routine!(self, index::VALUE_BYTES, fn(*mut Value) -> c_int)(value);
             let start = |at: usize| routine!(self, at, fn(*mut Value) -> *const u8)(value);
@@ -107,7 +107,7 @@ impl OwnConnection {
 
     pub(crate) fn prepare(&self, sql: &CStr) -> Result<Statement<'_>, SqlError> {
         let mut statement = std::ptr::null_mut();
-        // SAFETY: the connection is open, the text ends in NUL, and the tail is not asked for.
+        // SAFETY: the connection is open, the text ends in NUL, and the optional tail pointer is null.
         let result = unsafe {
             routine!(
                 self.api,
@@ -130,7 +130,7 @@ impl OwnConnection {
         const FIRST_ATTACHED: c_int = 2;
         type Out = *const c_void;
         let null: Out = std::ptr::null();
-        // SAFETY: the connection is open, SQLite's names end in NUL, and no column's metadata is asked for.
+        // SAFETY: the connection is open, SQLite's names end in NUL, and the optional output pointers are null.
         unsafe {
             let name = routine!(self.api, index::DB_NAME, fn(*mut Connection, c_int) -> *const c_char);
             let state = routine!(self.api, index::TXN_STATE, fn(*mut Connection, *const c_char) -> c_int);

@@ -6,14 +6,14 @@ use super::{Action, Environment, Machine, State};
 use crate::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
 use crate::engine::{ClaimWon, StopCode};
 use highwater_base::{Offset, limits};
-use highwater_client::{Answer, ClosedBy, Head, Outcome, Piece, ProducerRejection, Receipt, TokenId, Written};
+use highwater_client::{Answer, ClosedBy, Head, Outcome, ProducerRejection, ReadResponse, Receipt, TokenId, Written};
 
 /// The encoded size of a claim.
 const CLAIM_BYTES: u64 = (HEADER_BYTES + 2 * NONCE_BYTES) as u64;
 
 /// A claim in preparation.
 #[derive(Debug)]
-pub(super) struct Prepare {
+pub(super) struct ClaimAttempt {
     step: Step,
     gap: Gap,
     /// The end of the stream, according to its metadata.
@@ -43,7 +43,7 @@ enum Step {
     Closing(Receipt),
 }
 
-impl Prepare {
+impl ClaimAttempt {
     pub(super) fn new(gap: Gap) -> Self {
         Self {
             step: Step::Head,
@@ -64,32 +64,32 @@ impl Machine {
         Gap::new(self.stream_end, self.acknowledged, self.lineage, self.epoch)
     }
 
-    pub(super) fn next_of_claim(&mut self, environment: &mut Environment<'_>) -> Option<Request> {
-        let State::Claiming(prepare) = &mut self.state else { return None };
-        if prepare.step == Step::Opening && (self.opening_seen || prepare.tail == Offset(0)) {
-            prepare.step = Step::Gap;
+    pub(super) fn next_claim_request(&mut self, environment: &mut Environment<'_>) -> Option<Request> {
+        let State::Claiming(attempt) = &mut self.state else { return None };
+        if attempt.step == Step::Opening && (self.opening_seen || attempt.tail == Offset(0)) {
+            attempt.step = Step::Gap;
         }
-        if prepare.step == Step::Gap && prepare.gap.complete(prepare.tail) {
-            prepare.step = Step::Claim;
+        if attempt.step == Step::Gap && attempt.gap.complete(attempt.tail) {
+            attempt.step = Step::Claim;
         }
-        Some(match prepare.step {
+        Some(match attempt.step {
             Step::Head => Request::Head,
             Step::Opening => Request::Opening,
-            Step::Gap => tail(&prepare.gap, prepare.tail),
-            Step::Closing(receipt) => tail(&prepare.gap, receipt.range.map_or(prepare.tail, |(start, _)| start)),
+            Step::Gap => tail(&attempt.gap, attempt.tail),
+            Step::Closing(receipt) => tail(&attempt.gap, receipt.range.map_or(attempt.tail, |(start, _)| start)),
             Step::Claim => {
-                let claim = prepare.claim.unwrap_or_else(|| {
-                    let epoch = self.epoch.max(prepare.floor).max(prepare.gap.epoch()) + 1;
+                let claim = attempt.claim.unwrap_or_else(|| {
+                    let epoch = self.epoch.max(attempt.floor).max(attempt.gap.epoch()) + 1;
                     Claim::draw(epoch, self.lineage, self.acknowledged_lsn, self.note, environment.random)
                 });
-                prepare.claim = Some(claim);
+                attempt.claim = Some(claim);
                 Request::Claim(claim)
             }
         })
     }
 
     /// Handles metadata that matches our stream and cluster.
-    pub(super) fn head_seen(&mut self, head: &Head, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn on_matching_head(&mut self, head: &Head, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         if head.closed {
             let text = "the stream is closed to writes".to_owned();
             return self.block(Condition::Rejected, text, None, environment);
@@ -104,46 +104,46 @@ impl Machine {
         }
         if head.retained > self.stream_end {
             let text = format!("another owner has written to the stream, which now starts at {}", head.retained);
-            return self.stop(self.reset(StopCode::Fenced, &text), out);
+            return self.stop(self.reset_reason(StopCode::Fenced, &text), out);
         }
         // Retention removed the first bytes, but this incarnation holds our commits.
         self.opening_seen |= head.retained > Offset(0);
         if let Some(probe) = self.probe.take() {
-            match probe.verdict {
-                Some(verdict) => self.block(Condition::Rejected, verdict, None, environment),
+            match probe.fallback_error {
+                Some(fallback_error) => self.block(Condition::Rejected, fallback_error, None, environment),
                 // The backoff came before the probe.
-                None => self.trouble.retry_at = None,
+                None => self.retries.retry_at = None,
             }
             return;
         }
         self.sizing.advertise(head.request_bytes_max);
-        let State::Claiming(prepare) = &mut self.state else { return };
-        prepare.tail = head.next;
-        prepare.step = Step::Opening;
+        let State::Claiming(attempt) = &mut self.state else { return };
+        attempt.tail = head.next;
+        attempt.step = Step::Opening;
         // The bound is generous: our batches since `meta` was synced, and claims of processes that died right after them.
         if head.next.since(self.stream_end) > 2 * limits::READ_BYTES_MAX {
             let text = format!(
                 "the stream ends at {}, far past this database's last commit at {}",
                 head.next, self.stream_end
             );
-            let code = if prepare.expired { StopCode::Expired } else { StopCode::Fenced };
-            self.stop(self.reset(code, &text), out);
+            let code = if attempt.expired { StopCode::Expired } else { StopCode::Fenced };
+            self.stop(self.reset_reason(code, &text), out);
         }
     }
 
-    pub(super) fn opening_answered(
+    pub(super) fn on_opening_reply(
         &mut self,
         token: TokenId,
-        answer: &Answer<Piece>,
+        response: &Answer<ReadResponse>,
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(chunk) = self.chunk(token, answer, environment, out) else { return };
-        let State::Claiming(prepare) = &mut self.state else { return };
-        let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(prepare.tail.0);
+        let Some(chunk) = self.read_result(token, response, environment, out) else { return };
+        let State::Claiming(attempt) = &mut self.state else { return };
+        let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(attempt.tail.0);
         match opening(&chunk.body) {
             Opening::Ours(_) => {
-                prepare.step = Step::Gap;
+                attempt.step = Step::Gap;
                 self.opening_seen = true;
             }
             _ if cut_short => self.retry("the stream's first bytes could not be read".to_owned(), None, environment),
@@ -154,42 +154,42 @@ impl Machine {
         }
     }
 
-    pub(super) fn gap_answered(
+    pub(super) fn on_gap_reply(
         &mut self,
         token: TokenId,
-        answer: &Answer<Piece>,
+        response: &Answer<ReadResponse>,
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(chunk) = self.chunk(token, answer, environment, out) else { return };
-        let State::Claiming(prepare) = &mut self.state else { return };
+        let Some(chunk) = self.read_result(token, response, environment, out) else { return };
+        let State::Claiming(attempt) = &mut self.state else { return };
         if chunk.body.is_empty() {
-            // The head promised bytes here.
+            // The stream's metadata says that there are bytes here.
             return self.retry("the end of the stream could not be read".to_owned(), None, environment);
         }
-        let won = match prepare.step {
+        let won = match attempt.step {
             Step::Closing(receipt) => Some(receipt),
             _ => None,
         };
-        let end = won.and_then(|receipt| receipt.range).map_or(prepare.tail, |(start, _)| start);
-        let wanted = usize::try_from(end.since(prepare.gap.next())).unwrap_or(usize::MAX);
+        let end = won.and_then(|receipt| receipt.range).map_or(attempt.tail, |(start, _)| start);
+        let wanted = usize::try_from(end.since(attempt.gap.next())).unwrap_or(usize::MAX);
         let log = environment.log;
-        match prepare.gap.push(&chunk.body[..chunk.body.len().min(wanted)], &|at, bytes| log.holds(at, bytes)) {
+        match attempt.gap.push(&chunk.body[..chunk.body.len().min(wanted)], &|at, bytes| log.holds(at, bytes)) {
             Ok(None) => {}
-            Ok(Some(foreign)) => return self.foreign(&foreign, out),
+            Ok(Some(foreign)) => return self.on_foreign_write(&foreign, out),
             Err(error) => {
                 self.reread_head();
                 return self.retry(format!("local: {error}"), None, environment);
             }
         }
-        if prepare.gap.next() == end && !prepare.gap.complete(end) {
+        if attempt.gap.next() == end && !attempt.gap.complete(end) {
             let what = "a fragment that is not a valid batch".to_owned();
-            let foreign = Foreign { code: StopCode::ForeignWrite, offset: prepare.gap.next().0, what };
-            return self.foreign(&foreign, out);
+            let foreign = Foreign { code: StopCode::ForeignWrite, offset: attempt.gap.next().0, what };
+            return self.on_foreign_write(&foreign, out);
         }
-        if let (Some(receipt), true) = (won, prepare.gap.complete(end)) {
-            self.won(&receipt, environment, out);
-        } else if won.is_none() && prepare.gap.complete(end) {
+        if let (Some(receipt), true) = (won, attempt.gap.complete(end)) {
+            self.become_owner(&receipt, environment, out);
+        } else if won.is_none() && attempt.gap.complete(end) {
             self.skip_needless_claim(environment, out);
         }
     }
@@ -197,23 +197,23 @@ impl Machine {
     /// If the stream ends with our own batches and nothing follows them in the log, there is nothing to send.
     /// These files may be a copy of a running owner's, which a claim would fence.
     fn skip_needless_claim(&mut self, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
-        let State::Claiming(prepare) = &self.state else { return };
-        let sent = prepare.gap.sent();
-        let batches = prepare.gap.batches();
-        let ends_the_stream = batches > 0 && prepare.gap.epoch() == 0 && prepare.claim.is_none();
+        let State::Claiming(attempt) = &self.state else { return };
+        let sent = attempt.gap.sent();
+        let batches = attempt.gap.batches();
+        let ends_the_stream = batches > 0 && attempt.gap.epoch() == 0 && attempt.claim.is_none();
         if self.claims_when_idle || !ends_the_stream || sent != environment.log.confirmed_end() {
             return;
         }
-        let stream_end = prepare.tail;
+        let stream_end = attempt.tail;
         self.state = State::Unclaimed;
         self.wanted = false;
-        let first_seq = self.in_flight.as_ref().map_or(self.next_seq, |in_flight| in_flight.sealed.seq);
+        let first_seq = self.in_flight.as_ref().map_or(self.next_seq, |in_flight| in_flight.batch.seq);
         self.next_seq = first_seq + batches - 1;
         self.acknowledge(sent, stream_end, environment.log, out);
         self.succeeded();
     }
 
-    pub(super) fn claim_answered(
+    pub(super) fn on_claim_reply(
         &mut self,
         claim: Claim,
         token: TokenId,
@@ -221,24 +221,24 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Reply::Written { answer, .. } = reply else { return self.misdelivered(environment) };
-        let State::Claiming(prepare) = &mut self.state else { return };
-        match &answer.outcome {
+        let Reply::Written { answer: response, .. } = reply else { return self.on_unexpected_reply(environment) };
+        let State::Claiming(attempt) = &mut self.state else { return };
+        match &response.outcome {
             Outcome::Done(Written::Receipt(receipt))
                 if receipt.incarnation == self.incarnation && receipt.epoch == claim.epoch =>
             {
                 let receipt = *receipt;
-                prepare.round = self.round;
-                self.claimed(&receipt, environment, out);
+                attempt.round = self.round;
+                self.on_claim_receipt(&receipt, environment, out);
             }
             Outcome::Done(_) | Outcome::Unknown => {
-                prepare.maybe_applied = true;
-                self.unknown(&answer, environment);
+                attempt.maybe_applied = true;
+                self.on_unknown_outcome(&response, environment);
             }
-            Outcome::Redirected => self.redirected(&answer, environment),
+            Outcome::Redirected => self.on_redirect(&response, environment),
             Outcome::Refused(rejection) => match rejection.producer {
                 Some(ProducerRejection::EpochClosed { by: ClosedBy::History, .. }) => {
-                    self.probe_then(Some(answer.describe()), environment);
+                    self.probe_then(Some(response.describe()), environment);
                 }
                 Some(
                     ProducerRejection::EpochClosed { epoch, .. }
@@ -248,55 +248,55 @@ impl Machine {
                 ) => {
                     // Another claim was faster, or our epoch is outdated. Check who owns it before claiming a higher
                     // one.
-                    prepare.floor = prepare.floor.max(epoch);
+                    attempt.floor = attempt.floor.max(epoch);
                     self.reread_head();
-                    self.retry(answer.describe(), answer.retry_after_ms, environment);
+                    self.retry(response.describe(), response.retry_after_ms, environment);
                 }
                 Some(ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed) => {
-                    self.probe_then(Some(answer.describe()), environment);
+                    self.probe_then(Some(response.describe()), environment);
                 }
                 None if rejection.status == 413 => {
-                    self.block(Condition::RequestTooLarge, answer.describe(), answer.retry_after_ms, environment);
+                    self.block(Condition::RequestTooLarge, response.describe(), response.retry_after_ms, environment);
                 }
-                None => self.refused(rejection, token, &answer, environment, out),
+                None => self.on_rejection(rejection, token, &response, environment, out),
             },
         }
     }
 
     /// Handles a successful claim. The bytes between our end and the claim show whether another owner wrote first.
-    fn claimed(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
-        let State::Claiming(prepare) = &mut self.state else { return };
+    fn on_claim_receipt(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
+        let State::Claiming(attempt) = &mut self.state else { return };
         let (Some((start, end)), 0) = (receipt.range, receipt.seq) else {
             let text = "another process wrote to the stream with this database's producer ID";
-            return self.stop(self.reset(StopCode::Fenced, text), out);
+            return self.stop(self.reset_reason(StopCode::Fenced, text), out);
         };
-        if end.since(start) != CLAIM_BYTES || start.0 < prepare.gap.next().0 {
+        if end.since(start) != CLAIM_BYTES || start.0 < attempt.gap.next().0 {
             let text = format!(
                 "server_lost_data: the claim landed at {start}, although the stream was seen to reach {}; the local files \
                  are kept",
-                prepare.gap.next()
+                attempt.gap.next()
             );
             self.reread_head();
             return self.block(Condition::Rejected, text, None, environment);
         }
-        if prepare.gap.complete(start) {
-            self.won(receipt, environment, out);
+        if attempt.gap.complete(start) {
+            self.become_owner(receipt, environment, out);
         } else {
-            prepare.step = Step::Closing(*receipt);
+            attempt.step = Step::Closing(*receipt);
         }
     }
 
-    /// Everything before the claim is ours.
-    fn won(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
-        let State::Claiming(prepare) = &self.state else { return };
+    /// Completes a claim, once everything before it is known to be ours.
+    fn become_owner(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
+        let State::Claiming(attempt) = &self.state else { return };
         let Some((_, end)) = receipt.range else { return };
-        let round = prepare.round;
+        let round = attempt.round;
         if let Some(in_flight) = self.in_flight.take() {
-            let by_pair = receipt
+            let applied_by_receipt = receipt
                 .closed
-                .filter(|closed| closed.epoch == in_flight.sealed.epoch)
-                .map(|closed| closed.seq >= in_flight.sealed.seq);
-            if by_pair.is_some_and(|applied| applied != (prepare.gap.batches() > 0)) {
+                .filter(|closed| closed.epoch == in_flight.batch.epoch)
+                .map(|closed| closed.seq >= in_flight.batch.seq);
+            if applied_by_receipt.is_some_and(|applied| applied != (attempt.gap.batches() > 0)) {
                 self.in_flight = Some(in_flight);
                 let text = "server_lost_data: the server's record of our last batch and the stream's bytes disagree; the \
                             local files are kept";
@@ -304,7 +304,7 @@ impl Machine {
                 return self.block(Condition::Rejected, text.to_owned(), None, environment);
             }
         }
-        self.acknowledged = prepare.gap.sent();
+        self.acknowledged = attempt.gap.sent();
         // The claim voids a partly sent record, so send it again from its first byte.
         let resume = environment.log.record_start(self.acknowledged).unwrap_or(self.acknowledged);
         self.acknowledged = resume;
@@ -320,30 +320,30 @@ impl Machine {
         }
     }
 
-    fn foreign(&mut self, foreign: &Foreign, out: &mut Vec<Action>) {
-        let State::Claiming(prepare) = &self.state else { return };
-        let code = if prepare.expired { StopCode::Expired } else { foreign.code };
+    fn on_foreign_write(&mut self, foreign: &Foreign, out: &mut Vec<Action>) {
+        let State::Claiming(attempt) = &self.state else { return };
+        let code = if attempt.expired { StopCode::Expired } else { foreign.code };
         let text = format!("{} at offset {}, after this database's commits", foreign.what, foreign.offset);
-        self.stop(self.reset(code, &text), out);
+        self.stop(self.reset_reason(code, &text), out);
     }
 
     /// Restarts the claim from the metadata check.
     pub(super) fn reread_head(&mut self) {
         let gap = self.gap();
-        if let State::Claiming(prepare) = &mut self.state {
-            prepare.step = Step::Head;
-            prepare.gap = gap;
-            prepare.claim = None;
-            prepare.maybe_applied = false;
+        if let State::Claiming(attempt) = &mut self.state {
+            attempt.step = Step::Head;
+            attempt.gap = gap;
+            attempt.claim = None;
+            attempt.maybe_applied = false;
         }
     }
 
     /// Before a wait, during which others may write, restarts from the metadata check. A claim that may have been
     /// applied is repeated unchanged instead.
     pub(super) fn reread_head_unless_claimed(&mut self) {
-        if let State::Claiming(prepare) = &self.state
-            && !prepare.maybe_applied
-            && !matches!(prepare.step, Step::Closing(_))
+        if let State::Claiming(attempt) = &self.state
+            && !attempt.maybe_applied
+            && !matches!(attempt.step, Step::Closing(_))
         {
             self.reread_head();
         }

@@ -7,7 +7,7 @@
 //! ```text
 //!   unclaimed -- a write, synced() --> claiming: head, opening, gap, claim --> owner: append, append, … or a proof read
 //!                                        ^                                       |
-//!                                        +-- expired, re-cut after an unknown ---+
+//!                                        +-- expired, or batch must shrink ------+
 //!   any of them -- fenced, history, recreated, expired, foreign_write --> stopped
 //! ```
 
@@ -23,7 +23,7 @@ pub use types::*;
 
 use crate::batch::ClaimNote;
 use crate::engine::{Acknowledgement, LogPosition, StopReason};
-use claim::Prepare;
+use claim::ClaimAttempt;
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Offset, Random};
 use highwater_client::TokenId;
@@ -69,13 +69,13 @@ pub struct Machine {
     round: u64,
     waiters: Waiters,
     sizing: Sizing,
-    trouble: Trouble,
+    retries: RetryState,
 }
 
 #[derive(Debug)]
 enum State {
     Unclaimed,
-    Claiming(Box<Prepare>),
+    Claiming(Box<ClaimAttempt>),
     Owner,
     Stopped(StopReason),
 }
@@ -84,19 +84,19 @@ enum State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Probe {
     /// The error to report if the metadata is fine. With `None`, the request is retried.
-    verdict: Option<String>,
+    fallback_error: Option<String>,
 }
 
-/// What keeps requests from succeeding.
+/// The state of consecutive failed requests.
 #[derive(Debug, Default)]
-struct Trouble {
+struct RetryState {
     condition: Option<(Condition, u64)>,
     attempts: u32,
     retry_at: Option<u64>,
     last_error: String,
     redirects: u32,
     /// The credential that the last response rejected.
-    refused_token: Option<TokenId>,
+    rejected_token: Option<TokenId>,
 }
 
 impl Machine {
@@ -112,7 +112,7 @@ impl Machine {
             stream_end: start.stream_end,
             epoch: start.epoch,
             next_seq: 0,
-            in_flight: start.in_flight.map(InFlight::of_earlier_process),
+            in_flight: start.in_flight.map(InFlight::inherited),
             state: State::Unclaimed,
             wanted: false,
             claims_when_idle: true,
@@ -123,7 +123,7 @@ impl Machine {
             round: 0,
             waiters: Waiters::default(),
             sizing: Sizing::default(),
-            trouble: Trouble::default(),
+            retries: RetryState::default(),
         }
     }
 
@@ -134,7 +134,7 @@ impl Machine {
         Self { claims_when_idle: active(Bug::IdleClaim), ..self }
     }
 
-    /// Whether the next step may draw a claim.
+    /// Whether the next step may create a claim.
     #[must_use]
     pub fn is_claiming(&self) -> bool {
         matches!(self.state, State::Claiming(_))
@@ -162,11 +162,11 @@ impl Machine {
             },
             Event::Answered { token, reply } => {
                 if let Some(request) = self.outstanding.take() {
-                    self.answered(request, token, *reply, environment, out);
+                    self.on_reply(request, token, *reply, environment, out);
                 }
             }
         }
-        self.settle(out);
+        self.resolve_waiters(out);
         self.advance(environment, out);
     }
 
@@ -178,11 +178,11 @@ impl Machine {
         self.stream_end = start.stream_end;
         self.epoch = start.epoch;
         self.next_seq = next_seq.unwrap_or(0);
-        let before = std::mem::replace(&mut self.in_flight, start.in_flight.map(InFlight::of_earlier_process));
+        let before = std::mem::replace(&mut self.in_flight, start.in_flight.map(InFlight::inherited));
         if let Some((now, before)) =
-            self.in_flight.as_mut().zip(before).filter(|(now, before)| now.sealed == before.sealed)
+            self.in_flight.as_mut().zip(before).filter(|(now, before)| now.batch == before.batch)
         {
-            now.hopeless = before.hopeless;
+            now.stalled_attempts = before.stalled_attempts;
         }
         match (&self.state, next_seq) {
             (State::Stopped(_), _) => {}
@@ -210,7 +210,7 @@ impl Machine {
     /// When to step with [`Event::Timer`], in monotonic milliseconds.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        if self.outstanding.is_some() || matches!(self.state, State::Stopped(_)) { None } else { self.trouble.retry_at }
+        if self.outstanding.is_some() || matches!(self.state, State::Stopped(_)) { None } else { self.retries.retry_at }
     }
 
     /// Whether the machine waits for nothing: no request, no timer.
@@ -231,10 +231,10 @@ impl Machine {
         Snapshot {
             state,
             reason,
-            condition: self.trouble.condition,
-            attempts: self.trouble.attempts,
+            condition: self.retries.condition,
+            attempts: self.retries.attempts,
             retry_at: self.deadline(),
-            last_error: self.trouble.last_error.clone(),
+            last_error: self.retries.last_error.clone(),
             epoch: self.epoch,
             incarnation: self.incarnation,
             stream_end: self.stream_end,
@@ -250,24 +250,24 @@ impl Machine {
         if self.outstanding.is_some() {
             return;
         }
-        if let Some(retry_at) = self.trouble.retry_at {
+        if let Some(retry_at) = self.retries.retry_at {
             if environment.now_ms < retry_at {
                 return;
             }
-            self.trouble.retry_at = None;
+            self.retries.retry_at = None;
         }
         let has_unsent = self.in_flight.is_some() || self.acknowledged < environment.log.confirmed_end();
         let claims_for_waiters = !self.waiters.is_empty() && (self.claims_when_idle || has_unsent);
         if matches!(self.state, State::Unclaimed) && (self.wanted || claims_for_waiters) {
-            self.state = State::Claiming(Box::new(Prepare::new(self.gap())));
+            self.state = State::Claiming(Box::new(ClaimAttempt::new(self.gap())));
         }
         let request = match &mut self.state {
             State::Stopped(_) => None,
             State::Unclaimed if self.waiters.is_empty() => None,
             _ if self.probe.is_some() => Some(Request::Head),
-            State::Unclaimed => Some(self.proof()),
-            State::Claiming(_) => self.next_of_claim(environment),
-            State::Owner => self.next_of_owner(environment),
+            State::Unclaimed => Some(self.ownership_read()),
+            State::Claiming(_) => self.next_claim_request(environment),
+            State::Owner => self.next_owner_request(environment),
         };
         if let Some(request) = request {
             self.round += 1;
@@ -277,18 +277,20 @@ impl Machine {
     }
 
     /// Resolves the `synced()` calls that are complete.
-    fn settle(&mut self, out: &mut Vec<Action>) {
+    fn resolve_waiters(&mut self, out: &mut Vec<Action>) {
         let result = match &self.state {
             State::Stopped(reason) => Err(reason.clone()),
             _ => Ok(()),
         };
         let done = if result.is_err() { self.waiters.drain() } else { self.waiters.proven(self.acknowledged_lsn) };
-        out.extend(done.into_iter().map(|id| Action::Resolve { id, result: result.clone() }));
+        for id in done {
+            out.push(Action::Resolve { id, result: result.clone() });
+        }
     }
 
     /// The database stops; what is not acknowledged stays in the local files.
     fn stop(&mut self, reason: StopReason, out: &mut Vec<Action>) {
-        self.trouble.retry_at = None;
+        self.retries.retry_at = None;
         self.probe = None;
         self.state = State::Stopped(reason.clone());
         out.push(Action::Stop(reason));
@@ -304,9 +306,9 @@ impl Machine {
         out.push(Action::SaveAcknowledged(Acknowledgement { upto, stream_end, next_seq: self.next_seq }));
     }
 
-    /// An append, a claim or a proof got through.
+    /// Resets the retry state after a successful append, claim or ownership read.
     fn succeeded(&mut self) {
-        self.trouble = Trouble::default();
+        self.retries = RetryState::default();
     }
 }
 

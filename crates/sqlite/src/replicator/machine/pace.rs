@@ -56,7 +56,7 @@ impl Default for Sizing {
 }
 
 impl Sizing {
-    /// Bytes of the largest batch to seal, its header included.
+    /// The size limit of the next batch, including its header.
     pub(super) fn batch_bytes(&self) -> u64 {
         BATCH_BYTES_MAX.min(self.measured).min(self.advertised).min(self.halved)
     }
@@ -88,7 +88,7 @@ impl Sizing {
     }
 
     /// Records that a body of `bytes` has stalled repeatedly.
-    pub(super) fn hopeless(&mut self, bytes: u64) {
+    pub(super) fn stalled(&mut self, bytes: u64) {
         self.halved = (bytes / 4).max(BATCH_BYTES_FLOOR);
         self.measured = self.measured.min(self.halved);
     }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_follow_the_link() {
+    fn batch_size_follows_link_speed() {
         let mut sizing = Sizing::default();
         assert_eq!(sizing.batch_bytes(), BATCH_BYTES_FLOOR);
         sizing.took(BATCH_BYTES_FLOOR, 3);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_size_is_halved_down_to_4_kib() {
+    fn rejected_size_is_halved_down_to_4_kib() {
         let mut sizing = Sizing::default();
         let mut bytes = BATCH_BYTES_FLOOR;
         let mut halvings = 0;

@@ -1,9 +1,9 @@
 //! The replicator state machine's events, actions and status types.
 
 use crate::batch::Claim;
-use crate::engine::{Acknowledgement, ClaimWon, LogPosition, Seal, StopReason};
+use crate::engine::{Acknowledgement, ClaimWon, InFlightBatch, LogPosition, StopReason};
 use highwater_base::{Digest, Incarnation, Offset};
-use highwater_client::{Answer, HeadAnswer, Piece, TokenId, Written};
+use highwater_client::{Answer, HeadAnswer, ReadResponse, TokenId, Written};
 use std::io;
 
 /// Names one caller of `synced()`.
@@ -28,7 +28,7 @@ pub struct Start {
     /// The highest owner epoch seen.
     pub epoch: u64,
     /// A batch whose outcome an earlier process did not learn.
-    pub in_flight: Option<Seal>,
+    pub in_flight: Option<InFlightBatch>,
 }
 
 /// The machine's view of the local log. Only [`LogView::holds`] does I/O.
@@ -89,10 +89,10 @@ pub enum Reply {
     /// Of [`Request::Head`].
     Head(HeadAnswer),
     /// Of [`Request::Opening`] and [`Request::Tail`].
-    Read(Answer<Piece>),
+    Read(Answer<ReadResponse>),
     /// Of [`Request::Claim`] and [`Request::Append`].
     Written {
-        /// What it proves.
+        /// The response.
         answer: Answer<Written>,
         /// Bytes that were sent.
         body_bytes: u64,
@@ -107,7 +107,7 @@ pub enum Reply {
 
 /// A batch with its producer key, identical in every attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sealed {
+pub struct PreparedBatch {
     /// The owner epoch.
     pub epoch: u64,
     /// The number in that epoch.
@@ -122,9 +122,9 @@ pub struct Sealed {
     pub digest: Option<Digest>,
 }
 
-impl Sealed {
-    pub(super) fn of(seal: Seal) -> Self {
-        let Seal { epoch, seq, from, to, stream_offset, digest, .. } = seal;
+impl PreparedBatch {
+    pub(super) fn of(saved_batch: InFlightBatch) -> Self {
+        let InFlightBatch { epoch, seq, from, to, stream_offset, digest, .. } = saved_batch;
         Self { epoch, seq, from, to, stream_offset, digest: Some(digest) }
     }
 }
@@ -146,7 +146,7 @@ pub enum Request {
     /// A claim.
     Claim(Claim),
     /// A batch.
-    Append(Sealed),
+    Append(PreparedBatch),
 }
 
 /// An action for the driver. Actions must be performed in order.
@@ -240,7 +240,7 @@ pub struct Snapshot {
     pub acknowledged: LogPosition,
     /// The last commit the stream holds whole.
     pub acknowledged_lsn: u64,
-    /// Bytes of the largest batch that would be sealed now.
+    /// The current size limit of a batch.
     pub batch_bytes: u64,
     /// Callers that wait in `synced()`.
     pub waiters: usize,
@@ -257,3 +257,7 @@ impl Snapshot {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated = "renamed to `PreparedBatch`"]
+pub use self::PreparedBatch as Sealed;

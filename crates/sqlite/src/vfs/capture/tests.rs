@@ -11,23 +11,23 @@ fn capture() -> Capture {
     capture.begin(A, 0).expect("begin");
     let mut header = [0; 32];
     header[8..12].copy_from_slice(&PAGE.to_be_bytes());
-    assert_eq!(capture.write(A, &header, 0), Ok(Piece::Plain));
+    assert_eq!(capture.write(A, &header, 0), Ok(WalWrite::Plain));
     capture
 }
 
-/// Writes a whole frame; the answer to its page.
-fn frame(capture: &mut Capture, frame: u32, page: u32, size: u32) -> Result<Piece, Unexpected> {
+/// Writes a frame's header and page, and returns the result for the page.
+fn frame(capture: &mut Capture, frame: u32, page: u32, size: u32) -> Result<WalWrite, Unexpected> {
     let offset = capture.frame_offset(frame);
     let mut header = [0; 24];
     header[..4].copy_from_slice(&page.to_be_bytes());
     header[4..8].copy_from_slice(&size.to_be_bytes());
-    assert_eq!(capture.write(A, &header, offset)?, Piece::Plain);
+    assert_eq!(capture.write(A, &header, offset)?, WalWrite::Plain);
     capture.write(A, &[7; PAGE as usize], offset + 24)
 }
 
 fn commit(capture: &mut Capture, last: u32, page: u32, size: u32, end: u64) -> Vec<(u32, u32)> {
     let commit = Commit { frame: last, pages_after: size };
-    assert_eq!(frame(capture, last, page, size), Ok(Piece::CommitPage(commit)));
+    assert_eq!(frame(capture, last, page, size), Ok(WalWrite::CommitPage(commit)));
     let images = capture.images(commit);
     let logged = Logged { commit, end: LogPosition(end) };
     capture.logged(logged);
@@ -39,9 +39,9 @@ fn commit(capture: &mut Capture, last: u32, page: u32, size: u32, end: u64) -> V
 fn commit_uses_the_last_frame_of_each_page() {
     let mut capture = capture();
     for (number, page) in [(1, 3), (2, 4), (3, 3)] {
-        assert_eq!(frame(&mut capture, number, page, 0), Ok(Piece::Plain));
+        assert_eq!(frame(&mut capture, number, page, 0), Ok(WalWrite::Plain));
     }
-    assert_eq!(capture.write(A, &[9; PAGE as usize], capture.frame_offset(2) + 24), Ok(Piece::Plain), "in place");
+    assert_eq!(capture.write(A, &[9; PAGE as usize], capture.frame_offset(2) + 24), Ok(WalWrite::Plain), "in place");
     let images = commit(&mut capture, 4, 1, 9, 10);
     assert_eq!(images, [(1, 4), (3, 3), (4, 2)]);
 }
@@ -60,7 +60,7 @@ fn rolled_back_savepoint_is_not_captured() {
 
 /// Frames of a rolled-back spill must not hide another connection's later frames.
 #[test]
-fn a_rolled_back_spill_hides_nothing_of_the_next_transaction() {
+fn rolled_back_spill_does_not_hide_the_next_transaction() {
     let mut capture = capture();
     commit(&mut capture, 1, 2, 9, 10);
     capture.begin(A, 1).expect("begin");
@@ -80,13 +80,13 @@ fn unexpected_write_patterns_are_rejected() {
     assert_eq!(capture.write(A, &[0; 25], offset), Err(Unexpected::Shape { offset, length: 25 }));
     assert_eq!(capture.write(A, &[0; 512], 3), Err(Unexpected::Shape { offset: 3, length: 512 }));
     let last = Commit { frame: 1, pages_after: 9 };
-    assert_eq!(frame(&mut capture, 1, 2, 9), Ok(Piece::CommitPage(last)));
+    assert_eq!(frame(&mut capture, 1, 2, 9), Ok(WalWrite::CommitPage(last)));
     capture.logged(Logged { commit: last, end: LogPosition(5) });
     assert_eq!(frame(&mut capture, 1, 2, 9), Err(Unexpected::AfterCommit { frame: 1 }), "the page again");
     assert_eq!(frame(&mut capture, 1, 3, 9), Err(Unexpected::AfterCommit { frame: 1 }), "for another page");
     let (mut header, offset) = ([0; 24], capture.frame_offset(1));
     header[3] = 2;
-    assert_eq!(capture.write(A, &header, offset), Ok(Piece::Plain), "its checksum may be rewritten");
+    assert_eq!(capture.write(A, &header, offset), Ok(WalWrite::Plain), "its checksum may be rewritten");
     assert_eq!(capture.begin(B, 2), Err(Unexpected::Lost { published: 2, captured: 1 }));
 }
 
@@ -100,7 +100,7 @@ fn pages_past_the_end_and_the_lock_page_are_left_out() {
 }
 
 #[test]
-fn a_backfill_is_worth_the_last_commit_that_it_covers() {
+fn backfill_reports_the_last_covered_commit() {
     let mut capture = capture();
     commit(&mut capture, 1, 2, 9, 10);
     capture.begin(A, 1).expect("begin");
@@ -119,9 +119,9 @@ fn a_backfill_is_worth_the_last_commit_that_it_covers() {
 }
 
 /// Writes a frame as SQLite 3.55 does: the page, then the header.
-fn frame_page_first(capture: &mut Capture, frame: u32, page: u32, size: u32) -> Piece {
+fn frame_page_first(capture: &mut Capture, frame: u32, page: u32, size: u32) -> WalWrite {
     let offset = capture.frame_offset(frame);
-    assert_eq!(capture.write(A, &[7; PAGE as usize], offset + 24), Ok(Piece::Plain));
+    assert_eq!(capture.write(A, &[7; PAGE as usize], offset + 24), Ok(WalWrite::Plain));
     let mut header = [0; 24];
     header[..4].copy_from_slice(&page.to_be_bytes());
     header[4..8].copy_from_slice(&size.to_be_bytes());
@@ -131,9 +131,9 @@ fn frame_page_first(capture: &mut Capture, frame: u32, page: u32, size: u32) -> 
 #[test]
 fn header_after_its_page_completes_a_commit() {
     let mut capture = capture();
-    assert_eq!(frame_page_first(&mut capture, 1, 3, 0), Piece::Plain);
+    assert_eq!(frame_page_first(&mut capture, 1, 3, 0), WalWrite::Plain);
     let commit = Commit { frame: 2, pages_after: 9 };
-    assert_eq!(frame_page_first(&mut capture, 2, 4, 9), Piece::CommitPage(commit));
+    assert_eq!(frame_page_first(&mut capture, 2, 4, 9), WalWrite::CommitPage(commit));
     assert_eq!(capture.images(commit), [(3, 1), (4, 2)]);
 }
 
@@ -142,7 +142,7 @@ fn header_after_its_page_completes_a_commit() {
 fn reused_frame_is_not_complete_without_its_checksum() {
     let mut capture = capture();
     frame_page_first(&mut capture, 1, 3, 0);
-    assert_eq!(frame_page_first(&mut capture, 1, 4, 9), Piece::Plain);
+    assert_eq!(frame_page_first(&mut capture, 1, 4, 9), WalWrite::Plain);
     assert_eq!(capture.announced(), Some(Commit { frame: 1, pages_after: 9 }));
     assert!(capture.missed_commit(1) && !capture.missed_commit(0));
 }

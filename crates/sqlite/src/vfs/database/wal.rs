@@ -7,7 +7,7 @@ use crate::ffi::code;
 use crate::guard::lock;
 use crate::handover::standby::Stale;
 use crate::shared::{Table, Word};
-use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, Logged, Piece, Unexpected};
+use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, Logged, Unexpected, WalWrite};
 use crate::vfs::failure::Failure;
 use crate::vfs::frames::Frames;
 use crate::vfs::locks::{ConnectionId, SLOT_WRITE};
@@ -112,12 +112,12 @@ impl Database {
         let mut frames = lock(&self.frames);
         self.buffering.store(connection.0, Ordering::Relaxed);
         let commit = match (chunk, capture.announced()) {
-            (Piece::CommitPage(commit), _) => Some(commit),
-            (Piece::Plain, Some(commit)) if offset < next_frame_offset => {
+            (WalWrite::CommitPage(commit), _) => Some(commit),
+            (WalWrite::Plain, Some(commit)) if offset < next_frame_offset => {
                 frames.flush(wal).map_err(write_failure)?;
                 completes_frame(wal, commit.frame, bytes).map_err(write_failure)?.then_some(commit)
             }
-            (Piece::Plain, _) => None,
+            (WalWrite::Plain, _) => None,
         };
         if offset == next_frame_offset + FRAME_HEADER_BYTES {
             // A page ahead of its header. The placeholder keeps the buffer contiguous.

@@ -1,7 +1,7 @@
 //! Tests of claims, batch sizing and `synced()`.
 
 use super::model::{CLUSTER, INCARNATION, ModelLog, Raw, Server, done};
-use super::scenario::{Fate, LINEAGE, Owner, Saved, Sent};
+use super::scenario::{Fault, LINEAGE, Owner, Saved, Sent};
 use super::table::{after, lost, producer_403, refused};
 use crate::batch::{BATCH_BYTES_MAX, Claim, encode_claim};
 use crate::engine::StopCode;
@@ -11,7 +11,7 @@ use highwater_client::{Answer, Head, HeadAnswer, Identity};
 
 #[test]
 fn nothing_is_claimed_before_a_write_or_synced() {
-    let mut owner = Owner::settled().restarted();
+    let mut owner = Owner::caught_up().restarted();
     owner.step(Event::Timer);
     owner.wait(3_600_000);
     assert!(owner.sent.is_empty(), "open and idle: no request");
@@ -22,7 +22,7 @@ fn nothing_is_claimed_before_a_write_or_synced() {
 
 #[test]
 fn inherited_pending_commits_wait_for_a_request() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.log.commit(1, &mut owner.random);
     let mut owner = owner.restarted();
     owner.step(Event::Timer);
@@ -35,7 +35,7 @@ fn inherited_pending_commits_wait_for_a_request() {
 #[test]
 fn nothing_is_sent_before_a_won_claim() {
     let mut owner = Owner::fresh();
-    owner.writes_meet((0..3).map(|_| lost()));
+    owner.inject_write_faults((0..3).map(|_| lost()));
     owner.commit(1);
     owner.commit(1);
     owner.wait(500);
@@ -47,7 +47,7 @@ fn nothing_is_sent_before_a_won_claim() {
 }
 
 #[test]
-fn a_stream_of_another_maker_is_refused_unclaimed() {
+fn foreign_stream_is_not_claimed() {
     let mut later = encode_claim(&Claim { epoch: 9, nonce: [0; 16], lineage: [0; 16], base_lsn: 0 });
     later[8] = 2;
     for bytes in
@@ -65,7 +65,7 @@ fn a_stream_of_another_maker_is_refused_unclaimed() {
 }
 
 #[test]
-fn the_head_decides_which_server_and_which_stream_it_is() {
+fn head_verifies_server_and_stream_identity() {
     let head = |server: &mut Server, change: &dyn Fn(&mut Head, &mut Option<Identity>)| {
         let HeadAnswer { mut identity, answer } = server.head();
         let mut found = answer.done().expect("a head");
@@ -95,12 +95,12 @@ fn the_head_decides_which_server_and_which_stream_it_is() {
         ),
     ];
     for (change, expected) in rows {
-        // At a claim, and after a 412 in the middle of things.
+        // Checked before a claim, and after a 412 while appending.
         for in_the_middle in [false, true] {
-            let mut owner = if in_the_middle { Owner::settled() } else { Owner::settled().restarted() };
+            let mut owner = if in_the_middle { Owner::caught_up() } else { Owner::caught_up().restarted() };
             let answer = head(&mut owner.server, &change);
-            owner.heads_answer([answer]);
-            owner.writes_meet([refused(412, "INCARNATION_MISMATCH")]);
+            owner.inject_head_responses([answer]);
+            owner.inject_write_faults([refused(412, "INCARNATION_MISMATCH")]);
             owner.commit(1);
             owner.wait(25);
             match expected {
@@ -112,11 +112,11 @@ fn the_head_decides_which_server_and_which_stream_it_is() {
 }
 
 #[test]
-fn a_private_stream_that_is_concealed_is_forbidden_not_gone() {
-    let mut owner = Owner::settled();
+fn hidden_private_stream_is_reported_as_forbidden() {
+    let mut owner = Owner::caught_up();
     let concealed = || HeadAnswer { identity: None, answer: Raw::plain(404, "BUCKET_NOT_FOUND").answer() };
-    owner.heads_answer([concealed()]);
-    owner.writes_meet([refused(404, "BUCKET_NOT_FOUND")]);
+    owner.inject_head_responses([concealed()]);
+    owner.inject_write_faults([refused(404, "BUCKET_NOT_FOUND")]);
     owner.commit(1);
     owner.wait(25);
     assert_eq!(owner.condition(), Some("forbidden"));
@@ -131,8 +131,8 @@ fn foreign_claim(server: &mut Server, epoch: u64, lineage: [u8; 16]) {
 #[test]
 fn one_of_two_claims_wins_and_the_other_rereads() {
     let mut owner = Owner::fresh();
-    // The other one is faster by the time between our look and our claim.
-    owner.writes_meet([Fate::Refused(producer_403("PRODUCER_KEY_CONFLICT", "key-conflict", 1))]);
+    // The other owner claims between our check and our claim.
+    owner.inject_write_faults([Fault::Refused(producer_403("PRODUCER_KEY_CONFLICT", "key-conflict", 1))]);
     owner.commit(1);
     foreign_claim(&mut owner.server, 1, [2; 16]);
     owner.wait(25);
@@ -143,7 +143,7 @@ fn one_of_two_claims_wins_and_the_other_rereads() {
 #[test]
 fn a_claim_below_the_current_epoch_is_raised_above_it() {
     // A restored database knows no epoch.
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     let saved = Saved { epoch: 0, ..owner.saved.clone() };
     owner.saved = saved;
     let mut owner = owner.restarted();
@@ -153,8 +153,8 @@ fn a_claim_below_the_current_epoch_is_raised_above_it() {
 }
 
 #[test]
-fn p14_files_restored_from_an_older_backup_find_the_stream_past_their_end() {
-    let mut owner = Owner::settled();
+fn files_from_an_older_backup_detect_later_writes() {
+    let mut owner = Owner::caught_up();
     let (old, log) = (owner.saved.clone(), owner.log.clone());
     owner.commit(1);
     let bytes = owner.server.bytes.clone();
@@ -168,30 +168,30 @@ fn p14_files_restored_from_an_older_backup_find_the_stream_past_their_end() {
 
 #[test]
 fn foreign_claim_fences_and_other_bytes_are_a_foreign_write() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     foreign_claim(&mut owner.server, 7, [2; 16]);
     owner.synced(1);
     assert_eq!(owner.stop_code(), Some(StopCode::Fenced), "found by an idle synced()");
     assert!(owner.resolved[&WaiterId(1)].is_err());
 
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.server.bytes.extend_from_slice(b"not a batch");
     owner.synced(1);
     assert_eq!(owner.stop_code(), Some(StopCode::ForeignWrite));
 
-    let mut owner = Owner::settled().restarted();
+    let mut owner = Owner::caught_up().restarted();
     owner.server.bytes.extend_from_slice(b"not a batch, and longer than a batch's header is");
     owner.commit(1);
-    assert_eq!(owner.stop_code(), Some(StopCode::ForeignWrite), "found by the look before a claim");
+    assert_eq!(owner.stop_code(), Some(StopCode::ForeignWrite), "found by the check before a claim");
     assert_eq!(owner.writes().len(), 0);
 }
 
 #[test]
 fn after_a_crash_the_batch_in_flight_is_found_or_sent_again() {
     for applied in [false, true] {
-        let mut owner = Owner::settled();
-        let fate = if applied { Fate::Applied(Raw::plain(0, "")) } else { lost() };
-        owner.writes_meet([fate]);
+        let mut owner = Owner::caught_up();
+        let fault = if applied { Fault::Applied(Raw::plain(0, "")) } else { lost() };
+        owner.inject_write_faults([fault]);
         owner.commit(3);
         let mut owner = owner.restarted();
         assert!(owner.saved.in_flight.is_some());
@@ -205,16 +205,16 @@ fn after_a_crash_the_batch_in_flight_is_found_or_sent_again() {
 
 #[test]
 fn batch_arriving_between_head_and_claim_is_counted() {
-    let mut owner = Owner::settled();
-    owner.writes_meet([lost()]);
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults([lost()]);
     owner.commit(3);
-    let seal = owner.saved.in_flight.expect("a seal");
-    let late = owner.batch_of(&seal);
+    let saved_batch = owner.saved.in_flight.expect("a batch in flight");
+    let late = owner.batch_of(&saved_batch);
     let mut owner = owner.restarted();
     // The first claim is lost, the batch arrives late, and the claim is repeated.
-    owner.writes_meet([lost()]);
+    owner.inject_write_faults([lost()]);
     owner.commit(1);
-    assert_eq!(owner.server.append(seal.epoch, seal.seq, &late).0, 200);
+    assert_eq!(owner.server.append(saved_batch.epoch, saved_batch.seq, &late).0, 200);
     owner.wait(25);
     assert_eq!(owner.machine.snapshot().acknowledged_lsn, 3);
     assert_eq!(owner.server.commits().1.len(), 3);
@@ -222,12 +222,12 @@ fn batch_arriving_between_head_and_claim_is_counted() {
 
 #[test]
 fn claim_inside_a_multipart_record_resends_it() {
-    let mut owner = Owner::settled();
-    // Three parts of at most 64 KiB; the second one's fate is unknown when the process dies.
+    let mut owner = Owner::caught_up();
+    // Three parts of at most 64 KiB; the second one's outcome is unknown when the process dies.
     owner.bytes_per_s = 30_000;
-    owner.writes_meet([]);
+    owner.inject_write_faults([]);
     let lsn = owner.log.commit(300, &mut owner.random);
-    owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
     owner.step(Event::Wanted);
     let mut owner = owner.restarted();
     owner.commit(1);
@@ -239,13 +239,13 @@ fn claim_inside_a_multipart_record_resends_it() {
 
 #[test]
 fn an_expired_producer_claims_above_the_floor_if_nothing_was_written_since() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.server.forget();
     owner.commit(1);
     owner.wait(100);
     assert_eq!((owner.machine.snapshot().epoch, owner.machine.snapshot().acknowledged_lsn), (2, 2));
 
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.server.forget();
     foreign_claim(&mut owner.server, 2, [2; 16]);
     owner.server.forget();
@@ -256,11 +256,11 @@ fn an_expired_producer_claims_above_the_floor_if_nothing_was_written_since() {
 
 #[test]
 fn batch_is_split_under_the_same_key_if_every_attempt_got_413() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.log.commit(100, &mut owner.random);
-    owner.writes_meet([
+    owner.inject_write_faults([
         refused(503, "NO_LEADER"),
-        Fate::Refused(Raw::plain(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", 20_000)),
+        Fault::Refused(Raw::plain(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", 20_000)),
     ]);
     owner.step(Event::Wanted);
     owner.wait(100);
@@ -278,12 +278,12 @@ fn batch_is_split_under_the_same_key_if_every_attempt_got_413() {
 }
 
 #[test]
-fn a_413_after_an_unknown_attempt_is_settled_by_a_claim() {
+fn status_413_after_an_unknown_outcome_claims_again() {
     for applied in [false, true] {
-        let mut owner = Owner::settled();
+        let mut owner = Owner::caught_up();
         owner.log.commit(100, &mut owner.random);
-        let unknown = if applied { Fate::Applied(Raw::plain(0, "")) } else { lost() };
-        owner.writes_meet([unknown, refused(413, "")]);
+        let unknown = if applied { Fault::Applied(Raw::plain(0, "")) } else { lost() };
+        owner.inject_write_faults([unknown, refused(413, "")]);
         owner.step(Event::Wanted);
         owner.wait(200);
         let snapshot = owner.machine.snapshot();
@@ -293,21 +293,21 @@ fn a_413_after_an_unknown_attempt_is_settled_by_a_claim() {
 }
 
 #[test]
-fn a_layer_that_takes_less_than_4_kib_blocks() {
-    let mut owner = Owner::settled();
+fn proxy_limit_below_4_kib_blocks_replication() {
+    let mut owner = Owner::caught_up();
     owner.log.commit(100, &mut owner.random);
-    owner.writes_meet((0..20).map(|_| refused(413, "")));
+    owner.inject_write_faults((0..20).map(|_| refused(413, "")));
     owner.step(Event::Wanted);
     owner.wait(2_000);
     assert_eq!(owner.condition(), Some("request_too_large"));
-    let mut owner = after(Fate::Refused(Raw::plain(413, "").with("ursula-max-request-bytes", 1_000)));
-    assert_eq!(owner.condition(), Some("request_too_large"), "the layer says so itself");
+    let mut owner = after(Fault::Refused(Raw::plain(413, "").with("ursula-max-request-bytes", 1_000)));
+    assert_eq!(owner.condition(), Some("request_too_large"), "the proxy states its limit");
     owner.wait(31_000);
     assert_eq!(owner.condition(), None);
 }
 
 #[test]
-fn p20_a_slow_link_drains_in_batches_of_a_few_seconds() {
+fn slow_link_drains_in_batches_of_a_few_seconds() {
     let mut owner = Owner::fresh();
     owner.bytes_per_s = 20_000;
     let lsn = owner.log.commit(2_500, &mut owner.random);
@@ -326,7 +326,7 @@ fn p20_a_slow_link_drains_in_batches_of_a_few_seconds() {
 
 #[test]
 fn a_fast_link_gets_batches_of_four_mebibytes() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.log.commit(20_000, &mut owner.random);
     owner.step(Event::Wanted);
     let sizes: Vec<_> = owner
@@ -342,8 +342,8 @@ fn a_fast_link_gets_batches_of_four_mebibytes() {
 }
 
 #[test]
-fn a_large_batch_that_never_gets_through_is_given_up_for_smaller_ones_under_a_new_claim() {
-    let mut owner = Owner::settled();
+fn stalled_batch_is_split_under_a_new_claim() {
+    let mut owner = Owner::caught_up();
     owner.log.commit(2_000, &mut owner.random);
     owner.step(Event::Wanted);
     assert_eq!(owner.machine.snapshot().batch_bytes, BATCH_BYTES_MAX);
@@ -351,7 +351,7 @@ fn a_large_batch_that_never_gets_through_is_given_up_for_smaller_ones_under_a_ne
     owner.sent.clear();
     // An intermediary accepts two megabytes and never responds.
     owner.bytes_per_s = 100_000;
-    owner.writes_meet((0..5).map(|_| lost()));
+    owner.inject_write_faults((0..5).map(|_| lost()));
     owner.step(Event::Wanted);
     owner.wait(200_000);
     let snapshot = owner.machine.snapshot();
@@ -360,7 +360,7 @@ fn a_large_batch_that_never_gets_through_is_given_up_for_smaller_ones_under_a_ne
 
 #[test]
 fn a_thousand_idle_callers_cost_one_read() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     let target_lsn = owner.log.last_lsn();
     let mut out = Vec::new();
     for id in 0..1_000 {
@@ -377,18 +377,18 @@ fn a_thousand_idle_callers_cost_one_read() {
 }
 
 #[test]
-fn an_append_that_started_before_the_call_does_not_prove_anything() {
-    let mut owner = Owner::settled();
+fn append_started_before_synced_does_not_resolve_it() {
+    let mut owner = Owner::caught_up();
     owner.log.commit(1, &mut owner.random);
     let mut out = Vec::new();
     let target_lsn = owner.log.last_lsn();
     let mut environment = Environment { now_ms: owner.now, log: &owner.log, random: &mut owner.random };
     owner.machine.step(Event::Wanted, &mut environment, &mut out);
     owner.machine.step(Event::Synced { id: WaiterId(1), target_lsn }, &mut environment, &mut out);
-    let [Action::Send(Request::Append(sealed))] = out.as_slice() else { panic!("{out:?}") };
+    let [Action::Send(Request::Append(batch))] = out.as_slice() else { panic!("{out:?}") };
     let read = |from, length, into: &mut Vec<u8>| owner.log.read(from, length, into);
-    let (body, digest) = crate::replicator::batch_bytes(sealed, &owner.log, read).expect("in the log");
-    let answer = owner.server.append(sealed.epoch, sealed.seq, &body).written();
+    let (body, digest) = crate::replicator::batch_bytes(batch, &owner.log, read).expect("in the log");
+    let answer = owner.server.append(batch.epoch, batch.seq, &body).written();
     let reply = Reply::Written { answer, body_bytes: body.len() as u64, digest, took_ms: 1 };
     owner.step(Event::Answered { token: owner.token, reply: Box::new(reply) });
     assert_eq!(owner.resolved.len(), 1, "resolved by the read that followed");
@@ -396,20 +396,20 @@ fn an_append_that_started_before_the_call_does_not_prove_anything() {
 }
 
 #[test]
-fn a_claim_that_started_before_the_call_does_not_prove_anything_though_it_is_looked_into_after() {
-    let mut owner = Owner::settled();
-    owner.writes_meet([lost()]);
+fn claim_started_before_synced_does_not_resolve_it() {
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults([lost()]);
     owner.commit(1);
-    let seal = owner.saved.in_flight.expect("a seal");
-    let late = owner.batch_of(&seal);
+    let saved_batch = owner.saved.in_flight.expect("a batch in flight");
+    let late = owner.batch_of(&saved_batch);
     let mut owner = owner.restarted();
     let head = owner.step_once(Event::Wanted).expect("the head");
     let head = owner.answer(&head);
     let opening = owner.step_once(head).expect("the opening");
     let opening = owner.answer(&opening);
     let claim = owner.step_once(opening).expect("the claim");
-    // The batch of the earlier process arrives just before the claim, so that the claim must be looked into.
-    assert_eq!(owner.server.append(seal.epoch, seal.seq, &late).0, 200);
+    // The batch of the earlier process arrives just before the claim, so the bytes before the claim must be read.
+    assert_eq!(owner.server.append(saved_batch.epoch, saved_batch.seq, &late).0, 200);
     let claim = owner.answer(&claim);
     let target_lsn = owner.log.last_lsn();
     assert_eq!(owner.step_once(Event::Synced { id: WaiterId(1), target_lsn }), None);
@@ -423,8 +423,8 @@ fn a_claim_that_started_before_the_call_does_not_prove_anything_though_it_is_loo
 }
 
 #[test]
-fn while_commits_flow_the_appends_are_the_round_trip() {
-    let mut owner = Owner::settled();
+fn synced_needs_no_read_while_appending() {
+    let mut owner = Owner::caught_up();
     owner.log.commit(1, &mut owner.random);
     owner.synced(1);
     assert_eq!(owner.resolved.len(), 1);
@@ -432,9 +432,9 @@ fn while_commits_flow_the_appends_are_the_round_trip() {
 }
 
 #[test]
-fn a_repeat_proves_the_key_but_not_the_tail() {
-    let mut owner = Owner::settled();
-    owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);
+fn duplicate_receipt_does_not_resolve_synced() {
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
     owner.log.commit(1, &mut owner.random);
     owner.synced(1);
     owner.wait(25);
@@ -443,9 +443,9 @@ fn a_repeat_proves_the_key_but_not_the_tail() {
 }
 
 #[test]
-fn synced_never_fails_for_the_networks_sake() {
-    let mut owner = Owner::settled();
-    owner.writes_meet((0..100).map(|_| lost()));
+fn network_errors_never_fail_synced() {
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults((0..100).map(|_| lost()));
     owner.log.commit(1, &mut owner.random);
     owner.synced(1);
     owner.wait(100_000);
@@ -456,8 +456,8 @@ fn synced_never_fails_for_the_networks_sake() {
 
 #[test]
 fn replication_continues_after_a_waiter_times_out() {
-    let mut owner = Owner::settled();
-    owner.writes_meet((0..3).map(|_| lost()));
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults((0..3).map(|_| lost()));
     owner.log.commit(1, &mut owner.random);
     owner.synced(1);
     owner.step(Event::Abandoned { id: WaiterId(1) });
@@ -468,8 +468,8 @@ fn replication_continues_after_a_waiter_times_out() {
 
 #[test]
 fn unacknowledged_own_claim_is_recognized_after_restart() {
-    let mut owner = Owner::settled().restarted();
-    owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);
+    let mut owner = Owner::caught_up().restarted();
+    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
     owner.commit(1);
     let mut owner = owner.restarted();
     owner.commit(1);
@@ -481,7 +481,7 @@ fn unacknowledged_own_claim_is_recognized_after_restart() {
 
 #[test]
 fn a_local_failure_sends_nothing_and_is_tried_again() {
-    let mut owner = Owner::settled();
+    let mut owner = Owner::caught_up();
     owner.log.commit(1, &mut owner.random);
     let mut out = Vec::new();
     let mut environment = Environment { now_ms: owner.now, log: &owner.log, random: &mut owner.random };
@@ -497,7 +497,7 @@ fn a_local_failure_sends_nothing_and_is_tried_again() {
 fn invalid_head_response_is_retried() {
     let mut owner = Owner::fresh();
     let none = || HeadAnswer { identity: None, answer: Answer::none("reset".to_owned()) };
-    owner.heads_answer([none(), none()]);
+    owner.inject_head_responses([none(), none()]);
     owner.commit(1);
     assert_eq!(owner.condition(), Some("retrying"));
     owner.wait(200);

@@ -6,7 +6,9 @@ use crate::record::{Encoder, Header};
 use crate::replicator::machine::LogView;
 use highwater_base::{Digest, Incarnation, Offset, Random};
 use highwater_client::headers::Headers;
-use highwater_client::{Answer, Head, HeadAnswer, Identity, Outcome, Piece, Refusal, WriteKind, Written, classify};
+use highwater_client::{
+    Answer, Head, HeadAnswer, Identity, Outcome, ReadResponse, Rejection, WriteKind, Written, classify,
+};
 use std::io;
 
 pub(in crate::replicator) const INCARNATION: u64 = 4_503_599_627_370_497;
@@ -42,13 +44,15 @@ impl ModelLog {
         encoder.begin(Header { lsn, synced: 0, page_size: 512, pages_after: pages, page_count: pages });
         for number in 1..=pages {
             let mut fill = |page: &mut [u8]| {
-                page.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random.next_u64().to_le_bytes()));
+                for chunk in page.chunks_mut(8) {
+                    chunk.copy_from_slice(&random.next_u64().to_le_bytes());
+                }
                 Ok(())
             };
             encoder.page(number, &mut fill, &mut sink).expect("a page");
         }
         encoder.finish(lsn, &mut sink).expect("a record");
-        encoder.give_back();
+        encoder.release();
         self.ends.push(self.bytes.len() as u64);
         lsn
     }
@@ -119,7 +123,7 @@ pub(in crate::replicator) struct Server {
     pub(in crate::replicator) heads: u64,
 }
 
-/// An answer as it travels.
+/// An HTTP response before the client parses it.
 #[derive(Debug, Clone)]
 pub(in crate::replicator) struct Raw(
     pub(in crate::replicator) u16,
@@ -137,7 +141,7 @@ impl Raw {
         self
     }
 
-    /// As the client reads it.
+    /// Parses it as the response to a write.
     pub(in crate::replicator) fn written(&self) -> Answer<Written> {
         if self.0 == 0 {
             return Answer::none("no answer".to_owned());
@@ -153,7 +157,7 @@ impl Raw {
         }
     }
 
-    /// As the client reads it, for a request whose success it is not.
+    /// Parses it as an error response.
     pub(in crate::replicator) fn answer<T>(&self) -> Answer<T> {
         let written = self.written();
         let outcome = match written.outcome {
@@ -182,11 +186,11 @@ impl Server {
         HeadAnswer { identity: Some(Identity { protocol: 11, cluster_id: CLUSTER.to_owned() }), answer: done(head) }
     }
 
-    pub(in crate::replicator) fn read(&mut self, at: Offset, bytes_max: u64) -> Answer<Piece> {
+    pub(in crate::replicator) fn read(&mut self, at: Offset, bytes_max: u64) -> Answer<ReadResponse> {
         self.reads += 1;
         let (from, end) = (at.0 as usize, self.bytes.len());
         if from > end {
-            let rejection = Refusal {
+            let rejection = Rejection {
                 status: 416,
                 code: "OFFSET_OUT_OF_RANGE".to_owned(),
                 producer: None,
@@ -197,7 +201,7 @@ impl Server {
             return Answer { outcome: Outcome::Refused(rejection), ..Answer::none(String::new()) };
         }
         let to = end.min(from + bytes_max as usize);
-        done(Piece {
+        done(ReadResponse {
             body: self.bytes[from..to].to_vec().into(),
             content_type: crate::batch::CONTENT_TYPE.to_owned(),
             next: Offset(to as u64),
@@ -207,7 +211,7 @@ impl Server {
         })
     }
 
-    /// A keyed write with a token, by the key table.
+    /// Applies a write with a producer key, by the server's deduplication rules.
     pub(in crate::replicator) fn append(&mut self, epoch: u64, seq: u64, body: &[u8]) -> Raw {
         let digest = Digest::of(body);
         let Some(producer) = self.producer.clone() else {
@@ -295,7 +299,7 @@ impl Server {
         self.producer.as_ref().map_or(0, |producer| producer.newest.1 as usize)
     }
 
-    /// Forgets the producer, as after a week of silence.
+    /// Expires the producer's state, as after a week without writes.
     pub(in crate::replicator) fn forget(&mut self) {
         if let Some(producer) = self.producer.take() {
             self.floor = self.floor.max(producer.epoch);

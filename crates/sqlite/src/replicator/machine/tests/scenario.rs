@@ -1,8 +1,8 @@
-//! A test fixture: one owner, one server, and a script of each request's fate.
+//! A test fixture: one owner, one server, and scripted faults.
 
 use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
 use crate::batch::encode_claim;
-use crate::engine::{LogPosition, Seal, StopCode, StopReason};
+use crate::engine::{InFlightBatch, LogPosition, StopCode, StopReason};
 use crate::replicator::machine::*;
 use crate::replicator::perform::batch_bytes;
 use highwater_base::random::SplitMix;
@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 
 pub(super) const LINEAGE: [u8; 16] = [1; 16];
 
-/// What happens to the next request of a kind.
-pub(super) enum Fate {
-    /// The server gets it, and this answer comes back instead of its own.
+/// A fault for one write.
+pub(super) enum Fault {
+    /// The server applies the write, but the client gets this response instead.
     Applied(Raw),
-    /// The server never gets it; this answer comes back.
+    /// The write never reaches the server, and the client gets this response.
     Refused(Raw),
 }
 
-/// Entropy whose every jitter is the longest, so that a wait is a wait.
+/// A random source that always picks the largest jitter, so that backoff delays are predictable.
 pub(super) struct LongestWait(SplitMix);
 
 impl Random for LongestWait {
@@ -48,17 +48,17 @@ pub(super) struct Owner {
     pub(super) saved: Saved,
     /// Bytes per second of the link; 0 for a link without delay.
     pub(super) bytes_per_s: u64,
-    fates: Vec<Fate>,
-    head_fates: Vec<HeadAnswer>,
+    write_faults: Vec<Fault>,
+    head_responses: Vec<HeadAnswer>,
 }
 
-/// What the files hold.
+/// The state that `meta` would store.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Saved {
     pub(super) acknowledged: LogPosition,
     pub(super) stream_end: Offset,
     pub(super) epoch: u64,
-    pub(super) in_flight: Option<Seal>,
+    pub(super) in_flight: Option<InFlightBatch>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,8 +93,8 @@ impl Owner {
             stopped: None,
             saved,
             bytes_per_s: 0,
-            fates: Vec::new(),
-            head_fates: Vec::new(),
+            write_faults: Vec::new(),
+            head_responses: Vec::new(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Owner {
     }
 
     /// An owner that won its claim and has one commit acknowledged.
-    pub(super) fn settled() -> Self {
+    pub(super) fn caught_up() -> Self {
         let mut owner = Self::fresh();
         owner.commit(1);
         assert_eq!(owner.machine.snapshot().acknowledged_lsn, 1);
@@ -116,15 +116,15 @@ impl Owner {
         Self { now: self.now, ..Self::new(self.server, self.saved, self.log, 2) }
     }
 
-    /// The next writes meet these fates, in order; later ones are answered by the server.
-    pub(super) fn writes_meet(&mut self, fates: impl IntoIterator<Item = Fate>) {
-        self.fates = fates.into_iter().collect();
-        self.fates.reverse();
+    /// Applies these faults to the next writes, in order. Later writes reach the server normally.
+    pub(super) fn inject_write_faults(&mut self, write_faults: impl IntoIterator<Item = Fault>) {
+        self.write_faults = write_faults.into_iter().collect();
+        self.write_faults.reverse();
     }
 
-    pub(super) fn heads_answer(&mut self, heads: impl IntoIterator<Item = HeadAnswer>) {
-        self.head_fates = heads.into_iter().collect();
-        self.head_fates.reverse();
+    pub(super) fn inject_head_responses(&mut self, heads: impl IntoIterator<Item = HeadAnswer>) {
+        self.head_responses = heads.into_iter().collect();
+        self.head_responses.reverse();
     }
 
     pub(super) fn commit(&mut self, pages: u32) -> u64 {
@@ -138,7 +138,7 @@ impl Owner {
         self.step(Event::Synced { id: WaiterId(id), target_lsn });
     }
 
-    /// Takes an event and everything that follows without waiting.
+    /// Handles an event and every resulting reply, until the machine waits for a timer.
     pub(super) fn step(&mut self, event: Event) {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
@@ -146,7 +146,7 @@ impl Owner {
             let mut environment = Environment { now_ms: self.now, log: &self.log, random: &mut self.random };
             self.machine.step(event, &mut environment, &mut out);
             for action in out {
-                if let Some((token, reply)) = self.carry_out(action) {
+                if let Some((token, reply)) = self.perform(action) {
                     events.push(Event::Answered { token, reply: Box::new(reply) });
                 }
             }
@@ -162,13 +162,13 @@ impl Owner {
         for action in out {
             match action {
                 Action::Send(request) => sent = Some(request),
-                action => drop(self.carry_out(action)),
+                action => drop(self.perform(action)),
             }
         }
         sent
     }
 
-    /// The answer to a request that [`Owner::step_once`] wanted sent.
+    /// Sends a request that [`Owner::step_once`] returned, and returns the reply event.
     pub(super) fn answer(&mut self, request: &Request) -> Event {
         Event::Answered { token: self.token, reply: Box::new(self.send(request)) }
     }
@@ -183,12 +183,12 @@ impl Owner {
         self.now = self.now.max(until);
     }
 
-    /// The bytes of a sealed batch.
-    pub(super) fn batch_of(&self, seal: &Seal) -> Vec<u8> {
-        let Seal { epoch, seq, from, to, stream_offset, digest, .. } = *seal;
-        let sealed = Sealed { epoch, seq, from, to, stream_offset, digest: Some(digest) };
+    /// The body of a batch in flight.
+    pub(super) fn batch_of(&self, saved_batch: &InFlightBatch) -> Vec<u8> {
+        let InFlightBatch { epoch, seq, from, to, stream_offset, digest, .. } = *saved_batch;
+        let batch = PreparedBatch { epoch, seq, from, to, stream_offset, digest: Some(digest) };
         let read = |from, length, into: &mut Vec<u8>| self.log.read(from, length, into);
-        batch_bytes(&sealed, &self.log, read).expect("the bytes that were sealed").0
+        batch_bytes(&batch, &self.log, read).expect("the batch's bytes are in the log").0
     }
 
     pub(super) fn condition(&self) -> Option<&'static str> {
@@ -216,7 +216,7 @@ impl Owner {
         self.sent.iter().filter(|(_, sent)| matches!(sent, Sent::Tail(_))).count()
     }
 
-    fn carry_out(&mut self, action: Action) -> Option<(TokenId, Reply)> {
+    fn perform(&mut self, action: Action) -> Option<(TokenId, Reply)> {
         match action {
             Action::Send(request) => return Some((self.token, self.send(&request))),
             Action::SaveClaim(claim) => {
@@ -243,7 +243,7 @@ impl Owner {
         let (epoch, seq, body) = match request {
             Request::Head => {
                 self.sent.push((self.now, Sent::Head));
-                return Reply::Head(self.head_fates.pop().unwrap_or_else(|| self.server.head()));
+                return Reply::Head(self.head_responses.pop().unwrap_or_else(|| self.server.head()));
             }
             Request::Opening => {
                 self.sent.push((self.now, Sent::Opening));
@@ -254,25 +254,26 @@ impl Owner {
                 return Reply::Read(self.server.read(*at, *bytes_max));
             }
             Request::Claim(claim) => (claim.epoch, 0, encode_claim(claim)),
-            Request::Append(sealed) => {
+            Request::Append(batch) => {
                 let read = |from, length, into: &mut Vec<u8>| self.log.read(from, length, into);
-                let (body, digest) = batch_bytes(sealed, &self.log, read).expect("the bytes that were sealed");
-                if sealed.digest.is_none() {
-                    let Sealed { epoch, seq, from, to, stream_offset, .. } = *sealed;
+                let (body, digest) = batch_bytes(batch, &self.log, read).expect("the batch's bytes are in the log");
+                if batch.digest.is_none() {
+                    let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *batch;
                     let incarnation = incarnation();
-                    self.saved.in_flight = Some(Seal { incarnation, epoch, seq, from, to, digest, stream_offset });
+                    self.saved.in_flight =
+                        Some(InFlightBatch { incarnation, epoch, seq, from, to, digest, stream_offset });
                 }
-                (sealed.epoch, sealed.seq, body)
+                (batch.epoch, batch.seq, body)
             }
         };
         let (digest, bytes) = (Digest::of(&body), body.len() as u64);
         self.sent.push((self.now, Sent::Write { epoch, seq, digest, bytes }));
         let took_ms = (bytes * 1_000).checked_div(self.bytes_per_s).unwrap_or(1);
         self.now += took_ms;
-        let answer: Answer<_> = match self.fates.pop() {
+        let answer: Answer<_> = match self.write_faults.pop() {
             None => self.server.append(epoch, seq, &body).written(),
-            Some(Fate::Refused(raw)) => raw.written(),
-            Some(Fate::Applied(raw)) => {
+            Some(Fault::Refused(raw)) => raw.written(),
+            Some(Fault::Applied(raw)) => {
                 self.server.append(epoch, seq, &body);
                 raw.written()
             }

@@ -3,7 +3,7 @@
 //! Invariants, checked all along:
 //! 1. The stream follows its format, and its whole commits are a prefix of the log of their writer: each commit
 //!    once, in order.
-//! 2. What was acknowledged to an owner stays in the stream, at its place, byte for byte.
+//! 2. What was acknowledged to an owner stays in the stream, unchanged and at the same offset.
 //! 3. `synced()` resolves only when its target is in the stream, and never for an owner that had lost the stream before
 //!    the call.
 //! 4. An owner that has no rival never stops.
@@ -13,7 +13,7 @@
 
 use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
 use crate::batch::encode_claim;
-use crate::engine::{LogPosition, Seal, StopReason};
+use crate::engine::{InFlightBatch, LogPosition, StopReason};
 use crate::replicator::machine::*;
 use crate::replicator::perform::batch_bytes;
 use highwater_base::planted::{self, Bug};
@@ -28,7 +28,7 @@ const FAULTY_MS: u64 = 120_000;
 const QUIET_MS: u64 = 600_000;
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     Commit(usize),
     Synced(usize),
     Abandon(usize),
@@ -52,7 +52,7 @@ struct Files {
     acknowledged: LogPosition,
     stream_end: Offset,
     epoch: u64,
-    in_flight: Option<Seal>,
+    in_flight: Option<InFlightBatch>,
 }
 
 struct Waiter {
@@ -64,11 +64,11 @@ struct Waiter {
 struct Owner {
     lineage: [u8; 16],
     log: ModelLog,
-    /// What a process that dies leaves, and what a loss of power leaves: the files and the records that were synced.
+    /// `files` survives a process crash. Only `synced`, the synced files and record count, survives a power loss.
     files: Files,
     synced: (Files, usize),
     machine: Machine,
-    /// Counts the processes; what belongs to an earlier one is void.
+    /// Incremented at each restart. Events for an earlier process are ignored.
     process: u64,
     waiters: BTreeMap<WaiterId, Waiter>,
     stopped: Option<StopReason>,
@@ -80,7 +80,7 @@ struct World {
     faulty: bool,
     server: Server,
     owners: Vec<Owner>,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
     waiters: u64,
     /// Every commit that was acknowledged, by its number.
@@ -127,35 +127,35 @@ impl World {
             stopped: 0,
             resolved: 0,
         };
-        world.plan(0, seed.is_multiple_of(3));
+        world.plan_faults(0, seed.is_multiple_of(3));
         world
     }
 
-    fn later(&mut self, ms: u64, happening: Happening) {
+    fn schedule(&mut self, ms: u64, sim_event: SimEvent) {
         self.queued += 1;
-        self.queue.insert((self.now + ms, self.queued), happening);
+        self.queue.insert((self.now + ms, self.queued), sim_event);
     }
 
-    /// What befalls an owner while there are faults.
-    fn plan(&mut self, owner: usize, rival: bool) {
+    /// Schedules an owner's commits, calls and crashes for the faulty phase.
+    fn plan_faults(&mut self, owner: usize, has_second_owner: bool) {
         for _ in 0..10 + self.random.below(20) {
             let at = self.random.below(FAULTY_MS.saturating_sub(self.now).max(1));
-            let happening = match self.random.below(20) {
-                0..=10 => Happening::Commit(owner),
-                11..=15 => Happening::Synced(owner),
-                16 => Happening::Abandon(owner),
-                17..=18 => Happening::Crash(owner),
-                _ => Happening::PowerLoss(owner),
+            let sim_event = match self.random.below(20) {
+                0..=10 => SimEvent::Commit(owner),
+                11..=15 => SimEvent::Synced(owner),
+                16 => SimEvent::Abandon(owner),
+                17..=18 => SimEvent::Crash(owner),
+                _ => SimEvent::PowerLoss(owner),
             };
-            self.later(at, happening);
+            self.schedule(at, sim_event);
         }
-        if rival {
+        if has_second_owner {
             let at = self.random.below(FAULTY_MS);
-            self.later(at, Happening::Takeover);
+            self.schedule(at, SimEvent::Takeover);
         }
         if self.random.below(4) == 0 {
             let at = self.random.below(FAULTY_MS);
-            self.later(at, Happening::Forget);
+            self.schedule(at, SimEvent::Forget);
         }
     }
 
@@ -164,48 +164,48 @@ impl World {
             if at > until {
                 break;
             }
-            let happening = self.queue.remove(&(at, number)).expect("the first entry");
+            let sim_event = self.queue.remove(&(at, number)).expect("the first entry");
             self.now = at;
-            let line = format!("{} {at} {happening:?}", self.trace);
+            let line = format!("{} {at} {sim_event:?}", self.trace);
             self.trace = Digest::of(line.as_bytes());
-            self.happen(happening);
+            self.handle(sim_event);
         }
         self.now = until;
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Commit(owner) => {
+    fn handle(&mut self, sim_event: SimEvent) {
+        match sim_event {
+            SimEvent::Commit(owner) => {
                 if self.owners[owner].stopped.is_none() {
                     let pages = if self.random.below(5) == 0 { 150 + self.random.below(300) } else { 1 };
                     self.owners[owner].log.commit(pages as u32, &mut self.random);
                     self.step(owner, Event::Wanted);
                 }
             }
-            Happening::Synced(owner) => self.call_synced(owner),
-            Happening::Abandon(owner) => {
+            SimEvent::Synced(owner) => self.call_synced(owner),
+            SimEvent::Abandon(owner) => {
                 if let Some((id, _)) = self.owners[owner].waiters.pop_first() {
                     self.step(owner, Event::Abandoned { id });
                 }
             }
-            Happening::Timer(owner, process) => {
+            SimEvent::Timer(owner, process) => {
                 if self.owners[owner].process == process {
                     self.step(owner, Event::Timer);
                 }
             }
-            Happening::Crash(owner) => self.restart(owner),
-            Happening::PowerLoss(owner) => {
+            SimEvent::Crash(owner) => self.restart(owner),
+            SimEvent::PowerLoss(owner) => {
                 let (files, records) = self.owners[owner].synced.clone();
                 self.owners[owner].files = files;
                 self.owners[owner].log.cut(records);
                 self.restart(owner);
             }
-            Happening::Takeover => self.takeover(),
-            Happening::Forget => self.server.forget(),
-            Happening::Late { epoch, seq, body } => {
+            SimEvent::Takeover => self.takeover(),
+            SimEvent::Forget => self.server.forget(),
+            SimEvent::Late { epoch, seq, body } => {
                 self.server.append(epoch, seq, &body);
             }
-            Happening::Reply(owner, process, reply) => {
+            SimEvent::Reply(owner, process, reply) => {
                 if self.owners[owner].process == process {
                     self.step(owner, Event::Answered { token: TokenId(1), reply });
                 }
@@ -242,8 +242,8 @@ impl World {
         let number = self.owners.len() as u8 + 1;
         self.owners.push(Owner::new([number; 16], ModelLog::after(commits.len() as u64), files));
         let owner = self.owners.len() - 1;
-        self.plan(owner, false);
-        self.later(1, Happening::Commit(owner));
+        self.plan_faults(owner, false);
+        self.schedule(1, SimEvent::Commit(owner));
     }
 
     fn step(&mut self, owner: usize, event: Event) {
@@ -257,27 +257,30 @@ impl World {
             if self.faulty && self.random.below(150) == 0 {
                 return self.restart(owner);
             }
-            self.carry_out(owner, process, action);
+            self.perform(owner, process, action);
         }
         if let Some(at) = self.owners[owner].machine.deadline() {
             let wait = at.saturating_sub(self.now);
-            self.later(wait, Happening::Timer(owner, process));
+            self.schedule(wait, SimEvent::Timer(owner, process));
         }
     }
 
-    fn carry_out(&mut self, owner: usize, process: u64, action: Action) {
+    fn perform(&mut self, owner: usize, process: u64, action: Action) {
         let this = &mut self.owners[owner];
         match action {
             Action::Send(request) => self.send(owner, process, &request),
             Action::SaveClaim(claim) => {
                 let files = &mut this.files;
-                (files.epoch, files.stream_end) = (claim.epoch, claim.stream_end);
-                (files.acknowledged, files.in_flight) = (claim.resume, None);
+                files.epoch = claim.epoch;
+                files.stream_end = claim.stream_end;
+                files.acknowledged = claim.resume;
+                files.in_flight = None;
                 this.synced = (files.clone(), this.log.records());
             }
             Action::SaveAcknowledged(acknowledged) => {
                 let files = &mut this.files;
-                (files.acknowledged, files.stream_end) = (acknowledged.upto, acknowledged.stream_end);
+                files.acknowledged = acknowledged.upto;
+                files.stream_end = acknowledged.stream_end;
                 files.in_flight = None;
                 let lsn = this.log.lsn_below(acknowledged.upto).expect("in the log");
                 let first = lsn.saturating_sub(this.log.records() as u64);
@@ -309,21 +312,21 @@ impl World {
 
     fn send(&mut self, owner: usize, process: u64, request: &Request) {
         let latency = 1 + self.random.below(30);
-        let trouble = if self.faulty { self.random.below(100) } else { 99 };
+        let fault_roll = if self.faulty { self.random.below(100) } else { 99 };
         let rejection = self.rejection();
         let (epoch, seq, body) = match request {
             Request::Claim(claim) => (claim.epoch, 0, encode_claim(claim)),
-            Request::Append(sealed) => (sealed.epoch, sealed.seq, self.sealed(owner, sealed)),
+            Request::Append(batch) => (batch.epoch, batch.seq, self.batch_body(owner, batch)),
             _ => {
-                let reply = self.respond_to_read(request, trouble, &rejection);
-                let wait = if trouble < 5 { 10_000 } else { latency };
-                return self.later(wait, Happening::Reply(owner, process, Box::new(reply)));
+                let reply = self.respond_to_read(request, fault_roll, &rejection);
+                let wait = if fault_roll < 5 { 10_000 } else { latency };
+                return self.schedule(wait, SimEvent::Reply(owner, process, Box::new(reply)));
             }
         };
         let (digest, body_bytes) = (Digest::of(&body), body.len() as u64);
         let none = Raw::plain(0, "");
-        let late = |body: &[u8]| Happening::Late { epoch, seq, body: body.to_vec() };
-        let (raw, wait) = match trouble {
+        let late = |body: &[u8]| SimEvent::Late { epoch, seq, body: body.to_vec() };
+        let (raw, wait) = match fault_roll {
             // Lost on the way there.
             0..=7 => (none, 10_000),
             // Lost on the way back.
@@ -334,14 +337,14 @@ impl World {
             // Delayed until after the sender's timeout.
             18..=24 => {
                 let delay = self.random.below(60_000);
-                self.later(delay, late(&body));
+                self.schedule(delay, late(&body));
                 (none, 10_000)
             }
             // Delivered twice.
             25..=30 => {
                 let raw = self.server.append(epoch, seq, &body);
                 let delay = self.random.below(20_000);
-                self.later(delay, late(&body));
+                self.schedule(delay, late(&body));
                 (raw, latency)
             }
             // Applied, but the response leaves the outcome unknown.
@@ -356,7 +359,7 @@ impl World {
             _ => (self.server.append(epoch, seq, &body), latency),
         };
         let reply = Reply::Written { answer: raw.written(), body_bytes, digest, took_ms: wait };
-        self.later(wait, Happening::Reply(owner, process, Box::new(reply)));
+        self.schedule(wait, SimEvent::Reply(owner, process, Box::new(reply)));
     }
 
     /// A rejection by a proxy, before anything was forwarded.
@@ -379,14 +382,14 @@ impl World {
         Raw::plain(status, code)
     }
 
-    fn sealed(&mut self, owner: usize, sealed: &Sealed) -> Vec<u8> {
+    fn batch_body(&mut self, owner: usize, batch: &PreparedBatch) -> Vec<u8> {
         let this = &mut self.owners[owner];
         let read = |from, length, into: &mut Vec<u8>| this.log.read(from, length, into);
-        let (body, digest) = batch_bytes(sealed, &this.log, read).expect("the bytes that were sealed");
-        if sealed.digest.is_none() {
-            let Sealed { epoch, seq, from, to, stream_offset, .. } = *sealed;
+        let (body, digest) = batch_bytes(batch, &this.log, read).expect("the batch's bytes are in the log");
+        if batch.digest.is_none() {
+            let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *batch;
             this.files.in_flight =
-                Some(Seal { incarnation: incarnation(), epoch, seq, from, to, digest, stream_offset });
+                Some(InFlightBatch { incarnation: incarnation(), epoch, seq, from, to, digest, stream_offset });
             // Only the log is synced. The system writes the other files back when it likes.
             this.synced.1 = this.log.records();
             if self.random.below(4) == 0 {
@@ -396,17 +399,17 @@ impl World {
         body
     }
 
-    fn respond_to_read(&mut self, request: &Request, trouble: u64, rejection: &Raw) -> Reply {
-        let lost = trouble < 5;
+    fn respond_to_read(&mut self, request: &Request, fault_roll: u64, rejection: &Raw) -> Reply {
+        let lost = fault_roll < 5;
         let raw = if lost { Raw::plain(0, "") } else { rejection.clone() };
-        let refused = lost || (40..48).contains(&trouble);
+        let refused = lost || (40..48).contains(&fault_roll);
         match request {
             // A 404 without an identity means a concealed stream. This is how the rejection appears for a HEAD request.
             Request::Head if refused => Reply::Head(HeadAnswer { identity: None, answer: raw.answer() }),
             Request::Head => Reply::Head(self.server.head()),
             _ if refused => Reply::Read(raw.answer()),
             Request::Tail { at, bytes_max } => {
-                // An answer may end anywhere, inside a batch too.
+                // A response may end anywhere, even inside a batch.
                 let most = if self.random.below(3) == 0 { 1 + self.random.below(*bytes_max) } else { *bytes_max };
                 Reply::Read(self.server.read(*at, most))
             }
@@ -414,7 +417,7 @@ impl World {
         }
     }
 
-    /// What must hold at any time.
+    /// Checks invariants 1 and 2.
     fn check(&self) {
         let (_, commits) = self.server.commits();
         for (&lsn, digest) in &self.acknowledged {
@@ -440,7 +443,7 @@ fn run(seed: u64) -> (Digest, usize, usize) {
     world.faulty = false;
     world.run(FAULTY_MS + QUIET_MS);
     for owner in 0..world.owners.len() {
-        world.happen(Happening::Commit(owner));
+        world.handle(SimEvent::Commit(owner));
         world.call_synced(owner);
     }
     world.run(FAULTY_MS + 2 * QUIET_MS);
@@ -469,7 +472,7 @@ fn stream_is_a_prefix_of_the_log_under_faults() {
         stopped += stops;
         resolved += resolves;
     }
-    // The seeds do reach what they are meant to reach.
+    // Check that the seeds covered fencing and `synced()`.
     assert!(stopped > 12, "{stopped} owners were fenced");
     assert!(resolved > 300, "{resolved} calls were resolved");
 }
@@ -484,7 +487,7 @@ fn one_seed_gives_one_run() {
 /// Seeds within which a planted fault must be found.
 const BUDGET: u64 = 30;
 
-/// What the first seed that notices a planted fault says of it.
+/// The panic message of the first seed that detects a planted bug.
 fn found(bug: Bug) -> Option<String> {
     (0..BUDGET).find_map(|seed| {
         planted::plant(Some(bug));
@@ -494,7 +497,7 @@ fn found(bug: Bug) -> Option<String> {
         Some(
             panic_payload
                 .downcast::<String>()
-                .map_or_else(|_| "a panic without words".to_owned(), |panic_payload| *panic_payload),
+                .map_or_else(|_| "a panic without a message".to_owned(), |panic_payload| *panic_payload),
         )
     })
 }
@@ -506,7 +509,7 @@ fn reencoding_a_retry_is_detected() {
 }
 
 #[test]
-fn a_part_that_is_left_out_is_found() {
+fn dropped_record_part_is_detected() {
     let panic_payload = found(Bug::DropPart).expect("a seed notices");
     assert!(panic_payload.starts_with("the stream breaks its format"), "{panic_payload}");
 }

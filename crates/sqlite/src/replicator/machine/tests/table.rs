@@ -1,34 +1,34 @@
 //! Table tests of how the replicator handles each response to an append.
 
 use super::model::{INCARNATION, Raw};
-use super::scenario::{Fate, Owner, Sent};
+use super::scenario::{Fault, Owner, Sent};
 use crate::engine::StopCode;
 use crate::replicator::machine::*;
 use highwater_base::Offset;
 use highwater_client::TokenId;
 
-pub(super) fn refused(status: u16, code: &'static str) -> Fate {
-    Fate::Refused(Raw::plain(status, code))
+pub(super) fn refused(status: u16, code: &'static str) -> Fault {
+    Fault::Refused(Raw::plain(status, code))
 }
 
-pub(super) fn lost() -> Fate {
-    Fate::Refused(Raw::plain(0, ""))
+pub(super) fn lost() -> Fault {
+    Fault::Refused(Raw::plain(0, ""))
 }
 
 pub(super) fn producer_403(code: &'static str, outcome: &str, epoch: u64) -> Raw {
     Raw::plain(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
 }
 
-/// What a settled owner does about one answer to its next append.
-pub(super) fn after(fate: Fate) -> Owner {
-    let mut owner = Owner::settled();
-    owner.writes_meet([fate]);
+/// A caught-up owner after one more commit, whose append met this fault.
+pub(super) fn after(fault: Fault) -> Owner {
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults([fault]);
     owner.commit(1);
     owner
 }
 
 #[test]
-fn answers_that_are_sent_again_after_a_short_wait() {
+fn temporary_errors_are_retried_with_backoff() {
     let unavailable = [
         "NO_LEADER",
         "WAL_DISK_PRESSURE",
@@ -73,7 +73,7 @@ fn answers_that_are_sent_again_after_a_short_wait() {
 }
 
 #[test]
-fn answers_that_block_and_are_tried_again_every_half_minute() {
+fn blocking_errors_are_retried_every_30_seconds() {
     let rows: [(u16, &str, &str); 14] = [
         (402, "PAYMENT_REQUIRED", "payment_required"),
         (403, "FORBIDDEN", "forbidden"),
@@ -102,7 +102,7 @@ fn answers_that_block_and_are_tried_again_every_half_minute() {
 }
 
 #[test]
-fn an_answer_that_leads_to_rejected_is_checked_against_the_head_first() {
+fn rejection_is_checked_against_the_head_first() {
     let owner = after(refused(404, "STREAM_NOT_FOUND"));
     assert_eq!(owner.sent.len(), 1, "the head is requested after the short wait");
     let mut owner = after(refused(409, "STREAM_CLOSED"));
@@ -111,7 +111,7 @@ fn an_answer_that_leads_to_rejected_is_checked_against_the_head_first() {
 }
 
 #[test]
-fn answers_that_stop_the_database() {
+fn fatal_responses_stop_the_database() {
     let closed = |seq: u64| {
         producer_403("PRODUCER_EPOCH_CLOSED", "epoch-closed;by=claim", 2)
             .with("producer-closed-epoch", 1)
@@ -143,8 +143,8 @@ fn answers_that_stop_the_database() {
         (evicted, StopCode::Fenced),
     ];
     for (raw, code) in rows {
-        let mut owner = Owner::settled();
-        owner.writes_meet([Fate::Refused(raw.clone())]);
+        let mut owner = Owner::caught_up();
+        owner.inject_write_faults([Fault::Refused(raw.clone())]);
         owner.synced(1);
         assert_eq!(owner.resolved.len(), 1, "the idle read resolved it");
         owner.log.commit(1, &mut owner.random);
@@ -158,7 +158,7 @@ fn answers_that_stop_the_database() {
         owner.wait(120_000);
         assert_eq!(owner.writes().len(), writes, "{raw:?}: nothing is sent any more");
         owner.synced(3);
-        assert!(owner.resolved[&WaiterId(3)].is_err(), "{raw:?}: nor does anybody wait");
+        assert!(owner.resolved[&WaiterId(3)].is_err(), "{raw:?}: waiters fail too");
     }
 }
 
@@ -167,7 +167,7 @@ fn applied_batch_is_acknowledged_before_fencing() {
     let raw = producer_403("PRODUCER_EPOCH_CLOSED", "epoch-closed;by=claim", 2)
         .with("producer-closed-epoch", 1)
         .with("producer-closed-seq", 2);
-    let owner = after(Fate::Applied(raw));
+    let owner = after(Fault::Applied(raw));
     assert_eq!(owner.stop_code(), Some(StopCode::Fenced));
     assert_eq!(owner.saved.acknowledged, owner.log.confirmed_end());
 }
@@ -176,7 +176,7 @@ fn applied_batch_is_acknowledged_before_fencing() {
 fn gap_below_the_acknowledged_position_is_server_data_loss() {
     let raw =
         Raw::plain(409, "PRODUCER_SEQ_CONFLICT").with("producer-expected-seq", 1).with("producer-received-seq", 2);
-    let mut owner = after(Fate::Refused(raw));
+    let mut owner = after(Fault::Refused(raw));
     owner.wait(25);
     assert_eq!(owner.condition(), Some("rejected"));
     assert!(owner.machine.snapshot().last_error.starts_with("server_lost_data"), "{:?}", owner.machine.snapshot());
@@ -184,8 +184,8 @@ fn gap_below_the_acknowledged_position_is_server_data_loss() {
 }
 
 #[test]
-fn a_stream_that_ends_below_our_acknowledged_end_is_refused_and_every_file_kept() {
-    let mut owner = Owner::settled().restarted();
+fn truncated_stream_is_rejected_and_files_are_kept() {
+    let mut owner = Owner::caught_up().restarted();
     let end = owner.server.bytes.len();
     owner.server.bytes.truncate(end - 10);
     owner.commit(1);
@@ -198,12 +198,12 @@ fn a_stream_that_ends_below_our_acknowledged_end_is_refused_and_every_file_kept(
     assert!(owner.writes().is_empty());
 }
 
-/// What a login page in front of the server answers proves nothing about the batch, but is a redirect all the same.
+/// A login page's redirect leaves the batch's outcome unknown, but still counts as a redirect.
 #[test]
-fn the_redirects_of_a_login_page_block_too_and_the_batch_is_repeated_as_it_was() {
+fn login_redirects_block_and_keep_the_batch() {
     for status in [301, 302, 303] {
-        let mut owner = Owner::settled();
-        owner.writes_meet([refused(status, ""), refused(302, ""), refused(status, "")]);
+        let mut owner = Owner::caught_up();
+        owner.inject_write_faults([refused(status, ""), refused(302, ""), refused(status, "")]);
         owner.commit(1);
         owner.wait(500);
         assert_eq!(owner.condition(), Some("redirected"), "{status}");
@@ -215,8 +215,8 @@ fn the_redirects_of_a_login_page_block_too_and_the_batch_is_repeated_as_it_was()
 
 #[test]
 fn three_redirects_in_a_row_block_and_two_do_not() {
-    let mut owner = Owner::settled();
-    owner.writes_meet([
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults([
         refused(307, ""),
         refused(307, ""),
         refused(503, "NO_LEADER"),
@@ -226,7 +226,7 @@ fn three_redirects_in_a_row_block_and_two_do_not() {
     owner.commit(1);
     owner.wait(5_000);
     assert_eq!((owner.condition(), owner.writes().len()), (None, 6));
-    owner.writes_meet([refused(307, ""), refused(308, ""), refused(307, "")]);
+    owner.inject_write_faults([refused(307, ""), refused(308, ""), refused(307, "")]);
     owner.commit(1);
     owner.wait(500);
     assert_eq!(owner.condition(), Some("redirected"));
@@ -234,9 +234,9 @@ fn three_redirects_in_a_row_block_and_two_do_not() {
 }
 
 #[test]
-fn p19_a_token_that_expires_is_named_and_its_successor_resumes_without_a_restart() {
-    let mut owner = Owner::settled();
-    owner.writes_meet((0..4).map(|_| refused(401, "CREDENTIAL_EXPIRED")));
+fn expired_token_is_reported_and_a_new_one_resumes() {
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults((0..4).map(|_| refused(401, "CREDENTIAL_EXPIRED")));
     owner.commit(1);
     assert_eq!(owner.condition(), Some("retrying"), "the token is read again first");
     owner.wait(50);
@@ -255,10 +255,10 @@ fn retry_after_is_honoured_up_to_a_minute() {
     for (given, least, most) in
         [("0", 0, 25), ("60", 60_000, 60_000), ("3600", 60_000, 60_000), ("soon", 0, 25), ("-5", 0, 25)]
     {
-        let owner = after(Fate::Refused(Raw::plain(429, "RATE_LIMITED").with("retry-after", given)));
+        let owner = after(Fault::Refused(Raw::plain(429, "RATE_LIMITED").with("retry-after", given)));
         assert!((least..=most).contains(&owner.retry_in()), "{given}: {}", owner.retry_in());
     }
-    let owner = after(Fate::Refused(
+    let owner = after(Fault::Refused(
         Raw::plain(503, "NO_LEADER")
             .with("retry-after", "Fri, 01 Mar 2024 00:00:15 GMT")
             .with("date", "Fri, 01 Mar 2024 00:00:00 GMT"),
@@ -267,10 +267,10 @@ fn retry_after_is_honoured_up_to_a_minute() {
 }
 
 #[test]
-fn a_lost_answer_is_sent_again_and_applied_once() {
-    let mut owner = Owner::settled();
+fn append_with_a_lost_response_is_applied_once() {
+    let mut owner = Owner::caught_up();
     let before = owner.server.applied;
-    owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
     owner.commit(1);
     owner.wait(25);
     assert_eq!(owner.server.applied, before + 1);
@@ -280,8 +280,8 @@ fn a_lost_answer_is_sent_again_and_applied_once() {
 
 #[test]
 fn the_wait_grows_to_five_seconds_and_the_retries_never_end() {
-    let mut owner = Owner::settled();
-    owner.writes_meet((0..200).map(|_| lost()));
+    let mut owner = Owner::caught_up();
+    owner.inject_write_faults((0..200).map(|_| lost()));
     owner.commit(1);
     owner.wait(1_000_000);
     let writes = owner.writes();
@@ -299,11 +299,11 @@ fn anonymous(status: u16) -> highwater_client::HeadAnswer {
 }
 
 #[test]
-fn a_web_page_or_a_proxys_404_is_named_and_replication_resumes_at_the_first_healthy_probe() {
+fn non_highwater_response_blocks_until_a_healthy_probe() {
     for (status, writes, condition) in [(200, 3, "no_server_identity"), (404, 1, "forbidden")] {
-        let mut owner = Owner::settled();
-        owner.writes_meet((0..writes).map(|_| refused(status, "")));
-        owner.heads_answer([anonymous(status)]);
+        let mut owner = Owner::caught_up();
+        owner.inject_write_faults((0..writes).map(|_| refused(status, "")));
+        owner.inject_head_responses([anonymous(status)]);
         owner.commit(1);
         owner.wait(1_000);
         assert_eq!(owner.condition(), Some(condition));
@@ -313,10 +313,10 @@ fn a_web_page_or_a_proxys_404_is_named_and_replication_resumes_at_the_first_heal
 }
 
 #[test]
-fn an_append_is_the_round_trip_only_of_calls_made_before_it_was_sent() {
+fn append_resolves_only_earlier_synced_calls() {
     use crate::replicator::machine::{Event, WaiterId};
     for before in [true, false] {
-        let mut owner = Owner::settled();
+        let mut owner = Owner::caught_up();
         let target_lsn = owner.log.commit(1, &mut owner.random);
         let append = owner.step_once(Event::Wanted).expect("an append");
         if before {

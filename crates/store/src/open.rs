@@ -105,9 +105,13 @@ impl Listing {
         let mut listing = Self::default();
         for name in names {
             match (index::name(&name), files::number(&name)) {
-                (Name::Generation(generation), _) => drop(listing.generations.insert(generation)),
+                (Name::Generation(generation), _) => {
+                    listing.generations.insert(generation);
+                }
                 (Name::Temporary, _) => listing.temporary.push(name),
-                (Name::Other, Some(number)) => drop(listing.data.insert(number)),
+                (Name::Other, Some(number)) => {
+                    listing.data.insert(number);
+                }
                 (Name::Other, None) if marker::is_temporary(&name) => listing.temporary.push(name),
                 (Name::Other, None) => listing.markers.extend(marker::number(&name)),
             }
@@ -273,7 +277,9 @@ fn read_markers(
         let path = marker::path(directory, *file);
         let needed = referenced.contains(file) && !listing.data.contains(file);
         match marker::Marker::read(disk, directory, owner, *file) {
-            Ok(marker) => drop(cold.insert(*file, marker.cold)),
+            Ok(marker) => {
+                cold.insert(*file, marker.cold);
+            }
             Err(_) if !needed => {}
             Err(marker::MarkerError::Io(source)) => return Err(OpenError::Io { path, source }),
             Err(marker::MarkerError::Version(version)) => return Err(OpenError::Version { path, version }),

@@ -190,7 +190,8 @@ impl Store {
     pub fn remove(&mut self, object: u64) {
         self.assert_in_memory(object);
         self.created.remove(&object);
-        self.dying.extend(self.residents.remove(object));
+        let extents = self.residents.remove(object);
+        self.dying.extend(extents);
         let fresh = self.fresh.remove(&object).unwrap_or_default();
         self.fresh_bytes -= fresh.iter().map(LogExtent::length).sum::<u64>();
         if let Some(flight) = &mut self.in_flight

@@ -303,7 +303,8 @@ impl Scanner<'_> {
                 at = page_end + BATCH_HEADER;
                 continue;
             }
-            (clean, lost) = (false, true);
+            clean = false;
+            lost = true;
             self.events.push(Event::Hole { offset: file_offset(at), certain });
             match (at + 1..end.saturating_sub(FRAME_HEADER - 1)).find(|at| self.begins_at(*at, end)) {
                 Some(next) => at = next,

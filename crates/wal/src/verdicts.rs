@@ -184,7 +184,9 @@ impl Merged {
     /// Marks every owner, because the state file that listed the marked ones is lost.
     pub(crate) fn mark_all(&mut self, log_offset: LogOffset) {
         let loss = Loss { log_offset, certain: false };
-        self.owners.values_mut().for_each(|tracker| tracker.loss = Some(loss));
+        for tracker in self.owners.values_mut() {
+            tracker.loss = Some(loss);
+        }
         self.unlisted = Some(loss);
     }
 }

@@ -68,7 +68,9 @@ fn lines(attribute_bytes: usize, mut flush: impl FnMut(Vec<Vec<u8>>) -> Result<(
         }
         line.pop_if(|byte| *byte == b'\n');
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
-        batch.extend((!line.is_empty()).then(|| line.to_vec()));
+        if !line.is_empty() {
+            batch.push(line.to_vec());
+        }
         let bytes: usize = batch.iter().map(|body| body.len() + attribute_bytes).sum();
         let next = input.buffer().iter().position(|byte| *byte == b'\n');
         let fits =

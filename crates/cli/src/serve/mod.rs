@@ -224,7 +224,9 @@ fn greet(listeners: &[highwater_http::Listener], data: &Path, handle: &Handle, j
     tracing::info!(event = "ready", urls, console, data = %data.display(), cluster, version = env!("CARGO_PKG_VERSION"), "serving");
     if !json {
         eprintln!("highwater: serving {urls} from {} (ready: /readyz)", data.display());
-        console.inspect(|console| eprintln!("highwater: console at {console}"));
+        if let Some(console) = console {
+            eprintln!("highwater: console at {console}");
+        }
     }
     supervisor::ready(&format!("serving {urls}"));
     Ok(())

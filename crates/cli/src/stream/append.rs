@@ -128,9 +128,10 @@ fn repeat(
         let (_, answer) = stream.append_in_order(&Append { body, key: Some(key.clone()), ..*append }, stream_seq);
         if sent.unknown == 0
             && begun.elapsed() <= REPEAT_FOR
-            && let Some(next) = producer::correction(key, &answer.outcome)
+            && let Some((epoch, seq)) = producer::correction(key, &answer.outcome)
         {
-            (key.epoch, key.seq) = next;
+            key.epoch = epoch;
+            key.seq = seq;
             continue;
         }
         // A later rejection does not show that an attempt without a response had no effect.

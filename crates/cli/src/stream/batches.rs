@@ -39,7 +39,9 @@ impl Batches {
             let wait = begun.map_or(Duration::MAX, |begun| self.linger.saturating_sub(begun.elapsed()));
             match self.chunks.recv_timeout(wait) {
                 Ok(chunk) => {
-                    body.extend(self.json.then_some(if begun.is_none() { b'[' } else { b',' }));
+                    if self.json {
+                        body.push(if begun.is_none() { b'[' } else { b',' });
+                    }
                     body.append(&mut chunk?);
                     begun.get_or_insert_with(Instant::now);
                 }
@@ -47,7 +49,9 @@ impl Batches {
                 Err(RecvTimeoutError::Disconnected) => self.ended = true,
             }
         }
-        body.extend((self.json && begun.is_some()).then_some(b']'));
+        if self.json && begun.is_some() {
+            body.push(b']');
+        }
         Ok(body)
     }
 }

@@ -59,7 +59,8 @@ fn advance(stream: &Stream, read: &mut Read, answer: Answer<ReadResponse>, json:
         (From::At(at), Some(_)) => printed.with_context(|| format!("the output is complete up to offset {}", at.0))?,
         _ => printed?,
     };
-    (read.from, read.incarnation) = (From::At(chunk.next), Some(chunk.incarnation));
+    read.from = From::At(chunk.next);
+    read.incarnation = Some(chunk.incarnation);
     Ok(chunk)
 }
 

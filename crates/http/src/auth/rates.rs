@@ -156,7 +156,9 @@ mod tests {
             for (tick, own) in (0..6_000).flat_map(|tick| (0..3).map(move |own| (tick, own))) {
                 let now = start + Duration::from_millis(tick * 10);
                 if let Ok(meter) = nodes[own].take_at("a", &plan, true, now) {
-                    meter.inspect(|meter| meter.count(100));
+                    if let Some(meter) = meter {
+                        meter.count(100);
+                    }
                     allowed += 1;
                 }
                 for (account, spent) in if tick % 20 == 0 { nodes[own].take_spent() } else { Vec::new() } {

@@ -49,7 +49,8 @@ fn decimal(mut rest: u64, width: usize) -> HeaderValue {
 pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
     const SINGLE: HeaderValue = HeaderValue::from_static("synced=1, of=1");
     if durability == (Durability { synced: 1, of: 1 }) {
-        return drop(headers.insert(names::HIGHWATER_DURABILITY, SINGLE));
+        headers.insert(names::HIGHWATER_DURABILITY, SINGLE);
+        return;
     }
     set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={}, of={}", durability.synced, durability.of));
 }

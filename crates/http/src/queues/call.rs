@@ -259,7 +259,8 @@ impl<'a> Call<'a> {
 
     /// Notes the response headers.
     pub fn served(&mut self, served: Served) -> (u32, Outcome) {
-        (self.epoch, self.durability) = (Some(served.epoch), served.durability);
+        self.epoch = Some(served.epoch);
+        self.durability = served.durability;
         (served.spool, served.response)
     }
 

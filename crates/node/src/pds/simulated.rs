@@ -38,7 +38,11 @@ impl dyn SimulatedNode {
     pub(super) fn with_node<R>(&self, look: impl FnOnce(&Solo<u64>) -> R) -> Option<R> {
         let mut look = Some(look);
         let mut result = None;
-        self.inspect(&mut |node| result = look.take().map(|look| look(node)));
+        self.inspect(&mut |node| {
+            if let Some(look) = look.take() {
+                result = Some(look(node));
+            }
+        });
         result
     }
 }

@@ -136,7 +136,9 @@ impl<T> Partition<T> {
         self.committed.clear();
         for mut waiting in std::mem::take(&mut self.proposals).into_values() {
             *uncommitted = uncommitted.saturating_sub(waiting.bytes);
-            out.extend(waiting.give_up(false));
+            if let Some(response) = waiting.give_up(false) {
+                out.push(response);
+            }
         }
         let confirming = std::mem::take(&mut self.pins_confirming).into_values();
         let pins = self.pins_running.drain(..).chain(self.pins.drain(..)).chain(confirming);

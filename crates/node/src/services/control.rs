@@ -232,7 +232,8 @@ impl<T> Service<T> for Control<T> {
 
     fn lead(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
         self.absences = AbsenceWatch::default();
-        (self.elections, self.granter) = (Elections::new(cx.now.monotonic), Granter::default());
+        self.elections = Elections::new(cx.now.monotonic);
+        self.granter = Granter::default();
         true
     }
 

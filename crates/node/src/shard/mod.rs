@@ -33,6 +33,7 @@ pub(crate) use recover::{begin_group, check_follows, checkpoint_spools, open_gro
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
+use crate::runtime::error::PartitionError;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
 use crate::runtime::request::{Query, Request};
@@ -237,8 +238,8 @@ impl<T: Token> ShardCore<T> {
         while self.failed.is_none()
             && let Some(number) = self.dirty.pop_first()
         {
-            if let Err(reason) = self.turn_group(number, now, &mut waiters_left, out) {
-                self.stop(number, reason, out);
+            if let Err(error) = self.turn_group(number, now, &mut waiters_left, out) {
+                self.stop(number, error.to_string(), out);
             }
         }
     }
@@ -249,7 +250,7 @@ impl<T: Token> ShardCore<T> {
         now: Now,
         waiters_left: &mut usize,
         out: &mut Vec<Output<T>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PartitionError> {
         let may_write = self.may_write_own_record();
         let may_free = self.may_free_space();
         let is_member = self.is_member();

@@ -351,8 +351,10 @@ impl Shard {
                 Output::Job(job) => self.background(&engine.jobs, job),
                 Output::Reader(group, reader) => {
                     let mut readers = self.shared.readers.write().unwrap_or_else(PoisonError::into_inner);
-                    readers.remove(&group);
-                    readers.extend(reader.map(|reader| (group, Arc::new(reader))));
+                    match reader {
+                        Some(reader) => readers.insert(group, Arc::new(reader)),
+                        None => readers.remove(&group),
+                    };
                     self.shared.storage.forget(group.0);
                 }
                 Output::Abandon(owner) => self.writer.abandon(owner),

@@ -40,7 +40,8 @@ impl Producer {
     pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<ClientRequest> {
         if !quiet && draft.random.below(60) == 0 {
             // Simulate a restart, which forgets everything except the epoch.
-            (self.seq, self.pending) = (None, None);
+            self.seq = None;
+            self.pending = None;
         }
         if let Some((write, _)) = self.pending {
             return draft.attempt(write);
@@ -97,14 +98,17 @@ impl Producer {
                     | ProducerRejection::Expired { epoch },
                 ) => {
                     self.epoch = self.epoch.max(epoch);
-                    (self.seq, self.pending) = (None, None);
+                    self.seq = None;
+                    self.pending = None;
                 }
                 Some(_) => (self.seq, self.pending) = (None, None),
                 // A temporary rejection: retry the same write.
                 None if rejection.status >= 429 || rejection.status == 408 => {}
                 None => {
                     // The stream was deleted, closed or replaced.
-                    (self.token, self.seq, self.pending) = (None, None, None);
+                    self.token = None;
+                    self.seq = None;
+                    self.pending = None;
                     self.epoch = 0;
                 }
             },

@@ -254,7 +254,8 @@ pub(super) fn black_out(cluster: &mut Cluster, workload: &mut dyn Workload) -> C
 
 pub(super) fn end_faults(cluster: &mut Cluster) {
     cluster.note("faults end", 0);
-    (cluster.chaos, cluster.cuts) = (0, Default::default());
+    cluster.chaos = 0;
+    cluster.cuts = Default::default();
     for (node, disk) in cluster.disks.clone() {
         if disk.stopped() || cluster.failing.contains(&node) {
             cluster.crash(node, true, 1);

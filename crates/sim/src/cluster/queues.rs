@@ -220,7 +220,8 @@ impl Workload for Queues {
                 let (number, token) =
                     spool.leases.swap_remove(cluster.random.below(spool.leases.len() as u64) as usize);
                 let known = &mut spool.messages[number];
-                (known.lease, known.ack_requested) = (Some((0, 0)), known.ack_requested || kind > 6);
+                known.lease = Some((0, 0));
+                known.ack_requested = known.ack_requested || kind > 6;
                 let (asked, how) = match kind {
                     5 => (Asked::Other, Settle::Release),
                     6 => (Asked::Other, Settle::Nack { delay_seconds: Some(1), reason: None }),

@@ -64,7 +64,8 @@ impl Database {
             return;
         }
         engine.confirm();
-        (self.standby, self.has_written) = (false, true);
+        self.standby = false;
+        self.has_written = true;
         self.model(context.oracle).confirmed();
         let pages = transaction.pages.len();
         context.trace.note(context.now_ms, format_args!("{} commit {lsn}, {pages} pages", self.name()));

@@ -61,7 +61,8 @@ impl Control {
     pub fn arrived(&mut self, order: OrderId) {
         let server_run = self.server_run;
         let order = &mut self.orders[order.0];
-        (order.undecided, order.server_run) = (true, server_run);
+        order.undecided = true;
+        order.server_run = server_run;
     }
 
     /// Records the server's reply. [`Control::acknowledged`] follows once the view was inspected.
@@ -69,7 +70,8 @@ impl Control {
         let decided = !matches!(answer, Err(Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)));
         let done = matches!(answer, Ok(ControlAnswer { result: Ok(_), .. }));
         let order = &mut self.orders[order.0];
-        (order.undecided, order.fresh) = (order.undecided && !decided, done);
+        order.undecided = order.undecided && !decided;
+        order.fresh = done;
     }
 
     /// Checks a successful change against the published view.
@@ -100,7 +102,8 @@ impl Control {
     /// Records a crash. Pending orders are resolved after the restart.
     pub fn server_died(&mut self) {
         self.server_run += 1;
-        (self.seen, self.restarted) = (None, true);
+        self.seen = None;
+        self.restarted = true;
     }
 
     /// Rolls back to the state at which `earlier` was taken.

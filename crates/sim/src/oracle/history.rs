@@ -90,7 +90,8 @@ impl History {
             format!("{path} has the token {token}, and shares {inherited} bytes with {named}, which ends at {end}")
         })?;
         self.names.push((self.token, inherited));
-        (self.token, self.restores) = (token, restores);
+        self.token = token;
+        self.restores = restores;
         Ok(())
     }
 

@@ -370,7 +370,8 @@ impl Path {
         register: &Register,
     ) -> Checked {
         if self.over.as_ref().is_some_and(|history| history.token() == token) {
-            (self.token, self.current) = (Some(token), self.over.take());
+            self.token = Some(token);
+            self.current = self.over.take();
             return Ok(());
         }
         self.vanish(path, Some(token), wall)?;
@@ -404,7 +405,8 @@ impl Path {
         register: &Register,
     ) -> Checked {
         if self.over.as_ref().is_some_and(|history| history.is_named(before.0)) {
-            (self.token, self.current) = (Some(before.0), self.over.take());
+            self.token = Some(before.0);
+            self.current = self.over.take();
         } else if !self.current.as_ref().is_some_and(|history| history.is_named(before.0)) {
             // It was created by a write whose outcome was unknown when the backup was taken.
             self.gone.remove(&before.0);

@@ -44,31 +44,41 @@ impl Objects<'_> {
         let (number, records) = &self.cursors[layer];
         let unread =
             || self.view.layers.get(layer).filter(|table| *number < table.blocks()).map(|table| table.first(*number));
-        self.heads.extend(records.front().and_then(Record::key).or_else(unread).map(|key| Reverse((key, layer))));
+        if let Some(key) = records.front().and_then(Record::key).or_else(unread) {
+            self.heads.push(Reverse((key, layer)));
+        }
     }
 
     /// Applies a layer's next record, or reads its next block.
     fn advance(&mut self, layer: usize, image: &mut Option<ObjectEntry>, skip: bool) -> Result<(), ScanError> {
-        let (view, from, (next, records)) = (self.view, self.from, &mut self.cursors[layer]);
+        let view = self.view;
+        let from = self.from;
+        let (next, records) = &mut self.cursors[layer];
         match records.pop_front() {
             Some(_) if skip => Ok(()),
             Some(record) => record.apply(image).or_else(|error| {
                 damaged(view.layers.get(layer).map_or(0, |table| table.place(*next - 1).0), error.to_string())
             }),
             None => {
-                let number = std::mem::replace(next, *next + 1);
+                let number = *next;
+                *next += 1;
                 let table = &view.layers[layer];
                 let (position, length) = table.place(number);
-                self.bytes_read += if table.first(number) < from { 0 } else { u64::from(length) };
+                if table.first(number) >= from {
+                    self.bytes_read += u64::from(length);
+                }
                 let mut keep = |record: Record| {
-                    records.extend((record.key() >= Some(from)).then_some(record));
+                    if record.key() >= Some(from) {
+                        records.push_back(record);
+                    }
                     Ok(())
                 };
                 let read = view.block(layer, number).and_then(|(body, last)| deliver(body, position, last, &mut keep));
-                read.map(drop).inspect_err(|_| {
+                if read.is_err() {
                     self.unreadable.retain(|(other, _)| *other != layer);
                     self.unreadable.push((layer, number));
-                })
+                }
+                read.map(drop)
             }
         }
     }

@@ -183,7 +183,10 @@ impl<'a> Scan<'a> {
                         }
                         table.block(at, length);
                     }
-                    tables.extend(Some(table.finish(reached.checkpoint + 1)).filter(|table| table.blocks() > 0));
+                    let table = table.finish(reached.checkpoint + 1);
+                    if table.blocks() > 0 {
+                        tables.push(table);
+                    }
                     reached.checkpoint += 1;
                     reached.start = position;
                     reached.end = end;

@@ -130,7 +130,9 @@ impl TableBuilder {
             return Err(DecodeError::Invalid("objects in order"));
         }
         self.table.removed.pop_if(|removed| *removed == key);
-        self.table.removed.extend(matches!(record, Record::Removed { .. }).then_some(key));
+        if matches!(record, Record::Removed { .. }) {
+            self.table.removed.push(key);
+        }
         self.key(key);
         Ok(())
     }

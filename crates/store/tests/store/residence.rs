@@ -282,7 +282,8 @@ fn scrub_result_does_not_depend_on_residence() {
     let (mut faults, mut cursor, mut payload) = (Vec::new(), Some(Default::default()), 0);
     while let Some(from) = cursor {
         let scrubbed = world.reader.scrub(&world.store.plan_scrub(from, 500), &mut |_| true, &mut faults);
-        (cursor, payload) = (scrubbed.next, payload + scrubbed.payload_bytes);
+        cursor = scrubbed.next;
+        payload += scrubbed.payload_bytes;
     }
     assert_eq!(payload, world.store.status().stored_bytes);
     assert!(matches!(&faults[..], [fault] if matches!(fault.object, Some((0, _)))), "{faults:?}");

@@ -48,7 +48,8 @@ impl Node {
                 }
                 let length = frame.payload.len() as u32;
                 store.append(OBJECT, end, frame.location, 0..length);
-                (position, end) = (frame.position, end + u64::from(length));
+                position = frame.position;
+                end += u64::from(length);
                 Ok(())
             },
         );

@@ -152,7 +152,8 @@ impl Model {
             Command::Remove { object } => drop(self.objects.remove(object)),
             Command::Release { object, front } => {
                 let modelled = self.objects.get_mut(object).expect("only of objects that are there");
-                (modelled.front, modelled.touched) = (modelled.front.max(*front), position);
+                modelled.front = modelled.front.max(*front);
+                modelled.touched = position;
             }
             Command::ReleaseRange { object, range } => {
                 let modelled = self.objects.get_mut(object).expect("only of objects that are there");

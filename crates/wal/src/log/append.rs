@@ -83,7 +83,8 @@ impl Log {
             let count = owners.len() + usize::from(!owners.contains(&frame.owner));
             if !self.fits(data + more, count) {
                 parts.push(PlannedBatch { frames: start..index, fresh: true });
-                (start, data) = (index, BATCH_HEADER);
+                start = index;
+                data = BATCH_HEADER;
                 owners.clear();
             }
             owners.insert(frame.owner);

@@ -55,7 +55,8 @@ impl Log {
             self.unlisted = Verdict::Whole;
         }
         if let Err(error) = self.persist_state() {
-            (self.first_segment, self.unlisted) = (first_segment, unlisted);
+            self.first_segment = first_segment;
+            self.unlisted = unlisted;
             for (owner, state) in before {
                 self.owners.entry(owner).and_modify(|known| known.state = state);
             }

@@ -138,7 +138,9 @@ impl Worker {
         let mut results = self.append(&submissions);
         let mut poisoned = None;
         if let Err(error) = self.sync() {
-            results.iter_mut().for_each(|result| *result = Err(error.clone().into()));
+            for result in &mut results {
+                *result = Err(error.clone().into());
+            }
             poisoned = Some(error);
         }
         let refused = results.iter().filter(|result| matches!(result, Err(AppendError::Full { .. }))).count();

@@ -170,7 +170,8 @@ impl EventBuffer {
 
     /// Appends an event and returns the wakers to call.
     pub(crate) fn push(&mut self, event: Event) -> BTreeMap<u64, Waker> {
-        (self.end, self.state) = (event.next, event.after.clone());
+        self.end = event.next;
+        self.state = event.after.clone();
         self.bytes += event.bytes.len();
         self.events.push_back(Entry { event: Arc::new(event), readers: std::mem::take(&mut self.at_end) });
         self.trim();
@@ -187,7 +188,9 @@ impl EventBuffer {
     pub(crate) fn wait(&mut self, reader: u64, waker: &Waker) {
         match self.wakers.get_mut(&reader) {
             Some(known) => known.clone_from(waker),
-            None => drop(self.wakers.insert(reader, waker.clone())),
+            None => {
+                self.wakers.insert(reader, waker.clone());
+            }
         }
     }
 

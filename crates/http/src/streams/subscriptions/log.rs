@@ -123,7 +123,8 @@ impl Log {
             }
         }
         let (registry, mut replica) = (Registry::decode(&bytes).map_err(failed)?, self.replica());
-        (replica.registry, replica.applied) = (registry, snapshot.head.offset);
+        replica.registry = registry;
+        replica.applied = snapshot.head.offset;
         Ok(())
     }
 

@@ -56,8 +56,8 @@ impl Subscriptions {
     async fn scan(&self, group: u32) -> Result<Vec<Change>, Error> {
         let (mut found, mut next) = (BTreeMap::new(), Some(0));
         while let Some(from) = next {
-            let page;
-            (page, next) = self.context.service.scan(group, from, PAGE_STREAMS).await?;
+            let (page, after_page) = self.context.service.scan(group, from, PAGE_STREAMS).await?;
+            next = after_page;
             let registry = &self.log.replica().registry;
             found.extend(
                 page.into_iter()

@@ -69,7 +69,9 @@ impl<T> Waiters<T> {
             if deadline > monotonic {
                 break;
             }
-            due.extend(self.remove(number));
+            if let Some(waiter) = self.remove(number) {
+                due.push(waiter);
+            }
         }
         due
     }

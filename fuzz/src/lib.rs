@@ -91,7 +91,7 @@ pub fn store_index(data: &[u8]) {
 
 /// The stub file of an offloaded data file.
 pub fn store_marker(data: &[u8]) {
-    if let Some(again) = highwater_store::cold::marker_again(data, OwnerId(7), 3) {
+    if let Some(again) = highwater_store::cold::reencode_marker(data, OwnerId(7), 3) {
         assert_eq!(again, data, "one marker has one spelling");
     }
 }

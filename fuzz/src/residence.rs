@@ -163,7 +163,7 @@ impl World {
         if let Some(object) = self.model.get_mut(&key) {
             object.front += (object.bytes.len() - object.front) * part / 255;
             object.touched = self.step;
-            self.store.release_front(key, object.front as u64);
+            self.store.release_prefix(key, object.front as u64);
             self.changed.insert(key);
         }
     }

@@ -13,11 +13,11 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 2 << 20;
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
 /// The pool's capacity: enough for eight readers at full speed.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const IDLE_BYTES_MAX: usize = 16 << 20;
 
 /// Idle buffers.
 #[derive(Debug, Default)]
-pub(crate) struct Buffers(Mutex<Kept>);
+pub(crate) struct Buffers(Mutex<Idle>);
 
 /// All stores of the process share one pool.
 static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(Arc::default);
@@ -28,13 +28,13 @@ pub(crate) fn shared() -> &'static Arc<Buffers> {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Idle {
     buffers: Vec<Vec<u8>>,
     bytes: usize,
 }
 
 impl Buffers {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn idle(&self) -> MutexGuard<'_, Idle> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -56,11 +56,11 @@ impl Buffers {
 
     fn take(&self, bytes: usize) -> Vec<u8> {
         if (BUFFER_BYTES_MIN..=BUFFER_BYTES_MAX).contains(&bytes) {
-            let mut kept = self.kept();
+            let mut idle = self.idle();
             // The most recently returned buffer is the most likely to be in the CPU cache.
-            if let Some(at) = kept.buffers.iter().rposition(|buffer| buffer.capacity() >= bytes) {
-                let buffer = kept.buffers.remove(at);
-                kept.bytes -= buffer.capacity();
+            if let Some(at) = idle.buffers.iter().rposition(|buffer| buffer.capacity() >= bytes) {
+                let buffer = idle.buffers.remove(at);
+                idle.bytes -= buffer.capacity();
                 return buffer;
             }
         }
@@ -73,10 +73,10 @@ impl Buffers {
         if !(BUFFER_BYTES_MIN..=BUFFER_BYTES_MAX).contains(&bytes) {
             return;
         }
-        let mut kept = self.kept();
-        if kept.bytes + bytes <= KEPT_BYTES_MAX {
-            kept.bytes += bytes;
-            kept.buffers.push(buffer);
+        let mut idle = self.idle();
+        if idle.bytes + bytes <= IDLE_BYTES_MAX {
+            idle.bytes += bytes;
+            idle.buffers.push(buffer);
         }
     }
 
@@ -116,14 +116,14 @@ mod tests {
         let buffers = Arc::new(Buffers::default());
         let mut buffer = buffers.empty(100 << 10);
         buffer.extend_from_slice(&[7; 100 << 10]);
-        let place = buffer.as_ptr();
+        let address = buffer.as_ptr();
         let bytes = buffers.lend(buffer);
         let part = bytes.slice(5..10);
         drop(bytes);
-        assert_eq!((buffers.kept().buffers.len(), &part[..]), (0, &[7; 5][..]));
+        assert_eq!((buffers.idle().buffers.len(), &part[..]), (0, &[7; 5][..]));
         drop(part);
         let again = buffers.empty(100 << 10);
-        assert_eq!((again.as_ptr(), again.len()), (place, 0));
+        assert_eq!((again.as_ptr(), again.len()), (address, 0));
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
         taken.into_iter().for_each(|buffer| drop(buffers.lend(buffer)));
         drop(buffers.lend(buffers.empty(BUFFER_BYTES_MAX * 2)));
         drop(buffers.lend(buffers.empty(10)));
-        assert_eq!(buffers.kept().bytes, KEPT_BYTES_MAX);
-        assert_eq!(buffers.kept().buffers.iter().map(Vec::capacity).sum::<usize>(), KEPT_BYTES_MAX);
+        assert_eq!(buffers.idle().bytes, IDLE_BYTES_MAX);
+        assert_eq!(buffers.idle().buffers.iter().map(Vec::capacity).sum::<usize>(), IDLE_BYTES_MAX);
     }
 }

@@ -114,8 +114,8 @@ pub(crate) fn next_block(bytes: &[u8], file: u32) -> Option<u64> {
     let header = bytes.get(..BLOCK_HEADER_BYTES)?;
     let length = u32_at(header, 24) as usize;
     let block = bytes.get(..BLOCK_HEADER_BYTES + length).filter(|_| (1..=BLOCK_PAYLOAD_BYTES).contains(&length))?;
-    let sound = u32_at(header, 4) == file && crc32c::crc32c(&block[4..]) == u32_at(block, 0);
-    sound.then_some(block.len() as u64)
+    let valid = u32_at(header, 4) == file && crc32c::crc32c(&block[4..]) == u32_at(block, 0);
+    valid.then_some(block.len() as u64)
 }
 
 /// Whether `bytes` start with a valid block of `file`.

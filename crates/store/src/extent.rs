@@ -45,11 +45,11 @@ impl FileExtent {
         self.start + u64::from(self.length)
     }
 
-    /// The extent without the blocks that end at or before object offset `front`, which must be inside it.
+    /// The extent without the blocks that end at or before object offset `start_offset`, which must be inside it.
     ///
     /// The result starts at a block boundary, so it is read like any other extent.
-    fn without_front(self, front: u64) -> Self {
-        let blocks = front.saturating_sub(self.start) / BLOCK_PAYLOAD_BYTES as u64;
+    fn without_prefix(self, start_offset: u64) -> Self {
+        let blocks = start_offset.saturating_sub(self.start) / BLOCK_PAYLOAD_BYTES as u64;
         let bytes = blocks * BLOCK_PAYLOAD_BYTES as u64;
         Self {
             start: self.start + bytes,
@@ -105,7 +105,7 @@ fn class(length: u64) -> u32 {
 ///
 /// Afterwards at most 16 extents follow the last settled one: [`LARGE_EXTENTS_MAX`] up to the last large one,
 /// [`CLASS_EXTENTS_MAX`] of each lower class, and one small one.
-pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
+pub(crate) fn unmerged_count(extents: &[FileExtent], added: u64) -> usize {
     let mut keep = extents.len();
     let mut run = added;
     loop {
@@ -132,13 +132,14 @@ pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
     }
 }
 
-/// Drops the extents, and whole blocks of an extent, below object offset `front`. Calls `freed` with each dropped part.
+/// Drops the extents, and whole blocks of an extent, below object offset `start_offset`. Calls `freed` with each
+/// dropped part.
 ///
-/// The result depends only on the highest `front`, not on the steps that led to it.
-pub(crate) fn release(extents: &mut Vec<FileExtent>, front: u64, mut freed: impl FnMut(FileExtent)) {
-    extents.drain(..find(extents, front, FileExtent::end)).for_each(&mut freed);
-    if let Some(first) = extents.first_mut().filter(|first| first.start < front) {
-        let rest = first.without_front(front);
+/// The result depends only on the highest `start_offset`, not on the steps that led to it.
+pub(crate) fn release(extents: &mut Vec<FileExtent>, start_offset: u64, mut freed: impl FnMut(FileExtent)) {
+    extents.drain(..find(extents, start_offset, FileExtent::end)).for_each(&mut freed);
+    if let Some(first) = extents.first_mut().filter(|first| first.start < start_offset) {
+        let rest = first.without_prefix(start_offset);
         if rest != *first {
             freed(FileExtent { length: first.length - rest.length, ..*first });
             *first = rest;
@@ -147,12 +148,12 @@ pub(crate) fn release(extents: &mut Vec<FileExtent>, front: u64, mut freed: impl
 }
 
 /// As [`release`], for extents in the WAL and exact to the byte. Returns the bytes dropped.
-pub(crate) fn release_logged(extents: &mut Vec<LogExtent>, front: u64) -> u64 {
-    let mut bytes: u64 = extents.drain(..find(extents, front, LogExtent::end)).map(|gone| gone.length()).sum();
-    if let Some(first) = extents.first_mut().filter(|first| first.start < front) {
-        let part = front - first.start;
+pub(crate) fn release_logged(extents: &mut Vec<LogExtent>, start_offset: u64) -> u64 {
+    let mut bytes: u64 = extents.drain(..find(extents, start_offset, LogExtent::end)).map(|gone| gone.length()).sum();
+    if let Some(first) = extents.first_mut().filter(|first| first.start < start_offset) {
+        let part = start_offset - first.start;
         first.within.start += part as u32;
-        first.start = front;
+        first.start = start_offset;
         bytes += part;
     }
     bytes
@@ -184,7 +185,7 @@ mod tests {
         let (mut extents, mut end, mut written, mut worst) = (Vec::new(), 0, 0, 0);
         for _ in 0..runs {
             let added = draw();
-            extents.truncate(kept(&extents, added));
+            extents.truncate(unmerged_count(&extents, added));
             let start = extents.last().map_or(0, FileExtent::end);
             end += added;
             written += end - start;
@@ -241,8 +242,8 @@ mod tests {
         let extents = [extent(0, 100), extent(100, 300_000), extent(300_100, 5)];
         for last in [0, 1, 99, 100, 65_604, 65_605, 131_107, 131_108, 300_000, 300_100, 300_104, 300_105] {
             let (mut stepwise, mut stepped) = (extents.to_vec(), 0);
-            for front in (0..last).step_by(7919).chain([last]) {
-                release(&mut stepwise, front, |gone| stepped += u64::from(gone.length));
+            for start_offset in (0..last).step_by(7919).chain([last]) {
+                release(&mut stepwise, start_offset, |gone| stepped += u64::from(gone.length));
             }
             let (mut at_once, mut freed) = (extents.to_vec(), 0);
             release(&mut at_once, last, |gone| freed += u64::from(gone.length));

@@ -33,13 +33,13 @@ pub(crate) enum FileError {
     Deleted,
     /// The file does not hold what the index says.
     #[error("{}, byte {position}: {fault}", path.display())]
-    Damaged { path: PathBuf, position: u64, fault: DataFault },
+    Corrupt { path: PathBuf, position: u64, fault: DataFault },
     /// The file is in the object store, which is unavailable.
     #[error("{object}: {why}")]
     Unreachable { object: String, why: String },
     /// The file is in the object store, and the caller wanted only local files.
     #[error("the data file was moved to the object store")]
-    Away,
+    Offloaded,
     /// The disk's error.
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
@@ -97,12 +97,12 @@ impl Files {
     }
 
     /// Marks a file as referenced.
-    pub fn name(&self, file: u32) {
+    pub fn mark_referenced(&self, file: u32) {
         self.handles().referenced.insert(file);
     }
 
     /// Marks a file as unreferenced, and closes its handle so that deleting it frees its space.
-    pub fn forget(&self, file: u32) {
+    pub fn mark_unreferenced(&self, file: u32) {
         let mut handles = self.handles();
         handles.referenced.remove(&file);
         handles.open.retain(|(open, _)| *open != file);
@@ -138,10 +138,10 @@ impl Files {
         self.handles().pins > 0
     }
 
-    fn damaged(&self, file: u32, position: u64, fault: DataFault) -> FileError {
-        let away = self.cold(file).filter(|cold| cold.moved);
-        let path = away.map_or_else(|| self.path(file), |cold| self.object_place(file, &cold).into());
-        FileError::Damaged { path, position, fault }
+    fn corrupt(&self, file: u32, position: u64, fault: DataFault) -> FileError {
+        let offloaded = self.cold(file).filter(|cold| cold.moved);
+        let path = offloaded.map_or_else(|| self.path(file), |cold| self.object_url(file, &cold).into());
+        FileError::Corrupt { path, position, fault }
     }
 
     fn io(&self, file: u32, source: io::Error) -> FileError {
@@ -150,9 +150,9 @@ impl Files {
             // It was recalled or deleted during the read.
             Some(ColdError::Missing) if !self.is_offloaded(file) => FileError::Deleted,
             Some(ColdError::Missing) if !self.is_referenced(file) => FileError::Deleted,
-            Some(ColdError::Missing) => self.damaged(file, 0, DataFault::Missing),
+            Some(ColdError::Missing) => self.corrupt(file, 0, DataFault::Missing),
             Some(ColdError::Unreachable(why) | ColdError::Source(why)) => {
-                let object = self.cold(file).map_or_else(String::new, |cold| self.object_place(file, &cold));
+                let object = self.cold(file).map_or_else(String::new, |cold| self.object_url(file, &cold));
                 FileError::Unreachable { object, why: why.clone() }
             }
         }
@@ -160,7 +160,7 @@ impl Files {
 
     /// A handle of the file. Its header is verified when it is first opened.
     fn open(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
-        if let Some(handle) = self.kept(file) {
+        if let Some(handle) = self.cached_handle(file) {
             return Ok(handle);
         }
         let handle = match self.disk.open(&self.path(file), OpenMode::Read) {
@@ -168,12 +168,12 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.open_elsewhere(file),
             Err(error) => return Err(self.io(file, error)),
         };
-        self.checked(file, handle)
+        self.verify_header(file, handle)
     }
 
     /// As [`Self::open`], but fails for an offloaded file.
     fn open_local(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
-        if self.is_offloaded(file) { Err(FileError::Away) } else { self.open(file) }
+        if self.is_offloaded(file) { Err(FileError::Offloaded) } else { self.open(file) }
     }
 
     /// Opens a file that was not found on disk.
@@ -183,22 +183,22 @@ impl Files {
         }
         // It may have been recalled meanwhile.
         match self.disk.open(&self.path(file), OpenMode::Read) {
-            Ok(handle) => self.checked(file, handle),
+            Ok(handle) => self.verify_header(file, handle),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.io(file, error)),
-            Err(_) if self.is_referenced(file) => Err(self.damaged(file, 0, DataFault::Missing)),
+            Err(_) if self.is_referenced(file) => Err(self.corrupt(file, 0, DataFault::Missing)),
             Err(_) => Err(FileError::Deleted),
         }
     }
 
-    fn checked(&self, file: u32, handle: Arc<dyn File>) -> Result<Arc<dyn File>, FileError> {
+    fn verify_header(&self, file: u32, handle: Arc<dyn File>) -> Result<Arc<dyn File>, FileError> {
         let mut header = [0; BLOCK_HEADER_BYTES];
         let length = handle.read_at(&mut header, 0).map_err(|error| self.io(file, error))?;
-        data::check_file_header(&header[..length], self.owner, file).map_err(|fault| self.damaged(file, 0, fault))?;
-        self.keep(file, &handle);
+        data::check_file_header(&header[..length], self.owner, file).map_err(|fault| self.corrupt(file, 0, fault))?;
+        self.cache_handle(file, &handle);
         Ok(handle)
     }
 
-    fn kept(&self, file: u32) -> Option<Arc<dyn File>> {
+    fn cached_handle(&self, file: u32) -> Option<Arc<dyn File>> {
         let open = &mut self.handles().open;
         let index = open.iter().position(|(number, _)| *number == file)?;
         let entry = open.remove(index);
@@ -207,7 +207,7 @@ impl Files {
         Some(handle)
     }
 
-    fn keep(&self, file: u32, handle: &Arc<dyn File>) {
+    fn cache_handle(&self, file: u32, handle: &Arc<dyn File>) {
         let mut handles = self.handles();
         let known = handles.open.iter().any(|(number, _)| *number == file);
         if known || !handles.referenced.contains(&file) || self.handles_max == 0 {
@@ -278,15 +278,15 @@ impl Files {
             for (index, bytes) in buffer[..length].chunks(BLOCK_BYTES).enumerate() {
                 let first = (block + index as u64) * payload;
                 let expected = (run - first).min(payload) as usize;
-                let place = position + (index * BLOCK_BYTES) as u64;
+                let block_position = position + (index * BLOCK_BYTES) as u64;
                 let bytes = data::check_block(bytes, extent.file, object, extent.start + first, expected)
-                    .map_err(|fault| self.damaged(extent.file, place, fault))?;
+                    .map_err(|fault| self.corrupt(extent.file, block_position, fault))?;
                 let low = from.max(first) - first;
                 let high = to.min(first + expected as u64) - first;
                 out.extend_from_slice(&bytes[low as usize..high as usize]);
             }
             if length < buffer.len() {
-                return Err(self.damaged(extent.file, position + length as u64, DataFault::Short));
+                return Err(self.corrupt(extent.file, position + length as u64, DataFault::Short));
             }
             block += blocks;
         }
@@ -309,8 +309,8 @@ impl Files {
         let whole = extent.start..extent.end();
         let handle = match self.open_local(extent.file) {
             Ok(handle) => handle,
-            Err(FileError::Deleted | FileError::Away | FileError::Unreachable { .. }) => return Some(0),
-            Err(FileError::Damaged { position, fault, .. }) => {
+            Err(FileError::Deleted | FileError::Offloaded | FileError::Unreachable { .. }) => return Some(0),
+            Err(FileError::Corrupt { position, fault, .. }) => {
                 report(position, whole, fault.to_string());
                 return Some(0);
             }
@@ -454,9 +454,9 @@ impl Files {
     }
 
     /// The URL of a file's object, for messages.
-    pub fn object_place(&self, file: u32, cold: &RemoteLocation) -> String {
-        let place = self.tier.as_ref().map_or_else(String::new, |tier| tier.0.place());
-        format!("{}/{}", place.trim_end_matches('/'), cold.name(self.owner, file))
+    pub fn object_url(&self, file: u32, cold: &RemoteLocation) -> String {
+        let store_url = self.tier.as_ref().map_or_else(String::new, |tier| tier.0.place());
+        format!("{}/{}", store_url.trim_end_matches('/'), cold.name(self.owner, file))
     }
 
     fn object_of(&self, file: u32) -> Option<Arc<dyn File>> {

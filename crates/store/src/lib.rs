@@ -43,6 +43,7 @@ mod buffers;
 pub mod checkpoint;
 pub mod cold;
 mod compaction;
+mod compat;
 mod data;
 mod extent;
 mod files;
@@ -65,7 +66,7 @@ mod victims;
 
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointError, CheckpointFault};
 pub use cold::{
-    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, Outward,
+    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, UploadId,
     moved_files,
 };
 pub use data::DataFault;
@@ -86,4 +87,4 @@ pub const DATA_VERSION: u16 = data::VERSION;
 pub const INDEX_VERSION: u16 = index::VERSION;
 
 #[doc(hidden)]
-pub use cold::Life;
+pub use cold::{Life, Outward};

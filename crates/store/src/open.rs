@@ -82,7 +82,7 @@ pub(crate) fn scan_error(path: PathBuf, error: ScanError) -> OpenError {
     match error {
         ScanError::Io(source) => OpenError::Io { path, source },
         ScanError::Version(version) => OpenError::Version { path, version },
-        ScanError::Refused { key, what } => OpenError::Refused { key, what },
+        ScanError::Rejected { key, what } => OpenError::Refused { key, what },
         other => OpenError::Damaged { path, what: other.to_string() },
     }
 }
@@ -169,23 +169,23 @@ impl Opening {
         let head = opened.head.clone();
         let mut residents = Residents::default();
         let mut survey = FileSurvey::default();
-        let loaded = opened.read(&mut |key, image| {
-            for extent in image.extents.iter() {
+        let loaded = opened.read(&mut |key, entry| {
+            for extent in entry.extents.iter() {
                 survey.add(extent);
             }
-            let visited = Visited { key, state: image.state, evictable: true };
-            let keep = visit(visited).map_err(|what| ScanError::Refused { key, what })?;
+            let visited = Visited { key, state: entry.state, evictable: true };
+            let keep = visit(visited).map_err(|what| ScanError::Rejected { key, what })?;
             if keep == Keep::Resident {
-                residents.insert(key, image.extents);
+                residents.insert(key, entry.extents);
             }
             Ok(())
         });
         let loaded = loaded.map_err(|error| scan_error(index.clone(), error))?;
         let referenced: BTreeSet<u32> = survey.usage.iter().map(|(file, _)| file).collect();
         let cold = read_markers(&*disk, &directory, owner, &listing, &referenced)?;
-        let here = local_files(&directory, &listing, &referenced, &cold, &options)?;
-        loaded.settle().map_err(io_error(&index))?;
-        remove_leftovers(&*disk, &directory, &listing, &here)?;
+        let local = local_files(&directory, &listing, &referenced, &cold, &options)?;
+        loaded.repair_tail().map_err(io_error(&index))?;
+        remove_leftovers(&*disk, &directory, &listing, &local)?;
         let newest = listing.data.last().max(listing.markers.last()).map_or(0, |file| file + 1);
         let next_file = head.file_next.max(newest);
         let handles_max = if owner.as_spool().is_some() { options.spool_handles_max } else { options.handles_max };
@@ -220,7 +220,7 @@ impl Store {
             create(&*disk, directory, owner, &options)?;
             listing = Listing::of(&*disk, directory)?;
         }
-        let generation = listing.generations.pop_last().expect("there is one, or it was just made");
+        let generation = listing.generations.pop_last().expect("an index exists or was just created");
         let index = index::path(directory, generation);
         let file = disk.open(&index, OpenMode::Write).map_err(io_error(&index))?;
         let opened = index::open(file, index.clone(), owner, generation);
@@ -253,9 +253,9 @@ impl Store {
     /// Reads the data files' sizes. If that fails for a file, the estimate from its extents stays.
     fn measure(&mut self, referenced: &BTreeSet<u32>) {
         for file in referenced {
-            let away = self.files.cold(*file).filter(|cold| cold.moved).map(|cold| cold.bytes);
+            let offloaded = self.files.cold(*file).filter(|cold| cold.moved).map(|cold| cold.bytes);
             let opened = || self.files.disk.open(&self.files.path(*file), OpenMode::Read);
-            let bytes = away.map_or_else(|| opened().and_then(|opened| opened.length()), Ok);
+            let bytes = offloaded.map_or_else(|| opened().and_then(|opened| opened.length()), Ok);
             if let Ok(bytes) = bytes {
                 self.usage.grown(*file, bytes);
             }
@@ -298,16 +298,16 @@ fn local_files(
     cold: &BTreeMap<u32, RemoteLocation>,
     options: &Options,
 ) -> Result<BTreeSet<u32>, OpenError> {
-    let (away, here): (BTreeSet<_>, BTreeSet<_>) =
+    let (offloaded, local): (BTreeSet<_>, BTreeSet<_>) =
         referenced.iter().partition(|file| cold.get(file).is_some_and(|cold| cold.moved));
-    if let Some(missing) = here.difference(&listing.data).next() {
+    if let Some(missing) = local.difference(&listing.data).next() {
         let path = files::path(directory, *missing);
         return Err(OpenError::Damaged { path, what: "the file is missing".into() });
     }
-    if !away.is_empty() && options.cold.is_none() {
-        return Err(OpenError::NoObjectStore { path: directory.into(), files: away.len() });
+    if !offloaded.is_empty() && options.cold.is_none() {
+        return Err(OpenError::NoObjectStore { path: directory.into(), files: offloaded.len() });
     }
-    Ok(here)
+    Ok(local)
 }
 
 /// Removes what a crash left behind.

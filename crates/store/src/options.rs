@@ -3,14 +3,14 @@
 use crate::cold::ColdStore;
 use crate::data::FILE_BYTES_MAX;
 
-/// Sizes and bounds of one store.
+/// The sizes and limits of one store.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Bytes of a data file, from 128 KiB to 64 MiB. Smaller files are for tests.
     pub file_bytes_max: u32,
-    /// Bytes of deltas that never cause a new base of the index.
+    /// The index's base is not rewritten while its deltas total fewer bytes than this.
     pub index_delta_bytes_min: u64,
-    /// Bytes of deltas that always do. Between the two limits, deltas may grow as large as the base.
+    /// It is always rewritten once they exceed this. Between the two limits, deltas may grow as large as the base.
     pub index_delta_bytes_max: u64,
     /// Bytes of an index block, which a lookup reads whole. Blocks of small records end earlier.
     pub index_block_bytes: u32,
@@ -19,7 +19,7 @@ pub struct Options {
     pub handles_max: usize,
     /// The same for the store of a spool, of which a node may have a thousand.
     pub spool_handles_max: usize,
-    /// Where data files may go that the disk is not to keep.
+    /// The object store that old data files are offloaded to.
     pub cold: Option<ColdStore>,
 }
 

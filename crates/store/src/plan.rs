@@ -5,14 +5,14 @@ use crate::extent::FileExtent;
 use highwater_wal::Location;
 use std::ops::Range;
 
-/// The most pieces in a plan. A read that needs more returns fewer bytes.
+/// The most fragments in a plan. A read that needs more returns fewer bytes.
 ///
-/// A piece takes about 48 bytes, so a plan stays below 200 KB. 4,096 appends of 256 bytes make a 1 MiB response.
-pub const PIECES_MAX: usize = 4096;
+/// A fragment takes about 48 bytes, so a plan stays below 200 KB. 4,096 appends of 256 bytes make a 1 MiB response.
+pub const FRAGMENTS_MAX: usize = 4096;
 
 /// A contiguous part of a plan, in one data file or one WAL frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Piece {
+pub(crate) enum Fragment {
     /// These object offsets, in a data file.
     File { extent: FileExtent, range: Range<u64> },
     /// This part of a frame's payload.
@@ -24,7 +24,7 @@ pub(crate) enum Piece {
 pub struct ReadPlan {
     pub(crate) object: u64,
     pub(crate) range: Range<u64>,
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) fragments: Vec<Fragment>,
 }
 
 impl ReadPlan {
@@ -55,13 +55,13 @@ impl ReadPlan {
     /// The peak memory of the read. WAL frames are read whole, to verify them.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        let whole = |piece: &Piece| match piece {
-            Piece::File { range, .. } => range.end - range.start,
-            Piece::Log { source, .. } => u64::from(source.length),
+        let whole = |fragment: &Fragment| match fragment {
+            Fragment::File { range, .. } => range.end - range.start,
+            Fragment::Log { source, .. } => u64::from(source.length),
         };
         // One frame at a time is held in addition to the result.
-        let frame = self.pieces.iter().map(whole).max().unwrap_or(0);
-        let alone = matches!(self.pieces[..], [Piece::Log { .. }]);
+        let frame = self.fragments.iter().map(whole).max().unwrap_or(0);
+        let alone = matches!(self.fragments[..], [Fragment::Log { .. }]);
         if alone { frame.max(self.length()) } else { self.length() + frame }
     }
 
@@ -71,13 +71,13 @@ impl ReadPlan {
         let stop = self.range.start.saturating_add(length.max(1));
         let mut at = self.range.start;
         let mut kept = 0;
-        for piece in &mut self.pieces {
+        for fragment in &mut self.fragments {
             if at >= stop {
                 break;
             }
             kept += 1;
-            match piece {
-                Piece::File { extent, range } if range.end > stop => {
+            match fragment {
+                Fragment::File { extent, range } if range.end > stop => {
                     let block = BLOCK_PAYLOAD_BYTES as u64;
                     let within = extent.start + (stop - extent.start) / block * block;
                     let end = if within > range.start { within } else { within + block };
@@ -85,11 +85,11 @@ impl ReadPlan {
                     at = range.end;
                     break;
                 }
-                Piece::File { range, .. } => at = range.end,
-                Piece::Log { within, .. } => at += u64::from(within.end - within.start),
+                Fragment::File { range, .. } => at = range.end,
+                Fragment::Log { within, .. } => at += u64::from(within.end - within.start),
             }
         }
-        self.pieces.truncate(kept);
+        self.fragments.truncate(kept);
         self.range.end = at;
     }
 
@@ -100,6 +100,9 @@ impl ReadPlan {
     }
 }
 
+#[doc(hidden)]
+pub use self::FRAGMENTS_MAX as PIECES_MAX;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,24 +112,24 @@ mod tests {
         const BLOCK: u64 = BLOCK_PAYLOAD_BYTES as u64;
         let extent = FileExtent { start: 0, length: 3 * BLOCK as u32, file: 1, position: 4096 };
         let source = Location { segment: 1, offset: 4096, length: 60 };
-        let (file, log) = (|end| Piece::File { extent, range: 40..end }, Piece::Log { source, within: 5..55 });
-        let whole = ReadPlan { object: 1, range: 40..3 * BLOCK + 50, pieces: vec![file(3 * BLOCK), log.clone()] };
-        for (length, end, pieces) in [
+        let (file, log) = (|end| Fragment::File { extent, range: 40..end }, Fragment::Log { source, within: 5..55 });
+        let whole = ReadPlan { object: 1, range: 40..3 * BLOCK + 50, fragments: vec![file(3 * BLOCK), log.clone()] };
+        for (length, end, fragments) in [
             (0, BLOCK, vec![file(BLOCK)]),
             (BLOCK - 41, BLOCK, vec![file(BLOCK)]),
             (BLOCK - 40, BLOCK, vec![file(BLOCK)]),
             (2 * BLOCK - 41, BLOCK, vec![file(BLOCK)]),
             (2 * BLOCK - 40, 2 * BLOCK, vec![file(2 * BLOCK)]),
             (3 * BLOCK - 40, 3 * BLOCK, vec![file(3 * BLOCK)]),
-            (3 * BLOCK - 39, 3 * BLOCK + 50, whole.pieces.clone()),
-            (u64::MAX, 3 * BLOCK + 50, whole.pieces.clone()),
+            (3 * BLOCK - 39, 3 * BLOCK + 50, whole.fragments.clone()),
+            (u64::MAX, 3 * BLOCK + 50, whole.fragments.clone()),
         ] {
             let mut plan = whole.clone();
             plan.cut(length);
-            assert_eq!((plan.end(), plan.pieces), (end, pieces), "{length}");
+            assert_eq!((plan.end(), plan.fragments), (end, fragments), "{length}");
         }
-        let mut logged = ReadPlan { object: 1, range: 0..100, pieces: vec![log.clone(), log.clone()] };
+        let mut logged = ReadPlan { object: 1, range: 0..100, fragments: vec![log.clone(), log.clone()] };
         logged.cut(10);
-        assert_eq!((logged.end(), logged.pieces), (50, vec![log]), "a frame is not cut");
+        assert_eq!((logged.end(), logged.fragments), (50, vec![log]), "a frame is not cut");
     }
 }

@@ -4,7 +4,7 @@ use crate::buffers;
 use crate::data::{BLOCK_BYTES, DataFault};
 use crate::files::{FileError, Files, READ_STEP_BYTES};
 use crate::log::{LogError, LogSource};
-use crate::plan::{Piece, ReadPlan};
+use crate::plan::{Fragment, ReadPlan};
 use bytes::Bytes;
 use std::io;
 use std::path::PathBuf;
@@ -54,9 +54,9 @@ pub enum ReadError {
 impl From<FileError> for ReadError {
     fn from(error: FileError) -> Self {
         match error {
-            FileError::Deleted | FileError::Away => Self::Moved,
+            FileError::Deleted | FileError::Offloaded => Self::Moved,
             FileError::Unreachable { object, why } => Self::Unreachable { object, why },
-            FileError::Damaged { path, position, fault } => Self::Damaged { path, position, fault },
+            FileError::Corrupt { path, position, fault } => Self::Damaged { path, position, fault },
             FileError::Io { path, source } => Self::Io { path, source },
         }
     }
@@ -81,10 +81,10 @@ pub struct StoreReader {
 impl StoreReader {
     /// Whether this plan reads from the object store, and so may be slow.
     #[must_use]
-    pub fn reaches_out(&self, plan: &ReadPlan) -> bool {
-        plan.pieces.iter().any(|piece| match piece {
-            Piece::File { extent, .. } => self.files.is_offloaded(extent.file),
-            Piece::Log { .. } => false,
+    pub fn reads_object_store(&self, plan: &ReadPlan) -> bool {
+        plan.fragments.iter().any(|fragment| match fragment {
+            Fragment::File { extent, .. } => self.files.is_offloaded(extent.file),
+            Fragment::Log { .. } => false,
         })
     }
 
@@ -92,54 +92,54 @@ impl StoreReader {
     /// # Errors
     /// `Moved` if the plan is stale; otherwise the fault and its location.
     pub fn read(&self, plan: &ReadPlan) -> Result<Bytes, ReadError> {
-        let small = plan.length() <= KEPT_BYTES_MAX as u64;
-        if let ([Piece::Log { source, within }], true) = (&plan.pieces[..], small) {
+        let small = plan.length() <= SLACK_BYTES_MAX as u64;
+        if let ([Fragment::Log { source, within }], true) = (&plan.fragments[..], small) {
             return read_log(&*self.log, *source, within.clone());
         }
         let buffers = buffers::shared();
         let mut bytes = buffers.empty(capacity_bytes(plan));
-        let mut scratch = buffers.filled(plan.pieces.iter().map(scratch_bytes).max().unwrap_or(0));
-        for piece in &plan.pieces {
-            match piece {
-                Piece::File { extent, range } => {
+        let mut scratch = buffers.filled(plan.fragments.iter().map(scratch_bytes).max().unwrap_or(0));
+        for fragment in &plan.fragments {
+            match fragment {
+                Fragment::File { extent, range } => {
                     self.files.read(plan.object, extent, range.clone(), &mut bytes, &mut scratch)?;
                 }
-                Piece::Log { source, within } => {
+                Fragment::Log { source, within } => {
                     append_log(&*self.log, *source, within.clone(), &mut bytes, &mut scratch)?;
                 }
             }
         }
         buffers.recycle(scratch);
-        assert_eq!(bytes.len() as u64, plan.length(), "the pieces of a plan make up its length");
+        assert_eq!(bytes.len() as u64, plan.length(), "the fragments of a plan must add up to its length");
         Ok(buffers.lend(bytes))
     }
 }
 
 /// A result may keep this many extra bytes of its frame in memory, to avoid a copy.
-const KEPT_BYTES_MAX: usize = 64 << 10;
+const SLACK_BYTES_MAX: usize = 64 << 10;
 
 /// The buffer capacity that a plan needs. WAL frames are read whole and then trimmed. A buffer that had to grow would
 /// be copied, and would return to the pool oversized.
 fn capacity_bytes(plan: &ReadPlan) -> usize {
     let mut at = 0;
-    let mut room = 0;
-    for piece in &plan.pieces {
-        let (bytes, read) = match piece {
-            Piece::File { range, .. } => (range.end - range.start, range.end - range.start),
-            Piece::Log { source, within } => (u64::from(within.end - within.start), u64::from(source.length)),
+    let mut capacity = 0;
+    for fragment in &plan.fragments {
+        let (bytes, read) = match fragment {
+            Fragment::File { range, .. } => (range.end - range.start, range.end - range.start),
+            Fragment::Log { source, within } => (u64::from(within.end - within.start), u64::from(source.length)),
         };
-        room = room.max(at + read);
+        capacity = capacity.max(at + read);
         at += bytes;
     }
-    room as usize
+    capacity as usize
 }
 
-/// Bytes of a file that are read at once for a piece.
-fn scratch_bytes(piece: &Piece) -> usize {
-    match piece {
-        Piece::File { range, .. } => READ_STEP_BYTES.min((range.end - range.start) as usize + 2 * BLOCK_BYTES),
+/// Bytes of a file that are read at once for a fragment.
+fn scratch_bytes(fragment: &Fragment) -> usize {
+    match fragment {
+        Fragment::File { range, .. } => READ_STEP_BYTES.min((range.end - range.start) as usize + 2 * BLOCK_BYTES),
         // Sector marks and the frame header add less than a fortieth of the frame, plus a page.
-        Piece::Log { source, .. } => source.length as usize / 40 * 41 + (4 << 10),
+        Fragment::Log { source, .. } => source.length as usize / 40 * 41 + (4 << 10),
     }
 }
 
@@ -179,7 +179,7 @@ fn read_log(
     if range.end > payload.len() {
         return Err(short());
     }
-    if payload.len() - range.len() > KEPT_BYTES_MAX {
+    if payload.len() - range.len() > SLACK_BYTES_MAX {
         return Ok(Bytes::copy_from_slice(&payload[range]));
     }
     Ok(payload.slice(range))

@@ -56,7 +56,7 @@ pub struct Found {
     /// The version of the index that was searched.
     version: (Identity, usize),
     key: u64,
-    image: Option<ObjectEntry>,
+    entry: Option<ObjectEntry>,
 }
 
 impl Found {
@@ -69,7 +69,7 @@ impl Found {
     /// The object's state, empty if it was never given one; `None` if there is no such object.
     #[must_use]
     pub fn state(&self) -> Option<&Bytes> {
-        self.image.as_ref().map(|image| &image.state)
+        self.entry.as_ref().map(|entry| &entry.state)
     }
 }
 
@@ -100,7 +100,7 @@ impl LookupError {
     fn new(path: PathBuf, error: ScanError) -> Self {
         match error {
             ScanError::Io(source) => Self::Io { path, source },
-            ScanError::Damaged { position, what } => Self::Damaged { path, position, what },
+            ScanError::Corrupt { position, what } => Self::Damaged { path, position, what },
             other => Self::Damaged { path, position: 0, what: other.to_string() },
         }
     }
@@ -118,7 +118,7 @@ impl Lookup {
         let objects = self.view.objects_from(from);
         objects.map(|object| {
             object
-                .map(|(key, image)| (key, image.state))
+                .map(|(key, entry)| (key, entry.state))
                 .map_err(|error| LookupError::new(self.view.path.clone(), error))
         })
     }
@@ -127,9 +127,9 @@ impl Lookup {
     /// # Errors
     /// A corrupt index, with the position, or an I/O error. There are no partial results.
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Found>, LookupError> {
-        let images = self.view.find(keys).map_err(|error| LookupError::new(self.view.path.clone(), error))?;
-        let found = |(key, image)| Found { version: self.view.version(), key, image };
-        Ok(keys.iter().copied().zip(images).map(found).collect())
+        let entries = self.view.find(keys).map_err(|error| LookupError::new(self.view.path.clone(), error))?;
+        let found = |(key, entry)| Found { version: self.view.version(), key, entry };
+        Ok(keys.iter().copied().zip(entries).map(found).collect())
     }
 }
 
@@ -169,15 +169,15 @@ impl Store {
             return false;
         }
         // An object that was just found needs no filter check.
-        let stored = match found.image {
+        let stored = match found.entry {
             Some(_) => !self.is_resident(found.key) && !self.is_known_absent(found.key),
             None => self.residence(found.key) == Residence::Stored,
         };
         if !stored {
             return false;
         }
-        match &found.image {
-            Some(image) => self.residents.insert(found.key, image.extents.clone()),
+        match &found.entry {
+            Some(entry) => self.residents.insert(found.key, entry.extents.clone()),
             None => self.known_absent.insert(found.key),
         }
         true

@@ -13,26 +13,26 @@ const TREE_FULL: u64 = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Residents {
     /// No list is empty.
-    placed: BTreeMap<u64, Vec<FileExtent>>,
+    with_extents: BTreeMap<u64, Vec<FileExtent>>,
     /// Objects without extents in data files.
-    bare: BTreeSet<u64>,
+    without_extents: BTreeSet<u64>,
     extents: u64,
 }
 
 impl Residents {
     pub fn contains(&self, key: u64) -> bool {
-        self.placed.contains_key(&key) || self.bare.contains(&key)
+        self.with_extents.contains_key(&key) || self.without_extents.contains(&key)
     }
 
     /// The extents of an object; none if it is not here.
     pub fn extents(&self, key: u64) -> &[FileExtent] {
-        self.placed.get(&key).map_or(&[], Vec::as_slice)
+        self.with_extents.get(&key).map_or(&[], Vec::as_slice)
     }
 
     /// Adds an object if it is new.
     pub fn ensure(&mut self, key: u64) {
-        if !self.placed.contains_key(&key) {
-            self.bare.insert(key);
+        if !self.with_extents.contains_key(&key) {
+            self.without_extents.insert(key);
         }
     }
 
@@ -40,19 +40,19 @@ impl Residents {
     pub fn insert(&mut self, key: u64, mut extents: Vec<FileExtent>) {
         self.remove(key);
         if extents.is_empty() {
-            self.bare.insert(key);
+            self.without_extents.insert(key);
         } else {
             self.extents += extents.len() as u64;
             extents.shrink_to_fit();
-            self.placed.insert(key, extents);
+            self.with_extents.insert(key, extents);
         }
     }
 
     /// Changes an object's extents, if it is resident.
     pub fn change(&mut self, key: u64, change: impl FnOnce(&mut Vec<FileExtent>)) {
-        let Some(extents) = self.placed.get_mut(&key) else {
+        let Some(extents) = self.with_extents.get_mut(&key) else {
             let mut extents = Vec::new();
-            if self.bare.contains(&key) {
+            if self.without_extents.contains(&key) {
                 change(&mut extents);
                 self.insert(key, extents);
             }
@@ -62,37 +62,37 @@ impl Residents {
         change(extents);
         self.extents += extents.len() as u64;
         if extents.is_empty() {
-            self.placed.remove(&key);
-            self.bare.insert(key);
+            self.with_extents.remove(&key);
+            self.without_extents.insert(key);
         }
     }
 
     /// Forgets an object; returns the extents that it had.
     pub fn remove(&mut self, key: u64) -> Vec<FileExtent> {
-        self.bare.remove(&key);
-        let extents = self.placed.remove(&key).unwrap_or_default();
+        self.without_extents.remove(&key);
+        let extents = self.with_extents.remove(&key).unwrap_or_default();
         self.extents -= extents.len() as u64;
         extents
     }
 
     /// Objects with extents, from a key on.
-    pub fn placed_from(&self, key: u64) -> impl Iterator<Item = (u64, &[FileExtent])> {
-        self.placed.range(key..).map(|(key, extents)| (*key, extents.as_slice()))
+    pub fn with_extents_from(&self, key: u64) -> impl Iterator<Item = (u64, &[FileExtent])> {
+        self.with_extents.range(key..).map(|(key, extents)| (*key, extents.as_slice()))
     }
 
     /// Objects without extents, from a key on.
-    pub fn bare_from(&self, key: u64) -> impl Iterator<Item = u64> {
-        self.bare.range(key..).copied()
+    pub fn without_extents_from(&self, key: u64) -> impl Iterator<Item = u64> {
+        self.without_extents.range(key..).copied()
     }
 
     /// Number of objects with extents.
-    pub fn placed_count(&self) -> u64 {
-        self.placed.len() as u64
+    pub fn with_extents_count(&self) -> u64 {
+        self.with_extents.len() as u64
     }
 
     /// Number of objects.
     pub fn count(&self) -> u64 {
-        (self.placed.len() + self.bare.len()) as u64
+        (self.with_extents.len() + self.without_extents.len()) as u64
     }
 
     /// Number of extents.
@@ -103,7 +103,8 @@ impl Residents {
     /// Bytes of memory, about.
     pub fn bytes(&self) -> u64 {
         let entry = size_of::<(u64, Vec<FileExtent>)>() as u64;
-        let trees = self.placed.len() as u64 * entry + self.bare.len() as u64 * size_of::<u64>() as u64;
+        let trees =
+            self.with_extents.len() as u64 * entry + self.without_extents.len() as u64 * size_of::<u64>() as u64;
         trees * TREE_SPARE / TREE_FULL + self.extents * size_of::<FileExtent>() as u64
     }
 }
@@ -149,16 +150,16 @@ mod tests {
     fn object_stays_resident_with_or_without_extents() {
         let mut residents = Residents::default();
         residents.change(1, |extents| extents.push(extent(0)));
-        assert!(!residents.contains(1), "nobody took it in");
+        assert!(!residents.contains(1), "a change does not make an object resident");
         residents.ensure(1);
-        assert_eq!((residents.count(), residents.placed_count(), residents.extent_count()), (1, 0, 0));
+        assert_eq!((residents.count(), residents.with_extents_count(), residents.extent_count()), (1, 0, 0));
         residents.change(1, |extents| extents.extend([extent(0), extent(10)]));
         residents.ensure(1);
-        assert_eq!((residents.count(), residents.placed_count(), residents.extent_count()), (1, 1, 2));
+        assert_eq!((residents.count(), residents.with_extents_count(), residents.extent_count()), (1, 1, 2));
         residents.change(1, Vec::clear);
         assert!(residents.contains(1) && residents.extents(1).is_empty());
         residents.insert(1, vec![extent(5)]);
-        assert_eq!((residents.count(), residents.extent_count(), residents.placed_count()), (1, 1, 1));
+        assert_eq!((residents.count(), residents.extent_count(), residents.with_extents_count()), (1, 1, 1));
         assert_eq!(residents.remove(1), [extent(5)]);
         assert_eq!((residents.count(), residents.extent_count(), residents.bytes()), (0, 0, 0));
     }

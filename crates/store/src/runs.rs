@@ -82,9 +82,9 @@ pub(crate) struct RunWriter<'a> {
     output: Option<Output>,
     run: Option<Run>,
     /// The files that this writer created.
-    made: Vec<u32>,
+    created: Vec<u32>,
     /// The files that this writer has finished, with their sizes.
-    left: Vec<(u32, u64)>,
+    finished: Vec<(u32, u64)>,
 }
 
 impl<'a> RunWriter<'a> {
@@ -96,20 +96,20 @@ impl<'a> RunWriter<'a> {
             next_file,
             output: None,
             run: None,
-            made: Vec::new(),
-            left: Vec::new(),
+            created: Vec::new(),
+            finished: Vec::new(),
         }
     }
 
     /// The files that this writer created.
-    pub fn made(&self) -> &[u32] {
-        &self.made
+    pub fn created(&self) -> &[u32] {
+        &self.created
     }
 
     /// Files that were written, and their bytes.
     pub fn grown(&self) -> Vec<(u32, u64)> {
         let open = self.output.as_ref().and_then(Output::grown);
-        self.left.iter().copied().chain(open).collect()
+        self.finished.iter().copied().chain(open).collect()
     }
 
     /// Number of the next data file.
@@ -128,12 +128,12 @@ impl<'a> RunWriter<'a> {
         let mut run = self.run.take().expect("a run was begun");
         while !bytes.is_empty() {
             if run.extents.last().is_none_or(|extent| extent.end() == run.next) {
-                let extent = self.place(run.next, run.end - run.next)?;
+                let extent = self.allocate_extent(run.next, run.end - run.next)?;
                 run.extents.push(extent);
             }
             let extent_end = run.extents.last().map_or(run.end, FileExtent::end);
-            let room = (BLOCK_PAYLOAD_BYTES - run.block.len()).min((extent_end - run.next) as usize);
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let space = (BLOCK_PAYLOAD_BYTES - run.block.len()).min((extent_end - run.next) as usize);
+            let (now, later) = bytes.split_at(space.min(bytes.len()));
             run.block.extend_from_slice(now);
             run.next += now.len() as u64;
             bytes = later;
@@ -154,7 +154,7 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Allocates the next extent, of at most `length` bytes, and opens a new file if necessary.
-    fn place(&mut self, start: u64, length: u64) -> Result<FileExtent, WriteFault> {
+    fn allocate_extent(&mut self, start: u64, length: u64) -> Result<FileExtent, WriteFault> {
         if self.output.is_none()
             && let Some(active) = self.before
         {
@@ -166,12 +166,12 @@ impl<'a> RunWriter<'a> {
         };
         if !self.output.as_ref().is_some_and(fits) {
             self.sync()?;
-            self.left.extend(self.output.as_ref().and_then(Output::grown));
+            self.finished.extend(self.output.as_ref().and_then(Output::grown));
             self.output = Some(self.create_file()?);
         }
         let output = self.output.as_ref().expect("opened above");
-        let room = data::payload_within(u64::from(self.file_bytes_max) - output.end());
-        let length = u32::try_from(length.min(room)).expect("a file is below 4 GiB");
+        let space = data::payload_within(u64::from(self.file_bytes_max) - output.end());
+        let length = u32::try_from(length.min(space)).expect("a file is below 4 GiB");
         Ok(FileExtent { start, length, file: output.number, position: output.end() as u32 })
     }
 
@@ -208,7 +208,7 @@ impl<'a> RunWriter<'a> {
         let path = self.files.path(number);
         // Use up the number even on failure, because the file may exist anyway.
         self.next_file += 1;
-        self.made.push(number);
+        self.created.push(number);
         let opened = self.files.disk.open(&path, OpenMode::CreateNew);
         let file = opened.map_err(|source| WriteFault { path, source, sync: false })?;
         let buffer = data::encode_file_header(self.files.owner, number);
@@ -230,13 +230,13 @@ impl<'a> RunWriter<'a> {
         output.buffer.clear();
         // Keeps the disk busy while the next buffer is filled.
         output.file.start_writeback();
-        if output.unsynced >= SYNC_BYTES { self.settle() } else { Ok(()) }
+        if output.unsynced >= SYNC_BYTES { self.sync_and_drop_cache() } else { Ok(()) }
     }
 
     /// Syncs the written data and drops it from the page cache. The WAL still has it, and data that is read often
     /// returns to the cache anyway. Keeping it would take fresh memory, which in a virtual machine costs ten times as
     /// much as the copy.
-    fn settle(&mut self) -> Result<(), WriteFault> {
+    fn sync_and_drop_cache(&mut self) -> Result<(), WriteFault> {
         let Some(output) = &mut self.output else { return Ok(()) };
         let synced = output.file.sync_data();
         synced.map_err(|source| WriteFault { path: self.files.path(output.number), source, sync: true })?;
@@ -249,7 +249,7 @@ impl<'a> RunWriter<'a> {
     /// Writes what is left and syncs the file.
     pub fn sync(&mut self) -> Result<(), WriteFault> {
         self.flush()?;
-        self.settle()
+        self.sync_and_drop_cache()
     }
 
     /// The active file for the next checkpoint.
@@ -260,14 +260,14 @@ impl<'a> RunWriter<'a> {
 
     /// Removes what was written, as far as possible. Nothing references it.
     ///
-    /// Returns the previous active file, if it is `sound` and could be truncated to its old length.
-    pub fn undo(mut self, sound: bool) -> Option<Active> {
+    /// Returns the previous active file, if it is `reusable` and could be truncated to its old length.
+    pub fn undo(mut self, reusable: bool) -> Option<Active> {
         let touched = self.output.take().is_some();
-        for file in &self.made {
+        for file in &self.created {
             // A name that stays is an orphan, which the next open removes.
             drop(self.files.disk.remove(&self.files.path(*file)));
         }
-        let active = self.before.filter(|_| sound)?;
+        let active = self.before.filter(|_| reusable)?;
         if !touched {
             return Some(active);
         }

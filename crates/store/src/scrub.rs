@@ -76,11 +76,11 @@ impl ScrubSlice {
         let mut gathered = Gathered { extents: Vec::new(), payload_bytes: 0, index_bytes: 0, next: self.until };
         let mut known = self.extents.iter().copied().peekable();
         let mut objects = self.view.objects_from(self.from.object);
-        let behind = |key: u64| self.until.is_some_and(|until| key >= until.object);
+        let is_past_end = |key: u64| self.until.is_some_and(|until| key >= until.object);
         while let Some(object) = objects.next() {
             gathered.index_bytes = objects.bytes_read;
-            let (key, image) = match object {
-                Ok((key, _)) if behind(key) => break,
+            let (key, entry) = match object {
+                Ok((key, _)) if is_past_end(key) => break,
                 Ok((key, _)) if self.known.binary_search(&key).is_ok() => continue,
                 Ok(object) => object,
                 Err(error) => {
@@ -92,9 +92,9 @@ impl ScrubSlice {
                 gathered.push(key, extent);
             }
             let offset = if key == self.from.object { self.from.offset } else { 0 };
-            for extent in &image.extents[find(&image.extents, offset, FileExtent::end)..] {
+            for extent in &entry.extents[find(&entry.extents, offset, FileExtent::end)..] {
                 // Every slice of a huge object rereads its records, so take more of it at once.
-                let few = image.extents.len() > SLICE_EXTENTS_MAX && gathered.extents.len() < SLICE_EXTENTS_MAX;
+                let few = entry.extents.len() > SLICE_EXTENTS_MAX && gathered.extents.len() < SLICE_EXTENTS_MAX;
                 if gathered.is_full(extent, self.bytes_max) && !few {
                     gathered.next = Some(ScrubCursor { object: key, offset: extent.start });
                     return gathered;
@@ -102,7 +102,7 @@ impl ScrubSlice {
                 gathered.push(key, *extent);
             }
             if gathered.payload_bytes + gathered.index_bytes > self.bytes_max
-                && let Some(object) = key.checked_add(1).filter(|next| !behind(*next))
+                && let Some(object) = key.checked_add(1).filter(|next| !is_past_end(*next))
             {
                 gathered.next = Some(ScrubCursor { object, offset: 0 });
                 return gathered;
@@ -141,7 +141,7 @@ impl Store {
     /// The next slice of a scrub, of at most `bytes_max` bytes of payload but one extent at the least. Touches no disk.
     #[must_use]
     pub fn plan_scrub(&self, from: ScrubCursor, bytes_max: u64) -> ScrubSlice {
-        let (known, until) = self.known_from(from.object);
+        let (known, until) = self.resident_from(from.object);
         let until = until.map(|object| ScrubCursor { object, offset: 0 });
         let view = Arc::clone(&self.index.view);
         let mut slice = ScrubSlice { view, from, until, bytes_max, known, extents: Vec::new() };
@@ -162,11 +162,11 @@ impl Store {
     }
 
     /// The first resident objects from `key`, and the key of the next one.
-    fn known_from(&self, key: u64) -> (Vec<u64>, Option<u64>) {
+    fn resident_from(&self, key: u64) -> (Vec<u64>, Option<u64>) {
         let some = SLICE_EXTENTS_MAX + 1;
-        let placed = self.residents.placed_from(key).map(|(key, _)| key).take(some);
-        let bare = self.residents.bare_from(key).take(some);
-        let mut known: Vec<u64> = placed.chain(bare).collect();
+        let with_extents = self.residents.with_extents_from(key).map(|(key, _)| key).take(some);
+        let without_extents = self.residents.without_extents_from(key).take(some);
+        let mut known: Vec<u64> = with_extents.chain(without_extents).collect();
         known.sort_unstable();
         known.dedup();
         let next = known.get(SLICE_EXTENTS_MAX).copied();
@@ -214,7 +214,7 @@ impl StoreReader {
 
 fn index_fault(path: &Path, error: index::ScanError) -> Fault {
     let (position, what) = match error {
-        index::ScanError::Damaged { position, what } => (position, what),
+        index::ScanError::Corrupt { position, what } => (position, what),
         other => (0, other.to_string()),
     };
     Fault { path: path.into(), position, what, object: None }
@@ -232,8 +232,8 @@ pub(crate) fn check_extents(
         let mut report = |position: u64, range: Range<u64>, what: String| {
             let path = files.path(extent.file);
             // Merge adjacent blocks with the same fault, so that a lost file is one report and not a thousand.
-            if let Some(Fault { path: last, what: said, object: Some((of, known)), .. }) = faults.last_mut()
-                && (&*last, &*said, *of, known.end) == (&path, &what, *object, range.start)
+            if let Some(Fault { path: last, what: last_what, object: Some((of, known)), .. }) = faults.last_mut()
+                && (&*last, &*last_what, *of, known.end) == (&path, &what, *object, range.start)
             {
                 known.end = range.end;
                 return;

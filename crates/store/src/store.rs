@@ -8,7 +8,7 @@ use crate::files::Files;
 use crate::index::{self, Position};
 use crate::log::LogSource;
 use crate::options::Options;
-use crate::plan::{PIECES_MAX, Piece, ReadPlan};
+use crate::plan::{FRAGMENTS_MAX, Fragment, ReadPlan};
 use crate::reader::StoreReader;
 use crate::residents::{KnownAbsent, Residents};
 use crate::runs::Active;
@@ -35,11 +35,11 @@ pub struct Store {
     /// Objects removed since then. Some may have been created again.
     removed: BTreeSet<u64>,
     /// Start offsets that were raised since then, and are not durable yet.
-    fronts: BTreeMap<u64, u64>,
+    start_offsets: BTreeMap<u64, u64>,
     /// The ranges in which objects have lost extents since then.
-    holed: BTreeMap<u64, Vec<Range<u64>>>,
+    holes: BTreeMap<u64, Vec<Range<u64>>>,
     /// States that a failed checkpoint did not store.
-    carried: BTreeMap<u64, Option<Bytes>>,
+    unsaved_states: BTreeMap<u64, Option<Bytes>>,
     /// New objects that have no record in the index yet.
     pub(crate) created: BTreeSet<u64>,
     /// Keys that passed the filters but are not in this index.
@@ -47,11 +47,11 @@ pub struct Store {
     /// The live bytes of each data file: those that memory or the index on disk references.
     pub(crate) usage: Usage,
     /// Files that cannot be compacted because they have a corrupt extent.
-    pub(crate) stuck: BTreeSet<u32>,
+    pub(crate) uncompactable: BTreeSet<u32>,
     /// Whether a compaction would free space. Recomputed whenever `usage` changes.
     pub(crate) compaction_due: bool,
     /// Extents that only the index on disk still references.
-    dying: Vec<FileExtent>,
+    pending_free: Vec<FileExtent>,
     orphans: Vec<u32>,
     pub(crate) index: Position,
     pub(crate) active: Option<Active>,
@@ -65,16 +65,16 @@ pub struct Store {
 struct InFlight {
     moving: Arc<LogExtents>,
     moving_bytes: u64,
-    /// The states of changed objects. With `removed` and `fronts`, this is what it stores.
+    /// The states of changed objects. With `removed` and `start_offsets`, this is what it stores.
     changed: BTreeMap<u64, Option<Bytes>>,
     removed: BTreeSet<u64>,
-    fronts: BTreeMap<u64, u64>,
-    holed: BTreeSet<u64>,
+    start_offsets: BTreeMap<u64, u64>,
+    holes: BTreeSet<u64>,
     /// Objects removed since it began. Its work on them is discarded.
     removed_since: BTreeSet<u64>,
     /// The objects that it writes records for, in order, and whether each exists afterwards.
     recorded: Vec<(u64, bool)>,
-    dying: Vec<FileExtent>,
+    pending_free: Vec<FileExtent>,
 }
 
 /// A store's statistics.
@@ -131,7 +131,7 @@ impl Store {
     ) -> Self {
         let FileSurvey { usage, active } = survey;
         for (file, _) in usage.iter() {
-            files.name(file);
+            files.mark_referenced(file);
         }
         // Never append to a file whose upload has started.
         let active = active.filter(|active| !files.has_marker(active.file));
@@ -142,15 +142,15 @@ impl Store {
             fresh: BTreeMap::new(),
             fresh_bytes: 0,
             removed: BTreeSet::new(),
-            fronts: BTreeMap::new(),
-            holed: BTreeMap::new(),
-            carried: BTreeMap::new(),
+            start_offsets: BTreeMap::new(),
+            holes: BTreeMap::new(),
+            unsaved_states: BTreeMap::new(),
             created: BTreeSet::new(),
             known_absent: KnownAbsent::default(),
             usage,
-            stuck: BTreeSet::new(),
+            uncompactable: BTreeSet::new(),
             compaction_due: false,
-            dying: Vec::new(),
+            pending_free: Vec::new(),
             orphans: Vec::new(),
             index: index.position,
             active,
@@ -191,7 +191,7 @@ impl Store {
         self.assert_in_memory(object);
         self.created.remove(&object);
         let extents = self.residents.remove(object);
-        self.dying.extend(extents);
+        self.pending_free.extend(extents);
         let fresh = self.fresh.remove(&object).unwrap_or_default();
         self.fresh_bytes -= fresh.iter().map(LogExtent::length).sum::<u64>();
         if let Some(flight) = &mut self.in_flight
@@ -200,30 +200,31 @@ impl Store {
             let moving = flight.moving.get(&object).into_iter().flatten();
             flight.moving_bytes -= moving.map(LogExtent::length).sum::<u64>();
         }
-        self.carried.remove(&object);
-        self.fronts.remove(&object);
-        self.holed.remove(&object);
+        self.unsaved_states.remove(&object);
+        self.start_offsets.remove(&object);
+        self.holes.remove(&object);
         self.removed.insert(object);
     }
 
-    /// Releases an object's bytes below offset `front`. Offsets do not change.
+    /// Releases an object's bytes below offset `start_offset`. Offsets do not change.
     ///
-    /// After the next checkpoint, data files that hold nothing else are deleted. A read below `front` may succeed until
-    /// then, and for longer within the block that contains `front`.
+    /// After the next checkpoint, data files that hold nothing else are deleted. A read below `start_offset` may
+    /// succeed until then, and for longer within the block that contains `start_offset`.
     ///
     /// # Panics
     /// As [`Self::remove`].
-    pub fn release_front(&mut self, object: u64, front: u64) {
+    pub fn release_prefix(&mut self, object: u64, start_offset: u64) {
         self.assert_in_memory(object);
-        self.residents.change(object, |extents| extent::release(extents, front, |gone| self.dying.push(gone)));
+        self.residents
+            .change(object, |extents| extent::release(extents, start_offset, |gone| self.pending_free.push(gone)));
         if let Some(extents) = self.fresh.get_mut(&object) {
-            self.fresh_bytes -= extent::release_logged(extents, front);
+            self.fresh_bytes -= extent::release_logged(extents, start_offset);
             if extents.is_empty() {
                 self.fresh.remove(&object);
             }
         }
-        let known = self.fronts.entry(object).or_default();
-        *known = front.max(*known);
+        let known = self.start_offsets.entry(object).or_default();
+        *known = start_offset.max(*known);
     }
 
     /// Releases bytes in the middle of an object, as far as that is cheap: the extents in data files that are wholly inside
@@ -234,7 +235,7 @@ impl Store {
     pub fn release_range(&mut self, object: u64, range: Range<u64>) {
         self.assert_in_memory(object);
         if self.drop_extents(object, &range) {
-            self.holed.entry(object).or_default().push(range);
+            self.holes.entry(object).or_default().push(range);
         }
     }
 
@@ -244,7 +245,7 @@ impl Store {
         let first = stored.partition_point(|extent| extent.start < range.start).max(1);
         let end = extent::find(stored, range.end, FileExtent::end).min(stored.len().saturating_sub(1));
         if first < end {
-            self.residents.change(object, |extents| self.dying.extend(extents.drain(first..end)));
+            self.residents.change(object, |extents| self.pending_free.extend(extents.drain(first..end)));
         }
         first < end
     }
@@ -266,13 +267,13 @@ impl Store {
         let logged = self.fresh.get(&object).and_then(|fresh| fresh.last()).or_else(|| self.moving(object).last());
         let end = logged.map(LogExtent::end).or_else(|| self.residents.extents(object).last().map(FileExtent::end))?;
         // The running checkpoint's extents stay listed even if a release has passed their end.
-        Some(self.fronts.get(&object).map_or(end, |front| end.max(*front)))
+        Some(self.start_offsets.get(&object).map_or(end, |start_offset| end.max(*start_offset)))
     }
 
     /// Plans a read of up to `length_max` bytes of an object from offset `from` on; touches no disk.
     ///
-    /// The plan covers at most [`READ_BYTES_MAX`] bytes and [`PIECES_MAX`] pieces, so that it may stop early. It is empty
-    /// if the object has no byte at `from`.
+    /// The plan covers at most [`READ_BYTES_MAX`] bytes and [`FRAGMENTS_MAX`] fragments, so that it may stop early. It
+    /// is empty if the object has no byte at `from`.
     ///
     /// # Panics
     /// If the object is stored and not resident: nothing would be served for what it has.
@@ -281,24 +282,24 @@ impl Store {
         self.assert_in_memory(object);
         let (stored, moving, fresh) = self.parts(object);
         let limit = from.saturating_add(length_max.min(READ_BYTES_MAX));
-        let mut plan = ReadPlan { object, range: from..from, pieces: Vec::new() };
+        let mut plan = ReadPlan { object, range: from..from, fragments: Vec::new() };
         for extent in &stored[extent::find(stored, from, FileExtent::end)..] {
             let range = plan.range.end..extent.end().min(limit);
-            if range.is_empty() || extent.start > range.start || plan.pieces.len() == PIECES_MAX {
+            if range.is_empty() || extent.start > range.start || plan.fragments.len() == FRAGMENTS_MAX {
                 return plan;
             }
             plan.range.end = range.end;
-            plan.pieces.push(Piece::File { extent: *extent, range });
+            plan.fragments.push(Fragment::File { extent: *extent, range });
         }
         for extents in [moving, fresh] {
             for extent in &extents[extent::find(extents, from, LogExtent::end)..] {
                 let range = plan.range.end..extent.end().min(limit);
-                if range.is_empty() || extent.start > range.start || plan.pieces.len() == PIECES_MAX {
+                if range.is_empty() || extent.start > range.start || plan.fragments.len() == FRAGMENTS_MAX {
                     return plan;
                 }
                 plan.range.end = range.end;
                 let at = |offset: u64| extent.within.start + (offset - extent.start) as u32;
-                plan.pieces.push(Piece::Log { source: extent.source, within: at(range.start)..at(range.end) });
+                plan.fragments.push(Fragment::Log { source: extent.source, within: at(range.start)..at(range.end) });
             }
         }
         plan
@@ -311,12 +312,14 @@ impl Store {
 
     /// Whether an object has changed since the last checkpoint, so that its index entry is outdated.
     pub(crate) fn is_changed(&self, object: u64) -> bool {
-        let since =
-            self.fresh.contains_key(&object) || self.fronts.contains_key(&object) || self.holed.contains_key(&object);
-        let whole =
-            self.created.contains(&object) || self.removed.contains(&object) || self.carried.contains_key(&object);
+        let modified = self.fresh.contains_key(&object)
+            || self.start_offsets.contains_key(&object)
+            || self.holes.contains_key(&object);
+        let replaced = self.created.contains(&object)
+            || self.removed.contains(&object)
+            || self.unsaved_states.contains_key(&object);
         let recorded = |flight: &InFlight| flight.recorded.binary_search_by_key(&object, |(key, _)| *key).is_ok();
-        since || whole || self.in_flight.as_ref().is_some_and(recorded)
+        modified || replaced || self.in_flight.as_ref().is_some_and(recorded)
     }
 
     /// A reader of this store's payload; clones of one reader share their open files.
@@ -344,7 +347,7 @@ impl Store {
             applied: self.applied,
             checkpoint: self.index.checkpoint,
             checkpoint_running: self.in_flight.is_some(),
-            objects: self.residents.placed_count(),
+            objects: self.residents.with_extents_count(),
             extents: self.residents.extent_count(),
             files: self.usage.files(),
             stored_bytes: self.usage.payload_bytes(),

@@ -63,9 +63,9 @@ impl Usage {
         self.0.iter().map(|(file, found)| (*file, *found))
     }
 
-    /// Removes and returns the files without live data, except `but`.
-    pub fn take_dead(&mut self, but: Option<u32>) -> Vec<u32> {
-        self.0.extract_if(.., |file, found| found.payload == 0 && Some(*file) != but).map(|(file, _)| file).collect()
+    /// Removes and returns the files without live data, except `except`.
+    pub fn take_dead(&mut self, except: Option<u32>) -> Vec<u32> {
+        self.0.extract_if(.., |file, found| found.payload == 0 && Some(*file) != except).map(|(file, _)| file).collect()
     }
 
     pub fn files(&self) -> u64 {

@@ -35,8 +35,8 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
     };
     let path = index::path(directory, generation);
     let file = disk.open(&path, OpenMode::Read).map_err(io_error(&path))?;
-    let damaged = |error| scan_error(path.clone(), error);
-    let opened = index::open(file, path.clone(), owner, generation).map_err(damaged)?;
+    let corrupt = |error| scan_error(path.clone(), error);
+    let opened = index::open(file, path.clone(), owner, generation).map_err(corrupt)?;
     let mut verified = Verified {
         applied: opened.head.applied,
         meta: opened.head.meta.clone(),
@@ -48,15 +48,15 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
         verified.faults.push(Fault { path: path.clone(), position: opened.end, what, object: None });
     }
     let files = Arc::new(Files::new(disk, directory.into(), owner, 1));
-    let read = opened.read(&mut |key, image| {
-        let extents: Vec<_> = image.extents.iter().map(|extent| (key, *extent)).collect();
+    let read = opened.read(&mut |key, entry| {
+        let extents: Vec<_> = entry.extents.iter().map(|extent| (key, *extent)).collect();
         for (_, extent) in extents.iter() {
-            files.name(extent.file);
+            files.mark_referenced(extent.file);
         }
         verified.bytes += check_extents(&files, &extents, pace, &mut verified.faults);
-        verified.objects.push((key, image.state));
+        verified.objects.push((key, entry.state));
         Ok(())
     });
-    read.map_err(damaged)?;
+    read.map_err(corrupt)?;
     Ok(verified)
 }

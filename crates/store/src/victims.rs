@@ -20,7 +20,7 @@ impl Store {
         let active = self.active.map(|active| active.file);
         let dead = self.usage.iter().filter(move |(file, found)| Some(*file) != active && found.mostly_dead());
         // An offloaded file must be recalled first.
-        dead.map(|(file, _)| file).filter(|file| !self.stuck.contains(file) && !self.files.is_offloaded(*file))
+        dead.map(|(file, _)| file).filter(|file| !self.uncompactable.contains(file) && !self.files.is_offloaded(*file))
     }
 
     /// Whether the active file is worth compacting. At least a sixteenth of a full file must be dead, so that a small
@@ -45,7 +45,9 @@ impl Store {
         }
         self.files.take_recalled();
         let mut plan = Plan { victims: self.victims().collect(), bytes_max, ..Plan::default() };
-        if plan.victims.is_empty() || !self.residents.placed_from(0).all(|(key, extents)| plan.choose(key, extents)) {
+        if plan.victims.is_empty()
+            || !self.residents.with_extents_from(0).all(|(key, extents)| plan.choose(key, extents))
+        {
             return (plan, false);
         }
         let live: u64 = plan.victims.iter().filter_map(|file| self.usage.get(*file)).map(|file| file.payload).sum();

@@ -27,6 +27,7 @@
 //! Any workspace crate except `base` and `disk`. Payloads are opaque to it.
 
 mod anchor;
+mod compat;
 mod files;
 mod format;
 pub mod log;

@@ -18,7 +18,7 @@ pub(crate) struct SegmentImage {
     /// The data of all pages. Page 0 is included, so that data offsets are indexes.
     data: Vec<u8>,
     /// One per sector.
-    classes: Vec<SectorState>,
+    sector_states: Vec<SectorState>,
     pages: u64,
 }
 
@@ -31,7 +31,7 @@ impl SegmentImage {
         let mut image = Self {
             segment_id,
             data: Vec::with_capacity((pages * PAGE_DATA) as usize),
-            classes: Vec::with_capacity((pages * SECTORS) as usize),
+            sector_states: Vec::with_capacity((pages * SECTORS) as usize),
             pages,
         };
         let mut chunk = vec![0; CHUNK.min(pages * PAGE) as usize];
@@ -58,17 +58,17 @@ impl SegmentImage {
     fn take(&mut self, bytes: &[u8], offset: u64) {
         for (index, sector) in bytes.chunks_exact(SECTOR as usize).enumerate() {
             self.data.extend_from_slice(&sector[..DATA as usize]);
-            self.classes.push(classify(self.segment_id, offset / SECTOR + index as u64, sector));
+            self.sector_states.push(classify(self.segment_id, offset / SECTOR + index as u64, sector));
         }
     }
 
     fn take_unreadable(&mut self) {
         self.data.resize(self.data.len() + PAGE_DATA as usize, 0xa5);
-        self.classes.resize(self.classes.len() + SECTORS as usize, SectorState::Garbage);
+        self.sector_states.resize(self.sector_states.len() + SECTORS as usize, SectorState::Garbage);
     }
 
-    fn any(&self, pages: std::ops::Range<u64>, class: SectorState) -> bool {
-        self.classes[(pages.start * SECTORS) as usize..(pages.end * SECTORS) as usize].contains(&class)
+    fn any(&self, pages: std::ops::Range<u64>, state: SectorState) -> bool {
+        self.sector_states[(pages.start * SECTORS) as usize..(pages.end * SECTORS) as usize].contains(&state)
     }
 
     /// The file offset after the last page that has a written or corrupt sector.
@@ -121,7 +121,7 @@ pub(crate) struct FoundFrame {
 pub(crate) enum Event {
     Frame(FoundFrame),
     /// A corrupt frame whose owner is known. It is `certain` if it is known to have been synced.
-    Bad {
+    Corrupt {
         frame: FoundFrame,
         certain: bool,
     },
@@ -157,7 +157,7 @@ enum PageRun {
         header: BatchHeader,
     },
     /// Written or padding, but without a valid batch header.
-    Bad {
+    NoHeader {
         page: u64,
     },
     Unwritten {
@@ -168,7 +168,7 @@ enum PageRun {
 impl PageRun {
     fn page(&self) -> u64 {
         match self {
-            Self::Batch { page, .. } | Self::Bad { page } | Self::Unwritten { page } => *page,
+            Self::Batch { page, .. } | Self::NoHeader { page } | Self::Unwritten { page } => *page,
         }
     }
 }
@@ -185,11 +185,11 @@ fn page_runs(image: &SegmentImage) -> Vec<PageRun> {
             page = end;
             continue;
         }
-        let unwritten = image.classes[(page * SECTORS) as usize] == SectorState::Unwritten;
+        let unwritten = image.sector_states[(page * SECTORS) as usize] == SectorState::Unwritten;
         match (found.last(), unwritten) {
-            (Some(PageRun::Unwritten { .. }), true) | (Some(PageRun::Bad { .. }), false) => {}
+            (Some(PageRun::Unwritten { .. }), true) | (Some(PageRun::NoHeader { .. }), false) => {}
             (_, true) if !image.is_padding(page) => found.push(PageRun::Unwritten { page }),
-            _ => found.push(PageRun::Bad { page }),
+            _ => found.push(PageRun::NoHeader { page }),
         }
         page += 1;
     }
@@ -266,7 +266,7 @@ impl Scanner<'_> {
             PageRun::Batch { header, .. } if header.kind == BatchKind::Table => return !self.hints.newest,
             PageRun::Batch { page, end, header } => {
                 let before = self.events.len();
-                let clean = self.walk(page, end, Some(header.count), Some(header.length), certain);
+                let clean = self.scan_frames(page, end, Some(header.count), Some(header.length), certain);
                 if !clean && !certain && self.image.any(page..end, SectorState::Unwritten) {
                     self.events.truncate(before);
                     self.cut = Some(offset);
@@ -274,10 +274,10 @@ impl Scanner<'_> {
                 }
                 self.end = end * PAGE;
             }
-            PageRun::Bad { page } => {
+            PageRun::NoHeader { page } => {
                 let limit = self.frames_end.map_or(self.image.pages, |end| (end / PAGE).min(self.image.pages));
                 let end = next.unwrap_or(limit).max(page + 1).min(self.image.pages);
-                self.walk(page, end, None, None, certain);
+                self.scan_frames(page, end, None, None, certain);
                 self.end = end * PAGE;
             }
         }
@@ -286,14 +286,14 @@ impl Scanner<'_> {
 
     /// Scans the frames of a batch, and returns whether all are present and valid. Without a `count`, a batch ends
     /// where the rest of its page is zeros, and another may start on the next page.
-    fn walk(&mut self, page: u64, end: u64, count: Option<u32>, length: Option<u64>, certain: bool) -> bool {
+    fn scan_frames(&mut self, page: u64, end: u64, count: Option<u32>, length: Option<u64>, certain: bool) -> bool {
         let (mut at, start) = (page * PAGE_DATA + BATCH_HEADER, page * PAGE_DATA);
         let end = length.map_or(end * PAGE_DATA, |length| start + length);
-        let (mut frames, mut clean, mut lost) = (0, true, false);
+        let (mut frames, mut clean, mut found_hole) = (0, true, false);
         while count != Some(frames) && at + FRAME_HEADER <= end {
-            if let Some((frame, good, next)) = self.frame_at(at, end) {
-                self.events.push(if good { Event::Frame(frame) } else { Event::Bad { frame, certain } });
-                clean &= good;
+            if let Some((frame, valid, next)) = self.frame_at(at, end) {
+                self.events.push(if valid { Event::Frame(frame) } else { Event::Corrupt { frame, certain } });
+                clean &= valid;
                 frames += 1;
                 at = next;
                 continue;
@@ -304,14 +304,14 @@ impl Scanner<'_> {
                 continue;
             }
             clean = false;
-            lost = true;
+            found_hole = true;
             self.events.push(Event::Hole { offset: file_offset(at), certain });
-            match (at + 1..end.saturating_sub(FRAME_HEADER - 1)).find(|at| self.begins_at(*at, end)) {
+            match (at + 1..end.saturating_sub(FRAME_HEADER - 1)).find(|at| self.frame_starts_at(*at, end)) {
                 Some(next) => at = next,
                 None => break,
             }
         }
-        if !lost && count.is_some_and(|count| frames < count) {
+        if !found_hole && count.is_some_and(|count| frames < count) {
             self.events.push(Event::Hole { offset: file_offset(at), certain });
             clean = false;
         }
@@ -319,7 +319,7 @@ impl Scanner<'_> {
     }
 
     /// Whether a valid frame header starts at a data offset.
-    fn begins_at(&self, at: u64, end: u64) -> bool {
+    fn frame_starts_at(&self, at: u64, end: u64) -> bool {
         let data = &self.image.data[at as usize..end as usize];
         let header = FrameHeader::decode(data, self.image.segment_id, file_offset(at));
         header.is_some_and(|header| FRAME_HEADER + u64::from(header.length) <= end - at)
@@ -329,16 +329,16 @@ impl Scanner<'_> {
     fn frame_at(&self, at: u64, end: u64) -> Option<(FoundFrame, bool, u64)> {
         let data = &self.image.data[at as usize..end as usize];
         let (segment_id, offset) = (self.image.segment_id, file_offset(at));
-        let (header, good) = match FrameHeader::decode(data, segment_id, offset) {
+        let (header, valid) = match FrameHeader::decode(data, segment_id, offset) {
             Some(header) => (header, true),
             None => (FrameHeader::decode_with_bit_flip(data, segment_id, offset)?, false),
         };
         let payload = data[FRAME_HEADER as usize..].get(..header.length as usize)?;
-        let good = good && crc32c::crc32c(payload) == header.payload_crc;
+        let valid = valid && crc32c::crc32c(payload) == header.payload_crc;
         let location =
             Location { segment: segment_id.segment, offset: file_offset(at + FRAME_HEADER), length: header.length };
         let FrameHeader { owner, kind, position, sequence, .. } = header;
         let next = at + FRAME_HEADER + u64::from(header.length);
-        Some((FoundFrame { offset, owner, kind, position, sequence, location }, good, next))
+        Some((FoundFrame { offset, owner, kind, position, sequence, location }, valid, next))
     }
 }

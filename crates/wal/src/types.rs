@@ -237,7 +237,7 @@ pub enum Verdict {
 impl Verdict {
     /// Whether nothing is missing.
     #[must_use]
-    pub fn is_whole(self) -> bool {
+    pub fn is_intact(self) -> bool {
         self == Self::Whole
     }
 

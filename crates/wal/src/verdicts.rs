@@ -19,7 +19,7 @@ pub(crate) struct Merged {
     /// The first loss that may have removed every frame of an unknown owner.
     pub unlisted: Option<Loss>,
     /// Holes whose owners are unknown.
-    open: Vec<Loss>,
+    unattributed: Vec<Loss>,
     /// The most recent hole.
     last_hole: Option<Loss>,
 }
@@ -61,10 +61,10 @@ impl Tracker {
         }
     }
 
-    /// Records a frame. If its sequence number shows a gap, `near` is blamed.
-    fn pass(&mut self, sequence: u64, log_offset: LogOffset, near: Loss) {
+    /// Records a frame. If its sequence number shows a gap, `nearest_loss` is blamed.
+    fn observe_frame(&mut self, sequence: u64, log_offset: LogOffset, nearest_loss: Loss) {
         if sequence > self.next {
-            self.record_loss(near);
+            self.record_loss(nearest_loss);
         }
         self.next = self.next.max(sequence.saturating_add(1));
         self.last = log_offset;
@@ -94,7 +94,7 @@ impl Merged {
     pub(crate) fn add(&mut self, segment: u64, scan: Option<&Scan>) {
         let Some(scan) = scan else {
             let loss = Loss { log_offset: LogOffset { segment, offset: 0 }, certain: true };
-            self.open.push(loss);
+            self.unattributed.push(loss);
             self.last_hole = Some(loss);
             return;
         };
@@ -105,7 +105,7 @@ impl Merged {
         for event in &scan.events {
             match *event {
                 Event::Frame(frame) => self.frame(segment, frame, None),
-                Event::Bad { frame, certain } => {
+                Event::Corrupt { frame, certain } => {
                     let loss = Loss { log_offset: LogOffset { segment, offset: frame.offset }, certain };
                     self.frame(segment, frame, Some(loss));
                 }
@@ -114,7 +114,7 @@ impl Merged {
                     self.last_hole = Some(loss);
                     first_hole.get_or_insert(loss);
                     if scan.table.is_none() {
-                        self.open.push(loss);
+                        self.unattributed.push(loss);
                     }
                 }
             }
@@ -128,21 +128,21 @@ impl Merged {
         self.owners.entry(owner).or_insert_with(|| Tracker::new(OwnerState::default()))
     }
 
-    fn frame(&mut self, segment: u64, frame: FoundFrame, bad: Option<Loss>) {
+    fn frame(&mut self, segment: u64, frame: FoundFrame, corruption: Option<Loss>) {
         let FoundFrame { offset, owner, kind, position, sequence, location } = frame;
         let log_offset = LogOffset { segment, offset };
-        let near = self.last_hole.unwrap_or(Loss { log_offset, certain: true });
+        let nearest_loss = self.last_hole.unwrap_or(Loss { log_offset, certain: true });
         let tracker = self.tracker(owner);
         if log_offset < tracker.state.base {
             return;
         }
-        tracker.pass(sequence, log_offset, near);
-        match bad {
+        tracker.observe_frame(sequence, log_offset, nearest_loss);
+        match corruption {
             Some(loss) if position >= tracker.state.first_needed => tracker.record_loss(loss),
             Some(_) => {}
             None => tracker.frames += 1,
         }
-        if bad.is_none() {
+        if corruption.is_none() {
             self.survivors.push(Survivor { owner, kind, position, location });
         }
         let ranges = self.ranges.entry(segment).or_default();
@@ -154,14 +154,14 @@ impl Merged {
 
     fn table(&mut self, segment: u64, table: &crate::format::batch::Table, hole: Option<Loss>) {
         let log_offset = LogOffset { segment, offset: table.frames_end };
-        let near = hole.unwrap_or(Loss { log_offset: LogOffset { segment, offset: 0 }, certain: true });
+        let nearest_loss = hole.unwrap_or(Loss { log_offset: LogOffset { segment, offset: 0 }, certain: true });
         for (owner, range) in &table.owners {
             let tracker = self.tracker(*owner);
             if log_offset <= tracker.state.base || tracker.next > range.sequence_last {
                 continue;
             }
             if range.position_max >= tracker.state.first_needed {
-                tracker.record_loss(near);
+                tracker.record_loss(nearest_loss);
             }
             tracker.next = range.sequence_last.saturating_add(1);
             tracker.last = log_offset;
@@ -171,7 +171,7 @@ impl Merged {
 
     /// Call after the last segment. An owner without a frame after a hole may have lost frames in it.
     pub(crate) fn finish(&mut self) {
-        for loss in std::mem::take(&mut self.open) {
+        for loss in std::mem::take(&mut self.unattributed) {
             for tracker in self.owners.values_mut() {
                 if loss.log_offset >= tracker.state.base && tracker.last < loss.log_offset {
                     tracker.record_loss(loss);

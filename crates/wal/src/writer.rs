@@ -97,7 +97,7 @@ struct Queue {
     /// The writer thread, or a caller of [`WriterHandle::write_here`], is using the log.
     busy: bool,
     /// The largest batch, in bytes on disk, that now costs one write and one short sync.
-    brief_bytes: u64,
+    inline_bytes_max: u64,
     /// Why the writer no longer accepts work.
     ended: Option<Poisoned>,
     metrics: Metrics,
@@ -264,7 +264,7 @@ impl WriterHandle {
         let bytes: u64 = frames.iter().map(|frame| frame.payload.len() as u64).sum();
         let mut queue = self.shared.lock();
         // The other half is for headers, checksums and whole pages.
-        let small = bytes < INLINE_BYTES_MAX.min(queue.brief_bytes / 2) && frames.len() <= INLINE_FRAMES_MAX;
+        let small = bytes < INLINE_BYTES_MAX.min(queue.inline_bytes_max / 2) && frames.len() <= INLINE_FRAMES_MAX;
         if !small || queue.busy || queue.ended.is_some() || queue.has_work() {
             return Err(frames);
         }

@@ -6,7 +6,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use highwater_store::cold::Pieces;
+use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
@@ -86,10 +86,10 @@ impl Bucket {
 }
 
 impl ColdTier for Bucket {
-    fn put(&self, name: &str, _bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, _bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         let mut payload = Vec::new();
         loop {
-            let chunk = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
+            let chunk = next_chunk().map_err(|error| ColdError::Source(error.to_string()))?;
             if chunk.is_empty() {
                 break;
             }

@@ -263,10 +263,10 @@ impl Handle {
         });
     }
 
-    async fn fetch(&self, located: ReadLocated, reaches_out: bool) -> Result<ReadAnswer, ReadError> {
+    async fn fetch(&self, located: ReadLocated, reads_object_store: bool) -> Result<ReadAnswer, ReadError> {
         let reader = self.shared.reader(located.group);
         let short = located.plan.as_ref().is_none_or(|plan| plan.length() <= FETCH_INLINE_BYTES_MAX);
-        if short && !reaches_out {
+        if short && !reads_object_store {
             return located.fetch(reader.as_deref());
         }
         let fetched = tokio::task::spawn_blocking(move || located.fetch(reader.as_deref())).await;
@@ -282,8 +282,8 @@ impl Handle {
     ) -> Result<Option<SemaphorePermit<'_>>, Unavailable> {
         let shared = &self.shared;
         let reader = shared.cold.as_ref().and_then(|_| shared.reader(group));
-        let reaches_out = plan.zip(reader).is_some_and(|(plan, reader)| reader.reaches_out(plan));
-        if !reaches_out {
+        let reads_object_store = plan.zip(reader).is_some_and(|(plan, reader)| reader.reads_object_store(plan));
+        if !reads_object_store {
             return Ok(None);
         }
         match tokio::time::timeout(COLD_READ_TIMEOUT, shared.cold_reads.acquire()).await {

@@ -3,7 +3,7 @@
 use crate::data_dir::small_file::{checked, with_digest};
 use bytes::Bytes;
 use highwater_base::codec::Writer;
-use highwater_store::cold::Pieces;
+use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -123,9 +123,9 @@ impl Claimed {
 }
 
 impl ColdTier for Claimed {
-    fn put(&self, name: &str, bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         self.check()?;
-        self.tier.put(name, bytes, pieces)
+        self.tier.put(name, bytes, next_chunk)
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {

@@ -79,9 +79,9 @@ impl CheckpointState {
     /// The checkpoint failed. Returns whether the one before it had succeeded.
     pub fn failed(&mut self, error: &CheckpointError, monotonic: u64) -> bool {
         self.logged_bytes += self.running.take().map_or(0, |running| running.logged_bytes);
-        self.corruption = error.is_damage().then(|| Corruption {
+        self.corruption = error.is_corruption().then(|| Corruption {
             attempts: self.corruption.as_ref().map_or(0, |corruption| corruption.attempts) + 1,
-            of_log: error.is_log_damage(),
+            of_log: error.is_wal_corruption(),
             reason: error.fault.to_string(),
         });
         self.pause_until(monotonic.saturating_add(RETRY_MS));

@@ -196,7 +196,7 @@ impl<T> Partition<T> {
     fn checkpoint_failed(&mut self, error: CheckpointError, monotonic: u64, out: &mut Vec<Output<T>>) {
         let why = match () {
             () if error.is_full() => Unavailable::WalDiskPressure,
-            () if error.is_damage() => Unavailable::StoredBytesDamaged(error.fault.to_string()),
+            () if error.is_corruption() => Unavailable::StoredBytesDamaged(error.fault.to_string()),
             () => Unavailable::Internal(format!("group {}: {error}", self.id.0)),
         };
         for token in self.pins_running.drain(..) {

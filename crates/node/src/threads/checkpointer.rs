@@ -30,8 +30,8 @@ fn unmark(shared: &Shared) {
 
 /// Records corruption that a checkpoint found.
 fn note(shared: &Shared, group: GroupId, error: &CheckpointError) {
-    if error.is_damage() {
-        let file = shared.data.join(if error.is_log_damage() { "wal" } else { "store" }).display().to_string();
+    if error.is_corruption() {
+        let file = shared.data.join(if error.is_wal_corruption() { "wal" } else { "store" }).display().to_string();
         let what = error.fault.to_string();
         shared.storage.note(StorageFault {
             group: group.0,

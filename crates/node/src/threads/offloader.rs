@@ -8,7 +8,7 @@ use crate::api::ColdOptions;
 use crate::offload::{Cold, OffloadStatus};
 use crate::shard::ShardCore;
 
-use highwater_store::{ColdPlan, Erased, MoveError, Outward, StoreReader};
+use highwater_store::{ColdPlan, Erased, MoveError, StoreReader, UploadId};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, mpsc};
@@ -219,7 +219,7 @@ impl Moving {
 
     fn recall(&mut self, reader: &StoreReader, file: u32) -> Result<u64, Broken> {
         let throttle = &mut self.throttle;
-        let Some(bytes) = reader.bring_back(file, &mut |bytes| throttle.pace(bytes))? else { return Ok(0) };
+        let Some(bytes) = reader.recall(file, &mut |bytes| throttle.pace(bytes))? else { return Ok(0) };
         self.offload_status.lock().recalled_files += 1;
         tracing::info!(event = "file_recalled", file, bytes, "downloaded a file from the object store to compact it");
         Ok(bytes)
@@ -240,9 +240,9 @@ impl Moving {
                 break;
             }
             let nonce = self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
-            let outward = Outward { life: self.cold.life, nonce };
+            let outward = UploadId { life: self.cold.life, nonce };
             let throttle = &mut self.throttle;
-            match groups[group].reader.move_outward(file, outward, &mut |bytes| throttle.pace(bytes)) {
+            match groups[group].reader.offload(file, outward, &mut |bytes| throttle.pace(bytes)) {
                 Ok(None) => {}
                 Ok(Some(bytes)) => {
                     local = local.saturating_sub(bytes);

@@ -7,7 +7,7 @@ use highwater_disk::system::{SystemClock, SystemRandom};
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::backup::{Local, copy, restore, verify};
 use highwater_node::{ColdOptions, ColdStatus, Config, Handle, Node, OpenError, ReadRequest, Unavailable, restored};
-use highwater_store::cold::Pieces;
+use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier, Folder};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::path::Path;
@@ -52,8 +52,8 @@ impl Fickle {
 }
 
 impl ColdTier for Fickle {
-    fn put(&self, name: &str, bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError> {
-        self.answers().and_then(|()| self.folder.put(name, bytes, pieces))
+    fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
+        self.answers().and_then(|()| self.folder.put(name, bytes, next_chunk))
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
@@ -116,9 +116,9 @@ async fn read(handle: &Handle, path: &str, from: usize) -> Result<Bytes, Unavail
 }
 
 /// Reads a stream from its beginning and checks every byte.
-async fn check(handle: &Handle, path: &str, pieces: usize) {
+async fn check(handle: &Handle, path: &str, chunks: usize) {
     let mut at = 0;
-    while at < pieces * CHUNK_BYTES {
+    while at < chunks * CHUNK_BYTES {
         let bytes = read(handle, path, at).await.expect("readable");
         assert!(!bytes.is_empty(), "{path} ends at {at}");
         assert!(bytes.iter().enumerate().all(|(index, byte)| usize::from(*byte) == (at + index) / CHUNK_BYTES % 256));

@@ -11,7 +11,7 @@ use crate::log::{LogError, LogSource};
 use crate::options::Options;
 use crate::runs::{Active, RunWriter, WriteFault};
 use bytes::Bytes;
-use payload::Moved;
+use payload::WrittenPayload;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -69,13 +69,13 @@ pub struct CheckpointError {
 impl CheckpointError {
     /// Whether data that it needs is corrupt, so that a retry will also fail.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
-        self.is_log_damage() || matches!(self.fault, CheckpointFault::Damaged { .. })
+    pub fn is_corruption(&self) -> bool {
+        self.is_wal_corruption() || matches!(self.fault, CheckpointFault::Damaged { .. })
     }
 
     /// Whether the corrupt data is in the WAL, which has the only local copy.
     #[must_use]
-    pub fn is_log_damage(&self) -> bool {
+    pub fn is_wal_corruption(&self) -> bool {
         matches!(self.fault, CheckpointFault::Log { source: LogError::Failed(_), .. })
     }
 
@@ -100,7 +100,7 @@ pub(crate) struct FileState {
 
 /// The new location of an object's payload.
 #[derive(Debug)]
-pub(crate) struct Placed {
+pub(crate) struct NewExtents {
     pub key: u64,
     /// Not empty. These extents replace everything from the first one's start.
     pub added: Vec<FileExtent>,
@@ -112,11 +112,11 @@ pub(crate) struct Placed {
 #[derive(Debug)]
 pub struct CheckpointDone {
     pub(crate) applied: u64,
-    pub(crate) placed: Vec<Placed>,
+    pub(crate) new_extents: Vec<NewExtents>,
     pub(crate) after: FileState,
     pub(crate) copied_bytes: u64,
     /// Data files with an extent that could not be copied.
-    pub(crate) stuck: Vec<u32>,
+    pub(crate) uncompactable: Vec<u32>,
 }
 
 impl CheckpointDone {
@@ -139,12 +139,12 @@ pub(crate) enum Work {
     Remove {
         key: u64,
     },
-    /// Bytes below `front` were released. Extents before `relocations` stay, and `absorbed` extents are merged with the
-    /// data from the WAL into one run.
+    /// Bytes below `start_offset` were released. Extents before `relocations` stay, and `absorbed` extents are merged
+    /// with the data from the WAL into one run.
     Store {
         key: u64,
         state: Option<Bytes>,
-        front: u64,
+        start_offset: u64,
         relocations: Vec<Relocation>,
         absorbed: Vec<FileExtent>,
     },
@@ -174,11 +174,13 @@ impl Checkpoint {
     /// The store on disk is unchanged. Whatever was written is removed or unreferenced.
     pub fn run(self, log: &dyn LogSource) -> Result<CheckpointDone, CheckpointError> {
         let mut writer = RunWriter::new(&self.files, self.options.file_bytes_max, self.active, self.next_file);
-        let Moved { records, placed, copied_bytes, stuck } = match self.move_payload(log, &mut writer) {
+        let WrittenPayload { records, new_extents, copied_bytes, uncompactable } = match self
+            .move_payload(log, &mut writer)
+        {
             Ok(moved) => moved,
-            Err((fault, sound)) => {
+            Err((fault, reusable)) => {
                 let next_file = writer.next_file();
-                let active = writer.undo(sound);
+                let active = writer.undo(reusable);
                 let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
                 return Err(CheckpointError { fault, after: Box::new(after) });
             }
@@ -190,11 +192,11 @@ impl Checkpoint {
                 let next_file = writer.next_file();
                 let grown = writer.grown();
                 let after = FileState { index, active, next_file, orphans: Vec::new(), grown };
-                Ok(CheckpointDone { applied: self.applied, placed, after, copied_bytes, stuck })
+                Ok(CheckpointDone { applied: self.applied, new_extents, after, copied_bytes, uncompactable })
             }
             Err(IndexFault { fault, index: Some(index) }) => {
                 // The index on disk may reference the new data, so keep it, and never write to those files again.
-                let orphans = writer.made().to_vec();
+                let orphans = writer.created().to_vec();
                 let next_file = writer.next_file();
                 let grown = writer.grown();
                 let after = FileState { index, active: None, next_file, orphans, grown };
@@ -220,7 +222,7 @@ impl Checkpoint {
         if self.index.appendable && view.layers.len() <= DELTAS_MAX && self.index.delta_bytes(added as u64) <= allowed {
             self.append(&records, head)
         } else {
-            self.fold(records, head)
+            self.rewrite_base(records, head)
         }
     }
 
@@ -245,16 +247,16 @@ impl Checkpoint {
         }
     }
 
-    fn fold(&self, records: Vec<Record>, head: &Head) -> Result<Position, IndexFault> {
+    fn rewrite_base(&self, records: Vec<Record>, head: &Head) -> Result<Position, IndexFault> {
         let disk = &*self.files.disk;
         let directory = &self.files.directory;
         let newest = self.index.stale.iter().copied().max().unwrap_or(0).max(self.index.generation());
         let generation = newest + 1;
         let temporary = index::temporary_path(directory, generation);
         let target = (generation, self.options.index_block_bytes as usize);
-        let written = index::fold(disk, directory, self.files.owner, &self.index, target, records, head);
+        let written = index::rewrite_base(disk, directory, self.files.owner, &self.index, target, records, head);
         let base = written.map_err(|error| {
-            // What stays of it, the next open removes.
+            // If this fails, the next open removes the file.
             drop(disk.remove(&temporary));
             IndexFault { fault: scan_fault(directory.clone(), error), index: None }
         })?;
@@ -296,17 +298,17 @@ pub(crate) fn io_fault(path: PathBuf, source: io::Error) -> CheckpointFault {
 pub(crate) fn write_fault(fault: WriteFault) -> (CheckpointFault, bool) {
     let synced = !fault.sync;
     let fault = io_fault(fault.path, fault.source);
-    let sound = synced && matches!(fault, CheckpointFault::Full { .. });
-    (fault, sound)
+    let reusable = synced && matches!(fault, CheckpointFault::Full { .. });
+    (fault, reusable)
 }
 
 pub(crate) fn file_fault(error: FileError) -> CheckpointFault {
     match error {
         FileError::Io { path, source } => io_fault(path, source),
-        FileError::Damaged { path, position, fault } => {
+        FileError::Corrupt { path, position, fault } => {
             CheckpointFault::Damaged { path, what: format!("byte {position}: {fault}") }
         }
-        FileError::Deleted | FileError::Away | FileError::Unreachable { .. } => {
+        FileError::Deleted | FileError::Offloaded | FileError::Unreachable { .. } => {
             CheckpointFault::Damaged { path: PathBuf::new(), what: error.to_string() }
         }
     }

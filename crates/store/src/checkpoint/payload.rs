@@ -1,6 +1,6 @@
 //! Writes a checkpoint's payload: data from the WAL, the extents merged with it, and compacted extents.
 
-use super::{Checkpoint, CheckpointFault, Placed, Work, file_fault, io_fault, write_fault};
+use super::{Checkpoint, CheckpointFault, NewExtents, Work, file_fault, io_fault, write_fault};
 use crate::compaction::Relocation;
 use crate::data::BLOCK_PAYLOAD_BYTES;
 use crate::extent::FileExtent;
@@ -16,32 +16,36 @@ const COPY_BYTES: u64 = 16 * BLOCK_PAYLOAD_BYTES as u64;
 pub(crate) type Failure = (CheckpointFault, bool);
 
 /// The result of verifying an extent.
-enum Condition {
-    Sound,
-    Damaged,
+enum ExtentStatus {
+    Intact,
+    Corrupt,
     /// It was offloaded after the checkpoint was planned.
-    Away,
+    Offloaded,
 }
 
 /// The result of writing the payload.
 #[derive(Default)]
-pub(crate) struct Moved {
+pub(crate) struct WrittenPayload {
     pub records: Vec<Record>,
-    pub placed: Vec<Placed>,
+    pub new_extents: Vec<NewExtents>,
     /// Bytes of payload copied out of mostly dead files.
     pub copied_bytes: u64,
     /// Files with an extent that could not be copied.
-    pub stuck: Vec<u32>,
+    pub uncompactable: Vec<u32>,
 }
 
 impl Checkpoint {
     /// Writes the payload and makes it durable.
-    pub(crate) fn move_payload(&self, log: &dyn LogSource, writer: &mut RunWriter<'_>) -> Result<Moved, Failure> {
-        let mut moved = Moved::default();
+    pub(crate) fn move_payload(
+        &self,
+        log: &dyn LogSource,
+        writer: &mut RunWriter<'_>,
+    ) -> Result<WrittenPayload, Failure> {
+        let mut moved = WrittenPayload::default();
         for work in &self.work {
             match work {
                 Work::Remove { key } => moved.records.push(Record::Removed { key: *key }),
-                Work::Store { key, state, front, relocations, absorbed } => {
+                Work::Store { key, state, start_offset, relocations, absorbed } => {
                     let mut added = self.relocate(*key, relocations, writer, &mut moved)?;
                     let (joined, run) = self.move_object(*key, absorbed, log, writer)?;
                     // A record replaces everything from its first extent, so it must list the unmoved extents that
@@ -51,15 +55,20 @@ impl Checkpoint {
                     }
                     added.extend(run);
                     if !added.is_empty() {
-                        moved.placed.push(Placed { key: *key, added: added.clone(), replaced: None });
+                        moved.new_extents.push(NewExtents { key: *key, added: added.clone(), replaced: None });
                     }
-                    moved.records.push(Record::Object { key: *key, state: state.clone(), front: *front, added });
+                    moved.records.push(Record::Object {
+                        key: *key,
+                        state: state.clone(),
+                        start_offset: *start_offset,
+                        added,
+                    });
                 }
             }
         }
         self.sweep(writer, &mut moved)?;
         writer.sync().map_err(write_fault)?;
-        if !writer.made().is_empty() {
+        if !writer.created().is_empty() {
             let directory = &self.files.directory;
             self.files.disk.sync_directory(directory).map_err(|error| (io_fault(directory.clone(), error), true))?;
         }
@@ -75,25 +84,25 @@ impl Checkpoint {
         key: u64,
         relocations: &[Relocation],
         writer: &mut RunWriter<'_>,
-        moved: &mut Moved,
+        moved: &mut WrittenPayload,
     ) -> Result<Vec<FileExtent>, Failure> {
         let mut extents = Vec::with_capacity(relocations.len());
         let mut run: Vec<FileExtent> = Vec::new();
         for relocation in relocations {
             let extent = match relocation {
-                Relocation::Copy(extent) => match self.condition(key, extent)? {
-                    Condition::Sound => {
+                Relocation::Copy(extent) => match self.verify_extent(key, extent)? {
+                    ExtentStatus::Intact => {
                         if run.last().is_some_and(|last| last.end() < extent.start) {
                             self.copy_run(key, &mut run, writer, moved, &mut extents)?;
                         }
                         run.push(*extent);
                         continue;
                     }
-                    Condition::Damaged => {
-                        moved.stuck.push(extent.file);
+                    ExtentStatus::Corrupt => {
+                        moved.uncompactable.push(extent.file);
                         extent
                     }
-                    Condition::Away => extent,
+                    ExtentStatus::Offloaded => extent,
                 },
                 Relocation::Stay(extent) => extent,
             };
@@ -105,7 +114,7 @@ impl Checkpoint {
     }
 
     /// Verifies every block of an extent.
-    fn condition(&self, key: u64, extent: &FileExtent) -> Result<Condition, Failure> {
+    fn verify_extent(&self, key: u64, extent: &FileExtent) -> Result<ExtentStatus, Failure> {
         let mut buffer = Vec::new();
         let mut from = extent.start;
         while from < extent.end() {
@@ -113,12 +122,12 @@ impl Checkpoint {
             buffer.clear();
             match self.files.read_local(key, extent, from..to, &mut buffer) {
                 Ok(()) => from = to,
-                Err(FileError::Damaged { .. }) => return Ok(Condition::Damaged),
-                Err(FileError::Away) => return Ok(Condition::Away),
+                Err(FileError::Corrupt { .. }) => return Ok(ExtentStatus::Corrupt),
+                Err(FileError::Offloaded) => return Ok(ExtentStatus::Offloaded),
                 Err(error) => return Err((file_fault(error), true)),
             }
         }
-        Ok(Condition::Sound)
+        Ok(ExtentStatus::Intact)
     }
 
     /// Copies consecutive extents of an object as one run, and clears `run`.
@@ -127,7 +136,7 @@ impl Checkpoint {
         key: u64,
         run: &mut Vec<FileExtent>,
         writer: &mut RunWriter<'_>,
-        moved: &mut Moved,
+        moved: &mut WrittenPayload,
         extents: &mut Vec<FileExtent>,
     ) -> Result<(), Failure> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
@@ -189,7 +198,7 @@ impl Checkpoint {
         for extent in absorbed {
             match self.files.read_local(key, extent, extent.start..extent.end(), &mut bytes) {
                 Ok(()) => {}
-                Err(FileError::Damaged { .. } | FileError::Away) => return Ok(None),
+                Err(FileError::Corrupt { .. } | FileError::Offloaded) => return Ok(None),
                 Err(error) => return Err((file_fault(error), true)),
             }
         }

@@ -7,8 +7,8 @@
 //! An object that is loaded meanwhile has its old extents. [`crate::Store::finish_checkpoint`] updates them, as for any
 //! resident object.
 
-use super::payload::{Failure, Moved};
-use super::{Checkpoint, Placed, scan_fault};
+use super::payload::{Failure, WrittenPayload};
+use super::{Checkpoint, NewExtents, scan_fault};
 use crate::compaction::Plan;
 use crate::index::Record;
 use crate::runs::RunWriter;
@@ -30,28 +30,28 @@ impl Checkpoint {
     /// # Errors
     /// A corrupt index fails the checkpoint. Otherwise the missed extents would stay, and their file would be retried
     /// forever.
-    pub(crate) fn sweep(&self, writer: &mut RunWriter<'_>, moved: &mut Moved) -> Result<(), Failure> {
+    pub(crate) fn sweep(&self, writer: &mut RunWriter<'_>, moved: &mut WrittenPayload) -> Result<(), Failure> {
         let Some(Sweep { plan, except }) = self.sweep.as_deref() else { return Ok(()) };
         let mut plan = plan.clone();
         let mut objects = 0;
         for object in self.index.view.objects_from(0) {
-            let (key, image) = object.map_err(|error| (scan_fault(self.index.view.path.clone(), error), true))?;
+            let (key, entry) = object.map_err(|error| (scan_fault(self.index.view.path.clone(), error), true))?;
             if except.binary_search(&key).is_ok() {
                 continue;
             }
-            let room = plan.choose(key, &image.extents);
-            let relocations = plan.relocations(key, &image.extents);
+            let below_limit = plan.choose(key, &entry.extents);
+            let relocations = plan.relocations(key, &entry.extents);
             if !relocations.is_empty() {
-                let replaced = image.extents[image.extents.len() - relocations.len()..].to_vec();
+                let replaced = entry.extents[entry.extents.len() - relocations.len()..].to_vec();
                 let added = self.relocate(key, &relocations, writer, moved)?;
                 // Corrupt extents stay where they are.
                 if added != replaced {
-                    moved.records.push(Record::Object { key, state: None, front: 0, added: added.clone() });
-                    moved.placed.push(Placed { key, added, replaced: Some(replaced) });
+                    moved.records.push(Record::Object { key, state: None, start_offset: 0, added: added.clone() });
+                    moved.new_extents.push(NewExtents { key, added, replaced: Some(replaced) });
                 }
                 objects += 1;
             }
-            if !room || objects == OBJECTS_MAX {
+            if !below_limit || objects == OBJECTS_MAX {
                 break;
             }
         }

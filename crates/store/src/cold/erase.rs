@@ -22,10 +22,10 @@ impl StoreReader {
     /// Run only one move, recall or erasure per store at a time.
     /// # Errors
     /// [`MoveError`]. The marker stays for the next attempt.
-    pub fn erase(&self, file: u32, life: GenerationId) -> Result<Erased, MoveError> {
+    pub fn erase(&self, file: u32, generation: GenerationId) -> Result<Erased, MoveError> {
         let files = &self.files;
         let Some(cold) = files.cold(file).filter(|_| files.may_be_erased(file)) else { return Ok(Erased::Kept) };
-        let own = cold.life == life;
+        let own = cold.generation == generation;
         if own {
             let deleted = files.tier()?.delete(&cold.name(files.owner, file));
             deleted.map_err(files.tier_error(file, &cold))?;

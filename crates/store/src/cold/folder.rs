@@ -1,6 +1,6 @@
 //! An object store in a directory, such as another disk or a network mount.
 
-use super::{ColdError, ColdTier, Pieces};
+use super::{ChunkSource, ColdError, ColdTier};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, create_directory_durably};
 use std::io;
@@ -40,7 +40,7 @@ impl Folder {
         path.with_extension("tmp")
     }
 
-    fn write(&self, path: &Path, pieces: Pieces<'_>) -> Result<(), ColdError> {
+    fn write(&self, path: &Path, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         let failed = |error: io::Error| self.unreachable(path, &error);
         let temporary = Self::temporary(path);
         let folder = path.parent().unwrap_or(&self.root);
@@ -50,12 +50,12 @@ impl Folder {
         file.set_length(0).map_err(failed)?;
         let mut at = 0;
         loop {
-            let piece = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
-            if piece.is_empty() {
+            let chunk = next_chunk().map_err(|error| ColdError::Source(error.to_string()))?;
+            if chunk.is_empty() {
                 break;
             }
-            file.write_at(&piece, at).map_err(failed)?;
-            at += piece.len() as u64;
+            file.write_at(&chunk, at).map_err(failed)?;
+            at += chunk.len() as u64;
         }
         file.sync_all().map_err(failed)?;
         self.disk.rename(&temporary, path).map_err(failed)?;
@@ -64,9 +64,9 @@ impl Folder {
 }
 
 impl ColdTier for Folder {
-    fn put(&self, name: &str, _bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, _bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         let path = self.root.join(name);
-        let written = self.write(&path, pieces);
+        let written = self.write(&path, next_chunk);
         if written.is_err() {
             // Free the space now, in case the disk is full. The next attempt starts again.
             drop(self.disk.remove(&Self::temporary(&path)));

@@ -14,7 +14,7 @@ const MAGIC: [u8; 8] = *b"HWCOLD\0\0";
 pub(crate) const BYTES: usize = 84;
 const SUFFIX: &str = ".cold";
 const SUFFIX_TEMPORARY: &str = ".cold.tmp";
-const UNDER_WAY: u8 = 1;
+const UPLOADING: u8 = 1;
 const MOVED: u8 = 2;
 
 /// BLAKE3 of a data file's bytes.
@@ -24,7 +24,7 @@ pub(crate) type FileDigest = [u8; blake3::OUT_LEN];
 #[derive(Debug, Error)]
 pub(crate) enum MarkerError {
     #[error("the object store marker is corrupt")]
-    Damaged,
+    Corrupt,
     #[error("the marker belongs to another group or file")]
     Identity,
     #[error("unsupported format version {0}")]
@@ -61,13 +61,13 @@ pub(crate) fn temporary_path(directory: &Path, file: u32) -> PathBuf {
 
 impl Marker {
     pub fn encode(&self, owner: OwnerId, file: u32) -> Vec<u8> {
-        let RemoteLocation { life, nonce, bytes, moved } = self.cold;
+        let RemoteLocation { generation, nonce, bytes, moved } = self.cold;
         let mut out = Vec::with_capacity(BYTES);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&[if moved { MOVED } else { UNDER_WAY }, 0]);
+        out.extend_from_slice(&[if moved { MOVED } else { UPLOADING }, 0]);
         out.extend_from_slice(&file.to_le_bytes());
-        for field in [owner.0, life.0, nonce, bytes] {
+        for field in [owner.0, generation.0, nonce, bytes] {
             out.extend_from_slice(&field.to_le_bytes());
         }
         out.extend_from_slice(&self.digest);
@@ -78,38 +78,38 @@ impl Marker {
     pub fn decode(bytes: &[u8], owner: OwnerId, file: u32) -> Result<Self, MarkerError> {
         let mut field = bytes;
         let mut take = |length: usize| {
-            let (taken, rest) = field.split_at_checked(length).ok_or(MarkerError::Damaged)?;
+            let (taken, rest) = field.split_at_checked(length).ok_or(MarkerError::Corrupt)?;
             field = rest;
             Ok::<&[u8], MarkerError>(taken)
         };
         if take(MAGIC.len())? != MAGIC {
-            return Err(MarkerError::Damaged);
+            return Err(MarkerError::Corrupt);
         }
         let version = u16::from_le_bytes(array(take(2)?));
         if version != VERSION {
             return Err(MarkerError::Version(version));
         }
-        let body = bytes.get(..BYTES - 4).filter(|_| bytes.len() == BYTES).ok_or(MarkerError::Damaged)?;
+        let body = bytes.get(..BYTES - 4).filter(|_| bytes.len() == BYTES).ok_or(MarkerError::Corrupt)?;
         if crc32c::crc32c(body).to_le_bytes() != bytes[BYTES - 4..] {
-            return Err(MarkerError::Damaged);
+            return Err(MarkerError::Corrupt);
         }
         let state: [u8; 2] = array(take(2)?);
         let moved = match state {
-            [UNDER_WAY, 0] => false,
+            [UPLOADING, 0] => false,
             [MOVED, 0] => true,
-            _ => return Err(MarkerError::Damaged),
+            _ => return Err(MarkerError::Corrupt),
         };
         let number = u32::from_le_bytes(array(take(4)?));
         let mut long = || Ok::<u64, MarkerError>(u64::from_le_bytes(array(take(8)?)));
         let of = long()?;
-        let life = GenerationId(long()?);
+        let generation = GenerationId(long()?);
         let nonce = long()?;
         let length = long()?;
         if (OwnerId(of), number) != (owner, file) {
             return Err(MarkerError::Identity);
         }
         let digest = array(take(blake3::OUT_LEN)?);
-        Ok(Self { cold: RemoteLocation { life, nonce, bytes: length, moved }, digest })
+        Ok(Self { cold: RemoteLocation { generation, nonce, bytes: length, moved }, digest })
     }
 
     pub fn read(disk: &dyn Disk, directory: &Path, owner: OwnerId, file: u32) -> Result<Self, MarkerError> {
@@ -146,7 +146,7 @@ mod tests {
 
     fn marker(moved: bool) -> Marker {
         let cold = RemoteLocation {
-            life: GenerationId(0x0102),
+            generation: GenerationId(0x0102),
             nonce: 0x0304,
             bytes: if moved { 67_108_864 } else { 0 },
             moved,
@@ -178,7 +178,7 @@ mod tests {
         assert!(matches!(Marker::decode(&bytes, OWNER, 4), Err(MarkerError::Identity)));
         assert!(matches!(Marker::decode(&bytes, OwnerId(8), 3), Err(MarkerError::Identity)));
         let longer = [&bytes[..], &[0]].concat();
-        assert!(matches!(Marker::decode(&longer, OWNER, 3), Err(MarkerError::Damaged)));
+        assert!(matches!(Marker::decode(&longer, OWNER, 3), Err(MarkerError::Corrupt)));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! A move has these steps:
 //! 1. Verify the file's blocks.
-//! 2. Sync an "under way" marker, which fixes the object's name.
+//! 2. Sync an "uploading" marker, which fixes the object's name.
 //! 3. Upload the object and read it back.
 //! 4. Sync a "moved" marker, then remove the file.
 //!
@@ -28,7 +28,7 @@ mod upload;
 pub use erase::Erased;
 pub use folder::Folder;
 pub use plan::{ColdCandidate, ColdPlan};
-pub use upload::{MoveError, Outward};
+pub use upload::{MoveError, UploadId};
 
 pub(crate) use file::{ColdFile, cause};
 
@@ -57,7 +57,7 @@ pub enum ColdError {
 }
 
 /// Returns the next chunk of an upload; an empty chunk ends it.
-pub type Pieces<'a> = &'a mut dyn FnMut() -> io::Result<Bytes>;
+pub type ChunkSource<'a> = &'a mut dyn FnMut() -> io::Result<Bytes>;
 
 /// An object store. Calls block, so only I/O threads make them, never one that applies commands, writes the WAL or runs
 /// checkpoints.
@@ -66,8 +66,8 @@ pub type Pieces<'a> = &'a mut dyn FnMut() -> io::Result<Bytes>;
 pub trait ColdTier: Send + Sync + 'static {
     /// Writes an object durably, replacing any with the same name.
     /// # Errors
-    /// `Unreachable`, after which none, part or all of the object may exist; `Source` if `pieces` failed.
-    fn put(&self, name: &str, bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError>;
+    /// `Unreachable`, after which none, part or all of the object may exist; `Source` if `next_chunk` failed.
+    fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError>;
 
     /// Reads up to `length` bytes of an object from `offset` on; fewer only at its end.
     /// # Errors
@@ -100,7 +100,7 @@ pub struct GenerationId(pub u64);
 /// Decodes and re-encodes a marker, for fuzzing. `None` if it is not a valid marker of this file.
 #[doc(hidden)]
 #[must_use]
-pub fn marker_again(bytes: &[u8], owner: OwnerId, file: u32) -> Option<Vec<u8>> {
+pub fn reencode_marker(bytes: &[u8], owner: OwnerId, file: u32) -> Option<Vec<u8>> {
     let marker = marker::Marker::decode(bytes, owner, file).ok()?;
     Some(marker.encode(owner, file))
 }
@@ -113,16 +113,16 @@ pub fn moved_files(disk: &dyn Disk, directory: &Path) -> io::Result<u64> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         names => names?,
     };
-    let here: BTreeSet<u32> = names.iter().filter_map(|name| crate::names::number(name)).collect();
-    let away = names.iter().filter_map(|name| marker::number(name)).filter(|file| !here.contains(file));
-    Ok(away.count() as u64)
+    let local: BTreeSet<u32> = names.iter().filter_map(|name| crate::names::number(name)).collect();
+    let offloaded = names.iter().filter_map(|name| marker::number(name)).filter(|file| !local.contains(file));
+    Ok(offloaded.count() as u64)
 }
 
 /// A data file's location in the object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RemoteLocation {
     /// The generation that wrote the object.
-    pub life: GenerationId,
+    pub generation: GenerationId,
     /// Random for each object, so that no name is reused even if the directory is rolled back.
     pub nonce: u64,
     /// The object's size; 0 while the upload is in progress.
@@ -134,9 +134,18 @@ pub(crate) struct RemoteLocation {
 impl RemoteLocation {
     /// The object's name.
     pub fn name(&self, owner: OwnerId, file: u32) -> String {
-        format!("life-{:016x}/{owner}/data-{file:08x}-{:016x}", self.life.0, self.nonce)
+        format!("life-{:016x}/{owner}/data-{file:08x}-{:016x}", self.generation.0, self.nonce)
     }
 }
 
 #[doc(hidden)]
 pub use self::GenerationId as Life;
+
+#[doc(hidden)]
+pub use self::ChunkSource as Pieces;
+
+#[doc(hidden)]
+pub use self::UploadId as Outward;
+
+#[doc(hidden)]
+pub use self::reencode_marker as marker_again;

@@ -44,29 +44,29 @@ impl Store {
     /// Bytes of the files in the object store.
     #[must_use]
     pub fn cold_bytes(&self) -> u64 {
-        let away = self.files.offloaded();
-        let bytes = away.iter().filter_map(|file| self.usage.get(*file));
+        let offloaded = self.files.offloaded();
+        let bytes = offloaded.iter().filter_map(|file| self.usage.get(*file));
         bytes.map(|found| found.bytes).sum()
     }
 
     /// The work that is possible now. Does no I/O.
     #[must_use]
     pub fn plan_cold(&self) -> ColdPlan {
-        let away = self.files.offloaded();
+        let offloaded = self.files.offloaded();
         let mut plan = ColdPlan { erasable: self.files.erasable(), ..ColdPlan::default() };
         let pinned = self.files.pinned();
         let active = self.active.map(|active| active.file);
         for (file, found) in self.usage.iter() {
-            if away.contains(&file) {
+            if offloaded.contains(&file) {
                 plan.cold_files += 1;
                 plan.cold_bytes += found.bytes;
-                if found.mostly_dead() && !self.stuck.contains(&file) {
+                if found.mostly_dead() && !self.uncompactable.contains(&file) {
                     plan.recalls.push(file);
                 }
                 continue;
             }
             plan.local_bytes += found.bytes;
-            let settled = Some(file) != active && !found.mostly_dead() && !self.stuck.contains(&file);
+            let settled = Some(file) != active && !found.mostly_dead() && !self.uncompactable.contains(&file);
             if settled && !pinned {
                 plan.candidates.push(ColdCandidate { file, bytes: found.bytes });
             }

@@ -1,7 +1,7 @@
 //! Downloads an offloaded data file.
 
 use super::marker::{Marker, temporary_path};
-use super::upload::{MoveError, PIECE_BYTES};
+use super::upload::{CHUNK_BYTES, MoveError};
 use super::{RemoteLocation, cause};
 use crate::reader::StoreReader;
 use crate::scrub::Pace;
@@ -15,7 +15,7 @@ impl StoreReader {
     /// Run only one move, recall or erasure per store at a time.
     /// # Errors
     /// [`MoveError`]. The file stays offloaded.
-    pub fn bring_back(&self, file: u32, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
+    pub fn recall(&self, file: u32, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
         let files = &self.files;
         let Some(cold) = files.cold(file).filter(|cold| cold.moved && files.is_referenced(file)) else {
             return Ok(None);
@@ -33,24 +33,24 @@ impl StoreReader {
         local.set_length(0).map_err(io)?;
         let mut hasher = blake3::Hasher::new();
         let mut at = 0;
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         while at < cold.bytes {
-            let length = PIECE_BYTES.min(cold.bytes - at);
+            let length = CHUNK_BYTES.min(cold.bytes - at);
             if !pace(length) {
                 return Err(MoveError::Stopped);
             }
-            piece.resize(length as usize, 0);
-            let read = object.read_at(&mut piece, at).map_err(|error| match cause(&error) {
+            chunk.resize(length as usize, 0);
+            let read = object.read_at(&mut chunk, at).map_err(|error| match cause(&error) {
                 Some(cause) => failed(cause.clone()),
                 None => io(error),
             })?;
-            hasher.update(&piece[..read]);
-            local.write_at(&piece[..read], at).map_err(io)?;
+            hasher.update(&chunk[..read]);
+            local.write_at(&chunk[..read], at).map_err(io)?;
             at += length;
         }
         if *hasher.finalize().as_bytes() != marker.digest {
             drop(files.disk.remove(&temporary));
-            return Err(MoveError::Differs(files.object_place(file, &cold)));
+            return Err(MoveError::Differs(files.object_url(file, &cold)));
         }
         local.sync_all().map_err(io)?;
         files.disk.rename(&temporary, &path).map_err(io)?;

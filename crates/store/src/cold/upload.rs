@@ -15,7 +15,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 /// Bytes that are read or written at a time.
-pub(super) const PIECE_BYTES: u64 = 1 << 20;
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Why a move, recall or erasure failed. The data is intact where it was.
 #[derive(Debug, Error)]
@@ -57,9 +57,9 @@ pub enum MoveError {
     Stopped,
 }
 
-/// The parts of a new object's name.
+/// Identifies an upload. Both numbers are part of the object's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Outward {
+pub struct UploadId {
     /// The directory's current generation.
     pub life: GenerationId,
     /// A random number for this move. A resumed move keeps its earlier one.
@@ -68,7 +68,7 @@ pub struct Outward {
 
 impl Files {
     pub(super) fn tier_error(&self, file: u32, cold: &RemoteLocation) -> impl Fn(ColdError) -> MoveError + use<> {
-        let object = self.object_place(file, cold);
+        let object = self.object_url(file, cold);
         move |error| MoveError::Tier { object: object.clone(), error }
     }
 
@@ -95,7 +95,7 @@ impl StoreReader {
     /// Run only one move, recall or erasure per store at a time.
     /// # Errors
     /// [`MoveError`]. The file stays on disk.
-    pub fn move_outward(&self, file: u32, as_: Outward, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
+    pub fn offload(&self, file: u32, id: UploadId, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
         let files = &self.files;
         let tier = Arc::clone(files.tier()?);
         let Some(begun) = files.may_offload(file) else { return Ok(None) };
@@ -110,37 +110,37 @@ impl StoreReader {
         let digest = digest(&*local, bytes, &mut |_| true).map_err(io)?.ok_or(MoveError::Stopped)?;
 
         // Sync the name in a marker before uploading, so that a crash leaves no unknown object.
-        let fresh = RemoteLocation { life: as_.life, nonce: as_.nonce, bytes: 0, moved: false };
-        let under_way = begun.filter(|begun| begun.life == as_.life).unwrap_or(fresh);
-        if begun != Some(under_way) {
-            files.write_marker(file, under_way, [0; blake3::OUT_LEN])?;
-            files.set_cold(file, under_way);
+        let fresh = RemoteLocation { generation: id.life, nonce: id.nonce, bytes: 0, moved: false };
+        let uploading = begun.filter(|begun| begun.generation == id.life).unwrap_or(fresh);
+        if begun != Some(uploading) {
+            files.write_marker(file, uploading, [0; blake3::OUT_LEN])?;
+            files.set_cold(file, uploading);
         }
-        let failed = files.tier_error(file, &under_way);
+        let failed = files.tier_error(file, &uploading);
         let mut at = 0;
         let mut stopped = false;
-        let mut pieces = || {
-            let length = PIECE_BYTES.min(bytes - at);
+        let mut next_chunk = || {
+            let length = CHUNK_BYTES.min(bytes - at);
             if length > 0 && !pace(length) {
                 stopped = true;
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            let mut piece = vec![0; length as usize];
-            local.read_exact_at(&mut piece, at)?;
+            let mut chunk = vec![0; length as usize];
+            local.read_exact_at(&mut chunk, at)?;
             at += length;
-            Ok(Bytes::from(piece))
+            Ok(Bytes::from(chunk))
         };
-        let put = tier.put(&under_way.name(files.owner, file), bytes, &mut pieces);
+        let put = tier.put(&uploading.name(files.owner, file), bytes, &mut next_chunk);
         if stopped {
             return Err(MoveError::Stopped);
         }
         put.map_err(&failed)?;
 
-        let moved = RemoteLocation { bytes, moved: true, ..under_way };
+        let moved = RemoteLocation { bytes, moved: true, ..uploading };
         let object = files.object(file, &moved)?;
         let read_back = digest_of_object(&object, bytes, pace).map_err(&failed)?.ok_or(MoveError::Stopped)?;
         if read_back != digest {
-            return Err(MoveError::Differs(files.object_place(file, &moved)));
+            return Err(MoveError::Differs(files.object_url(file, &moved)));
         }
         if !pace(0) {
             return Err(MoveError::Stopped);
@@ -159,30 +159,30 @@ impl StoreReader {
     fn verify_blocks(&self, file: u32, local: &dyn File, bytes: u64) -> Result<(), MoveError> {
         let path = self.files.path(file);
         let io = |source| MoveError::Io { path: path.clone(), source };
-        let damaged = |position, fault| MoveError::Damaged { path: path.clone(), position, fault };
+        let corrupt = |position, fault| MoveError::Damaged { path: path.clone(), position, fault };
         let mut header = [0; BLOCK_HEADER_BYTES];
         let read = local.read_at(&mut header, 0).map_err(io)?;
-        check_file_header(&header[..read], self.files.owner, file).map_err(|fault| damaged(0, fault))?;
+        check_file_header(&header[..read], self.files.owner, file).map_err(|fault| corrupt(0, fault))?;
         let mut window = Window { local, start: 0, bytes: Vec::new() };
         let mut at = u64::from(PAGE_BYTES);
-        let mut bad = None;
+        let mut first_invalid = None;
         while at + (BLOCK_HEADER_BYTES as u64) < bytes {
             let block = window.at(at).map_err(io)?;
             if let Some(next) = next_block(block, file) {
                 // A valid block follows invalid bytes, so those are not a torn tail.
-                if let Some(position) = bad {
-                    return Err(damaged(position, DataFault::Checksum));
+                if let Some(position) = first_invalid {
+                    return Err(corrupt(position, DataFault::Checksum));
                 }
                 at += next;
                 continue;
             }
             let padding = block.iter().take(BLOCK_HEADER_BYTES).all(|byte| *byte == 0);
             if !padding {
-                let behind = at + BLOCK_BYTES as u64;
-                if behind < bytes && is_block(window.at(behind).map_err(io)?, file) {
-                    return Err(damaged(bad.unwrap_or(at), DataFault::Checksum));
+                let following = at + BLOCK_BYTES as u64;
+                if following < bytes && is_block(window.at(following).map_err(io)?, file) {
+                    return Err(corrupt(first_invalid.unwrap_or(at), DataFault::Checksum));
                 }
-                bad = bad.or(Some(at));
+                first_invalid = first_invalid.or(Some(at));
             }
             at = (at + 1).next_multiple_of(u64::from(PAGE_BYTES));
         }
@@ -215,15 +215,15 @@ impl Window<'_> {
 pub(super) fn digest(file: &dyn File, bytes: u64, pace: Pace<'_>) -> io::Result<Option<FileDigest>> {
     let mut hasher = blake3::Hasher::new();
     let mut at = 0;
-    let mut piece = Vec::new();
+    let mut chunk = Vec::new();
     while at < bytes {
-        let length = PIECE_BYTES.min(bytes - at);
+        let length = CHUNK_BYTES.min(bytes - at);
         if !pace(length) {
             return Ok(None);
         }
-        piece.resize(length as usize, 0);
-        let read = file.read_at(&mut piece, at)?;
-        hasher.update(&piece[..read]);
+        chunk.resize(length as usize, 0);
+        let read = file.read_at(&mut chunk, at)?;
+        hasher.update(&chunk[..read]);
         at += length;
     }
     Ok(Some(*hasher.finalize().as_bytes()))

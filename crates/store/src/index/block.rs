@@ -53,7 +53,7 @@ pub(crate) struct BlockHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderFault {
     /// It is corrupt, or not a header.
-    Damaged,
+    Corrupt,
     /// It has an unsupported format version.
     Version(u16),
 }
@@ -74,12 +74,12 @@ impl BlockHeader {
 
     /// Reads a header and verifies it.
     ///
-    /// The version is looked at before the checksum, since a later version may place that elsewhere.
+    /// The version is checked first, because a later version may move the checksum.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, HeaderFault> {
         let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
         if bytes[..4] != MAGIC {
-            return Err(HeaderFault::Damaged);
+            return Err(HeaderFault::Corrupt);
         }
         let version = u16::from_le_bytes([bytes[4], bytes[5]]);
         if version != VERSION {
@@ -88,11 +88,11 @@ impl BlockHeader {
         let kind = match bytes[6] {
             1 => Kind::Base,
             2 => Kind::Delta,
-            _ => return Err(HeaderFault::Damaged),
+            _ => return Err(HeaderFault::Corrupt),
         };
-        let sound = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]) == u32_at(HEADER_BYTES - 4);
-        if !sound || bytes[7] & !LAST != 0 || u32_at(36) as usize > BODY_BYTES_MAX {
-            return Err(HeaderFault::Damaged);
+        let valid = crc32c::crc32c(&bytes[..HEADER_BYTES - 4]) == u32_at(HEADER_BYTES - 4);
+        if !valid || bytes[7] & !LAST != 0 || u32_at(36) as usize > BODY_BYTES_MAX {
+            return Err(HeaderFault::Corrupt);
         }
         Ok(Self {
             kind,
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn oversized_body_is_rejected_before_allocation() {
         let bytes = BlockHeader { body_bytes: BODY_BYTES_MAX as u32 + 1, ..header() }.encode();
-        assert_eq!(BlockHeader::decode(&bytes), Err(HeaderFault::Damaged));
+        assert_eq!(BlockHeader::decode(&bytes), Err(HeaderFault::Corrupt));
     }
 
     proptest! {

@@ -35,16 +35,16 @@ pub(crate) struct Opened {
 pub(crate) fn open(file: Arc<dyn File>, path: PathBuf, owner: OwnerId, generation: u64) -> Result<Opened, ScanError> {
     let identity = Identity { owner, generation };
     let scan = Scan::new(&*file, identity)?;
-    let (reached, deltas) = scan.deltas(scan.base_end()?)?;
-    let torn_bytes = scan.file_bytes() - reached.end;
+    let (latest, deltas) = scan.deltas(scan.base_end()?)?;
+    let torn_bytes = scan.file_bytes() - latest.end;
     Ok(Opened {
         path,
         identity,
         deltas,
-        head: reached.head,
-        checkpoint: reached.checkpoint,
-        end: reached.end,
-        last_start: reached.start,
+        head: latest.head,
+        checkpoint: latest.checkpoint,
+        end: latest.end,
+        last_start: latest.start,
         torn_bytes,
         file,
     })
@@ -68,8 +68,8 @@ impl Opened {
         let layers = std::iter::once(table).chain(self.deltas).map(Arc::new).collect();
         let view = View { identity: self.identity, base_bytes: base.end, path: self.path, file: self.file, layers };
         for object in view.objects_from(0) {
-            let (key, image) = object?;
-            each(key, image)?;
+            let (key, entry) = object?;
+            each(key, entry)?;
         }
         let position = Position { checkpoint: self.checkpoint, end: self.end, ..Position::of(view, Vec::new()) };
         Ok(Loaded { position, last_start: self.last_start, torn_bytes: self.torn_bytes })
@@ -84,7 +84,7 @@ impl Loaded {
     /// sync.
     /// # Errors
     /// If a file operation fails.
-    pub fn settle(&self) -> io::Result<()> {
+    pub fn repair_tail(&self) -> io::Result<()> {
         let file = &self.position.view.file;
         let end = self.position.end;
         if self.torn_bytes > 0 {

@@ -1,7 +1,7 @@
 //! The objects of an index in key order: a merge of its layers that holds one block of each.
 
 use super::record::{ObjectEntry, Record};
-use super::scan::{ScanError, damaged, deliver};
+use super::scan::{ScanError, corrupt, decode_records};
 use super::view::View;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -50,20 +50,20 @@ impl Objects<'_> {
     }
 
     /// Applies a layer's next record, or reads its next block.
-    fn advance(&mut self, layer: usize, image: &mut Option<ObjectEntry>, skip: bool) -> Result<(), ScanError> {
+    fn advance(&mut self, layer: usize, entry: &mut Option<ObjectEntry>, skip: bool) -> Result<(), ScanError> {
         let view = self.view;
         let from = self.from;
         let (next, records) = &mut self.cursors[layer];
         match records.pop_front() {
             Some(_) if skip => Ok(()),
-            Some(record) => record.apply(image).or_else(|error| {
-                damaged(view.layers.get(layer).map_or(0, |table| table.place(*next - 1).0), error.to_string())
+            Some(record) => record.apply(entry).or_else(|error| {
+                corrupt(view.layers.get(layer).map_or(0, |table| table.block_span(*next - 1).0), error.to_string())
             }),
             None => {
                 let number = *next;
                 *next += 1;
                 let table = &view.layers[layer];
-                let (position, length) = table.place(number);
+                let (position, length) = table.block_span(number);
                 if table.first(number) >= from {
                     self.bytes_read += u64::from(length);
                 }
@@ -73,7 +73,8 @@ impl Objects<'_> {
                     }
                     Ok(())
                 };
-                let read = view.block(layer, number).and_then(|(body, last)| deliver(body, position, last, &mut keep));
+                let read =
+                    view.block(layer, number).and_then(|(body, last)| decode_records(body, position, last, &mut keep));
                 if read.is_err() {
                     self.unreadable.retain(|(other, _)| *other != layer);
                     self.unreadable.push((layer, number));
@@ -94,14 +95,14 @@ impl Iterator for Objects<'_> {
                 .unreadable
                 .iter()
                 .any(|(layer, bad)| self.view.layers[*layer].candidates(key).any(|number| number == *bad));
-            let mut image = None;
+            let mut entry = None;
             let mut result = Ok(());
             while let Some(Reverse((_, layer))) = self.heads.peek().copied().filter(|Reverse((head, _))| *head == key) {
                 self.heads.pop();
-                result = result.and(self.advance(layer, &mut image, skip));
+                result = result.and(self.advance(layer, &mut entry, skip));
                 self.enqueue(layer);
             }
-            if let Some(found) = result.map(|()| image.map(|image| (key, image))).transpose() {
+            if let Some(found) = result.map(|()| entry.map(|entry| (key, entry))).transpose() {
                 return Some(found);
             }
         }

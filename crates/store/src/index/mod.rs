@@ -99,10 +99,10 @@ impl Position {
 /// As [`Scan::base`] and [`Scan::deltas`].
 pub(crate) fn check(file: &dyn File, position: &Position) -> Result<(), ScanError> {
     let scan = Scan::new(file, position.view.identity)?.up_to(position.end)?;
-    let (reached, _) = scan.deltas(scan.base()?.0)?;
-    if (reached.checkpoint, reached.end) != (position.checkpoint, position.end) {
-        let what = format!("the index delta of checkpoint {} is corrupt", reached.checkpoint + 1);
-        return Err(ScanError::Damaged { position: reached.end, what });
+    let (latest, _) = scan.deltas(scan.base()?.0)?;
+    if (latest.checkpoint, latest.end) != (position.checkpoint, position.end) {
+        let what = format!("the index delta of checkpoint {} is corrupt", latest.checkpoint + 1);
+        return Err(ScanError::Corrupt { position: latest.end, what });
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ pub(crate) fn write_base(
 /// more checkpoint.
 /// # Errors
 /// The disk's, or what is wrong with the old index.
-pub(crate) fn fold(
+pub(crate) fn rewrite_base(
     disk: &dyn Disk,
     directory: &Path,
     owner: OwnerId,
@@ -150,8 +150,8 @@ pub(crate) fn fold(
 ) -> Result<View, ScanError> {
     write_base(disk, directory, owner, (generation, old.checkpoint + 1), body_bytes, |emit| {
         for object in old.view.objects_with(0, records) {
-            let (key, image) = object?;
-            for record in image.records(key) {
+            let (key, entry) = object?;
+            for record in entry.records(key) {
                 emit(&record)?;
             }
         }

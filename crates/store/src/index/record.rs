@@ -30,9 +30,9 @@ pub(crate) struct Head {
 pub(crate) enum Record {
     /// The end of a checkpoint.
     Checkpoint(Head),
-    /// A change to an object: drop the bytes below `front`, replace the extents from the first of `added`, and set the
-    /// state if there is one.
-    Object { key: u64, state: Option<Bytes>, front: u64, added: Vec<FileExtent> },
+    /// A change to an object: drop the bytes below `start_offset`, replace the extents from the first of `added`, and
+    /// set the state if there is one.
+    Object { key: u64, state: Option<Bytes>, start_offset: u64, added: Vec<FileExtent> },
     /// The object is gone.
     Removed { key: u64 },
 }
@@ -55,11 +55,11 @@ impl Record {
             Self::Removed { key } => {
                 out.u8(REMOVED).u64(*key);
             }
-            Self::Object { key, state, front, added } => {
+            Self::Object { key, state, start_offset, added } => {
                 out.u8(OBJECT).u64(*key).option(state.as_ref(), |out, state| {
                     out.bytes(state);
                 });
-                out.u64(*front).u32(added.len() as u32);
+                out.u64(*start_offset).u32(added.len() as u32);
                 for extent in added {
                     out.u64(extent.start).u32(extent.length).u32(extent.file).u32(extent.position).u32(0);
                 }
@@ -81,12 +81,12 @@ impl Record {
     /// Applies the record to its object.
     /// # Errors
     /// `Invalid` if it contradicts the earlier records.
-    pub fn apply(self, image: &mut Option<ObjectEntry>) -> Result<(), DecodeError> {
+    pub fn apply(self, entry: &mut Option<ObjectEntry>) -> Result<(), DecodeError> {
         match self {
-            Self::Object { state, front, added, .. } => {
-                return image.get_or_insert_default().apply(state, front, &added);
+            Self::Object { state, start_offset, added, .. } => {
+                return entry.get_or_insert_default().apply(state, start_offset, &added);
             }
-            Self::Removed { .. } => *image = None,
+            Self::Removed { .. } => *entry = None,
             Self::Checkpoint(_) => {}
         }
         Ok(())
@@ -142,13 +142,13 @@ impl Record {
             OBJECT => {
                 let key = reader.u64()?;
                 let state = reader.option(Reader::bytes)?;
-                let front = reader.u64()?;
+                let start_offset = reader.u64()?;
                 let count = reader.u32()? as usize;
                 if count > reader.remaining() / EXTENT_BYTES {
                     return Err(DecodeError::Short);
                 }
                 let added = (0..count).map(|_| decode_extent(reader)).collect::<Result<_, _>>()?;
-                Ok(Self::Object { key, state, front, added })
+                Ok(Self::Object { key, state, start_offset, added })
             }
             REMOVED => Ok(Self::Removed { key: reader.u64()? }),
             _ => Err(DecodeError::Invalid("record kind")),
@@ -193,8 +193,8 @@ impl ObjectEntry {
     /// Applies an object record.
     /// # Errors
     /// `Invalid` if it contradicts the existing extents.
-    pub fn apply(&mut self, state: Option<Bytes>, front: u64, added: &[FileExtent]) -> Result<(), DecodeError> {
-        extent::release(&mut self.extents, front, |_| ());
+    pub fn apply(&mut self, state: Option<Bytes>, start_offset: u64, added: &[FileExtent]) -> Result<(), DecodeError> {
+        extent::release(&mut self.extents, start_offset, |_| ());
         if let Some(first) = added.first() {
             if self.extents.iter().any(|extent| extent.start < first.start && first.start < extent.end()) {
                 return Err(DecodeError::Invalid("extents in order"));
@@ -212,8 +212,8 @@ impl ObjectEntry {
     pub fn records(&self, key: u64) -> impl Iterator<Item = Record> + '_ {
         let first = &self.extents[..self.extents.len().min(EXTENTS_PER_RECORD_MAX)];
         let rest = self.extents[first.len()..].chunks(EXTENTS_PER_RECORD_MAX);
-        let head = Record::Object { key, state: Some(self.state.clone()), front: 0, added: first.to_vec() };
-        let more = rest.map(move |chunk| Record::Object { key, state: None, front: 0, added: chunk.to_vec() });
+        let head = Record::Object { key, state: Some(self.state.clone()), start_offset: 0, added: first.to_vec() };
+        let more = rest.map(move |chunk| Record::Object { key, state: None, start_offset: 0, added: chunk.to_vec() });
         std::iter::once(head).chain(more)
     }
 }
@@ -234,10 +234,10 @@ mod tests {
             Record::Object {
                 key: 1,
                 state: Some(Bytes::from_static(b"s")),
-                front: 1 << 40,
+                start_offset: 1 << 40,
                 added: vec![extent(0), extent(10)],
             },
-            Record::Object { key: 1, state: None, front: 0, added: vec![] },
+            Record::Object { key: 1, state: None, start_offset: 0, added: vec![] },
             Record::Removed { key: 2 },
         ];
         let mut writer = Writer::new();
@@ -256,15 +256,15 @@ mod tests {
     #[test]
     fn huge_object_round_trips_through_several_records() {
         let extents = (0..70_000).map(|index| extent(index * 10)).collect();
-        let image = ObjectEntry { state: Bytes::from_static(b"state"), extents };
+        let entry = ObjectEntry { state: Bytes::from_static(b"state"), extents };
         let mut back = ObjectEntry::default();
-        let records: Vec<_> = image.records(5).collect();
+        let records: Vec<_> = entry.records(5).collect();
         assert_eq!(records.len(), 3);
         for record in records {
-            let Record::Object { state, front, added, .. } = record else { panic!("an object") };
-            back.apply(state, front, &added).expect("in order");
+            let Record::Object { state, start_offset, added, .. } = record else { panic!("an object") };
+            back.apply(state, start_offset, &added).expect("in order");
         }
-        assert_eq!(back, image);
+        assert_eq!(back, entry);
     }
 
     /// The rest of a released extent starts at a block boundary, where a relocated extent can replace it.
@@ -275,9 +275,9 @@ mod tests {
         extent::release(&mut left, 70_000, |_| ());
         let moved = FileExtent { file: 2, position: 4096, ..left[0] };
         let base = ObjectEntry { state: Bytes::from_static(b"state"), extents: vec![whole] };
-        let mut image = base.clone();
-        assert_eq!((image.apply(None, 70_000, &[moved]), &image.extents[..]), (Ok(()), &[moved][..]));
-        assert_eq!(image.apply(None, 200_000, &[]), Ok(()));
+        let mut entry = base.clone();
+        assert_eq!((entry.apply(None, 70_000, &[moved]), &entry.extents[..]), (Ok(()), &[moved][..]));
+        assert_eq!(entry.apply(None, 200_000, &[]), Ok(()));
         assert!({ base }.apply(None, 0, &[FileExtent { start: 5000, ..moved }]).is_err());
     }
 

@@ -22,19 +22,19 @@ pub(crate) enum ScanError {
     Version(u16),
     /// The caller's visitor rejected an object.
     #[error("object {key}: {what}")]
-    Refused { key: u64, what: String },
+    Rejected { key: u64, what: String },
     /// The file is corrupt at this position.
     #[error("at byte {position}: {what}")]
-    Damaged { position: u64, what: String },
+    Corrupt { position: u64, what: String },
 }
 
-pub(super) fn damaged<T>(position: u64, what: impl Into<String>) -> Result<T, ScanError> {
-    Err(ScanError::Damaged { position, what: what.into() })
+pub(super) fn corrupt<T>(position: u64, what: impl Into<String>) -> Result<T, ScanError> {
+    Err(ScanError::Corrupt { position, what: what.into() })
 }
 
 /// The last complete checkpoint that a scan found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reached {
+pub(crate) struct LastCheckpoint {
     /// The checkpoint's number.
     pub checkpoint: u64,
     /// Position of its first block.
@@ -44,15 +44,15 @@ pub(crate) struct Reached {
     pub head: Head,
 }
 
-/// The blocks of a delta, or `Bad` if it is torn or corrupt.
+/// The blocks of a delta, or `Invalid` if it is torn or corrupt.
 enum Delta {
-    Whole { bodies: Vec<(u64, Bytes)>, end: u64 },
-    Bad,
+    Complete { bodies: Vec<(u64, Bytes)>, end: u64 },
+    Invalid,
 }
 
 /// A cursor in a base.
 #[derive(Default)]
-struct At {
+struct BaseCursor {
     position: u64,
     number: u32,
     checkpoint: u64,
@@ -74,10 +74,10 @@ impl<'a> Scan<'a> {
 
     /// Limits the scan to the first `end` bytes.
     /// # Errors
-    /// `Damaged` if the file is shorter.
+    /// `Corrupt` if the file is shorter.
     pub fn up_to(self, end: u64) -> Result<Self, ScanError> {
         if self.file_bytes < end {
-            return damaged(self.file_bytes, "the index file is truncated");
+            return corrupt(self.file_bytes, "the index file is truncated");
         }
         Ok(Self { file_bytes: end, ..self })
     }
@@ -90,16 +90,16 @@ impl<'a> Scan<'a> {
     /// Finds the end of the base and reads its last block. Other blocks' bodies are skipped.
     /// # Errors
     /// As [`Scan::base`].
-    pub fn base_end(&self) -> Result<Reached, ScanError> {
-        let mut at = At::default();
+    pub fn base_end(&self) -> Result<LastCheckpoint, ScanError> {
+        let mut at = BaseCursor::default();
         loop {
             let header = self.base_header(&mut at)?;
             let position = at.position;
             let end = at.position + HEADER_BYTES as u64 + u64::from(header.body_bytes);
             if header.last {
-                let head = deliver(self.base_body(position, &header)?, position, true, &mut |_| Ok(()))?;
-                let head = head.expect("the last block has one, or it is refused");
-                return Ok(Reached { checkpoint: at.checkpoint, start: 0, end, head });
+                let head = decode_records(self.base_body(position, &header)?, position, true, &mut |_| Ok(()))?;
+                let head = head.expect("the last block ends with a checkpoint record");
+                return Ok(LastCheckpoint { checkpoint: at.checkpoint, start: 0, end, head });
             }
             at.position = end;
             at.number += 1;
@@ -109,21 +109,22 @@ impl<'a> Scan<'a> {
     /// Verifies the base and builds its table.
     /// # Errors
     /// Any fault of the base, each of which is corruption.
-    pub fn base(&self) -> Result<(Reached, Table), ScanError> {
+    pub fn base(&self) -> Result<(LastCheckpoint, Table), ScanError> {
         let mut table = TableBuilder::new(false);
-        let mut at = At::default();
+        let mut at = BaseCursor::default();
         loop {
             let header = self.base_header(&mut at)?;
-            let head = deliver(self.base_body(at.position, &header)?, at.position, header.last, &mut |record| {
-                Ok(table.record(&record)?)
-            })?;
+            let head =
+                decode_records(self.base_body(at.position, &header)?, at.position, header.last, &mut |record| {
+                    Ok(table.record(&record)?)
+                })?;
             let length = HEADER_BYTES as u32 + header.body_bytes;
             table.block(at.position, length);
             at.position += u64::from(length);
             at.number += 1;
             if let Some(head) = head {
                 return Ok((
-                    Reached { checkpoint: at.checkpoint, start: 0, end: at.position, head },
+                    LastCheckpoint { checkpoint: at.checkpoint, start: 0, end: at.position, head },
                     table.finish(at.checkpoint),
                 ));
             }
@@ -131,21 +132,21 @@ impl<'a> Scan<'a> {
     }
 
     /// The header of the base's next block, verified.
-    fn base_header(&self, at: &mut At) -> Result<BlockHeader, ScanError> {
+    fn base_header(&self, at: &mut BaseCursor) -> Result<BlockHeader, ScanError> {
         let position = at.position;
         let header = match self.header(position)? {
             Ok(header) => header,
             Err(HeaderFault::Version(version)) if position == 0 => return Err(ScanError::Version(version)),
-            Err(_) => return damaged(position, "a base index block has an invalid header"),
+            Err(_) => return corrupt(position, "a base index block has an invalid header"),
         };
         if header.identity != self.identity {
-            return damaged(position, "the block belongs to another index");
+            return corrupt(position, "the block belongs to another index");
         }
         if at.number == 0 {
             at.checkpoint = header.checkpoint;
         }
         if (header.kind, header.number, header.checkpoint) != (Kind::Base, at.number, at.checkpoint) {
-            return damaged(position, "base index blocks are out of order");
+            return corrupt(position, "base index blocks are out of order");
         }
         Ok(header)
     }
@@ -153,48 +154,48 @@ impl<'a> Scan<'a> {
     fn base_body(&self, position: u64, header: &BlockHeader) -> Result<Bytes, ScanError> {
         match block::read_body(self.file, position, header, self.file_bytes)? {
             Some(body) => Ok(body),
-            None => damaged(position, "a base index block is truncated or fails its checksum"),
+            None => corrupt(position, "a base index block is truncated or fails its checksum"),
         }
     }
 
-    /// Reads the deltas after `reached`, and builds a table for each complete one that has records.
+    /// Reads the deltas after `latest`, and builds a table for each complete one that has records.
     ///
     /// An invalid delta is a torn tail, unless a block of a later checkpoint follows it. That checkpoint started after
     /// the invalid one was synced, which makes it corruption.
     /// # Errors
     /// Corruption before the tail, or an I/O error.
-    pub fn deltas(&self, mut reached: Reached) -> Result<(Reached, Vec<Table>), ScanError> {
+    pub fn deltas(&self, mut latest: LastCheckpoint) -> Result<(LastCheckpoint, Vec<Table>), ScanError> {
         let mut tables = Vec::new();
         loop {
-            let position = reached.end.next_multiple_of(ALIGNMENT);
+            let position = latest.end.next_multiple_of(ALIGNMENT);
             if position >= self.file_bytes {
-                return Ok((reached, tables));
+                return Ok((latest, tables));
             }
-            match self.delta(position, reached.checkpoint + 1)? {
-                Delta::Whole { bodies, end } => {
+            match self.delta(position, latest.checkpoint + 1)? {
+                Delta::Complete { bodies, end } => {
                     let blocks = bodies.len();
                     let mut table = TableBuilder::new(true);
                     for (index, (at, body)) in bodies.into_iter().enumerate() {
                         let length = (HEADER_BYTES + body.len()) as u32;
                         if let Some(head) =
-                            deliver(body, at, index + 1 == blocks, &mut |record| Ok(table.record(&record)?))?
+                            decode_records(body, at, index + 1 == blocks, &mut |record| Ok(table.record(&record)?))?
                         {
-                            reached.head = head;
+                            latest.head = head;
                         }
                         table.block(at, length);
                     }
-                    let table = table.finish(reached.checkpoint + 1);
+                    let table = table.finish(latest.checkpoint + 1);
                     if table.blocks() > 0 {
                         tables.push(table);
                     }
-                    reached.checkpoint += 1;
-                    reached.start = position;
-                    reached.end = end;
+                    latest.checkpoint += 1;
+                    latest.start = position;
+                    latest.end = end;
                 }
-                Delta::Bad if self.later_block(position, reached.checkpoint + 1)? => {
-                    return damaged(position, "an index delta before the latest checkpoint is corrupt");
+                Delta::Invalid if self.later_block(position, latest.checkpoint + 1)? => {
+                    return corrupt(position, "an index delta before the latest checkpoint is corrupt");
                 }
-                Delta::Bad => return Ok((reached, tables)),
+                Delta::Invalid => return Ok((latest, tables)),
             }
         }
     }
@@ -203,18 +204,18 @@ impl<'a> Scan<'a> {
     fn delta(&self, mut position: u64, checkpoint: u64) -> Result<Delta, ScanError> {
         let mut bodies = Vec::new();
         loop {
-            let Ok(header) = self.header(position)? else { return Ok(Delta::Bad) };
+            let Ok(header) = self.header(position)? else { return Ok(Delta::Invalid) };
             let expected = (Kind::Delta, self.identity, checkpoint, bodies.len() as u32);
             if (header.kind, header.identity, header.checkpoint, header.number) != expected {
-                return Ok(Delta::Bad);
+                return Ok(Delta::Invalid);
             }
             let Some(body) = block::read_body(self.file, position, &header, self.file_bytes)? else {
-                return Ok(Delta::Bad);
+                return Ok(Delta::Invalid);
             };
             bodies.push((position, body));
             position += HEADER_BYTES as u64 + u64::from(header.body_bytes);
             if header.last {
-                return Ok(Delta::Whole { bodies, end: position });
+                return Ok(Delta::Complete { bodies, end: position });
             }
         }
     }
@@ -235,32 +236,32 @@ impl<'a> Scan<'a> {
     fn header(&self, position: u64) -> Result<Result<BlockHeader, HeaderFault>, ScanError> {
         let mut bytes = [0; HEADER_BYTES];
         if self.file.read_at(&mut bytes, position)? < HEADER_BYTES {
-            return Ok(Err(HeaderFault::Damaged));
+            return Ok(Err(HeaderFault::Corrupt));
         }
         Ok(BlockHeader::decode(&bytes))
     }
 }
 
 /// Calls `each` for the records of a verified block. Only the last block ends with a checkpoint record.
-pub(super) fn deliver(
+pub(super) fn decode_records(
     body: Bytes,
     position: u64,
     last: bool,
     each: &mut dyn FnMut(Record) -> Result<(), ScanError>,
 ) -> Result<Option<Head>, ScanError> {
     let mut reader = Reader::new(body);
-    let fault = |error: DecodeError| ScanError::Damaged { position, what: error.to_string() };
+    let fault = |error: DecodeError| ScanError::Corrupt { position, what: error.to_string() };
     while reader.remaining() > 0 {
         match Record::decode(&mut reader).map_err(fault)? {
             Record::Checkpoint(head) if last => {
                 return reader.finish().map(|()| Some(head)).map_err(fault);
             }
-            Record::Checkpoint(_) => return damaged(position, "a checkpoint ends before its last block"),
+            Record::Checkpoint(_) => return corrupt(position, "a checkpoint ends before its last block"),
             record => match each(record) {
                 Err(ScanError::Contradiction(error)) => return Err(fault(error)),
                 result => result?,
             },
         }
     }
-    if last { damaged(position, "a checkpoint is incomplete") } else { Ok(None) }
+    if last { corrupt(position, "a checkpoint is incomplete") } else { Ok(None) }
 }

@@ -60,7 +60,7 @@ impl Table {
     }
 
     /// The position and size of a block.
-    pub fn place(&self, number: usize) -> (u64, u32) {
+    pub fn block_span(&self, number: usize) -> (u64, u32) {
         let entry = &self.entries[number];
         (entry.position, entry.length)
     }

@@ -23,7 +23,7 @@ fn head(applied: u64) -> Head {
 /// States of 300 kB: four of them make a block.
 fn record(key: u64, fill: u8) -> Record {
     let extent = FileExtent { start: key, length: 10, file: 1, position: 4096 };
-    Record::Object { key, state: Some(vec![fill; 300_000].into()), front: 0, added: vec![extent] }
+    Record::Object { key, state: Some(vec![fill; 300_000].into()), start_offset: 0, added: vec![extent] }
 }
 
 fn new_index(disk: &SimDisk, records: &[Record]) -> Position {
@@ -48,13 +48,13 @@ struct Contents {
 fn open(disk: &SimDisk, generation: u64) -> Contents {
     let path = path(directory(), generation);
     let file = disk.open(&path, OpenMode::Write).expect("open");
-    let opened = super::open(file, path, owner(), generation).expect("sound");
+    let opened = super::open(file, path, owner(), generation).expect("valid");
     let (head, mut objects) = (opened.head.clone(), BTreeMap::new());
-    let loaded = opened.read(&mut |key, image| {
-        objects.insert(key, image);
+    let loaded = opened.read(&mut |key, entry| {
+        objects.insert(key, entry);
         Ok(())
     });
-    Contents { head, loaded: loaded.expect("sound"), objects }
+    Contents { head, loaded: loaded.expect("valid"), objects }
 }
 
 /// The same index on another disk.
@@ -79,8 +79,8 @@ fn multi_block_checkpoint_is_atomic() {
         disk.open(&path(directory(), 1), OpenMode::Write).and_then(|file| file.set_length(cut)).expect("cut");
         let torn = open(&disk, 1);
         assert_eq!((torn.head.applied, torn.loaded.position.end), (1, position.end), "cut at {cut}");
-        assert!(torn.objects.values().all(|image| image.state[0] == 1), "nothing of the torn delta");
-        torn.loaded.settle().expect("cut");
+        assert!(torn.objects.values().all(|entry| entry.state[0] == 1), "nothing of the torn delta");
+        torn.loaded.repair_tail().expect("cut");
         assert_eq!(torn.loaded.position.view.file.length().expect("length"), position.end);
     }
 }
@@ -93,16 +93,13 @@ fn fold_merges_base_and_deltas_in_key_order() {
     let delta = [record(3, 2), record(12, 2), Record::Removed { key: 13 }, record(99, 2)];
     position = append_delta(&disk, directory(), &position, &delta, &head(2), BLOCK_BYTES).expect("written");
     let last = vec![Record::Removed { key: 3 }, record(13, 3), record(50, 3)];
-    let base = fold(&disk, directory(), owner(), &position, (2, BLOCK_BYTES), last, &head(3)).expect("folded");
+    let base = rewrite_base(&disk, directory(), owner(), &position, (2, BLOCK_BYTES), last, &head(3)).expect("folded");
     disk.rename(&temporary_path(directory(), 2), &path(directory(), 2)).expect("rename");
     let folded = open(&disk, 2);
     let position = &folded.loaded.position;
     assert_eq!((&folded.head, position.checkpoint, position.end), (&head(3), 2, base.base_bytes));
-    assert_eq!(
-        position.view.layers, base.layers,
-        "what is learnt of a base is the same when it is written and when it is read"
-    );
-    let found: Vec<_> = folded.objects.iter().map(|(key, image)| (*key, image.state[0])).collect();
+    assert_eq!(position.view.layers, base.layers, "writing and reading a base build the same table");
+    let found: Vec<_> = folded.objects.iter().map(|(key, entry)| (*key, entry.state[0])).collect();
     assert_eq!(found, [(10, 1), (11, 1), (12, 2), (13, 3), (50, 3), (99, 2)]);
 }
 
@@ -116,9 +113,9 @@ fn fold_of_corrupt_index_reports_the_position() {
         let disk = disk.fork(offset);
         disk.flip_bit(&path(directory(), 1), offset).expect("a byte");
         let position = position_on(&disk, &position);
-        let folded = fold(&disk, directory(), owner(), &position, (2, BLOCK_BYTES), Vec::new(), &head(3));
+        let folded = rewrite_base(&disk, directory(), owner(), &position, (2, BLOCK_BYTES), Vec::new(), &head(3));
         let error = folded.expect_err("a bad block");
-        assert!(matches!(error, ScanError::Damaged { .. }), "{error}");
+        assert!(matches!(error, ScanError::Corrupt { .. }), "{error}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::block::{self, BlockHeader, HEADER_BYTES, Identity, Kind};
 use super::record::{ObjectEntry, Record};
-use super::scan::{ScanError, damaged};
+use super::scan::{ScanError, corrupt};
 use super::table::Table;
 use bytes::Bytes;
 use highwater_disk::File;
@@ -52,31 +52,31 @@ impl View {
             let mut loaded = None;
             let mut unfinished = 0;
             for at in 0..order.len() {
-                let ((key, index), mut whole) = (order[at], false);
+                let ((key, index), mut complete) = (order[at], false);
                 for number in table.candidates(key) {
                     if loaded.replace(number) != Some(number) {
                         self.read_block(layer, number, &mut block)?;
                     }
-                    let position = table.place(number).0;
+                    let position = table.block_span(number).0;
                     let keep = |record: Record| {
-                        whole |= record.replaces_all();
+                        complete |= record.replaces_all();
                         found.push((layer, position, index, record));
                     };
                     Record::find_all(&block[HEADER_BYTES..], key, keep)
-                        .or_else(|error| damaged(position, error.to_string()))?;
+                        .or_else(|error| corrupt(position, error.to_string()))?;
                 }
                 order[unfinished] = order[at];
-                unfinished += usize::from(!whole);
+                unfinished += usize::from(!complete);
             }
             order.truncate(unfinished);
         }
         // Stable, because the records of one layer are in order.
         found.sort_by_key(|(layer, ..)| *layer);
-        let mut images = vec![None; keys.len()];
+        let mut entries = vec![None; keys.len()];
         for (_, position, index, record) in found {
-            record.apply(&mut images[index]).or_else(|error| damaged(position, error.to_string()))?;
+            record.apply(&mut entries[index]).or_else(|error| corrupt(position, error.to_string()))?;
         }
-        Ok(images)
+        Ok(entries)
     }
 
     /// The verified body of a block, and whether it is its layer's last.
@@ -89,22 +89,22 @@ impl View {
     /// Reads and verifies a block with its header, into a reused buffer.
     fn read_block(&self, layer: usize, number: usize, bytes: &mut Vec<u8>) -> Result<bool, ScanError> {
         let table = &self.layers[layer];
-        let (position, length) = table.place(number);
+        let (position, length) = table.block_span(number);
         bytes.resize(length as usize, 0);
         if self.file.read_at(bytes, position)? < bytes.len() {
-            return damaged(position, "an index block is truncated");
+            return corrupt(position, "an index block is truncated");
         }
         let header = bytes.first_chunk::<HEADER_BYTES>().map(BlockHeader::decode);
-        let Some(Ok(header)) = header else { return damaged(position, "an index block has an invalid header") };
+        let Some(Ok(header)) = header else { return corrupt(position, "an index block has an invalid header") };
         let kind = if layer == 0 { Kind::Base } else { Kind::Delta };
         if (header.kind, header.identity, header.checkpoint, header.number as usize)
             != (kind, self.identity, table.checkpoint, number)
         {
-            return damaged(position, "the block belongs to another position or index");
+            return corrupt(position, "the block belongs to another position or index");
         }
         let body = &bytes[HEADER_BYTES..];
         if body.len() != header.body_bytes as usize || crc32c::crc32c(body) != header.body_sum {
-            return damaged(position, "checksum mismatch in an index block");
+            return corrupt(position, "checksum mismatch in an index block");
         }
         Ok(header.last)
     }

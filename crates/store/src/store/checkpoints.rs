@@ -13,8 +13,8 @@ use std::sync::Arc;
 struct Changes<'a> {
     states: &'a BTreeMap<u64, Option<Bytes>>,
     removed: &'a BTreeSet<u64>,
-    fronts: &'a BTreeMap<u64, u64>,
-    holed: &'a BTreeSet<u64>,
+    start_offsets: &'a BTreeMap<u64, u64>,
+    holes: &'a BTreeSet<u64>,
     moving: &'a LogExtents,
 }
 
@@ -59,7 +59,7 @@ impl Store {
         bytes_max: u64,
     ) -> Checkpoint {
         assert!(self.in_flight.is_none(), "one checkpoint at a time");
-        let mut all = std::mem::take(&mut self.carried);
+        let mut all = std::mem::take(&mut self.unsaved_states);
         for (key, state) in changed {
             if state.is_none() && self.end(key).is_some() {
                 self.remove(key);
@@ -70,8 +70,8 @@ impl Store {
             self.residents.ensure(*key);
         }
         let removed = std::mem::take(&mut self.removed);
-        let fronts = std::mem::take(&mut self.fronts);
-        let holed = std::mem::take(&mut self.holed).into_keys().collect();
+        let start_offsets = std::mem::take(&mut self.start_offsets);
+        let holes = std::mem::take(&mut self.holes).into_keys().collect();
         for key in &removed {
             all.entry(*key).or_insert(None);
         }
@@ -79,7 +79,7 @@ impl Store {
         let moving = Arc::new(std::mem::take(&mut self.fresh));
         let (compaction, more) = self.plan_compaction(bytes_max);
         let work = self.work(
-            Changes { states: &all, removed: &removed, fronts: &fronts, holed: &holed, moving: &moving },
+            Changes { states: &all, removed: &removed, start_offsets: &start_offsets, holes: &holes, moving: &moving },
             &compaction,
         );
         let recorded = recorded(&work);
@@ -91,11 +91,11 @@ impl Store {
             moving_bytes: std::mem::take(&mut self.fresh_bytes),
             changed: all,
             removed,
-            fronts,
-            holed,
+            start_offsets,
+            holes,
             removed_since: BTreeSet::new(),
             recorded,
-            dying: std::mem::take(&mut self.dying),
+            pending_free: std::mem::take(&mut self.pending_free),
         });
         Checkpoint {
             files: self.files.clone(),
@@ -113,10 +113,10 @@ impl Store {
 
     /// A checkpoint's work, in key order.
     fn work(&self, changes: Changes<'_>, compaction: &Plan) -> Vec<Work> {
-        let Changes { states, removed, fronts, holed, moving } = changes;
-        let changed = states.keys().chain(moving.keys()).chain(fronts.keys()).chain(holed).copied();
+        let Changes { states, removed, start_offsets, holes, moving } = changes;
+        let changed = states.keys().chain(moving.keys()).chain(start_offsets.keys()).chain(holes).copied();
         let keys: BTreeSet<u64> = changed.chain(compaction.objects()).collect();
-        let away = self.files.offloaded();
+        let offloaded = self.files.offloaded();
         let mut work = Vec::with_capacity(keys.len());
         for key in keys {
             let state = states.get(&key);
@@ -129,24 +129,25 @@ impl Store {
             if !gone {
                 let stored = self.residents.extents(key);
                 let added: u64 = moved.into_iter().flatten().map(LogExtent::length).sum();
-                let kept = if added > 0 { extent::kept(stored, added) } else { stored.len() };
+                let kept = if added > 0 { extent::unmerged_count(stored, added) } else { stored.len() };
                 // Offloaded extents are never fetched for a merge.
-                let kept = stored.iter().rposition(|e| away.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
+                let kept =
+                    stored.iter().rposition(|e| offloaded.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
                 // A run is contiguous, so no merge crosses a hole.
                 let after_hole =
                     stored.windows(2).rposition(|pair| pair[0].end() < pair[1].start).map_or(0, |at| at + 1);
                 let kept = kept.max(after_hole);
                 let state = state.cloned().flatten();
-                let mut front = fronts.get(&key).copied().unwrap_or_default();
+                let mut start_offset = start_offsets.get(&key).copied().unwrap_or_default();
                 let mut relocations = compaction.relocations(key, &stored[..kept]);
-                if holed.contains(&key) {
+                if holes.contains(&key) {
                     // The record lists every extent again, and so replaces those in the hole.
                     let unlisted = &stored[..kept - relocations.len()];
                     relocations.splice(..0, unlisted.iter().copied().map(Relocation::Stay));
-                    front = front.max(stored.first().map_or(0, |first| first.start));
+                    start_offset = start_offset.max(stored.first().map_or(0, |first| first.start));
                 }
                 let absorbed = stored[kept..].to_vec();
-                work.push(Work::Store { key, state, front, relocations, absorbed });
+                work.push(Work::Store { key, state, start_offset, relocations, absorbed });
             }
         }
         work
@@ -172,30 +173,30 @@ impl Store {
     /// If no checkpoint is running.
     pub fn finish_checkpoint(&mut self, done: CheckpointDone) -> Reclaim {
         let flight = self.in_flight.take().expect("a checkpoint is running");
-        let mut released = flight.dying;
-        for placed in done.placed {
-            for extent in &placed.added {
+        let mut released = flight.pending_free;
+        for object in done.new_extents {
+            for extent in &object.added {
                 self.usage.add(extent);
-                self.files.name(extent.file);
+                self.files.mark_referenced(extent.file);
             }
-            if flight.removed_since.contains(&placed.key) {
-                self.dying.extend(placed.added);
+            if flight.removed_since.contains(&object.key) {
+                self.pending_free.extend(object.added);
                 continue;
             }
-            if let Some(replaced) = placed.replaced
-                && !self.residents.contains(placed.key)
+            if let Some(replaced) = object.replaced
+                && !self.residents.contains(object.key)
             {
                 released.extend(replaced);
                 continue;
             }
-            let from = placed.added.first().map_or(u64::MAX, |first| first.start);
-            let mut added = placed.added;
+            let from = object.added.first().map_or(u64::MAX, |first| first.start);
+            let mut added = object.added;
             // Bytes released since the checkpoint began were written anyway, and are already dead.
-            if let Some(front) = self.fronts.get(&placed.key) {
-                extent::release(&mut added, *front, |gone| self.dying.push(gone));
+            if let Some(start_offset) = self.start_offsets.get(&object.key) {
+                extent::release(&mut added, *start_offset, |gone| self.pending_free.push(gone));
             }
-            self.residents.ensure(placed.key);
-            self.residents.change(placed.key, |extents| {
+            self.residents.ensure(object.key);
+            self.residents.change(object.key, |extents| {
                 let kept = extents.partition_point(|extent| extent.end() <= from);
                 released.extend(extents.drain(kept..));
                 if extents.is_empty() {
@@ -206,8 +207,8 @@ impl Store {
                 }
             });
             // The checkpoint listed extents again that were released since it began.
-            for range in self.holed.get(&placed.key).cloned().unwrap_or_default() {
-                self.drop_extents(placed.key, &range);
+            for range in self.holes.get(&object.key).cloned().unwrap_or_default() {
+                self.drop_extents(object.key, &range);
             }
         }
         self.applied = done.applied;
@@ -224,10 +225,10 @@ impl Store {
             "the active file must not be deleted"
         );
         numbers.append(&mut self.orphans);
-        self.stuck.extend(done.stuck);
+        self.uncompactable.extend(done.uncompactable);
         for file in &numbers {
-            self.files.forget(*file);
-            self.stuck.remove(file);
+            self.files.mark_unreferenced(*file);
+            self.uncompactable.remove(file);
         }
         self.update_compaction_due();
         Reclaim { files: self.files.clone(), numbers }
@@ -255,25 +256,25 @@ impl Store {
                 let fresh = self.fresh.entry(key).or_default();
                 extents.append(fresh);
                 *fresh = extents;
-                let front = self.fronts.get(&key).copied().unwrap_or_default();
-                self.fresh_bytes -= extent::release_logged(fresh, front);
+                let start_offset = self.start_offsets.get(&key).copied().unwrap_or_default();
+                self.fresh_bytes -= extent::release_logged(fresh, start_offset);
                 if fresh.is_empty() {
                     self.fresh.remove(&key);
                 }
             }
         }
-        for (key, front) in flight.fronts {
+        for (key, start_offset) in flight.start_offsets {
             if !flight.removed_since.contains(&key) {
-                let known = self.fronts.entry(key).or_default();
-                *known = front.max(*known);
+                let known = self.start_offsets.entry(key).or_default();
+                *known = start_offset.max(*known);
             }
         }
-        for key in flight.holed.difference(&flight.removed_since) {
-            self.holed.entry(*key).or_default();
+        for key in flight.holes.difference(&flight.removed_since) {
+            self.holes.entry(*key).or_default();
         }
-        self.dying.extend(flight.dying);
+        self.pending_free.extend(flight.pending_free);
         self.removed.extend(flight.removed);
-        self.carried = flight.changed;
-        self.carried.retain(|key, _| !flight.removed_since.contains(key));
+        self.unsaved_states = flight.changed;
+        self.unsaved_states.retain(|key, _| !flight.removed_since.contains(key));
     }
 }

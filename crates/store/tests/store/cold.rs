@@ -1,6 +1,6 @@
 //! Offloading: moves, reads, and an object store that fails or is absent.
 
-use crate::object_stores::{Fake, Injected, LIFE, damage, folder, make_folder, names, with};
+use crate::object_stores::{Fake, GENERATION, Injected, corrupt_byte, folder, make_folder, names, with};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -14,7 +14,7 @@ fn filled(disk: &SimDisk, options: highwater_store::Options) -> World {
     let mut world = World::new(disk, options);
     for _ in 0..3 {
         (0..5).for_each(|object| world.append(object, 70_000));
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
     }
     world
 }
@@ -38,13 +38,13 @@ fn offloaded_file_is_readable_across_a_restart() {
     assert_eq!(plan.cold_bytes + plan.local_bytes, before.1.local_bytes);
     assert_eq!(fake.objects().values().map(|object| object.len() as u64).sum::<u64>(), plan.cold_bytes);
     world.check_payload();
-    let mut world = world.reopen().expect("sound");
+    let mut world = world.reopen().expect("succeeds");
     assert_eq!(world.store.plan_cold(), plan);
     assert_eq!(world.store.status().file_bytes, before.1.local_bytes);
     // New appends must not go to an offloaded file.
     (0..5).for_each(|object| world.append(object, 30));
-    world.checkpoint().expect("sound");
-    world.reopen().expect("sound").check_payload();
+    world.checkpoint().expect("succeeds");
+    world.reopen().expect("succeeds").check_payload();
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn failed_upload_verification_keeps_the_local_file() {
         assert!(matches!(error, MoveError::Tier { .. } | MoveError::Differs(_)), "{injected:?}: {error}");
         assert_eq!((local_files(&disk), world.store.plan_cold()), (before, plan), "{injected:?}");
         world.check_payload();
-        let mut world = world.reopen().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
         fake.set(Injected::Nothing);
         assert!(world.move_all().expect("sound again") > 0);
         world.check_payload();
@@ -81,19 +81,19 @@ fn store_works_while_object_store_is_down() {
     let mut world = filled(&disk, with(fake.clone()));
     // Small trailing extents, which a later checkpoint would merge, are offloaded with their files.
     (20..60).for_each(|object| world.append(object, 900));
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.append(9, 250_000);
-    world.checkpoint().expect("sound");
-    world.move_all().expect("sound");
+    world.checkpoint().expect("succeeds");
+    world.move_all().expect("succeeds");
     fake.set(Injected::Down);
     let mut world = world.reopen_unchecked();
     (20..60).for_each(|object| world.append(object, 50));
     world.append(9, 1000);
-    world.checkpoint().expect("no checkpoint asks the object store");
+    world.checkpoint().expect("a checkpoint does not call the object store");
     world.remove(0);
     (1..4).for_each(|object| world.release(object, 900));
     world.compact_all();
-    let refused = world.read(1, 200_000, 10).expect_err("it lies in the object store");
+    let refused = world.read(1, 200_000, 10).expect_err("the data is in the object store");
     match refused {
         ReadError::Unreachable { object, why } => {
             assert!(object.starts_with("fake://bucket/life-0000000000000007/g3/data-0000000"), "{object}");
@@ -102,21 +102,21 @@ fn store_works_while_object_store_is_down() {
         other => panic!("{other}"),
     }
     let plan = world.plan(1, 200_000, 10);
-    assert!(world.reader.reaches_out(&plan));
+    assert!(world.reader.reads_object_store(&plan));
     let end = world.model.objects[&9].end;
     let plan = world.plan(9, end - 1000, 1000);
-    assert!(!world.reader.reaches_out(&plan));
-    world.read(9, end - 1000, 1000).expect("it lies on the disk");
+    assert!(!world.reader.reads_object_store(&plan));
+    world.read(9, end - 1000, 1000).expect("the data is on the disk");
     fake.set(Injected::Nothing);
     world.check_payload();
-    world.reopen().expect("sound").check_payload();
+    world.reopen().expect("succeeds").check_payload();
 }
 
 #[test]
 fn missing_truncated_or_altered_object_is_corruption() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
-    world.move_all().expect("sound");
+    world.move_all().expect("succeeds");
     let (first, sound) = fake.objects().first_key_value().map(|(n, o)| (n.clone(), o.clone())).expect("it moved");
     for (fault, altered) in [
         (DataFault::Missing, None),
@@ -151,7 +151,7 @@ fn missing_root_directory_is_unreachable_and_not_created() {
     assert!(matches!(world.move_all(), Err(MoveError::Tier { .. })));
     assert!(names(&disk).is_empty(), "nothing is written where no folder was made");
     make_folder(&disk);
-    assert!(world.move_all().expect("sound") > 2);
+    assert!(world.move_all().expect("succeeds") > 2);
     world.check_payload();
     let away = new_disk(2);
     let error = highwater_store::ColdTier::read(
@@ -168,25 +168,25 @@ fn mostly_dead_file_is_recalled_and_compacted() {
     let disk = new_disk(1);
     make_folder(&disk);
     let mut world = filled(&disk, folder(&disk));
-    world.move_all().expect("sound");
+    world.move_all().expect("succeeds");
     let objects = names(&disk).len();
     (0..4).for_each(|object| world.release(object, 999));
     (0..4).for_each(|object| world.append(object, 10));
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.compact_all();
     let plan = world.store.plan_cold();
     assert!(!plan.recalls.is_empty() && !world.store.compaction_due(), "what is away cannot be emptied: {plan:?}");
-    assert_eq!(world.recall_all().expect("sound"), plan.recalls.len());
+    assert_eq!(world.recall_all().expect("succeeds"), plan.recalls.len());
     world.check_payload();
     assert!(world.store.compaction_due(), "what came back can");
     assert!(world.compact_all() > 0);
-    world.erase_all().expect("sound");
+    world.erase_all().expect("succeeds");
     assert!(names(&disk).len() < objects, "{:?}", names(&disk));
     assert_eq!(names(&disk).len() as u64, world.store.plan_cold().cold_files);
     world.check_payload();
     (0..5).for_each(|object| world.remove(object));
-    world.checkpoint().expect("sound");
-    world.erase_all().expect("sound");
+    world.checkpoint().expect("succeeds");
+    world.erase_all().expect("succeeds");
     assert!(names(&disk).is_empty(), "{:?}", names(&disk));
     let left = disk.list(Path::new(DIRECTORY)).expect("a folder");
     assert!(!left.iter().any(|name| name.ends_with(".cold")), "{left:?}");
@@ -196,12 +196,12 @@ fn mostly_dead_file_is_recalled_and_compacted() {
 fn object_is_erased_only_when_unreferenced_and_unpinned() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
-    world.move_all().expect("sound");
+    world.move_all().expect("succeeds");
     let before = fake.objects().len();
     (0..5).for_each(|object| world.remove(object));
     assert_eq!(world.store.plan_cold().erasable, [], "the index on disk still names them");
-    let pin = world.store.pin().expect("no checkpoint is under way");
-    world.checkpoint().expect("sound");
+    let pin = world.store.pin().expect("no checkpoint is running");
+    world.checkpoint().expect("succeeds");
     assert_eq!(world.store.plan_cold().erasable, [], "they are being copied");
     let name = pin.files().iter().find(|file| file.name.starts_with("data-")).expect("a data file");
     assert_eq!(pin.read(&name.name, 0, 6).expect("readable"), &b"HWDATA"[..], "a copy reads through");
@@ -209,11 +209,11 @@ fn object_is_erased_only_when_unreferenced_and_unpinned() {
     assert_eq!(world.store.plan_cold().erasable.len(), before);
     fake.set(Injected::Down);
     assert!(world.erase_all().is_err());
-    let world = world.reopen().expect("sound");
+    let world = world.reopen().expect("succeeds");
     fake.set(Injected::Nothing);
-    assert_eq!(world.erase_all().expect("sound"), before, "a restart forgets none");
+    assert_eq!(world.erase_all().expect("succeeds"), before, "a restart forgets none");
     assert!(fake.objects().is_empty());
-    assert_eq!(world.reopen().expect("sound").store.plan_cold().erasable, []);
+    assert_eq!(world.reopen().expect("succeeds").store.plan_cold().erasable, []);
 }
 
 /// Two generations share one object store: a backup was restored while the original may still run.
@@ -222,26 +222,26 @@ fn generation_never_changes_objects_of_another() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let first = world.store.plan_cold().candidates[0].file;
-    world.move_one(first, LIFE, 1).expect("sound");
+    world.move_one(first, GENERATION, 1).expect("succeeds");
     // Take the backup here. The original then offloads more.
     let copy = disk.fork(9);
-    world.move_all().expect("sound");
+    world.move_all().expect("succeeds");
     let newer = fake.objects().clone();
     let open = |options| World::open(Arc::new(copy.clone()), options, world.log.clone(), world.commands.clone());
-    let mut older = open(with(fake.clone())).expect("sound");
+    let mut older = open(with(fake.clone())).expect("succeeds");
     older.check_payload();
-    let life = GenerationId(8);
+    let generation = GenerationId(8);
     for candidate in older.store.plan_cold().candidates {
-        older.move_one(candidate.file, life, 2).expect("sound").expect("moved");
+        older.move_one(candidate.file, generation, 2).expect("succeeds").expect("moved");
     }
     (0..5).for_each(|object| older.remove(object));
-    older.checkpoint().expect("sound");
+    older.checkpoint().expect("succeeds");
     let mut left = 0;
     for file in older.store.plan_cold().erasable {
-        left += usize::from(older.reader.erase(file, life).expect("sound") == Erased::Left);
+        left += usize::from(older.reader.erase(file, generation).expect("succeeds") == Erased::Left);
     }
-    assert_eq!(left, 1, "the object that both lives know is the newer one's");
-    assert_eq!(*fake.objects(), newer, "what the newer life wrote is there, unaltered, and nothing of the older one");
+    assert_eq!(left, 1, "the shared object belongs to the newer generation");
+    assert_eq!(*fake.objects(), newer, "only the newer generation's objects remain, unchanged");
     world.check_payload();
 }
 
@@ -251,12 +251,12 @@ fn undetected_rollback_overwrites_no_object() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
     let copy = disk.fork(9);
-    world.move_all().expect("sound");
+    world.move_all().expect("succeeds");
     let newer = fake.objects().clone();
     let open = World::open(Arc::new(copy), with(fake.clone()), world.log.clone(), world.commands.clone());
-    let older = open.expect("sound");
+    let older = open.expect("succeeds");
     for candidate in older.store.plan_cold().candidates {
-        older.move_one(candidate.file, LIFE, 9).expect("sound");
+        older.move_one(candidate.file, GENERATION, 9).expect("succeeds");
     }
     assert!(newer.iter().all(|(name, object)| fake.objects().get(name) == Some(object)));
     assert_eq!(fake.objects().len(), 2 * newer.len());
@@ -267,8 +267,8 @@ fn corrupt_file_is_not_offloaded() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
     let file = world.store.plan_cold().candidates[0].file;
-    damage(&disk, &Path::new(DIRECTORY).join(format!("data-{file:08x}")), 9000);
-    let error = world.move_one(file, LIFE, 1).expect_err("its blocks are verified first");
+    corrupt_byte(&disk, &Path::new(DIRECTORY).join(format!("data-{file:08x}")), 9000);
+    let error = world.move_one(file, GENERATION, 1).expect_err("its blocks are verified first");
     assert!(matches!(error, MoveError::Damaged { position: 4096, .. }), "{error}");
     assert!(fake.objects().is_empty());
     assert!(!disk.list(Path::new(DIRECTORY)).expect("a folder").iter().any(|name| name.ends_with(".cold")));
@@ -281,8 +281,8 @@ fn file_with_torn_tail_is_offloaded() {
     let candidate = world.store.plan_cold().candidates[0];
     let path = Path::new(DIRECTORY).join(format!("data-{:08x}", candidate.file));
     let end = disk.files().into_iter().find(|(name, _)| *name == path).expect("there").1.len() as u64;
-    damage(&disk, &path, end.next_multiple_of(4096));
-    assert!(world.move_one(candidate.file, LIFE, 1).expect("sound").is_some());
+    corrupt_byte(&disk, &path, end.next_multiple_of(4096));
+    assert!(world.move_one(candidate.file, GENERATION, 1).expect("succeeds").is_some());
     world.check_payload();
 }
 
@@ -290,7 +290,7 @@ fn file_with_torn_tail_is_offloaded() {
 fn open_needs_object_store_and_valid_markers() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
-    let moved = world.move_all().expect("sound");
+    let moved = world.move_all().expect("succeeds");
     let open = |disk: &SimDisk, options| {
         World::open(Arc::new(disk.clone()), options, world.log.clone(), world.commands.clone()).err()
     };
@@ -298,9 +298,9 @@ fn open_needs_object_store_and_valid_markers() {
     assert!(matches!(error, Some(OpenError::NoObjectStore { files, .. }) if files == moved), "{error:?}");
     let marker = disk.list(Path::new(DIRECTORY)).expect("a folder").into_iter().find(|name| name.ends_with(".cold"));
     let marker = Path::new(DIRECTORY).join(marker.expect("it moved"));
-    let damaged = disk.fork(1);
-    damage(&damaged, &marker, 30);
-    let error = open(&damaged, with(fake.clone()));
+    let corrupt = disk.fork(1);
+    corrupt_byte(&corrupt, &marker, 30);
+    let error = open(&corrupt, with(fake.clone()));
     assert!(matches!(&error, Some(OpenError::Damaged { path, .. }) if *path == marker), "{error:?}");
     let later = disk.fork(1);
     later.open(&marker, highwater_disk::OpenMode::Write).expect("there").write_at(&[2], 8).expect("write");
@@ -314,21 +314,21 @@ fn offloaded_file_is_not_appended_to_after_restart() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = World::new(&disk, with(fake.clone()));
     world.append(1, 300_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.append(2, 250_000);
-    world.checkpoint().expect("sound");
-    world.move_all().expect("sound");
+    world.checkpoint().expect("succeeds");
+    world.move_all().expect("succeeds");
     world.remove(2);
-    world.checkpoint().expect("sound");
-    let mut world = world.reopen().expect("sound");
-    world.erase_all().expect("sound");
+    world.checkpoint().expect("succeeds");
+    let mut world = world.reopen().expect("succeeds");
+    world.erase_all().expect("succeeds");
     for round in 0..4 {
         world.append(1, 20);
         world.append(3, 100);
         world.checkpoint().unwrap_or_else(|error| panic!("round {round}: {error}"));
         world.check_payload();
     }
-    world.reopen().expect("sound").check_payload();
+    world.reopen().expect("succeeds").check_payload();
 }
 
 /// Random operations, restarts and power losses, with an object store that sometimes fails.
@@ -345,8 +345,8 @@ fn random_offloading_loses_nothing_and_leaves_no_orphan() {
                 0..6 => world.append(object, 1 + random.next_u64() % 60_000),
                 6 => world.release(object, random.next_u64() % 1001),
                 7 if world.model.objects.contains_key(&object) => world.remove(object),
-                8 | 9 => world.checkpoint().expect("sound"),
-                10 => drop(world.compact(200_000).expect("sound")),
+                8 | 9 => world.checkpoint().expect("succeeds"),
+                10 => drop(world.compact(200_000).expect("succeeds")),
                 11 | 12 => {
                     fake.set(injected[random.next_u64() as usize % 5]);
                     // What fails now is tried again later.
@@ -361,13 +361,13 @@ fn random_offloading_loses_nothing_and_leaves_no_orphan() {
                 _ => world.check_payload(),
             }
         }
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.check_payload();
-        world.recall_all().expect("sound");
+        world.recall_all().expect("succeeds");
         world.compact_all();
-        world.checkpoint().expect("sound");
-        world.move_all().expect("sound");
-        world.erase_all().expect("sound");
+        world.checkpoint().expect("succeeds");
+        world.move_all().expect("succeeds");
+        world.erase_all().expect("succeeds");
         let plan = world.store.plan_cold();
         let held: Vec<_> = fake.objects().keys().cloned().collect();
         // The objects of recalled files stay until those files are deleted.
@@ -377,8 +377,8 @@ fn random_offloading_loses_nothing_and_leaves_no_orphan() {
                 world.remove(object);
             }
         }
-        world.checkpoint().expect("sound");
-        world.erase_all().expect("sound");
+        world.checkpoint().expect("succeeds");
+        world.erase_all().expect("succeeds");
         assert!(fake.objects().is_empty(), "seed {seed}: {:?}", fake.objects().keys());
         assert!(fake.written.lock().expect("no test panics with it").len() > 1, "seed {seed} moved something");
     }

@@ -47,7 +47,7 @@ fn operations() -> (u64, u64) {
     let disk = new_disk(0);
     make_folder(&disk);
     let before = disk.operations();
-    let mut world = World::open(Arc::new(disk.clone()), folder(&disk), Arc::default(), Vec::new()).expect("sound");
+    let mut world = World::open(Arc::new(disk.clone()), folder(&disk), Arc::default(), Vec::new()).expect("succeeds");
     let (erased, recalled) = script(&mut world).expect("a sound disk");
     assert!(erased > 1 && recalled > 0, "{erased} {recalled}");
     let plan = world.store.plan_cold();
@@ -78,7 +78,7 @@ fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
     }
     world.checkpoint().unwrap_or_else(|error| panic!("{context}: {error}"));
     world.erase_all().unwrap_or_else(failed);
-    assert!(names(disk).is_empty(), "{context}: nobody knows of {:?}", names(disk));
+    assert!(names(disk).is_empty(), "{context}: no marker names {:?}", names(disk));
     let left = disk.list(Path::new(DIRECTORY)).expect("a folder");
     assert!(left.iter().all(|name| name.starts_with("index-")), "{context}: {left:?}");
 }

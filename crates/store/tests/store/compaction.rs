@@ -14,11 +14,11 @@ fn mostly_dead(disk: &SimDisk) -> World {
     for object in 0..10 {
         world.append(object, 60_000);
     }
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     for object in (0..10).filter(|object| object % 3 != 0) {
         world.remove(object);
     }
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world
 }
 
@@ -35,7 +35,7 @@ fn mostly_dead_file_is_compacted() {
     assert!(after.file_bytes < after.stored_bytes * 3 / 2, "{after:?}");
     world.check_payload();
     world.log.free_all();
-    let world = world.reopen().expect("sound");
+    let world = world.reopen().expect("succeeds");
     assert_eq!(world.store.status().file_bytes, after.file_bytes, "a start knows the same");
     assert!(!world.store.compaction_due());
 }
@@ -48,10 +48,10 @@ fn read_during_compaction_replans_and_succeeds() {
     let bytes = world.reader.read(&plan).expect("readable");
     let checkpoint = world.begin_compaction(1 << 20);
     let result = checkpoint.run(&*world.log);
-    assert_eq!(world.reader.read(&plan).expect("the old place is there until the index says otherwise"), bytes);
-    world.end(result).expect("sound");
+    assert_eq!(world.reader.read(&plan).expect("the old location stays readable until the index changes"), bytes);
+    world.end(result).expect("succeeds");
     assert!(matches!(world.reader.read(&plan), Err(ReadError::Moved)));
-    assert_eq!(world.read(0, 0, 60_000).expect("the new place"), bytes);
+    assert_eq!(world.read(0, 0, 60_000).expect("the new location"), bytes);
 }
 
 /// A copy would give a corrupt block a valid checksum.
@@ -62,7 +62,7 @@ fn compaction_skips_only_the_corrupt_extent() {
     // The first bytes of object 0, which is the first of the first file.
     disk.flip_bit(&Path::new(DIRECTORY).join("data-00000001"), 4096 + 100).expect("a byte");
     world.compact_all();
-    assert!(!world.store.compaction_due(), "the damaged file is not tried for ever");
+    assert!(!world.store.compaction_due(), "the corrupt file is not retried");
     assert!(matches!(world.read(0, 0, 100), Err(ReadError::Damaged { .. })));
     for object in [3, 6, 9] {
         assert_eq!(world.read(object, 0, 60_000).expect("moved").len(), 60_000);
@@ -89,10 +89,10 @@ fn changes_during_compaction_are_preserved() {
         let result = checkpoint.run(&*world.log);
         assert_eq!(world.end(result).is_err(), fails);
         world.check_payload();
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.compact_all();
         world.log.free_all();
-        world.reopen().expect("sound").check_payload();
+        world.reopen().expect("succeeds").check_payload();
     }
 }
 
@@ -169,7 +169,7 @@ fn disk_use_stays_bounded_by_live_data() {
         if object >= 4 && world.model.objects.contains_key(&object) {
             world.remove(object);
         }
-        copied += world.compact(200_000).expect("sound");
+        copied += world.compact(200_000).expect("succeeds");
         if round > 50 {
             let status = world.store.status();
             // Allow two more files: the active one and its predecessor.

@@ -18,9 +18,9 @@ fn world(seed: u64) -> (SimDisk, World) {
     let disk = new_disk(seed);
     let mut world = World::new(&disk, Options::default());
     world.append(1, 200_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.append(2, 100);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     (disk, world)
 }
 
@@ -55,10 +55,10 @@ fn corrupt_extent_does_not_block_a_checkpoint() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, Options::default());
     world.append(1, 100);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     disk.flip_bit(&file("data-00000001"), 4096 + 50).expect("a byte");
     world.append(1, 100);
-    world.checkpoint().expect("the damage is not the checkpoint's");
+    world.checkpoint().expect("the corruption does not fail the checkpoint");
     assert_eq!(world.store.unmoved_bytes(), 0);
     let world = world.store;
     let (store, _) = Store::open(Arc::new(disk), Path::new(DIRECTORY), owner(), small()).expect("the index is sound");
@@ -77,8 +77,8 @@ fn corrupt_base_is_rejected_with_its_position() {
     }
     // A fold puts all of it into the base.
     world.options = small();
-    let mut world = world.reopen().expect("sound");
-    world.checkpoint().expect("sound");
+    let mut world = world.reopen().expect("succeeds");
+    world.checkpoint().expect("succeeds");
     drop(world);
     let name = "index-0000000000000002";
     let length = disk.open(&file(name), OpenMode::Read).and_then(|file| file.length()).expect("the fold's base");
@@ -99,7 +99,7 @@ fn corrupt_base_is_rejected_with_its_position() {
 fn invalid_delta_before_a_valid_one_is_corruption() {
     let (disk, _) = world(1);
     disk.flip_bit(&file(INDEX), 4096 + 60).expect("a byte of the first delta");
-    let error = open(&disk).expect_err("the second delta stands behind it");
+    let error = open(&disk).expect_err("a later delta follows the corrupt one");
     assert!(error.to_string().contains("at byte 4096"), "{error}");
     assert!(disk.exists(&file("data-00000001")).expect("exists"), "nothing was removed");
 }
@@ -132,7 +132,7 @@ fn cut_tail_does_not_reappear() {
         disk.power_loss();
         let length = disk.open(&file(INDEX), OpenMode::Read).and_then(|file| file.length()).expect("length");
         assert_eq!(length, whole, "seed {seed}");
-        assert_eq!(world.reopen().expect("sound").store.status().torn_bytes, 0);
+        assert_eq!(world.reopen().expect("succeeds").store.status().torn_bytes, 0);
     }
 }
 

@@ -77,17 +77,17 @@ fn a_data_file_whose_sync_failed_is_not_written_again() {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
         world.append(1, 1000);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.append(1, 90_000);
         disk.fail_next(Operation::Sync, "data-");
         let error = world.checkpoint().expect_err("the sync failed");
-        assert!(error.contains("data-00000001"), "the place is named: {error}");
+        assert!(error.contains("data-00000001"), "the error names the file: {error}");
         world.checkpoint().expect("a new file");
         let names = disk.list(Path::new(DIRECTORY)).expect("a folder");
         assert!(names.contains(&"data-00000002".into()), "{names:?}");
         disk.power_loss();
         world.log.free_all();
-        world.reopen().expect("sound").check_payload();
+        world.reopen().expect("succeeds").check_payload();
     }
 }
 
@@ -99,17 +99,17 @@ fn data_file_is_truncated_after_failed_sync() {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
         world.append(1, 1000);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.append(1, 90_000);
         disk.fail_next(Operation::Sync, "data-");
         world.checkpoint().expect_err("the sync failed");
         disk.crash_process();
-        let mut world = world.reopen().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
         world.release(1, 900);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         disk.power_loss();
         world.log.free_all();
-        world.reopen().expect("sound").check_payload();
+        world.reopen().expect("succeeds").check_payload();
     }
 }
 
@@ -122,7 +122,7 @@ fn index_is_replaced_after_failed_sync() {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
         world.append(2, 1000);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.append(1, 30_000);
         world.append(3, 300_000);
         disk.fail_next(Operation::Sync, "index-");
@@ -146,14 +146,14 @@ fn removal_survives_a_failed_checkpoint() {
     let mut world = World::new(&disk, small());
     world.append(1, 250_000);
     world.append(2, 250_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.remove(1);
     disk.fail_next(Operation::Sync, "index-");
     world.checkpoint().expect_err("the sync failed");
     world.checkpoint().expect("a new base");
     assert_eq!((world.store.status().files, world.store.status().stored_bytes), (1, 250_000));
     assert!(!disk.exists(&Path::new(DIRECTORY).join("data-00000001")).expect("exists"));
-    world.reopen().expect("sound").check_payload();
+    world.reopen().expect("succeeds").check_payload();
 }
 
 /// The kernel marks the pages of a failed sync clean. The next process reads the delta from the page cache, and a sync
@@ -165,16 +165,16 @@ fn open_rewrites_delta_after_failed_sync() {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
         world.append(1, 1000);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.append(1, 5000);
         disk.fail_next(Operation::Sync, "index-");
         world.checkpoint().expect_err("the sync failed");
         disk.crash_process();
-        let world = world.reopen().expect("sound");
+        let world = world.reopen().expect("succeeds");
         let applied = world.store.status().applied;
         found += u64::from(applied == 2);
         disk.power_loss();
-        let mut world = world.reopen().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
         assert_eq!(world.store.status().applied, applied, "seed {seed}: the log was released by it");
         world.check_payload();
     }
@@ -186,7 +186,7 @@ fn checkpoint_on_full_disk_is_undone_and_retried() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     world.append(1, 100_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     let (used, names) = (disk.used_bytes(), disk.list(Path::new(DIRECTORY)).expect("a folder"));
     world.append(1, 900_000);
     world.append(2, 10);
@@ -202,5 +202,5 @@ fn checkpoint_on_full_disk_is_undone_and_retried() {
     disk.set_capacity(None);
     world.checkpoint().expect("there is space again");
     world.log.free_all();
-    world.reopen().expect("sound").check_payload();
+    world.reopen().expect("succeeds").check_payload();
 }

@@ -12,18 +12,18 @@ fn run_script(disk: &SimDisk) -> World {
     world.append(1, 70_000);
     world.append(2, 20);
     world.append(5, 3);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.remove(5);
     world.release(1, 950);
     world.append(2, 30);
     world.append(4, 5000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     // A base of several blocks, followed by a delta.
     (10..80).for_each(|object| world.append(object, 20));
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.remove(10);
     world.append(11, 30);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world
 }
 

@@ -46,12 +46,12 @@ fn an_idle_object_costs_less_than_a_hundred_bytes() {
         // Production keys are random.
         world.append(object.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 12, 100);
     }
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     drop(world);
     let disk: Arc<SimDisk> = Arc::new(disk);
     let before = HELD.get();
     let (store, loaded) =
-        Store::open(disk, Path::new(crate::world::DIRECTORY), owner(), Options::default()).expect("sound");
+        Store::open(disk, Path::new(crate::world::DIRECTORY), owner(), Options::default()).expect("succeeds");
     assert_eq!(loaded.objects.len() as u64, objects);
     drop(loaded);
     let each = (HELD.get() - before) as f64 / objects as f64;
@@ -65,7 +65,7 @@ fn payload_is_not_kept_in_memory() {
     let mut world = World::new(&disk, Options::default());
     world.append(0, 8 << 20);
     let before = HELD.get();
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.log.free_all();
     // The simulated disk now holds what the log held, and there is no second copy.
     let grown = HELD.get() - before;
@@ -89,7 +89,7 @@ fn an_object_on_disk_alone_costs_less_than_three_bytes() {
     let path = Path::new(crate::world::DIRECTORY);
     let open = |disk: Arc<SimDisk>| {
         let before = HELD.get();
-        let opening = Store::opening(disk, path, owner(), Options::default()).expect("sound");
+        let opening = Store::opening(disk, path, owner(), Options::default()).expect("succeeds");
         let (mut seen, mut most) = (0, 0);
         let store = opening.load(&mut |visited| {
             assert!(visited.evictable);
@@ -97,7 +97,7 @@ fn an_object_on_disk_alone_costs_less_than_three_bytes() {
             most = most.max(HELD.get() - before);
             Ok(Keep::Stored)
         });
-        (store.expect("sound"), seen, HELD.get() - before, most)
+        (store.expect("succeeds"), seen, HELD.get() - before, most)
     };
     // The first open of an empty folder makes files, which the disk holds in memory.
     drop(open(Arc::clone(&empty)));

@@ -3,13 +3,13 @@
 use crate::world::{World, small};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
-use highwater_store::{ColdError, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, Options, Outward};
+use highwater_store::{ColdError, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, Options, UploadId};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub const LIFE: GenerationId = GenerationId(7);
+pub const GENERATION: GenerationId = GenerationId(7);
 
 /// An injected object store fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -57,15 +57,15 @@ impl Fake {
 }
 
 impl ColdTier for Fake {
-    fn put(&self, name: &str, bytes: u64, pieces: &mut dyn FnMut() -> io::Result<Bytes>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, bytes: u64, next_chunk: &mut dyn FnMut() -> io::Result<Bytes>) -> Result<(), ColdError> {
         let injected = self.injected()?;
         let mut object = Vec::new();
         loop {
-            let piece = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
-            if piece.is_empty() {
+            let chunk = next_chunk().map_err(|error| ColdError::Source(error.to_string()))?;
+            if chunk.is_empty() {
                 break;
             }
-            object.extend_from_slice(&piece);
+            object.extend_from_slice(&chunk);
         }
         assert_eq!(object.len() as u64, bytes);
         match injected {
@@ -126,14 +126,14 @@ pub fn names(disk: &SimDisk) -> Vec<String> {
 }
 
 /// Writes over bytes of a file.
-pub fn damage(disk: &dyn Disk, path: &Path, offset: u64) {
+pub fn corrupt_byte(disk: &dyn Disk, path: &Path, offset: u64) {
     let file = disk.open(path, OpenMode::Write).expect("there");
     file.write_at(&[0xa5; 16], offset).expect("write");
 }
 
 impl World {
-    pub fn move_one(&self, file: u32, life: GenerationId, nonce: u64) -> Result<Option<u64>, MoveError> {
-        self.reader.move_outward(file, Outward { life, nonce }, &mut |_| true)
+    pub fn move_one(&self, file: u32, generation: GenerationId, nonce: u64) -> Result<Option<u64>, MoveError> {
+        self.reader.offload(file, UploadId { life: generation, nonce }, &mut |_| true)
     }
 
     /// Offloads every eligible file, and returns their number.
@@ -141,7 +141,7 @@ impl World {
         let candidates = self.store.plan_cold().candidates;
         let mut moved = 0;
         for candidate in &candidates {
-            moved += usize::from(self.move_one(candidate.file, LIFE, 100 + u64::from(candidate.file))?.is_some());
+            moved += usize::from(self.move_one(candidate.file, GENERATION, 100 + u64::from(candidate.file))?.is_some());
         }
         Ok(moved)
     }
@@ -149,7 +149,7 @@ impl World {
     pub fn recall_all(&self) -> Result<usize, MoveError> {
         let mut back = 0;
         for file in self.store.plan_cold().recalls {
-            back += usize::from(self.reader.bring_back(file, &mut |_| true)?.is_some());
+            back += usize::from(self.reader.recall(file, &mut |_| true)?.is_some());
         }
         Ok(back)
     }
@@ -157,7 +157,7 @@ impl World {
     pub fn erase_all(&self) -> Result<usize, MoveError> {
         let mut erased = 0;
         for file in self.store.plan_cold().erasable {
-            erased += usize::from(self.reader.erase(file, LIFE)? == Erased::Deleted);
+            erased += usize::from(self.reader.erase(file, GENERATION)? == Erased::Deleted);
         }
         Ok(erased)
     }

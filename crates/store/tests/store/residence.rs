@@ -34,13 +34,13 @@ fn evicted_object_loads_unchanged() {
     evict_all(&mut world);
     for object in 0..100 {
         assert_eq!(world.store.residence(object), Residence::Stored);
-        world.warm(object).expect("sound");
+        world.warm(object).expect("succeeds");
         assert_eq!(world.store.residence(object), Residence::Resident);
         assert!(world.store.evict(object));
     }
     // Look up several at once, unordered, including absent keys.
     let keys = [77, 3, 5000, 99, 0, 6000];
-    let found = world.store.lookup().find(&keys).expect("sound");
+    let found = world.store.lookup().find(&keys).expect("succeeds");
     let there: Vec<_> = found.iter().map(|found| (found.key(), found.state().is_some())).collect();
     assert_eq!(there, [(77, true), (3, true), (5000, false), (99, true), (0, true), (6000, false)]);
     world.check_payload();
@@ -49,7 +49,7 @@ fn evicted_object_loads_unchanged() {
 #[test]
 fn changed_object_is_evictable_after_checkpoint() {
     let mut world = folded(&new_disk(1));
-    let (generation, stale) = (base_generation(&world), world.store.lookup().find(&[7]).expect("sound"));
+    let (generation, stale) = (base_generation(&world), world.store.lookup().find(&[7]).expect("succeeds"));
     world.append(7, 10);
     world.remove(8);
     assert!(!world.store.evict(7), "it was appended to");
@@ -66,7 +66,7 @@ fn index_bytes_per_change_do_not_grow_with_the_number_of_objects() {
         let mut rewrite = |keys: std::ops::Range<u64>| {
             let before = (base_generation(&world), world.store.status().index_bytes);
             let states = keys.map(|key| (key % objects, Some(vec![0; 1_000].into()))).collect();
-            let done = world.store.begin_checkpoint(0, Default::default(), states).run(&*world.log).expect("sound");
+            let done = world.store.begin_checkpoint(0, Default::default(), states).run(&*world.log).expect("succeeds");
             drop(world.store.finish_checkpoint(done));
             world.store.status().index_bytes - if base_generation(&world) == before.0 { before.1 } else { 0 }
         };
@@ -78,7 +78,7 @@ fn index_bytes_per_change_do_not_grow_with_the_number_of_objects() {
 }
 
 fn base_generation(world: &World) -> String {
-    let pin = world.store.pin().expect("no checkpoint is under way");
+    let pin = world.store.pin().expect("no checkpoint is running");
     pin.files()[0].name.clone()
 }
 
@@ -87,15 +87,15 @@ fn base_generation(world: &World) -> String {
 fn stale_lookup_is_not_admitted() {
     let mut world = folded(&new_disk(1));
     evict_all(&mut world);
-    let stale = world.store.lookup().find(&[5, 6]).expect("sound");
+    let stale = world.store.lookup().find(&[5, 6]).expect("succeeds");
     world.append(5, 1000);
     world.remove(6);
     world.append(6, 20);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     let older = base_generation(&world);
     while base_generation(&world) == older {
         (20..90).for_each(|object| world.append(object, 10));
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
     }
     evict_all(&mut world);
     assert_eq!((world.store.residence(5), world.store.residence(6)), (Residence::Stored, Residence::Stored));
@@ -103,7 +103,7 @@ fn stale_lookup_is_not_admitted() {
     world.check_payload();
     // With the current base, admitting twice is harmless.
     world.store.evict(5);
-    let found = world.store.lookup().find(&[5]).expect("sound");
+    let found = world.store.lookup().find(&[5]).expect("succeeds");
     assert!(world.store.admit(&found[0]) && !world.store.admit(&found[0]));
     world.append(5, 10);
     assert!(!world.store.admit(&found[0]), "it is in memory, and newer");
@@ -120,11 +120,11 @@ fn false_positive_is_absent_after_lookup() {
     world.checkpoint().expect("a fold");
     let seeming = (1..20_000).step_by(2).find(|key| world.store.residence(*key) == Residence::Stored);
     let seeming = seeming.expect("one in a hundred");
-    let found = world.store.lookup().find(&[seeming]).expect("sound");
+    let found = world.store.lookup().find(&[seeming]).expect("succeeds");
     assert!(found[0].state().is_none() && world.store.admit(&found[0]));
     assert_eq!(world.store.residence(seeming), Residence::Absent);
     world.append(seeming, 10);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.check_payload();
 }
 
@@ -144,7 +144,7 @@ fn corrupt_base_never_yields_wrong_data() {
     let mut world = folded(&disk);
     evict_all(&mut world);
     let (path, lookup) = (base(&disk), world.store.lookup());
-    let sound = lookup.find(&(0..100).collect::<Vec<_>>()).expect("sound");
+    let sound = lookup.find(&(0..100).collect::<Vec<_>>()).expect("succeeds");
     let length = disk.open(&path, OpenMode::Read).and_then(|file| file.length()).expect("length");
     let mut refused = 0;
     for offset in (0..length).step_by(61) {
@@ -175,13 +175,13 @@ fn restore(disk: &SimDisk, path: &Path, offset: u64) {
     let file = disk.open(path, OpenMode::Write).expect("open");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("read");
-    let damaged = byte[0];
+    let corrupt = byte[0];
     let sound = |disk: &SimDisk| {
         let opened = Store::opening(Arc::new(disk.clone()), Path::new(DIRECTORY), owner(), small());
         opened.is_ok_and(|opening| opening.load(&mut |_| Ok(Keep::Stored)).is_ok())
     };
     for bit in 0..8 {
-        file.write_at(&[damaged ^ 1 << bit], offset).expect("write");
+        file.write_at(&[corrupt ^ 1 << bit], offset).expect("write");
         let fork = disk.fork(offset);
         if sound(&fork) {
             return;
@@ -196,11 +196,11 @@ fn evicted_objects_are_compacted() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     (0..90).for_each(|object| world.append(object, 20_000));
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     (0..90).filter(|object| object % 3 != 0).for_each(|object| world.remove(object));
     // After a fold, every object can be evicted.
     (100..200).for_each(|object| world.append(object, 1));
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     let before = world.store.status();
     let (mut copied, mut rounds) = (0, 0);
     while world.store.compaction_due() {
@@ -208,7 +208,7 @@ fn evicted_objects_are_compacted() {
             world.store.evict(object);
         }
         assert_eq!(world.store.resident().0, 0, "the index has the latest state of everything");
-        copied += world.compact(100_000).expect("sound");
+        copied += world.compact(100_000).expect("succeeds");
         rounds += 1;
         assert!(rounds < 100, "it comes to an end");
     }
@@ -221,7 +221,7 @@ fn evicted_objects_are_compacted() {
     world.check_payload();
     world.log.free_all();
     disk.power_loss();
-    let mut world = world.reopen().expect("sound");
+    let mut world = world.reopen().expect("succeeds");
     assert_eq!(world.store.status().stored_bytes, after.stored_bytes);
     world.check_payload();
 }
@@ -236,11 +236,11 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
         (100..180).for_each(|object| world.append(object, 1));
         world.checkpoint().expect("a fold");
         (0..30).filter(|object| object % 3 != 0).for_each(|object| world.remove(object));
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         for object in 0..30 {
             world.store.evict(object);
         }
-        let before = world.store.lookup().find(&[0, 3, 6, 9]).expect("sound");
+        let before = world.store.lookup().find(&[0, 3, 6, 9]).expect("succeeds");
         let checkpoint = world.begin_compaction(1 << 20);
         let mut random = SplitMix::new(seed);
         for object in (0..30).step_by(3) {
@@ -249,7 +249,7 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
                 1 => world.remove(object),
                 2 => world.release(object, 700),
                 3 => (world.remove(object), world.append(object, 70)).1,
-                4 => world.warm(object).expect("sound"),
+                4 => world.warm(object).expect("succeeds"),
                 _ => {}
             }
         }
@@ -259,15 +259,15 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
         let result = checkpoint.run(&*world.log);
         assert_eq!(world.end(result).is_err(), fails, "seed {seed}");
         if !fails {
-            assert!(before.iter().all(|found| !world.store.admit(found)), "the places are those of before");
+            assert!(before.iter().all(|found| !world.store.admit(found)), "the results predate the index");
         }
         world.check_payload();
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.compact_all();
         world.check_payload();
         world.log.free_all();
         let stored = world.store.status().stored_bytes;
-        let mut world = world.reopen().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
         assert_eq!(world.store.status().stored_bytes, stored, "seed {seed}: a start counts the same");
         world.check_payload();
     }
@@ -298,14 +298,14 @@ fn an_object_larger_than_a_block_is_found_whole() {
     for round in 0..60 {
         world.append(5, 60_000);
         world.append(round % 4, 10);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
     }
     (100..180).for_each(|object| world.append(object, 1));
     world.checkpoint().expect("a fold");
     world.store.evict(5);
     assert_eq!(world.store.residence(5), Residence::Stored);
     let end = world.model.objects[&5].end;
-    let bytes = world.read(5, end - 100, 100).expect("sound");
+    let bytes = world.read(5, end - 100, 100).expect("succeeds");
     assert_eq!(bytes, payload(5 ^ world.model.objects[&5].salt << 8, end - 100..end));
     world.check_payload();
 }

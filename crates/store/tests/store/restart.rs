@@ -36,11 +36,11 @@ fn start(objects: u64, length: u64) -> (u64, u64) {
     for object in 0..objects {
         world.append(object, length);
     }
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     drop(world);
     let counts = Arc::<Counts>::default();
     let counting = WatchedDisk::new(disk, counts.clone());
-    Store::open(Arc::new(counting), Path::new(DIRECTORY), owner(), Options::default()).expect("sound");
+    Store::open(Arc::new(counting), Path::new(DIRECTORY), owner(), Options::default()).expect("succeeds");
     (counts.reads.load(Ordering::Relaxed), counts.bytes_read.load(Ordering::Relaxed))
 }
 
@@ -60,15 +60,15 @@ fn a_checkpoint_of_one_object_does_not_rewrite_the_index_of_all() {
     let counts = Arc::<Counts>::default();
     let disk = new_disk(1);
     let counting = Arc::new(WatchedDisk::new(disk, counts.clone()));
-    let mut world = World::open(counting, Options::default(), Arc::default(), Vec::new()).expect("sound");
+    let mut world = World::open(counting, Options::default(), Arc::default(), Vec::new()).expect("succeeds");
     for object in 0..2000 {
         world.append(object, 1);
     }
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     let before = counts.bytes_written.load(Ordering::Relaxed);
     for _ in 0..10 {
         world.append(7, 1);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
     }
     let each = (counts.bytes_written.load(Ordering::Relaxed) - before) / 10;
     assert!(each < 1000, "{each} bytes for one byte more; the index has {}", world.store.status().index_bytes);
@@ -80,11 +80,11 @@ fn deltas_are_folded_into_a_new_base_before_they_outgrow_it() {
     let mut world = World::new(&disk, small());
     for round in 0..200 {
         world.append(round % 10, 1);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         assert!(world.store.status().index_bytes < 40_000, "{:?}", world.store.status());
     }
     let indexes = disk.list(Path::new(DIRECTORY)).expect("a folder");
     assert_eq!(indexes.iter().filter(|name| name.starts_with("index-")).count(), 1);
     assert!(!indexes.contains(&"index-0000000000000001".into()));
-    world.reopen().expect("sound").check_payload();
+    world.reopen().expect("succeeds").check_payload();
 }

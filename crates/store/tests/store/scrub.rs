@@ -16,9 +16,9 @@ fn world(disk: &SimDisk) -> World {
     world.append(1, 200_000);
     world.append(2, 100);
     world.append(3, 300_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.append(3, 5000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world
 }
 
@@ -54,8 +54,8 @@ fn scrub_reports_position_and_object_of_a_bit_flip() {
         fork.flip_bit(&file("data-00000001"), offset).expect("a byte");
         let verified = verify(Arc::new(fork), Path::new(DIRECTORY), owner(), &mut |_| true).expect("an index");
         let [fault] = &verified.faults[..] else { panic!("byte {offset}: {:?}", verified.faults) };
-        let place = fault.position..fault.position + 65_536;
-        assert!(place.contains(&offset) && matches!(fault.object, Some((1, _))), "byte {offset}: {fault:?}");
+        let block = fault.position..fault.position + 65_536;
+        assert!(block.contains(&offset) && matches!(fault.object, Some((1, _))), "byte {offset}: {fault:?}");
     }
     // Byte 1,000 of block 1 of object 1, whose offsets begin at 1,000.
     disk.flip_bit(&file("data-00000001"), 4096 + 65_536 + 1000).expect("a byte");
@@ -96,12 +96,12 @@ fn scrub_finds_corrupt_index_while_reads_continue() {
     let disk = new_disk(1);
     let mut world = world(&disk);
     let from = world.model.objects[&1].end - 100;
-    let before = world.read(1, from, 100).expect("sound");
+    let before = world.read(1, from, 100).expect("succeeds");
     disk.flip_bit(&file("index-0000000000000001"), 4096 + 60).expect("a byte of the first delta");
     let (_, faults) = scrub(&world, 1 << 30);
-    let mut places = Vec::from_iter(faults.iter().map(|fault| (&fault.path, fault.position, &fault.object)));
-    places.dedup();
-    assert_eq!(places, [(&file("index-0000000000000001"), 4096, &None)]);
+    let mut positions = Vec::from_iter(faults.iter().map(|fault| (&fault.path, fault.position, &fault.object)));
+    positions.dedup();
+    assert_eq!(positions, [(&file("index-0000000000000001"), 4096, &None)]);
     assert_eq!((before.len(), world.read(1, from, 100).expect("served")), (100, before));
 }
 

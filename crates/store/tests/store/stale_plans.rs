@@ -8,7 +8,7 @@ fn plan_into_released_wal_reports_moved() {
     let mut world = World::new(&new_disk(1), small());
     world.append(1, 500);
     let plan = world.plan(1, 1000, 500);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     assert_eq!(world.reader.read(&plan).expect("the log is still there").len(), 500);
     world.log.free_all();
     assert!(matches!(world.reader.read(&plan), Err(ReadError::Moved)));
@@ -19,14 +19,14 @@ fn plan_into_released_wal_reports_moved() {
 fn plan_into_deleted_file_reports_moved() {
     let mut world = World::new(&new_disk(1), small());
     world.append(1, 250_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     world.append(2, 250_000);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     let plan = world.plan(1, 1000, 500);
     world.remove(1);
     world.reader.read(&plan).expect("the file goes with the next checkpoint only");
     world.append(2, 1);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     assert!(matches!(world.reader.read(&plan), Err(ReadError::Moved)));
     assert!(world.plan(1, 1000, 500).is_empty());
 }
@@ -39,18 +39,18 @@ fn a_dead_file_stays_until_an_index_without_it_is_synced() {
         let mut world = World::new(&disk, small());
         world.append(1, 250_000);
         if stored_before {
-            world.checkpoint().expect("sound");
+            world.checkpoint().expect("succeeds");
         }
         world.append(2, 250_000);
         let checkpoint = world.begin();
         world.remove(1);
         let result = checkpoint.run(&*world.log);
-        world.end(result).expect("sound");
+        world.end(result).expect("succeeds");
         let before = world.store.status();
         assert_eq!((before.files, before.stored_bytes), (2, 500_000), "the index still names object 1");
         disk.power_loss();
-        let mut world = world.reopen().expect("sound");
-        world.checkpoint().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
+        world.checkpoint().expect("succeeds");
         let after = world.store.status();
         assert_eq!((after.files, after.stored_bytes), (1, 250_000));
     }
@@ -63,7 +63,7 @@ fn object_recreated_during_checkpoint_keeps_only_new_bytes() {
         let disk = new_disk(1);
         let mut world = World::new(&disk, small());
         world.append(1, 5000);
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.append(1, 5000);
         world.append(4, 5000);
         if fails {
@@ -78,9 +78,9 @@ fn object_recreated_during_checkpoint_keeps_only_new_bytes() {
         assert_eq!(world.store.unmoved_bytes(), 70);
         world.check_payload();
         assert!(world.plan(4, 1000, 10).is_empty());
-        world.checkpoint().expect("sound");
+        world.checkpoint().expect("succeeds");
         world.check_payload();
-        let mut world = world.reopen().expect("sound");
+        let mut world = world.reopen().expect("succeeds");
         world.check_payload();
         assert_eq!(world.store.status().stored_bytes, 70);
     }
@@ -95,7 +95,7 @@ fn a_plan_is_bounded_in_bytes_and_pieces() {
     assert_eq!(world.plan(0, 0, u64::MAX).length(), 4096);
     world.append(3, 9 << 20);
     assert_eq!(world.plan(3, 0, u64::MAX).length(), 8 << 20);
-    world.checkpoint().expect("sound");
+    world.checkpoint().expect("succeeds");
     assert_eq!(world.plan(0, 0, u64::MAX).length(), 5000, "one run now");
     assert_eq!(world.read(3, 0, u64::MAX).expect("readable").len(), 8 << 20);
 }

@@ -29,7 +29,7 @@ fn state(end: u64) -> Vec<u8> {
 impl Node {
     fn open(disk: &Arc<dyn Disk>, root: &Path, store: Options, log: highwater_wal::Options) -> Result<Self, String> {
         let (log, recovered) = Log::open(disk.clone(), &root.join("wal"), log).map_err(|e| e.to_string())?;
-        assert!(recovered.verdict(owner()).is_whole(), "{:?}", recovered.owners());
+        assert!(recovered.verdict(owner()).is_intact(), "{:?}", recovered.owners());
         let opened = Store::open(disk.clone(), &root.join("store/g3"), owner(), store);
         let (mut store, loaded) = opened.map_err(|e| e.to_string())?;
         let mut end = loaded
@@ -103,14 +103,14 @@ fn a_stream_ten_times_larger_than_the_log_lives_on_a_real_disk() {
     let folder = tempfile::tempdir().expect("a folder");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let store = || Options { file_bytes_max: 4 << 20, ..Options::default() };
-    let open = || Node::open(&disk, folder.path(), store(), log_options()).expect("sound");
+    let open = || Node::open(&disk, folder.path(), store(), log_options()).expect("succeeds");
     let mut node = open();
     for _ in 0..50 {
         for length in [10_000, 30_000, 50_000, 5, 40_000] {
             node.append(length).expect("appended");
         }
         if node.store.unmoved_bytes() > 200_000 {
-            node.checkpoint().expect("sound");
+            node.checkpoint().expect("succeeds");
         }
     }
     node.append(1234).expect("appended");

@@ -336,7 +336,7 @@ impl World {
                 self.changed.insert(*object);
             }
             Command::Release { object, front } => {
-                self.store.release_front(*object, *front);
+                self.store.release_prefix(*object, *front);
                 self.changed.insert(*object);
             }
             Command::ReleaseRange { object, range } => {

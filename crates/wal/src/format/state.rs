@@ -10,7 +10,7 @@ const MAGIC: [u8; 8] = *b"HWLOGSTA";
 
 /// The log's recorded run state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub(crate) enum RunState {
     /// The log is open, or its process crashed.
     Open,
     Clean,
@@ -44,7 +44,7 @@ impl Default for OwnerState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
     pub identity: u64,
-    pub condition: Condition,
+    pub run_state: RunState,
     pub boot_id: String,
     pub first_segment: u64,
     /// Everything before this offset was synced when the state was written.
@@ -57,12 +57,12 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = Writer::new();
-        let (condition, reason) = match &self.condition {
-            Condition::Open => (0, ""),
-            Condition::Clean => (1, ""),
-            Condition::Poisoned(reason) => (2, reason.as_str()),
+        let (run_state, reason) = match &self.run_state {
+            RunState::Open => (0, ""),
+            RunState::Clean => (1, ""),
+            RunState::Poisoned(reason) => (2, reason.as_str()),
         };
-        body.u64(self.identity).u8(condition).bytes(self.boot_id.as_bytes()).bytes(reason.as_bytes());
+        body.u64(self.identity).u8(run_state).bytes(self.boot_id.as_bytes()).bytes(reason.as_bytes());
         body.u64(self.first_segment).u64(self.synced.segment).u64(self.synced.offset);
         encode_mark(&mut body, self.unlisted);
         body.u32(self.owners.len() as u32);
@@ -96,13 +96,13 @@ impl State {
         }
         let mut reader = Reader::new(body);
         let identity = reader.u64()?;
-        let condition = reader.u8()?;
+        let run_state = reader.u8()?;
         let boot_id = reader.string()?;
         let reason = reader.string()?;
-        let condition = match condition {
-            0 => Condition::Open,
-            1 => Condition::Clean,
-            2 => Condition::Poisoned(reason),
+        let run_state = match run_state {
+            0 => RunState::Open,
+            1 => RunState::Clean,
+            2 => RunState::Poisoned(reason),
             _ => return Err(DecodeError::Invalid("condition")),
         };
         let first_segment = reader.u64()?;
@@ -115,7 +115,7 @@ impl State {
             owners.insert(owner, Self::decode_owner(&mut reader)?);
         }
         reader.finish()?;
-        Ok(Self { identity, condition, boot_id, first_segment, synced, unlisted, owners })
+        Ok(Self { identity, run_state, boot_id, first_segment, synced, unlisted, owners })
     }
 
     fn decode_owner(reader: &mut Reader) -> Result<OwnerState, DecodeError> {

@@ -2,7 +2,7 @@
 
 use super::batch::{BatchHeader, BatchKind, FrameHeader, Range, Table};
 use super::segment::{HeaderFound, SegmentHeader, segment_name, segment_number};
-use super::state::{Condition, LogOffset, OwnerState, State};
+use super::state::{LogOffset, OwnerState, RunState, State};
 use super::{SegmentId, sector};
 use crate::Location;
 use crate::recovered::Verdict;
@@ -45,13 +45,13 @@ fn owner_state() -> impl Strategy<Value = OwnerState> {
 }
 
 fn state() -> impl Strategy<Value = State> {
-    let condition =
-        prop_oneof![Just(Condition::Open), Just(Condition::Clean), "[a-z ]{0,40}".prop_map(Condition::Poisoned)];
+    let run_state =
+        prop_oneof![Just(RunState::Open), Just(RunState::Clean), "[a-z ]{0,40}".prop_map(RunState::Poisoned)];
     let owners = btree_map(any::<u64>().prop_map(OwnerId), owner_state(), 0..20);
-    (any::<[u64; 4]>(), condition, "[a-z0-9-]{0,64}", verdict(), owners).prop_map(
-        |([identity, first_segment, segment, offset], condition, boot_id, unlisted, owners)| State {
+    (any::<[u64; 4]>(), run_state, "[a-z0-9-]{0,64}", verdict(), owners).prop_map(
+        |([identity, first_segment, segment, offset], run_state, boot_id, unlisted, owners)| State {
             identity,
-            condition,
+            run_state,
             boot_id,
             first_segment,
             synced: LogOffset { segment, offset },

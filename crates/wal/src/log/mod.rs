@@ -12,7 +12,7 @@ use crate::anchor::Anchor;
 use crate::files::{Files, IoFailure, Spare, with_context};
 use crate::format::PAGE;
 use crate::format::batch::{Range, Table};
-use crate::format::state::{Condition, LogOffset, OwnerState, State};
+use crate::format::state::{LogOffset, OwnerState, RunState, State};
 use crate::reader::LogReader;
 use crate::recovered::{Recovered, Verdict};
 use crate::types::{
@@ -235,7 +235,7 @@ impl Log {
     /// The largest batch, in bytes on disk, that needs only one write to the newest segment, and no new segment or
     /// spare.
     #[must_use]
-    pub fn bytes_at_once(&self) -> u64 {
+    pub fn single_write_bytes_max(&self) -> u64 {
         let left = |segment: &Segment| {
             let table = Table::file_bytes(segment.ranges.len() + 1);
             segment.bytes.saturating_sub(self.tail.write_pos + table)
@@ -263,7 +263,7 @@ impl Log {
         self.flush()?;
         self.on_anchor(|file| file.sync_data())?;
         assert_eq!(self.tail.flush_pos, self.tail.record_pos, "a log that is recorded as clean is fully synced");
-        let state = self.state(Condition::Clean);
+        let state = self.state(RunState::Clean);
         self.files.write_state(&state).map_err(|failure| self.poison(&failure))
     }
 
@@ -311,7 +311,7 @@ impl Log {
     fn poison(&mut self, failure: &IoFailure) -> Poisoned {
         let poisoned = Poisoned { reason: failure.to_string() };
         self.poisoned = Some(poisoned.clone());
-        let state = self.state(Condition::Poisoned(poisoned.reason.clone()));
+        let state = self.state(RunState::Poisoned(poisoned.reason.clone()));
         if let Err(second) = self.files.write_state(&state) {
             // The record only helps operators. Recovery does not depend on it.
             return Poisoned { reason: format!("{}; recording this failure also failed: {second}", poisoned.reason) };
@@ -319,10 +319,10 @@ impl Log {
         poisoned
     }
 
-    fn state(&self, condition: Condition) -> State {
+    fn state(&self, run_state: RunState) -> State {
         State {
             identity: self.identity,
-            condition,
+            run_state,
             boot_id: self.options.boot_id.clone(),
             first_segment: self.first_segment,
             synced: self.flushed(),
@@ -345,7 +345,7 @@ impl Log {
     }
 
     fn is_marked(&self, owner: OwnerId) -> bool {
-        self.owners.get(&owner).is_some_and(|owner| !owner.state.mark.is_whole())
+        self.owners.get(&owner).is_some_and(|owner| !owner.state.mark.is_intact())
     }
 
     /// The owners with unreleased frames in a segment, each with its highest position there.

@@ -4,7 +4,7 @@ use super::{Log, Owner, Segment, Tail};
 use crate::anchor::Anchor;
 use crate::files::{Files, Listing, Spare, with_context};
 use crate::format::segment::{HeaderFound, SEGMENT_HEADER, SegmentHeader};
-use crate::format::state::{Condition, LogOffset, State};
+use crate::format::state::{LogOffset, RunState, State};
 use crate::format::{PAGE, SegmentId};
 use crate::reader::LogReader;
 use crate::recovered::{LastRun, Recovered, Verdict};
@@ -77,7 +77,7 @@ pub(super) fn open(
     let first = prior.state.first_segment;
     // A crash came after the state file dropped these segments and before they were disposed of. If any owner is
     // marked, they may have been due for quarantine.
-    let marked = prior.state.owners.values().any(|owner| !owner.mark.is_whole());
+    let marked = prior.state.owners.values().any(|owner| !owner.mark.is_intact());
     for number in listing.segments.iter().filter(|number| **number < first) {
         match marked {
             true => files.quarantine(*number)?,
@@ -96,12 +96,12 @@ pub(super) fn open(
         )?;
     }
     if let (Some(newest), Some(last)) = (&newest, candidates.last())
-        && prior.state.condition != Condition::Clean
+        && prior.state.run_state != RunState::Clean
     {
         make_durable(&files, last, newest)?;
     }
     let mut log = assemble(files, options, &prior.state, candidates, &merged, newest.as_ref(), lock)?;
-    log.files.write_state(&log.state(Condition::Open))?;
+    log.files.write_state(&log.state(RunState::Open))?;
     log.files.restore_reserve()?;
     if let Some((path, _)) = anchor {
         log.anchor = log.anchor().create(&log.files, path)?.map(|file| (file, path.to_owned()));
@@ -192,10 +192,10 @@ fn prior_state(
     let path = files.path("state");
     match read {
         Some(Ok(Ok(state))) => {
-            let last_run = match &state.condition {
-                Condition::Clean => LastRun::Clean,
-                Condition::Poisoned(reason) => LastRun::Poisoned(reason.clone()),
-                Condition::Open => LastRun::Crashed { same_boot: state.boot_id == options.boot_id },
+            let last_run = match &state.run_state {
+                RunState::Clean => LastRun::Clean,
+                RunState::Poisoned(reason) => LastRun::Poisoned(reason.clone()),
+                RunState::Open => LastRun::Crashed { same_boot: state.boot_id == options.boot_id },
             };
             return Ok(PriorState { state, last_run, lost: false });
         }
@@ -210,7 +210,7 @@ fn prior_state(
     });
     let state = State {
         identity: headers.into_iter().next().unwrap_or_else(|| identity_new(options)),
-        condition: Condition::Open,
+        run_state: RunState::Open,
         boot_id: options.boot_id.clone(),
         first_segment: listing.segments.first().copied().unwrap_or(1),
         synced: LogOffset::default(),

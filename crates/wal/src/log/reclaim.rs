@@ -3,7 +3,7 @@
 use super::{Log, Owner, Segment};
 use crate::files::{IoFailure, Spare};
 use crate::format::PAGE;
-use crate::format::state::{Condition, LogOffset};
+use crate::format::state::{LogOffset, RunState};
 use crate::recovered::Verdict;
 use crate::types::{ReleaseError, Released};
 use highwater_base::OwnerId;
@@ -45,7 +45,7 @@ impl Log {
         self.rebase(free, first);
         self.first_segment = first;
         for (owner, segment) in lost {
-            if let Some(known) = self.owners.get_mut(owner).filter(|known| known.state.mark.is_whole()) {
+            if let Some(known) = self.owners.get_mut(owner).filter(|known| known.state.mark.is_intact()) {
                 known.state.mark = Verdict::Damaged { segment: *segment, offset: 0 };
             }
         }
@@ -112,7 +112,7 @@ impl Log {
 
     /// Writes the state file. A full disk fails the call but does not poison the log.
     fn persist_state(&mut self) -> Result<(), ReleaseError> {
-        let state = self.state(Condition::Open);
+        let state = self.state(RunState::Open);
         match self.files.write_state(&state) {
             Ok(()) => Ok(()),
             Err(failure) if failure.is_full() => Err(ReleaseError::Full),

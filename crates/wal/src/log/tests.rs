@@ -48,5 +48,5 @@ fn appended_frames_survive_power_loss() {
     drop(log);
     let (_, recovered) = open_log(&disk);
     assert!(survivors(&recovered) == all);
-    assert!(recovered.owners().values().all(|owner| owner.verdict.is_whole()));
+    assert!(recovered.owners().values().all(|owner| owner.verdict.is_intact()));
 }

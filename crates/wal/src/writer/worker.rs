@@ -196,11 +196,11 @@ impl Worker {
     /// Publishes the log's metrics and state to the handles.
     pub fn publish(&self, shared: &Shared) {
         let (metrics, needs) = (self.log.metrics(), self.log.oldest_segment_needs());
-        let brief_bytes = if self.sync_last <= SYNC_BRIEF { self.log.bytes_at_once() } else { 0 };
+        let inline_bytes_max = if self.sync_last <= SYNC_BRIEF { self.log.single_write_bytes_max() } else { 0 };
         let mut queue = shared.lock();
         queue.metrics = Metrics { refused: queue.metrics.refused, ..metrics };
         queue.needs = needs;
-        queue.brief_bytes = brief_bytes;
+        queue.inline_bytes_max = inline_bytes_max;
     }
 
     /// Preallocates the next segment on another thread, so that no append waits for it to be zeroed.

@@ -56,11 +56,11 @@ pub fn found_in(part: &[Frame], whole: &[Frame]) -> Option<usize> {
 }
 
 /// Asserts that no owner is marked.
-pub fn assert_whole(recovered: &Recovered, context: &str) {
+pub fn assert_intact(recovered: &Recovered, context: &str) {
     for (owner, found) in recovered.owners() {
-        assert!(found.verdict.is_whole(), "{context}: {owner} is {:?}", found.verdict);
+        assert!(found.verdict.is_intact(), "{context}: {owner} is {:?}", found.verdict);
     }
-    assert!(recovered.verdict(OwnerId(999)).is_whole(), "{context}: an unheard-of owner is marked");
+    assert!(recovered.verdict(OwnerId(999)).is_intact(), "{context}: an unknown owner is marked");
 }
 
 pub fn segment_path(number: u64) -> std::path::PathBuf {

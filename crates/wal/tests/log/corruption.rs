@@ -1,6 +1,6 @@
 //! Flipped bits, unreadable pages and missing files must mark exactly the owners that they affect.
 
-use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_whole, frame, names, open, segment_path, survivors, try_open};
+use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_disk::{Disk, SimDisk};
@@ -96,7 +96,7 @@ fn bit_flip_in_newest_segment_marks_only_its_owner() {
         let lost: Vec<_> = all.iter().filter(|appended| !found.contains(&appended.frame)).collect();
         for (owner, state) in recovered.owners() {
             let hit = lost.iter().any(|appended| appended.frame.owner == *owner);
-            assert_eq!(hit, !state.verdict.is_whole(), "{offset}: {owner} {:?}", state.verdict);
+            assert_eq!(hit, !state.verdict.is_intact(), "{offset}: {owner} {:?}", state.verdict);
             match state.verdict {
                 Verdict::Damaged { offset, .. } => {
                     assert!(offset < last_batch, "a later batch proves that this one was synced");
@@ -109,8 +109,8 @@ fn bit_flip_in_newest_segment_marks_only_its_owner() {
                 Verdict::Whole => {}
             }
         }
-        if let Some((_, verdict)) = verdicts(&recovered).iter().find(|(_, verdict)| !verdict.is_whole()) {
-            assert!(!verdict.is_whole());
+        if let Some((_, verdict)) = verdicts(&recovered).iter().find(|(_, verdict)| !verdict.is_intact()) {
+            assert!(!verdict.is_intact());
             assert_sticks(&disk, &verdicts(&recovered));
         }
     }
@@ -133,8 +133,8 @@ fn bit_flip_in_state_file_or_spare_loses_no_frame() {
             assert!(survivors(&recovered) == all, "{name} {offset}");
             // Without the state file, it is unknown which owners were marked.
             let marked = name == "state";
-            assert!(recovered.owners().values().all(|owner| owner.verdict.is_whole() != marked), "{name} {offset}");
-            assert_eq!(recovered.verdict(OwnerId(77)).is_whole(), !marked);
+            assert!(recovered.owners().values().all(|owner| owner.verdict.is_intact() != marked), "{name} {offset}");
+            assert_eq!(recovered.verdict(OwnerId(77)).is_intact(), !marked);
         }
     }
 }
@@ -153,7 +153,7 @@ fn unreadable_page_is_corruption_and_scan_continues() {
             let found = survivors(&recovered);
             for appended in &all {
                 let verdict = recovered.verdict(appended.frame.owner);
-                assert!(found.contains(&appended.frame) || !verdict.is_whole(), "{segment} {page}");
+                assert!(found.contains(&appended.frame) || !verdict.is_intact(), "{segment} {page}");
             }
             assert!(found.len() + 6 >= all.len(), "{segment} {page}: {} of {}", found.len(), all.len());
         }
@@ -182,7 +182,7 @@ fn missing_segment_marks_its_owners() {
             |owner| all.iter().any(|appended| appended.location.segment > segment && appended.frame.owner == owner);
         for owner in [OwnerId(1), OwnerId(2), OwnerId(3)] {
             if !held(owner) && goes_on(owner) {
-                assert!(recovered.verdict(owner).is_whole(), "{owner} goes on behind segment {segment}");
+                assert!(recovered.verdict(owner).is_intact(), "{owner} continues after segment {segment}");
             }
         }
         log.append(&[frame(9, 1, 10)]).expect("a damaged log serves the others");
@@ -220,12 +220,15 @@ fn later_frames_clear_owners_when_table_is_corrupt() {
     disk.flip_bit(&segment_path(1), table + 40).expect("flip");
     let (_, recovered) = open(&disk);
     assert!(matches!(recovered.verdict(OwnerId(1)), Verdict::Damaged { segment: 1, .. }));
-    assert!(recovered.verdict(OwnerId(2)).is_whole(), "owner 2 goes on without a gap");
+    assert!(recovered.verdict(OwnerId(2)).is_intact(), "owner 2 goes on without a gap");
     let only_before =
         all.iter().filter(|appended| appended.frame.owner == OwnerId(3)).all(|appended| appended.location.segment == 1);
     let behind = first.iter().any(|appended| appended.frame.owner == OwnerId(3));
-    assert!(only_before && behind && recovered.verdict(OwnerId(3)).is_whole(), "its frames come after the corrupt one");
-    assert!(!recovered.verdict(OwnerId(77)).is_whole(), "an owner with that one frame alone would be lost");
+    assert!(
+        only_before && behind && recovered.verdict(OwnerId(3)).is_intact(),
+        "its frames come after the corrupt one"
+    );
+    assert!(!recovered.verdict(OwnerId(77)).is_intact(), "an owner with that one frame alone would be lost");
 }
 
 #[test]
@@ -235,14 +238,14 @@ fn forget_clears_the_mark() {
     disk.flip_bit(&segment_path(2), victim.location.offset).expect("flip");
     let owner = victim.frame.owner;
     let (mut log, recovered) = open(&disk);
-    assert!(!recovered.verdict(owner).is_whole());
+    assert!(!recovered.verdict(owner).is_intact());
     log.forget(owner).expect("forget");
     log.append(&[frame(owner.0, 1, 33)]).expect("append");
     log.sync().expect("sync");
     drop(log);
     disk.power_loss();
     let (_, recovered) = open(&disk);
-    assert_whole(&recovered, "after forgetting");
+    assert_intact(&recovered, "after forgetting");
     let found = survivors(&recovered);
     let own: Vec<_> = found.into_iter().filter(|frame| frame.owner == owner).collect();
     assert_eq!(names(&own), [(owner.0, 1)]);
@@ -267,7 +270,7 @@ fn unknown_owner_stays_marked_after_possible_loss() {
     }
     for _ in 0..3 {
         let (mut log, recovered) = open(&disk);
-        assert!(recovered.verdict(OwnerId(1)).is_whole(), "it continues after the corruption");
+        assert!(recovered.verdict(OwnerId(1)).is_intact(), "it continues after the corruption");
         assert!(matches!(recovered.verdict(OwnerId(5)), Verdict::Damaged { segment: 1, .. }));
         log.append(&[frame(1, 3, 500)]).expect("append");
         log.sync().expect("sync");
@@ -277,7 +280,7 @@ fn unknown_owner_stays_marked_after_possible_loss() {
     log.forget(OwnerId(5)).expect("forget");
     drop(log);
     let (mut log, recovered) = open(&disk);
-    assert!(recovered.verdict(OwnerId(5)).is_whole() && !recovered.verdict(OwnerId(6)).is_whole());
+    assert!(recovered.verdict(OwnerId(5)).is_intact() && !recovered.verdict(OwnerId(6)).is_intact());
     while log.oldest_segment_needs().is_empty() {
         log.append(&[frame(1, 4, 3000)]).expect("append");
     }
@@ -285,7 +288,7 @@ fn unknown_owner_stays_marked_after_possible_loss() {
     assert!(log.release(OwnerId(1), 4).expect("release").segments > 0);
     drop(log);
     let (_, recovered) = open(&disk);
-    assert!(recovered.verdict(OwnerId(6)).is_whole());
+    assert!(recovered.verdict(OwnerId(6)).is_intact());
 }
 
 #[test]
@@ -365,7 +368,7 @@ proptest! {
                 prop_assert!(rest.any(|appended| appended.frame == *frame), "invented or out of order");
             }
             for appended in &all {
-                prop_assert!(found.contains(&appended.frame) || !recovered.verdict(appended.frame.owner).is_whole());
+                prop_assert!(found.contains(&appended.frame) || !recovered.verdict(appended.frame.owner).is_intact());
             }
             log.append(&[frame(9, 1, 10)]).expect("append");
             log.sync().expect("sync");

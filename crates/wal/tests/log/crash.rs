@@ -1,6 +1,6 @@
 //! Crashes at every disk operation, then reopens the log.
 
-use crate::common::{PAGE, assert_whole, found_in, frame, names, open, segment_path, survivors, try_open};
+use crate::common::{PAGE, assert_intact, found_in, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
 use highwater_base::planted::{Bug, plant};
 use highwater_disk::sim::{EIO, Operation};
@@ -59,7 +59,7 @@ fn step(log: &mut Log, history: &mut History, round: u64) -> Option<()> {
 
 /// The survivors must be a contiguous range of the appended frames that includes all durable frames still needed.
 fn check(recovered: &Recovered, history: &History) -> Result<usize, String> {
-    if let Some((owner, found)) = recovered.owners().iter().find(|(_, found)| !found.verdict.is_whole()) {
+    if let Some((owner, found)) = recovered.owners().iter().find(|(_, found)| !found.verdict.is_intact()) {
         return Err(format!("{owner} is {:?}", found.verdict));
     }
     let found = survivors(recovered);
@@ -230,7 +230,7 @@ fn torn_batch_overwritten_by_tables_is_still_torn() {
     drop(torn);
     for _ in 0..2 {
         let (mut log, recovered) = open(&disk);
-        assert_whole(&recovered, "torn");
+        assert_intact(&recovered, "torn");
         disk.fail(Operation::Rename, "segment", 0, 1, EIO);
         assert!(log.append(&[frame(1, 1, 100)]).is_err(), "the next segment gets no name");
         drop(log);
@@ -238,7 +238,7 @@ fn torn_batch_overwritten_by_tables_is_still_torn() {
         disk.crash_process();
     }
     let (mut log, recovered) = open(&disk);
-    assert_whole(&recovered, "sealed twice");
+    assert_intact(&recovered, "sealed twice");
     assert_eq!(survivors(&recovered), []);
     log.append(&[frame(1, 1, 100)]).and_then(|_| Ok(log.sync()?)).expect("it goes on");
 }
@@ -259,7 +259,7 @@ fn partial_last_sector_in_new_file_is_torn() {
         torn.write_at(&vec![0; missing], end).and_then(|()| torn.sync_all()).expect("written");
         drop(torn);
         let (mut log, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("{missing} bytes are missing"));
+        assert_intact(&recovered, &format!("{missing} bytes are missing"));
         assert_eq!(survivors(&recovered), [frame(1, 1, 100)], "{missing} bytes are missing");
         log.append(&[frame(1, 2, 100)]).and_then(|_| Ok(log.sync()?)).expect("it goes on");
     }

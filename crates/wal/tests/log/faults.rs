@@ -1,6 +1,6 @@
 //! I/O errors poison the log, but a full disk does not.
 
-use crate::common::{SEGMENT, assert_whole, found_in, frame, open, survivors, try_open};
+use crate::common::{SEGMENT, assert_intact, found_in, frame, open, survivors, try_open};
 use highwater_base::OwnerId;
 use highwater_disk::sim::{ENOSPC, Operation};
 use highwater_disk::{Disk, SimDisk};
@@ -17,7 +17,7 @@ fn failed_sync_poisons_the_log() {
     disk.fail_next(Operation::Sync, ".segment");
     log.sync().expect_err("the sync fails");
     let operations = disk.operations();
-    log.sync().expect_err("a second sync would lie about the first");
+    log.sync().expect_err("a second sync must not hide the first failure");
     assert!(matches!(log.append(&[frame(1, 3, 100)]), Err(AppendError::Poisoned(_))));
     assert!(matches!(log.release(OwnerId(1), 9), Err(ReleaseError::Poisoned(_))));
     assert_eq!(disk.operations(), operations, "a stopped log leaves the disk alone");
@@ -31,7 +31,7 @@ fn failed_sync_poisons_the_log() {
     disk.power_loss();
     let (_, recovered) = open(&disk);
     assert!(survivors(&recovered) == seen, "what opening reported as surviving is durable");
-    assert_whole(&recovered, "after the failed sync");
+    assert_intact(&recovered, "after the failed sync");
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn any_failed_write_poisons_the_log() {
             disk.clear_faults();
             disk.power_loss();
             let (_, recovered) = open(&disk);
-            assert_whole(&recovered, "after the failed operation");
+            assert_intact(&recovered, "after the failed operation");
             let found = survivors(&recovered);
             assert!(
                 found_in(&durable, &found) == Some(0),
@@ -118,7 +118,7 @@ fn full_disk_rejects_appends_until_space_returns() {
         drop(log);
         disk.power_loss();
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, "after the full disk");
+        assert_intact(&recovered, "after the full disk");
         assert!(survivors(&recovered) == all);
     }
 }
@@ -134,7 +134,7 @@ fn unreadable_state_file_fails_open_without_marking() {
     disk.fail_next(Operation::Read, "state");
     assert!(matches!(try_open(&disk), Err(OpenError::Io { .. })));
     let (_, recovered) = open(&disk);
-    assert_whole(&recovered, "after a failed read");
+    assert_intact(&recovered, "after a failed read");
     assert!(survivors(&recovered) == [frame(1, 1, 100)]);
 }
 
@@ -166,7 +166,7 @@ fn transient_read_error_at_open_marks_no_owner() {
             drop(try_open(&disk));
             disk.clear_faults();
             let (_, recovered) = open(&disk);
-            assert_whole(&recovered, &format!("seed {seed}, after read {after} failed"));
+            assert_intact(&recovered, &format!("seed {seed}, after read {after} failed"));
             assert!(survivors(&recovered) == all, "seed {seed}, read {after}");
         }
     }
@@ -182,7 +182,7 @@ fn reserve_file_makes_space_for_the_state_file() {
         log.sync().expect("sync");
     }
     disk.set_capacity(Some(disk.used_bytes()));
-    let released = log.release(OwnerId(1), 15).expect("the reserve makes room");
+    let released = log.release(OwnerId(1), 15).expect("the reserve provides the space");
     assert!(released.segments >= 1);
     let names = disk.list(Path::new(crate::common::DIRECTORY)).expect("list");
     assert!(!names.contains(&"state.new".to_owned()));
@@ -220,7 +220,7 @@ fn full_disk_during_state_replacement_poisons_the_log() {
             drop(log);
             disk.power_loss();
             let (mut log, recovered) = open(&disk);
-            assert_whole(&recovered, "after the failed forget");
+            assert_intact(&recovered, "after the failed forget");
             let found = survivors(&recovered);
             assert!(found == [frame(1, 1, 100), frame(2, 1, 100)] || found == [frame(2, 1, 100)], "{operation:?}");
             log.append(&[frame(1, 2, 100)]).expect("it goes on");
@@ -265,7 +265,7 @@ fn batch_over_the_size_limit_writes_nothing() {
     drop(log);
     let (_, recovered) = open(&disk);
     assert!(survivors(&recovered) == [frame(1, 1, 100), frame(1, 2, 100)]);
-    assert_whole(&recovered, "after the refusal");
+    assert_intact(&recovered, "after the rejection");
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn golden_files_of_version_1_open() {
     let of = |owner| names(&found.iter().filter(|f| f.owner == OwnerId(owner)).cloned().collect::<Vec<_>>());
     let damaged = Verdict::Damaged { segment: 3, offset: 4128 };
     assert_eq!(recovered.verdict(OwnerId(1)), damaged);
-    assert!(recovered.verdict(OwnerId(2)).is_whole() && recovered.verdict(OwnerId(3)).is_whole());
+    assert!(recovered.verdict(OwnerId(2)).is_intact() && recovered.verdict(OwnerId(3)).is_intact());
     assert_eq!(of(1), [(1, 3), (1, 4), (1, 6), (1, 7), (1, 8), (1, 9)]);
     assert_eq!(of(2), [(2, 3), (2, 4), (2, 5), (2, 6), (2, 7), (2, 8), (2, 9)]);
     assert_eq!(of(3), [(3, 7), (3, 8), (3, 9), (3, 100)]);

@@ -1,7 +1,7 @@
 //! Reclamation frees space and never drops a needed frame.
 
 use crate::common::{
-    DIRECTORY, PAGE, SEGMENT, assert_whole, frame, names, open, options, segment_path, survivors, try_open,
+    DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, options, segment_path, survivors, try_open,
 };
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, OpenMode, SimDisk};
@@ -34,7 +34,7 @@ fn segment_deleted_before_its_purge_record_was_synced() {
             drop(log);
             disk.power_loss();
             let (_, recovered) = open(&disk);
-            assert_whole(&recovered, "after the purge");
+            assert_intact(&recovered, "after the purge");
             let found = survivors(&recovered);
             assert!(all.ends_with(&found), "stop {stop}, seed {seed}");
             let kept = |owner, needed| {
@@ -65,7 +65,7 @@ fn recycled_segment_exposes_no_old_frames() {
     drop(log);
     disk.power_loss();
     let (_, recovered) = open(&disk);
-    assert_whole(&recovered, "after many restarts");
+    assert_intact(&recovered, "after many restarts");
     let found = survivors(&recovered);
     assert_eq!(found.last(), Some(&frame(1, position, 3000)));
     assert!(found.windows(2).all(|pair| pair[0].position + 1 == pair[1].position));
@@ -160,7 +160,7 @@ fn frames_after_forget_survive_power_loss() {
         drop(log);
         disk.power_loss();
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, "after it was recreated");
+        assert_intact(&recovered, "after it was recreated");
         assert!(survivors(&recovered) == [frame(1, 50, 100)], "seed {seed}");
     }
 }
@@ -183,7 +183,7 @@ fn corrupt_segment_is_not_recycled() {
         file.sync_data().expect("synced");
     }
     let (mut log, recovered) = open(&disk);
-    assert_whole(&recovered, "turned where nothing was");
+    assert_intact(&recovered, "turned where nothing was");
     log.release(OwnerId(1), 20).expect("released");
     assert!(!disk.exists(&segment_path(1)).expect("a disk"), "it was not reclaimed");
     // Continue into recycled files, and crash after every append.
@@ -191,7 +191,7 @@ fn corrupt_segment_is_not_recycled() {
         log.append(&[frame(1, round, 2000)]).expect("append");
         log.sync().expect("sync");
         let crashed = disk.fork(round);
-        assert_whole(&open(&crashed).1, &format!("after round {round}"));
+        assert_intact(&open(&crashed).1, &format!("after round {round}"));
         log.release(OwnerId(1), round - 4).expect("released");
     }
 }
@@ -238,7 +238,7 @@ fn abandoned_owner_is_quarantined_and_blocks_no_other() {
         matches!(recovered.verdict(OwnerId(1)), Verdict::Damaged { segment: 1, .. }),
         "a part is gone, and it knows"
     );
-    assert!(recovered.verdict(OwnerId(2)).is_whole());
+    assert!(recovered.verdict(OwnerId(2)).is_intact());
     // The quarantined files are unchanged. The last segment stays in the log.
     for (number, bytes) in &before[..before.len() - 1] {
         let kept = Path::new(DIRECTORY).join(format!("{number:016x}.kept"));
@@ -276,11 +276,11 @@ fn crash_during_quarantine_keeps_files_and_marks_owner() {
         let durable = go_on_beside_an_abandoned_owner(&disk, 1..=45);
         disk.power_loss();
         let (_, recovered) = open(&disk);
-        assert!(recovered.verdict(OwnerId(2)).is_whole(), "stop {stop}");
+        assert!(recovered.verdict(OwnerId(2)).is_intact(), "stop {stop}");
         let found = names(&survivors(&recovered));
         assert!(durable == 0 || found.contains(&(2, durable)), "stop {stop}: {durable} is lost");
         let whole = (1..=4).all(|position| found.contains(&(1, position)));
-        assert!(whole || !recovered.verdict(OwnerId(1)).is_whole(), "stop {stop}: {found:?} passes for all of it");
+        assert!(whole || !recovered.verdict(OwnerId(1)).is_intact(), "stop {stop}: {found:?} passes for all of it");
         for number in owned {
             let kept = Path::new(DIRECTORY).join(format!("{number:016x}.kept"));
             let there = disk.exists(&kept).expect("a disk") || disk.exists(&segment_path(*number)).expect("a disk");

@@ -61,7 +61,7 @@ fn truncating_any_segment_anywhere_loses_nothing_silently_even_without_an_anchor
                     let (_, recovered) = opened.expect(&case);
                     let found = survivors(&recovered);
                     for owner in 0..9 {
-                        let marked = !recovered.verdict(OwnerId(owner)).is_whole();
+                        let marked = !recovered.verdict(OwnerId(owner)).is_intact();
                         assert!(marked || found.contains(&frame(owner, 1, 100)), "{case}: owner {owner}");
                     }
                 }

@@ -1,6 +1,6 @@
 //! Sectors whose mark is nearly zero, and so resembles unused space. One in sixty 64 MiB segments has one.
 
-use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_whole, frame, open, options, segment_path, survivors};
+use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_intact, frame, open, options, segment_path, survivors};
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_wal::{Frame, Log, Options};
 use std::path::Path;
@@ -19,7 +19,7 @@ fn log_with(mark: u32, sector: u64) -> (SimDisk, Log) {
 }
 
 fn commit(log: &mut Log, frame: &Frame) -> u64 {
-    let locations = log.append(std::slice::from_ref(frame)).expect("room");
+    let locations = log.append(std::slice::from_ref(frame)).expect("it fits");
     log.sync().expect("synced");
     locations[0].segment
 }
@@ -49,7 +49,7 @@ fn a_batch_that_lacks_only_that_sector_is_torn_and_not_corrupt() {
         let file = disk.open(&segment_path(1), OpenMode::Write).expect("the segment");
         file.write_at(&[0; SECTOR as usize], sector * SECTOR).expect("written");
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("mark {mark:#x}"));
+        assert_intact(&recovered, &format!("mark {mark:#x}"));
         assert_eq!((survivors(&recovered), recovered.cut()), (vec![kept], Some((1, 2 * PAGE))));
     }
 }
@@ -68,7 +68,7 @@ fn zeros_that_were_written_there_survive() {
         drop(log);
         disk.power_loss();
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("mark {mark:#x}"));
+        assert_intact(&recovered, &format!("mark {mark:#x}"));
         assert_eq!((survivors(&recovered), recovered.cut()), (vec![zeros], None));
     }
 }
@@ -83,11 +83,11 @@ fn a_page_that_a_restart_skipped_is_no_hole() {
         log.close().expect("closed");
         open(&disk).0.close().expect("closed");
         let (mut log, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("mark {mark:#x}, at the end"));
-        assert_eq!(log.append(&frames[1..]).expect("room")[0].offset / PAGE, 3);
+        assert_intact(&recovered, &format!("mark {mark:#x}, at the end"));
+        assert_eq!(log.append(&frames[1..]).expect("it fits")[0].offset / PAGE, 3);
         log.close().expect("closed");
         let (_, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("mark {mark:#x}, between batches"));
+        assert_intact(&recovered, &format!("mark {mark:#x}, between batches"));
         assert_eq!(survivors(&recovered), frames);
     }
 }

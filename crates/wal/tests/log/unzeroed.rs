@@ -1,6 +1,6 @@
 //! Segments that are allocated without writing zeros, which the log does while its batches are large.
 
-use crate::common::{DIRECTORY, assert_whole, frame, names, options, survivors};
+use crate::common::{DIRECTORY, assert_intact, frame, names, options, survivors};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_wal::{AppendError, Frame, Log, Options, Recovered};
@@ -83,7 +83,7 @@ fn a_power_loss_at_any_step_of_starting_an_unzeroed_segment_loses_nothing_durabl
         disk.power_loss();
         disk.clear_faults();
         let (mut log, recovered) = open(&disk);
-        assert_whole(&recovered, &format!("stop {stop}"));
+        assert_intact(&recovered, &format!("stop {stop}"));
         let mut found = survivors(&recovered);
         assert!(found.starts_with(&durable), "stop {stop}: only {:?} survived", names(&found));
         write(&mut log, &mut found, LARGE).expect("the log goes on");

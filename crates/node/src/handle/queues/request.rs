@@ -164,7 +164,8 @@ impl Handle {
     async fn fetch_messages(&self, located: QueueLocated) -> Result<Option<QueueAnswer>, Unavailable> {
         let group = located.group;
         let reader = self.shared.reader(group);
-        let cold = located.plans.iter().find(|plan| reader.as_ref().is_some_and(|reader| reader.reaches_out(plan)));
+        let cold =
+            located.plans.iter().find(|plan| reader.as_ref().is_some_and(|reader| reader.reads_object_store(plan)));
         let permit = self.cold_read_permit(cold, group).await?;
         let bytes = located.plans.iter().map(ReadPlan::length).sum();
         let fetched = if permit.is_none() && bytes <= FETCH_INLINE_BYTES_MAX {

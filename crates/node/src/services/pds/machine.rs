@@ -159,7 +159,7 @@ impl PdsState {
             Command::Record => self.apply_record(payload, location, store),
             Command::Expire { now, window_seconds, bytes_max } => {
                 if let Some(front) = self.state.expire(Micros(now), window_seconds, bytes_max) {
-                    with_object(store, EVENTS).release_front(EVENTS, front);
+                    with_object(store, EVENTS).release_prefix(EVENTS, front);
                 }
                 Ok(())
             }
@@ -197,7 +197,7 @@ impl PdsState {
                 }
                 Effect::BlocksReleased { account, front } => {
                     let object = row_object(account);
-                    with_object(store, object).release_front(object, front);
+                    with_object(store, object).release_prefix(object, front);
                 }
                 Effect::BlobRemoved(account, cid) if self.row_bytes(account, &cid).is_none() => {
                     if let Some(object) = self.blobs.remove(&(account, cid)) {

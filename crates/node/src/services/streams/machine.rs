@@ -135,7 +135,7 @@ pub(super) fn keep(
             // The store must distinguish new objects from those that are on disk but not cached.
             Effect::Created { object, .. } | Effect::Part { object, .. } => store.create(object),
             Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
-            Effect::Retained { object, offset } => store.release_front(object, offset.0),
+            Effect::Retained { object, offset } => store.release_prefix(object, offset.0),
             Effect::Unneeded { object, start, end } => store.release_range(object, start.0..end.0),
             Effect::Append { .. }
             | Effect::Published { .. }

@@ -76,7 +76,7 @@ pub enum Change {
     },
     /// Records that a draining node holds nothing.
     Drained(u64),
-    /// Changes a spool or the place of a queue.
+    /// Changes a spool or a queue's assignment to one.
     Spool(SpoolChange),
     /// Records that every member supports this protocol version. It cannot be undone.
     RaiseVersion(u16),

@@ -1,4 +1,7 @@
-//! Keeps the old paths of moved public items, so that code written for an earlier release still compiles.
+//! Keeps the old names of moved and renamed public items, so that code written for an earlier release still compiles.
+
+use crate::Unavailable;
+use crate::shard::{ShardCore, Token};
 
 pub use crate::api::{config, json, route, usage};
 pub use crate::data_dir::{cluster_file, member, restore_marker as restored};
@@ -20,4 +23,23 @@ pub mod cold {
 /// Now in [`crate::api`].
 pub mod storage {
     pub use crate::api::{ScrubPass, ScrubStatus, StorageFault};
+}
+
+impl<T: Token> ShardCore<T> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refusals(&self) -> Vec<Option<Unavailable>> {
+        self.rejections()
+    }
+
+    #[doc(hidden)]
+    pub fn take_refusals_changed(&mut self) -> bool {
+        self.take_rejections_changed()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_room(&self) -> Option<u64> {
+        self.wal_free_bytes()
+    }
 }

@@ -8,7 +8,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::member::{self, Member};
 use crate::data_dir::restore_marker::{self, Mark};
 use crate::data_dir::rotation;
-use crate::open::{OpenError, log_options, settle_stores};
+use crate::open::{OpenError, finish_snapshot_installs, log_options};
 use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Opener, Replay};
 use crate::runtime::stores::{DIVERGENT, Stores, divergent_name};
@@ -146,7 +146,7 @@ impl Survivor {
             return Err(OpenError::LogMissing(data.to_owned()));
         }
         if config.cold.is_none() {
-            crate::offload::check_none_away(&**disk, data)?;
+            crate::offload::check_nothing_offloaded(&**disk, data)?;
         }
         let rollback = if Mark::read(&**disk, data)?.is_some() { Rollback::Accept } else { Rollback::Reject };
         let options = log_options(config, random);
@@ -154,7 +154,7 @@ impl Survivor {
         let groups = cluster.groups;
         let open_log = || Log::open_anchored(Arc::clone(disk), &data.join("wal"), options.clone(), &anchor, rollback);
         let stores = Stores { disk: Arc::clone(disk), root: data.join("store"), groups };
-        settle_stores(&stores, &mut open_log()?.0, false).map_err(failed)?;
+        finish_snapshot_installs(&stores, &mut open_log()?.0, false).map_err(failed)?;
         let (log, recovered) = open_log()?;
         let cold = config.cold.as_ref().map(|cold| cold.store.clone());
         let recovery = Recovery {
@@ -462,7 +462,7 @@ impl Plan {
         let disk = &*stores.disk;
         let newest = stores.list()?.iter().map(|(_, generation)| *generation).max();
         restore_marker::write_mark(disk, &own.data, random)?;
-        restore_marker::take_place(disk, &own.data)?;
+        restore_marker::renew_identity(disk, &own.data)?;
         for Step { number, choice, from, kept, listed } in &self.steps {
             for (skipped, at) in choice.skipped.iter().zip(kept) {
                 self.survivors[*at].keep(*number, &own.data.join(&skipped.kept), progress)?;

@@ -10,7 +10,7 @@ use crate::open::{OpenError, Opened, open};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::threads::{
-    Commits, Mover, Reply, ScrubOptions, Scrubber, Shard, ShardMessage, Shared, checkpointer, loaders, pool,
+    Commits, Offloader, Reply, ScrubOptions, Scrubber, Shard, ShardMessage, Shared, checkpointer, loaders, pool,
     rejection_code,
 };
 use highwater_base::{Clock, GroupId, Random};
@@ -38,7 +38,7 @@ struct Running {
     checkpointer: JoinHandle<()>,
     loaders: Vec<JoinHandle<()>>,
     scrubber: Scrubber,
-    mover: Option<Mover>,
+    offloader: Option<Offloader>,
     writer: Writer,
     _lock: Arc<dyn File>,
 }
@@ -86,14 +86,14 @@ impl Node {
             live_reads: AtomicU64::new(0),
             commits: Commits::new(config.snapshot_commits_max),
             log_full: AtomicBool::new(false),
-            log_room: AtomicU64::new(u64::MAX),
+            wal_free_bytes: AtomicU64::new(u64::MAX),
             ready: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             groups: Mutex::new((Vec::new(), GroupStatus::down(cluster.groups, GroupState::Starting))),
             stored_bytes: RwLock::default(),
             usage: Default::default(),
-            refusals: (0..cluster.groups)
+            rejections: (0..cluster.groups)
                 .map(|_| AtomicU8::new(rejection_code(Some(&Unavailable::GroupRestarting))))
                 .collect(),
             looks_restored,
@@ -105,7 +105,7 @@ impl Node {
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),
             cold: config.cold.as_ref().zip(cold.as_ref()).map(|(options, cold)| {
-                Arc::new(OffloadStatus::new(options.store.0.place(), cold.life, options.local_bytes_max))
+                Arc::new(OffloadStatus::new(options.store.0.place(), cold.generation, options.local_bytes_max))
             }),
             pds_peer: Default::default(),
             cold_reads: Semaphore::new(config.cold_reads_max),
@@ -129,10 +129,10 @@ impl Node {
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;
         let moving = config.cold.clone().zip(cold).zip(shared.cold.clone());
-        let mover = moving.map(|((options, cold), offload_status)| {
-            Mover::spawn(options, cold, offload_status, Arc::clone(&shared), Arc::clone(&shard))
+        let offloader = moving.map(|((options, cold), offload_status)| {
+            Offloader::spawn(options, cold, offload_status, Arc::clone(&shared), Arc::clone(&shard))
         });
-        let mover = mover.transpose().map_err(spawn_failed)?;
+        let offloader = offloader.transpose().map_err(spawn_failed)?;
         let of_thread = Arc::clone(&shard);
         let thread = std::thread::Builder::new().name("shard".to_owned()).spawn(move || of_thread.run());
         let running = Some(Running {
@@ -140,7 +140,7 @@ impl Node {
             checkpointer,
             loaders,
             scrubber,
-            mover,
+            offloader,
             writer,
             _lock: lock,
         });
@@ -185,13 +185,14 @@ impl Node {
     }
 
     fn stop(&mut self) {
-        let Some(Running { shard, checkpointer, loaders, scrubber, mover, writer, _lock }) = self.running.take() else {
+        let Some(Running { shard, checkpointer, loaders, scrubber, offloader, writer, _lock }) = self.running.take()
+        else {
             return;
         };
         peering::hand_over(&self.handle);
         drop(scrubber.stop);
-        if let Some(mover) = mover {
-            mover.stop();
+        if let Some(offloader) = offloader {
+            offloader.stop();
         }
         self.shared.closing.store(true, Ordering::Relaxed);
         self.shard.post(ShardMessage::Stop);

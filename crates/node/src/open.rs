@@ -6,7 +6,7 @@ use crate::api::config::Config;
 use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
-use crate::data_dir::restore_marker::{self, Mark, Place};
+use crate::data_dir::restore_marker::{self, DirectoryIdentity, Mark};
 use crate::data_dir::{pds_run, rotation};
 use crate::offload::{self, Cold};
 use crate::runtime::stores::Stores;
@@ -52,7 +52,7 @@ const HARMLESS: [&str; 11] = [
     "pds.known",
     "pds.known.new",
     member::NAME_PDS_LOST,
-    restore_marker::NAME_PLACE,
+    restore_marker::NAME_IDENTITY,
     restore_marker::NAME_MARK_TEMPORARY,
 ];
 
@@ -81,7 +81,7 @@ pub fn open<T: shard::Token>(
     }
     let mut cluster = match ClusterFile::read(disk.as_ref(), data)? {
         Some(cluster) => cluster,
-        None => make(config, disk.as_ref(), random)?,
+        None => initialize(config, disk.as_ref(), random)?,
     };
     let log_path = data.join("wal");
     let store_path = data.join("store");
@@ -92,7 +92,7 @@ pub fn open<T: shard::Token>(
     disk.create_directory(&store_path).map_err(io(&store_path))?;
     disk.sync_directory(data).map_err(io(data))?;
     let mark = Mark::read(disk.as_ref(), data)?;
-    let looks_restored = Place::check(disk.as_ref(), data).map_err(io(data))? == Place::Other;
+    let looks_restored = DirectoryIdentity::check(disk.as_ref(), data).map_err(io(data))? == DirectoryIdentity::Other;
     let member = Member::read(disk.as_ref(), data).map_err(io(&data.join(member::NAME)))?;
     match member {
         None => report_restore(data, mark, looks_restored),
@@ -114,7 +114,7 @@ pub fn open<T: shard::Token>(
     let stores = Stores { disk: Arc::clone(disk), root: store_path.clone(), groups: cluster.groups };
     // One restored member is rebuilt from the others. It must not begin a new history for the whole cluster.
     let retire = member.is_some() && mark.is_some();
-    if settle_stores(&stores, &mut log, retire).map_err(io(&store_path))? {
+    if finish_snapshot_installs(&stores, &mut log, retire).map_err(io(&store_path))? {
         drop((log, recovered));
         (log, recovered) = open_log()?;
     }
@@ -174,7 +174,7 @@ pub(crate) fn renew_pds_run<T: shard::Token>(core: &ShardCore<T>, stores: &Store
 }
 
 /// Finishes snapshot installations that a crash interrupted. Returns whether the WAL changed.
-pub(crate) fn settle_stores(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
+pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
     let mut changed = false;
     for (number, generation) in stores.list()? {
         if generation > 0 {
@@ -235,7 +235,7 @@ fn check_settings(config: &Config) -> Result<(), OpenError> {
 }
 
 /// Initializes a data directory. Fails unless the directory is empty.
-fn make(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<ClusterFile, OpenError> {
+fn initialize(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<ClusterFile, OpenError> {
     let data = &config.data;
     let failed = |error| OpenError::Io { path: data.clone(), error };
     let names = disk.list(data).map_err(failed)?;

@@ -283,7 +283,7 @@ mod tests {
                 held.push(reservation);
                 own += 8 << 10;
             }
-            assert!(own > 0, "asker {number} finds some");
+            assert!(own > 0, "client {number} gets a reservation");
             assert!(budget.wait(8 << 10, client).await.is_none(), "and waits in vain for more");
             if number == 1 {
                 assert_eq!(own, 16 << 20, "the only one holds a quarter");

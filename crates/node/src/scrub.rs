@@ -11,33 +11,33 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const FAULTS_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
-struct Seen {
+struct FaultOrigin {
     /// The last pass that found the fault.
     pass: u64,
     /// The object whose bytes are corrupt, if that is known.
     object: Option<u64>,
 }
 
-struct Known {
+struct FaultList {
     status: ScrubStatus,
     /// One for each listed fault.
-    seen: Vec<Seen>,
+    origins: Vec<FaultOrigin>,
     pass: u64,
     /// The last complete scrub of each group.
     groups: BTreeMap<u32, ScrubPass>,
 }
 
 /// The node's known corruption, shared between the threads that find it and the status page.
-pub(crate) struct Faults(Mutex<Known>);
+pub(crate) struct Faults(Mutex<FaultList>);
 
-impl Known {
+impl FaultList {
     /// Keeps the faults for which `keep` holds.
-    fn retain(&mut self, keep: impl Fn(&StorageFault, Seen) -> bool) {
+    fn retain(&mut self, keep: impl Fn(&StorageFault, FaultOrigin) -> bool) {
         let faults = std::mem::take(&mut self.status.faults);
-        for (fault, seen) in faults.into_iter().zip(std::mem::take(&mut self.seen)) {
-            if keep(&fault, seen) {
+        for (fault, origin) in faults.into_iter().zip(std::mem::take(&mut self.origins)) {
+            if keep(&fault, origin) {
                 self.status.faults.push(fault);
-                self.seen.push(seen);
+                self.origins.push(origin);
             }
         }
     }
@@ -46,10 +46,10 @@ impl Known {
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
-        Self(Mutex::new(Known { status, seen: Vec::new(), pass: 0, groups: BTreeMap::new() }))
+        Self(Mutex::new(FaultList { status, origins: Vec::new(), pass: 0, groups: BTreeMap::new() }))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, FaultList> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -58,7 +58,7 @@ impl Faults {
     }
 
     /// Whether a stream has known corruption.
-    pub fn is_damaged(&self, path: &str) -> bool {
+    pub fn is_corrupt(&self, path: &str) -> bool {
         self.known().status.faults.iter().any(|fault| fault.stream.as_deref() == Some(path))
     }
 
@@ -69,7 +69,8 @@ impl Faults {
 
     /// Drops the faults of objects that were deleted or replaced, since nothing reads their bytes any more.
     pub fn forget_removed(&self, is_removed: impl Fn(GroupId, u64) -> bool) {
-        self.known().retain(|fault, seen| !seen.object.is_some_and(|object| is_removed(GroupId(fault.group), object)));
+        self.known()
+            .retain(|fault, origin| !origin.object.is_some_and(|object| is_removed(GroupId(fault.group), object)));
     }
 
     pub fn began(&self, wall_ms: u64) {
@@ -102,7 +103,7 @@ impl Faults {
     pub fn ended(&self, wall_ms: u64) -> Option<ScrubPass> {
         let mut known = self.known();
         let pass = known.pass;
-        known.retain(|_, seen| seen.pass == pass);
+        known.retain(|_, origin| origin.pass == pass);
         let mut ended = known.status.running.take()?;
         ended.ended_ms = Some(wall_ms);
         ended.faults = known.status.faults.len() as u64 + known.status.faults_unlisted;
@@ -125,7 +126,7 @@ impl Faults {
                 && (fault.position > 0 || known.what == fault.what)
         };
         if let Some(index) = known.status.faults.iter().position(same) {
-            known.seen[index] = Seen { pass, object: object.or(known.seen[index].object) };
+            known.origins[index] = FaultOrigin { pass, object: object.or(known.origins[index].object) };
             return;
         }
         let StorageFault { group, file, position, what, stream, snapshot, from, to } = &fault;
@@ -148,7 +149,7 @@ impl Faults {
             known.status.faults_unlisted += 1;
         } else {
             known.status.faults.push(fault);
-            known.seen.push(Seen { pass, object });
+            known.origins.push(FaultOrigin { pass, object });
         }
     }
 }

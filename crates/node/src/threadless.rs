@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 /// One node, driven step by step on one thread.
 ///
-/// Frames are written only in [`Solo::sync`] and checkpoints only in [`Solo::checkpoint`], so a test controls the state
-/// at a crash.
-pub struct Solo<T> {
+/// Frames are written only in [`ThreadlessNode::sync`] and checkpoints only in [`ThreadlessNode::checkpoint`], so a
+/// test controls the state at a crash.
+pub struct ThreadlessNode<T> {
     cluster_id: String,
     core: ShardCore<T>,
     log: Log,
@@ -46,7 +46,7 @@ pub struct Solo<T> {
     _lock: Option<Arc<dyn File>>,
 }
 
-impl<T: Token> Solo<T> {
+impl<T: Token> ThreadlessNode<T> {
     /// Opens a data directory and starts its groups; they serve after the next [`Self::sync`].
     /// # Errors
     /// [`OpenError`].
@@ -373,3 +373,6 @@ impl<T: Token> Solo<T> {
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::ThreadlessNode as Solo;

@@ -7,7 +7,8 @@ use highwater_disk::system::{SystemClock, SystemRandom};
 use highwater_disk::{Disk, OsDisk, SimDisk};
 use highwater_node::{Config, Handle, Node, PartsCommit, ReadRequest, SnapshotHasher, Unavailable};
 use highwater_stream::{
-    Append, Create, Operation, Outcome, PublishSnapshot, ReadFrom, Refusal, SnapshotHead, SnapshotScope, SnapshotSource,
+    Append, Create, Operation, Outcome, PublishSnapshot, ReadFrom, SnapshotHead, SnapshotScope, SnapshotSource,
+    StreamRejection,
 };
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::path::Path;
@@ -60,7 +61,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }
 
-async fn write(handle: &Handle, operation: Operation) -> Result<Outcome, Refusal> {
+async fn write(handle: &Handle, operation: Operation) -> Result<Outcome, StreamRejection> {
     handle.write(PATH.to_owned(), operation).await.expect("serves").result
 }
 
@@ -108,7 +109,7 @@ fn named(offset: u64, bodies: &[&[u8]]) -> SnapshotHead {
     SnapshotHead { offset: Offset(offset), digest: hasher.finish() }
 }
 
-async fn commit(handle: &Handle, head: SnapshotHead, parts: &[Incarnation]) -> Result<Outcome, Refusal> {
+async fn commit(handle: &Handle, head: SnapshotHead, parts: &[Incarnation]) -> Result<Outcome, StreamRejection> {
     try_commit(handle, head, parts).await.expect("serves")
 }
 
@@ -116,13 +117,13 @@ async fn try_commit(
     handle: &Handle,
     head: SnapshotHead,
     parts: &[Incarnation],
-) -> Result<Result<Outcome, Refusal>, Unavailable> {
+) -> Result<Result<Outcome, StreamRejection>, Unavailable> {
     let (path, content_type, parts) = (PATH.to_owned(), TYPE.to_owned(), parts.to_vec());
     let answer = handle.commit_parts(PartsCommit { path, incarnation: None, head, content_type, parts }).await?;
     Ok(answer.and_then(|answer| answer.result))
 }
 
-async fn publish(handle: &Handle, offset: u64, body: &[u8]) -> Result<Outcome, Refusal> {
+async fn publish(handle: &Handle, offset: u64, body: &[u8]) -> Result<Outcome, StreamRejection> {
     let head = named(offset, &[body]);
     let publish = PublishSnapshot {
         incarnation: None,
@@ -135,11 +136,11 @@ async fn publish(handle: &Handle, offset: u64, body: &[u8]) -> Result<Outcome, R
     write(handle, Operation::PublishSnapshot(publish)).await
 }
 
-async fn retain(handle: &Handle, offset: u64) -> Result<Outcome, Refusal> {
+async fn retain(handle: &Handle, offset: u64) -> Result<Outcome, StreamRejection> {
     write(handle, Operation::Retain { incarnation: None, offset: Offset(offset) }).await
 }
 
-async fn scope(handle: &Handle, offset: u64) -> Result<SnapshotScope, Refusal> {
+async fn scope(handle: &Handle, offset: u64) -> Result<SnapshotScope, StreamRejection> {
     handle.snapshot(PATH, None, Offset(offset)).await.expect("serves")
 }
 
@@ -158,7 +159,7 @@ async fn snapshot(handle: &Handle, offset: u64) -> Vec<u8> {
     bytes
 }
 
-async fn read(handle: &Handle, from: u64) -> Result<Vec<u8>, Refusal> {
+async fn read(handle: &Handle, from: u64) -> Result<Vec<u8>, StreamRejection> {
     let (path, from) = (PATH.to_owned(), ReadFrom::At(Offset(from)));
     let request = ReadRequest { path, incarnation: None, from, length_max: 1 << 20, leader: true, wait_ms: None };
     handle.read(request).await.expect("serves").map(|answer| answer.body.to_vec())
@@ -193,7 +194,7 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
     });
     let check = |handle: &Handle, when: &str| {
         let gone = runtime.block_on(read(handle, (2 << 20) - 1));
-        assert!(matches!(gone, Err(Refusal::Gone { retained: Offset(0x20_0000), .. })), "{when}: {gone:?}");
+        assert!(matches!(gone, Err(StreamRejection::Gone { retained: Offset(0x20_0000), .. })), "{when}: {gone:?}");
         assert_eq!(runtime.block_on(read(handle, 2 << 20)).expect("retained"), content[2 << 20..], "{when}");
         assert_eq!(runtime.block_on(snapshot(handle, 2 << 20)), contents, "{when}");
         let head = runtime.block_on(handle.head(PATH)).expect("serves").expect("a stream");
@@ -305,9 +306,12 @@ fn a_commit_whose_parts_cannot_be_read_publishes_nothing() {
         disk.fail(On::Open, "segment", 0, 1, ENOSPC);
         drop(try_commit(&handle, named(0, &[b"other bytes"]), &[part]).await);
         disk.clear_faults();
-        assert!(matches!(scope(&handle, 0).await, Err(Refusal::SnapshotNotFound { .. })), "nothing was published");
+        assert!(
+            matches!(scope(&handle, 0).await, Err(StreamRejection::SnapshotNotFound { .. })),
+            "nothing was published"
+        );
         let mismatch = commit(&handle, named(0, &[b"other bytes"]), &[part]).await;
-        assert_eq!(mismatch, Err(Refusal::SnapshotDigestMismatch));
+        assert_eq!(mismatch, Err(StreamRejection::SnapshotDigestMismatch));
         let published = commit(&handle, named(0, &[&bytes(4, 900_000)]), &[part]).await;
         assert!(matches!(published, Ok(Outcome::Published { .. })), "the part was not used up: {published:?}");
     });
@@ -336,7 +340,9 @@ fn concurrent_publishes_leave_one_intact_snapshot() {
             for (body, race) in bodies.iter().zip(racing) {
                 match race.await.expect("no panic") {
                     Ok(Outcome::Published { .. }) => won.push(body),
-                    Err(Refusal::SnapshotConflict { latest: Some(latest), .. }) => assert_eq!(latest.offset.0, round),
+                    Err(StreamRejection::SnapshotConflict { latest: Some(latest), .. }) => {
+                        assert_eq!(latest.offset.0, round)
+                    }
                     other => panic!("{other:?}"),
                 }
             }

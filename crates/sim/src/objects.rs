@@ -5,7 +5,7 @@ use crate::invariants::{Checked, Invariant, violated};
 use crate::message::{ClientRequest, Reply};
 use crate::world::{Event, Execution, World};
 use highwater_base::Random;
-use highwater_node::shard::{SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use highwater_node::shard::{SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use highwater_node::{ControlAnswer, SnapshotHasher, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Operation, PublishSnapshot, SnapshotPart, StreamRejection};
@@ -23,15 +23,15 @@ impl World {
     /// Passes a snapshot or parts query to the server.
     pub(crate) fn request_snapshot(&mut self, token: u64, request: &ClientRequest) {
         let query = match request {
-            ClientRequest::Commit { path, publish, parts, .. } => SnapshotQuestion {
+            ClientRequest::Commit { path, publish, parts, .. } => SnapshotQuery {
                 path: path.clone(),
                 incarnation: publish.incarnation,
-                about: SnapshotAbout::Parts(parts.clone()),
+                about: SnapshotQueryKind::Parts(parts.clone()),
             },
-            ClientRequest::Snapshot { path, incarnation, offset } => SnapshotQuestion {
+            ClientRequest::Snapshot { path, incarnation, offset } => SnapshotQuery {
                 path: path.clone(),
                 incarnation: *incarnation,
-                about: SnapshotAbout::Latest(*offset),
+                about: SnapshotQueryKind::Latest(*offset),
             },
             _ => return,
         };

@@ -7,8 +7,8 @@ use highwater_base::{Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::restored;
-use highwater_node::shard::{Answer, Input, Proposal, ReadLocated, SnapshotQuestion};
-use highwater_node::solo::Solo;
+use highwater_node::shard::{Answer, Input, Proposal, ReadLocated, SnapshotQuery};
+use highwater_node::solo::ThreadlessNode;
 use highwater_node::{Config, GroupState, ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::Operation;
@@ -42,7 +42,7 @@ pub struct Server {
     pub death_at_stop: Death,
     config: Config,
     random: SplitMix,
-    node: Option<Solo<u64>>,
+    node: Option<ThreadlessNode<u64>>,
     inbox: Vec<Input<u64>>,
     fetches: Vec<(u64, ReadRequest, ReadLocated)>,
     /// Replies to clients that were produced during the oracle's probes.
@@ -108,7 +108,7 @@ impl Server {
     pub fn start(&mut self) -> Checked<Result<(), String>> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let wall = self.wall(self.now_ms);
-        let node = match Solo::open_at(&self.config, &disk, &mut self.random, wall) {
+        let node = match ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall) {
             Ok(node) => node,
             Err(error) => return Ok(Err(error.to_string())),
         };
@@ -122,7 +122,7 @@ impl Server {
             // A failed read is not corruption: the files must pass validation once the disk works.
             self.die(Death::Process);
             self.disk.clear_faults();
-            let again = Solo::open_at(&self.config, &disk, &mut self.random, wall);
+            let again = ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall);
             self.node = Some(match again {
                 Ok(node) => node,
                 Err(error) => return violated(Invariant::RestartAgrees, format!("a second start failed: {error}")),
@@ -206,7 +206,7 @@ impl Server {
     }
 
     /// Queues a snapshot query.
-    pub fn snapshot(&mut self, token: u64, query: SnapshotQuestion) {
+    pub fn snapshot(&mut self, token: u64, query: SnapshotQuery) {
         self.inbox.push(Input::Snapshot { token, question: query });
     }
 
@@ -246,7 +246,7 @@ impl Server {
     /// What the control plane published last; nothing before it serves.
     #[must_use]
     pub fn view(&self) -> Option<&Arc<View>> {
-        self.node.as_ref().and_then(Solo::control)
+        self.node.as_ref().and_then(ThreadlessNode::control)
     }
 
     /// A bucket's reported usage in bytes.
@@ -287,7 +287,7 @@ impl Server {
 
     /// Runs the pending checkpoints, and returns how many succeeded.
     pub fn checkpoint(&mut self) -> usize {
-        self.node.as_mut().map_or(0, Solo::checkpoint)
+        self.node.as_mut().map_or(0, ThreadlessNode::checkpoint)
     }
 
     /// A tenth of a second passes.
@@ -306,7 +306,7 @@ impl Server {
     /// Takes the responses that are ready. Reads have no bytes yet: see [`Server::fetch`].
     pub fn answers(&mut self) -> Vec<(u64, Answer)> {
         let mut answers = std::mem::take(&mut self.kept);
-        answers.extend(self.node.as_mut().map(Solo::answers).unwrap_or_default());
+        answers.extend(self.node.as_mut().map(ThreadlessNode::answers).unwrap_or_default());
         answers
     }
 

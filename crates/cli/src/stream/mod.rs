@@ -14,7 +14,7 @@ use crate::exit::{self, Status};
 use crate::{confirm, output};
 use anyhow::{Context as _, Result};
 use highwater_client::{
-    Answer, Append, Client, Create, Expiry, From, Head, Nodes, Options, Outcome, Read, Refusal, Stream, StreamUrl,
+    Answer, Append, Client, Create, Expiry, From, Head, Nodes, Options, Outcome, Read, Rejection, Stream, StreamUrl,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ fn is_transient<T>(answer: &Answer<T>) -> bool {
 }
 
 /// Advice for rejections whose message gives none. HEAD responses have no message.
-fn advice(url: &str, rejection: &Refusal) -> String {
+fn advice(url: &str, rejection: &Rejection) -> String {
     match (rejection.status, rejection.next) {
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
         (401, _) => "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),

@@ -178,7 +178,7 @@ fn slice(state: &State, scope: &ReadScope, length_max: u64) -> Result<ReadAnswer
         if start > 0 && all[start as usize - 1] != json::BOUNDARY {
             return Err(StreamRejection::NotJsonBoundary);
         }
-        let whole = match json::whole_bytes(&all[start as usize..end as usize]) {
+        let whole = match json::complete_messages_bytes(&all[start as usize..end as usize]) {
             0 => json::first_bytes(&all[start as usize..]).expect("a message ends"),
             whole => whole,
         };

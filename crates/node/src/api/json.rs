@@ -27,7 +27,7 @@ pub fn first_bytes(bytes: &[u8]) -> Option<usize> {
 
 /// Truncates a response after its last complete message. Returns `false` if it has only part of one.
 pub fn cut(answer: &mut ReadAnswer) -> bool {
-    let complete_bytes = whole_bytes(&answer.body);
+    let complete_bytes = complete_messages_bytes(&answer.body);
     if complete_bytes == 0 && !answer.body.is_empty() {
         return false;
     }
@@ -43,9 +43,12 @@ pub fn cut(answer: &mut ReadAnswer) -> bool {
 
 /// The length of the complete messages at the start of `bytes`.
 #[must_use]
-pub fn whole_bytes(bytes: &[u8]) -> usize {
+pub fn complete_messages_bytes(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte == BOUNDARY).map_or(0, |at| at + 1)
 }
+
+#[doc(hidden)]
+pub use self::complete_messages_bytes as whole_bytes;
 
 #[cfg(test)]
 mod tests {
@@ -69,7 +72,7 @@ mod tests {
     #[test]
     fn complete_messages_end_at_the_last_boundary() {
         for (bytes, complete_bytes) in [(&b""[..], 0), (b"1", 0), (b"1\n", 2), (b"1\n23", 2), (b"1\n2\n", 4)] {
-            assert_eq!(whole_bytes(bytes), complete_bytes);
+            assert_eq!(complete_messages_bytes(bytes), complete_bytes);
         }
     }
 }

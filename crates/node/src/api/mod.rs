@@ -19,7 +19,7 @@ pub use scrub::{ScrubPass, ScrubStatus, StorageFault};
 
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
-use highwater_stream::{Outcome, ReadFrom, Refusal};
+use highwater_stream::{Outcome, ReadFrom, StreamRejection};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -47,7 +47,7 @@ pub struct Durability {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteAnswer {
     /// The state machine's result.
-    pub result: Result<Outcome, Refusal>,
+    pub result: Result<Outcome, StreamRejection>,
     /// The durability at the time of the response, also for a retried write.
     pub durability: Durability,
 }
@@ -56,7 +56,7 @@ pub struct WriteAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlAnswer {
     /// The state machine's result.
-    pub result: Result<highwater_control::Outcome, highwater_control::Refusal>,
+    pub result: Result<highwater_control::Outcome, highwater_control::Rejection>,
     /// The durability at the time of the response.
     pub durability: Durability,
 }

@@ -11,18 +11,18 @@ use serde::{Deserialize, Serialize};
 
 /// A linearizable query about a stream's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotQuestion {
+pub struct SnapshotQuery {
     /// The stream.
     pub path: String,
     /// If set, the stream must have this incarnation ID.
     pub incarnation: Option<Incarnation>,
     /// The query.
-    pub about: SnapshotAbout,
+    pub about: SnapshotQueryKind,
 }
 
 /// The kinds of snapshot query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SnapshotAbout {
+pub enum SnapshotQueryKind {
     /// Whether this snapshot may be published, or is already the latest.
     Publish(SnapshotHead),
     /// The staged parts for a snapshot.

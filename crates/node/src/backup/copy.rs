@@ -2,7 +2,7 @@
 
 use super::manifest::{Entry, Manifest};
 use super::session::{BackupFile, BackupPlan};
-use super::{ManifestError, PIECE_BYTES};
+use super::{CHUNK_BYTES, ManifestError};
 use crate::handle::Handle;
 use bytes::Bytes;
 use highwater_base::Digest;
@@ -188,7 +188,7 @@ impl Copier<'_> {
         let mut offset = 0;
         let before = self.done.copied_bytes + self.done.shared_bytes;
         while offset < file.bytes {
-            let length = PIECE_BYTES.min(file.bytes - offset);
+            let length = CHUNK_BYTES.min(file.bytes - offset);
             let read = self.source.read(&file.path, offset, length);
             let bytes = read.map_err(|why| CopyError::Source { path: file.path.clone(), why })?;
             if bytes.is_empty() || bytes.len() as u64 > length {

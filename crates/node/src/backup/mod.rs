@@ -21,7 +21,7 @@ pub use verify::{BackupFault, Verified, verify};
 use highwater_base::{GroupId, OwnerId};
 
 /// The chunk size for reading files.
-pub const PIECE_BYTES: u64 = 4 << 20;
+pub const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The owner of a folder in `store/`.
 fn owner_of(folder: &str) -> Option<OwnerId> {
@@ -34,3 +34,6 @@ fn owner_of(folder: &str) -> Option<OwnerId> {
     };
     Some(owner).filter(|owner| owner.to_string() == folder)
 }
+
+#[doc(hidden)]
+pub use self::CHUNK_BYTES as PIECE_BYTES;

@@ -5,7 +5,7 @@
 
 pub use crate::api::backup::{Files, PREFIX, Provider};
 
-use super::{PIECE_BYTES, Source};
+use super::{CHUNK_BYTES, Source};
 use crate::api::backup::{BackupFile, BackupPlan, LISTING};
 
 /// Adds the source's PDS files to a plan.
@@ -14,7 +14,7 @@ use crate::api::backup::{BackupFile, BackupPlan, LISTING};
 pub fn extend(plan: &mut BackupPlan, source: &dyn Source) -> Result<(), String> {
     let mut listing = Vec::new();
     loop {
-        let chunk = source.read(LISTING, listing.len() as u64, PIECE_BYTES)?;
+        let chunk = source.read(LISTING, listing.len() as u64, CHUNK_BYTES)?;
         if chunk.is_empty() {
             break;
         }

@@ -1,6 +1,6 @@
 //! Restores a backup into an empty directory.
 
-use super::PIECE_BYTES;
+use super::CHUNK_BYTES;
 use super::manifest::{Entry, Manifest, ManifestError};
 use crate::data_dir::cluster_file::{self, ClusterFile, ClusterFileError};
 use crate::data_dir::restore_marker;
@@ -141,7 +141,7 @@ pub fn restore(
     }
     let control = OwnerId::CONTROL.to_string();
     let new_node = manifest.absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
-    make_log(disk, &data.join("wal"), new_node, random)?;
+    create_wal(disk, &data.join("wal"), new_node, random)?;
     restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
     cluster.bootstrapped = true;
     cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))?;
@@ -179,7 +179,7 @@ fn copy(
     let mut offset = 0;
     let mut chunk = Vec::new();
     while offset < entry.bytes {
-        chunk.resize(PIECE_BYTES.min(entry.bytes - offset) as usize, 0);
+        chunk.resize(CHUNK_BYTES.min(entry.bytes - offset) as usize, 0);
         source.read_exact_at(&mut chunk, offset).map_err(failed(&from))?;
         hasher.update(&chunk);
         file.write_at(&chunk, offset).map_err(failed(&to))?;
@@ -194,7 +194,7 @@ fn copy(
 
 /// Creates an empty WAL, since the checkpoints hold all data. With `new_control_node`, also bootstraps an empty control
 /// group on that node.
-fn make_log(
+fn create_wal(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     new_control_node: Option<NodeId>,

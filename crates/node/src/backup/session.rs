@@ -5,14 +5,14 @@
 
 pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
 
-use super::PIECE_BYTES;
+use super::CHUNK_BYTES;
 use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
 use crate::data_dir::cluster_file;
 use crate::handle::Handle;
 use crate::shard::Export;
 use crate::threads::Shared;
-use crate::threads::backups::{Part, Session};
+use crate::threads::backups::{PdsSnapshot, Session};
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_cluster::PartitionId;
@@ -190,7 +190,7 @@ impl Handle {
         if path != LISTING && !path.starts_with(PREFIX) {
             return session.read(path, offset, length);
         }
-        match session.pds.get_or_init(|| Part::take(shared.backups.pds.get())) {
+        match session.pds.get_or_init(|| PdsSnapshot::take(shared.backups.pds.get())) {
             Ok(part) => part.read(path, offset, length),
             Err(why) => Err(BackupError::Io { path: path.to_owned(), error: io::Error::other(why.clone()) }),
         }
@@ -203,7 +203,7 @@ impl Handle {
         let mut hasher = blake3::Hasher::new();
         let mut offset = 0;
         loop {
-            let bytes = self.read_backup(id, path, offset, PIECE_BYTES)?;
+            let bytes = self.read_backup(id, path, offset, CHUNK_BYTES)?;
             if bytes.is_empty() {
                 return Ok(Digest(*hasher.finalize().as_bytes()));
             }

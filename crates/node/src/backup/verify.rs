@@ -1,7 +1,7 @@
 //! Verifies a backup's files against its manifest, and its stores for internal consistency.
 
 use super::manifest::{Entry, Manifest, ManifestError};
-use super::{PIECE_BYTES, owner_of};
+use super::{CHUNK_BYTES, owner_of};
 use highwater_base::{Digest, OwnerId};
 use highwater_disk::{Disk, OpenMode};
 use highwater_stream::{Machine, Options};
@@ -85,7 +85,7 @@ pub(super) fn check_file(
     let mut offset = 0;
     let mut chunk = Vec::new();
     while offset < length {
-        chunk.resize(PIECE_BYTES.min(length - offset) as usize, 0);
+        chunk.resize(CHUNK_BYTES.min(length - offset) as usize, 0);
         file.read_exact_at(&mut chunk, offset).map_err(words)?;
         hasher.update(&chunk);
         offset += chunk.len() as u64;

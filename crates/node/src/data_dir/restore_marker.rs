@@ -21,7 +21,7 @@ use thiserror::Error;
 /// The restore marker's file name.
 pub const NAME_MARK: &str = "restored";
 /// The identity file's name.
-pub const NAME_PLACE: &str = "place";
+pub const NAME_IDENTITY: &str = "place";
 pub(crate) const NAME_MARK_TEMPORARY: &str = "restored.tmp";
 const NAME_IDENTITY_TEMPORARY: &str = "place.tmp";
 
@@ -81,7 +81,7 @@ pub struct Marked {
 
 /// The result of checking a directory's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum DirectoryIdentity {
     /// The identity matches, or is unknown.
     Same,
     /// The directory is a copy.
@@ -97,7 +97,7 @@ pub fn mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> Result<Mar
     let path = data.join(NAME_MARK);
     let again = disk.exists(&path).map_err(failed(&path))?;
     write_mark(disk, data, random).map_err(failed(&path))?;
-    take_place(disk, data).map_err(failed(&data.join(NAME_PLACE)))?;
+    renew_identity(disk, data).map_err(failed(&data.join(NAME_IDENTITY)))?;
     Ok(Marked { cluster_id: cluster.cluster_id, groups: cluster.groups, again })
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn write_mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) 
 /// [`RestoredError`].
 pub fn moved(disk: &dyn Disk, data: &Path) -> Result<ClusterFile, RestoredError> {
     let (cluster, _lock) = stopped(disk, data)?;
-    take_place(disk, data).map_err(failed(&data.join(NAME_PLACE)))?;
+    renew_identity(disk, data).map_err(failed(&data.join(NAME_IDENTITY)))?;
     Ok(cluster)
 }
 
@@ -153,16 +153,16 @@ impl Mark {
     }
 }
 
-impl Place {
+impl DirectoryIdentity {
     /// Checks the directory's identity and, if it matches, renews the identity file. The caller must hold the
     /// directory's lock.
     /// # Errors
     /// Any I/O error.
     pub fn check(disk: &dyn Disk, data: &Path) -> io::Result<Self> {
-        let path = data.join(NAME_PLACE);
+        let path = data.join(NAME_IDENTITY);
         let stored = read(disk, &path)?.map(|bytes| decode(MAGIC_IDENTITY, bytes));
         let Some(Ok(stored)) = stored else {
-            take_place(disk, data)?;
+            renew_identity(disk, data)?;
             return Ok(Self::Same);
         };
         let found = disk.open(&path, OpenMode::Read)?.identity()?;
@@ -170,7 +170,7 @@ impl Place {
             return Ok(Self::Other);
         }
         // On a full disk, keep the old file and start anyway.
-        if let Err(error) = take_place(disk, data) {
+        if let Err(error) = renew_identity(disk, data) {
             tracing::warn!(%error, "cannot update the directory identity file `place`");
         }
         Ok(Self::Same)
@@ -178,7 +178,7 @@ impl Place {
 }
 
 /// Atomically replaces the identity file. It must be a new file, so that copies of the old one no longer match.
-pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+pub(crate) fn renew_identity(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     let temporary = data.join(NAME_IDENTITY_TEMPORARY);
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -192,7 +192,7 @@ pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     };
     file.write_at(&encode(MAGIC_IDENTITY, identity), 0)?;
     file.sync_all()?;
-    disk.rename(&temporary, &data.join(NAME_PLACE))?;
+    disk.rename(&temporary, &data.join(NAME_IDENTITY))?;
     disk.sync_directory(data)
 }
 
@@ -235,3 +235,9 @@ fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use self::DirectoryIdentity as Place;
+
+#[doc(hidden)]
+pub use self::NAME_IDENTITY as NAME_PLACE;

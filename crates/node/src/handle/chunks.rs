@@ -1,16 +1,16 @@
 //! Queries about the chunks of a stream's snapshots, and about the forks that share them.
 
 use super::Handle;
-use super::snapshots::other_kind;
+use super::snapshots::unexpected_reply;
 use crate::api::Unavailable;
-use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
+use crate::api::snapshot::{SnapshotAnswer, SnapshotQueryKind};
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::version::V5;
 use highwater_stream::chunk::ChunkId;
 use highwater_stream::fork::ForkId;
 use highwater_stream::machine::Family;
-use highwater_stream::{Refusal, SnapshotPart};
+use highwater_stream::{SnapshotPart, StreamRejection};
 
 impl Handle {
     /// Whether every node understands chunks. Until then, no other method of this file may be called, and no command
@@ -27,10 +27,10 @@ impl Handle {
         &self,
         path: &str,
         incarnation: Option<Incarnation>,
-    ) -> Result<Result<Vec<ChunkId>, Refusal>, Unavailable> {
-        match self.query_snapshot(path, incarnation, SnapshotAbout::Chunks).await? {
+    ) -> Result<Result<Vec<ChunkId>, StreamRejection>, Unavailable> {
+        match self.query_snapshot(path, incarnation, SnapshotQueryKind::Chunks).await? {
             Ok(SnapshotAnswer::Chunks(ids)) => Ok(Ok(ids)),
-            Ok(_) => Err(other_kind()),
+            Ok(_) => Err(unexpected_reply()),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
@@ -43,18 +43,19 @@ impl Handle {
         path: &str,
         mut incarnation: Option<Incarnation>,
         id: ChunkId,
-    ) -> Result<Result<Option<(String, SnapshotPart)>, Refusal>, Unavailable> {
+    ) -> Result<Result<Option<(String, SnapshotPart)>, StreamRejection>, Unavailable> {
         let mut path = path.to_owned();
         let mut fork = None;
         loop {
-            let layer = match self.query_snapshot(&path, incarnation, SnapshotAbout::Chunk(id, fork.clone())).await? {
-                Ok(SnapshotAnswer::Chunk(Some(part), _)) => return Ok(Ok(Some((path, part)))),
-                Ok(SnapshotAnswer::Chunk(None, layer)) => layer,
-                Ok(_) => return Err(other_kind()),
-                // An ancestor without the hold has nothing for this fork.
-                Err(_) if fork.is_some() => return Ok(Ok(None)),
-                Err(rejection) => return Ok(Err(rejection)),
-            };
+            let layer =
+                match self.query_snapshot(&path, incarnation, SnapshotQueryKind::Chunk(id, fork.clone())).await? {
+                    Ok(SnapshotAnswer::Chunk(Some(part), _)) => return Ok(Ok(Some((path, part)))),
+                    Ok(SnapshotAnswer::Chunk(None, layer)) => layer,
+                    Ok(_) => return Err(unexpected_reply()),
+                    // An ancestor without the hold has nothing for this fork.
+                    Err(_) if fork.is_some() => return Ok(Ok(None)),
+                    Err(rejection) => return Ok(Err(rejection)),
+                };
             let Some(origin) = layer.origin else { return Ok(Ok(None)) };
             fork = Some(ForkId { path, object: layer.object });
             path = origin.source;
@@ -79,10 +80,10 @@ impl Handle {
     /// The source and the forks of a stream.
     /// # Errors
     /// As [`Self::chunk_ids`].
-    pub async fn family(&self, path: &str) -> Result<Result<Family, Refusal>, Unavailable> {
-        match self.query_snapshot(path, None, SnapshotAbout::Family).await? {
+    pub async fn family(&self, path: &str) -> Result<Result<Family, StreamRejection>, Unavailable> {
+        match self.query_snapshot(path, None, SnapshotQueryKind::Family).await? {
             Ok(SnapshotAnswer::Family(family)) => Ok(Ok(family)),
-            Ok(_) => Err(other_kind()),
+            Ok(_) => Err(unexpected_reply()),
             Err(rejection) => Ok(Err(rejection)),
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_stream::chunk::MANIFEST_CONTENT_TYPE;
 use highwater_stream::fork::{Cleanup, ForkId, Grant, Progress, Request, Step};
-use highwater_stream::{ForkError, Operation, Outcome, ReadFrom, Refusal};
+use highwater_stream::{ForkError, Operation, Outcome, ReadFrom, StreamRejection};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -70,7 +70,7 @@ impl Handle {
         };
         let answer = match commit {
             Ok(Ok(step)) => self.write_admitted(path, Operation::Fork { step: Box::new(step), body }, admission).await,
-            Ok(Err(rejection)) => Ok(WriteAnswer { result: Err(about_source(rejection)), ..begun }),
+            Ok(Err(rejection)) => Ok(WriteAnswer { result: Err(attribute_to_source(rejection)), ..begun }),
             Err(why) => Err(why),
         };
         if !matches!(answer, Ok(WriteAnswer { result: Ok(Outcome::Created(_)), .. })) {
@@ -80,7 +80,7 @@ impl Handle {
     }
 
     /// Takes the hold, and returns the step that commits the fork.
-    async fn prepare(&self, fork: ForkId, request: Request) -> Result<Result<Step, Refusal>, Unavailable> {
+    async fn prepare(&self, fork: ForkId, request: Request) -> Result<Result<Step, StreamRejection>, Unavailable> {
         let resolved = match request.anchor {
             Some(anchor) => self.fork_offset(&request.source, anchor).await?.map(Some),
             None => Ok(None),
@@ -99,7 +99,7 @@ impl Handle {
         fork: ForkId,
         request: Request,
         InheritedSnapshot { incarnation, derived_from, offset, manifest }: InheritedSnapshot,
-    ) -> Result<Result<Step, Refusal>, Unavailable> {
+    ) -> Result<Result<Step, StreamRejection>, Unavailable> {
         let fork_offset = request.anchor.unwrap_or_default().0;
         let hold = Step::HoldChunks { fork: fork.clone(), offset: fork_offset, incarnation, snapshot: derived_from };
         let grant = match self.hold(&request.source, hold).await? {
@@ -113,7 +113,7 @@ impl Handle {
         Ok(staged.result.map(|_| Step::CommitStaged(fork.object, request, grant, (offset, hasher.finish()))))
     }
 
-    async fn hold(&self, source: &str, step: Step) -> Result<Result<Grant, Refusal>, Unavailable> {
+    async fn hold(&self, source: &str, step: Step) -> Result<Result<Grant, StreamRejection>, Unavailable> {
         match self.write(source.to_owned(), step.into()).await?.result {
             Ok(Outcome::Fork(Progress::Held(grant))) => Ok(Ok(grant)),
             Ok(other) => Err(Unavailable::Internal(format!("unexpected result of a hold: {other:?}"))),
@@ -126,7 +126,7 @@ impl Handle {
         &self,
         source: &str,
         (anchor, mut count): (Offset, u64),
-    ) -> Result<Result<(Offset, Incarnation), Refusal>, Unavailable> {
+    ) -> Result<Result<(Offset, Incarnation), StreamRejection>, Unavailable> {
         let incarnation = match self.head(source).await? {
             Ok(head) if json::is_json(&head.content_type) => Some(head.incarnation),
             other => return Ok(other.map(|head| (Offset(anchor.0.saturating_add(count)), head.incarnation))),
@@ -185,11 +185,11 @@ impl Handle {
 }
 
 /// Rewords an error of the source, which a client would otherwise attribute to the fork's path.
-fn about_source(rejection: Refusal) -> Refusal {
+fn attribute_to_source(rejection: StreamRejection) -> StreamRejection {
     match rejection {
-        Refusal::StreamNotFound => ForkError::SourceNotFound.into(),
-        Refusal::SoftDeleted | Refusal::IncarnationMismatch { .. } => ForkError::SourceDeleted.into(),
-        Refusal::OffsetOutOfRange { .. } => ForkError::PastEnd.into(),
+        StreamRejection::StreamNotFound => ForkError::SourceNotFound.into(),
+        StreamRejection::SoftDeleted | StreamRejection::IncarnationMismatch { .. } => ForkError::SourceDeleted.into(),
+        StreamRejection::OffsetOutOfRange { .. } => ForkError::PastEnd.into(),
         other => other,
     }
 }

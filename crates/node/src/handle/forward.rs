@@ -5,7 +5,7 @@ use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
 use crate::data_dir::rotation::RotationStep;
 use crate::network::{CallError, CallId, Network};
-use crate::shard::{Export, Proposal, Routes, SnapshotQuestion};
+use crate::shard::{Export, Proposal, Routes, SnapshotQuery};
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
@@ -48,7 +48,7 @@ pub(crate) enum Request {
     List(u32, u64, usize),
     Read(ReadRequest, u64),
     Early(String, Incarnation, ProducerKey),
-    Snapshot(SnapshotQuestion),
+    Snapshot(SnapshotQuery),
     ReadPart(String, u64, Range<u64>),
     CommitParts(String, Option<Incarnation>, SnapshotHead, String, Vec<Incarnation>),
     DiscardParts(String, Option<Incarnation>),

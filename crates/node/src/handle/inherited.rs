@@ -2,7 +2,7 @@
 
 use super::Handle;
 use crate::api::json;
-use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
+use crate::api::snapshot::{SnapshotAnswer, SnapshotQueryKind};
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
 use crate::read_budget::ClientId;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ impl Handle {
         let mut chain = vec![(ForkId { path: request.path.clone(), object: scope.object }, to)];
         let mut parent = Some(origin);
         while let Some((origin, (fork, end))) = parent.filter(|origin| from < origin.offset.0).zip(chain.last()) {
-            let source = self.query_snapshot(&origin.source, None, SnapshotAbout::SourceOf(fork.clone())).await?;
+            let source = self.query_snapshot(&origin.source, None, SnapshotQueryKind::SourceOf(fork.clone())).await?;
             let Ok(SnapshotAnswer::SourceOf(layer)) = source else { return Ok(None) };
             chain.push((ForkId { path: origin.source, object: layer.object }, origin.offset.0.min(*end)));
             parent = layer.origin;

@@ -3,7 +3,7 @@
 use super::Handle;
 use super::forward::{Request, Retry};
 use crate::api::Unavailable;
-use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
+use crate::api::snapshot::{SnapshotAnswer, SnapshotQueryKind};
 use crate::services::streams::Changes;
 use highwater_store::Residence;
 use highwater_stream::machine::{Listed, Summary};
@@ -55,7 +55,7 @@ impl Handle {
     /// # Errors
     /// That of a group without a leader.
     pub async fn tail(&self, path: &str) -> Result<(Position, Option<Tail>), Unavailable> {
-        match self.query_snapshot(path, None, SnapshotAbout::Tail).await? {
+        match self.query_snapshot(path, None, SnapshotQueryKind::Tail).await? {
             Ok(SnapshotAnswer::Tail(position, tail)) => Ok((position, tail)),
             other => Err(Unavailable::Internal(format!("unexpected result of a query: {other:?}"))),
         }

@@ -22,7 +22,7 @@ use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_cluster::PartitionId;
 use highwater_control::View;
 use highwater_store::Pin;
-use highwater_stream::{Head, Operation, ProducerKey, Refusal};
+use highwater_stream::{Head, Operation, ProducerKey, StreamRejection};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, mpsc};
 use tokio::sync::{oneshot, watch};
@@ -109,7 +109,7 @@ impl Handle {
     /// [`Unavailable`]. The variant says whether the change may have been applied.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
         if operation.needs_version_2() && !self.routes().topology.supports(highwater_cluster::version::V4) {
-            let result = Err(highwater_control::Refusal::UpgradeFirst);
+            let result = Err(highwater_control::Rejection::UpgradeFirst);
             return Ok(ControlAnswer { result, durability: crate::api::Durability { synced: 0, of: 0 } });
         }
         let proposal = Proposal::control(self.wall(), operation);
@@ -162,7 +162,7 @@ impl Handle {
     /// The number of stream groups.
     #[must_use]
     pub fn groups(&self) -> u32 {
-        self.shared.refusals.len() as u32
+        self.shared.rejections.len() as u32
     }
 
     pub(crate) fn id_of(&self, number: u32) -> PartitionId {
@@ -176,7 +176,7 @@ impl Handle {
     /// Whether this node considers itself the leader of a stream's group.
     #[must_use]
     pub fn leads(&self, path: &str) -> bool {
-        self.shared.refusal(GroupId(self.group(path))).is_none()
+        self.shared.rejection(GroupId(self.group(path))).is_none()
     }
 
     /// The group of a stream.
@@ -201,7 +201,7 @@ impl Handle {
             return Err(Unavailable::GroupRestarting);
         }
         // A request without a body may be a delete, which frees space. The shard checks that case.
-        let full = shared.log_full.load(Ordering::Relaxed) || bytes > shared.log_room.load(Ordering::Relaxed);
+        let full = shared.log_full.load(Ordering::Relaxed) || bytes > shared.wal_free_bytes.load(Ordering::Relaxed);
         // In a cluster the leader decides, which may be another node.
         if bytes > 0 && full && self.forwarding().is_none() {
             return Err(Unavailable::WalDiskPressure);
@@ -248,7 +248,7 @@ impl Handle {
     /// A linearizable read of a stream's metadata, for `HEAD`.
     /// # Errors
     /// `NoLeader`, or the error of a stopped group.
-    pub async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
+    pub async fn head(&self, path: &str) -> Result<Result<Head, StreamRejection>, Unavailable> {
         let local =
             || self.query(|sender| Input::Head { token: Reply::Head(sender), path: path.to_owned(), at: self.wall() });
         self.routed(self.group(path), Retry::READ, || Request::Head(path.to_owned()), local).await
@@ -261,10 +261,10 @@ impl Handle {
     pub fn route(&self, path: &str) -> Result<(), Unavailable> {
         self.check_running()?;
         // Hashing the path is needless while every group serves.
-        if self.forwarding().is_some() || self.shared.refusals.iter().all(|code| code.load(Ordering::Relaxed) == 0) {
+        if self.forwarding().is_some() || self.shared.rejections.iter().all(|code| code.load(Ordering::Relaxed) == 0) {
             return Ok(());
         }
-        self.shared.refusal(GroupId(self.group(path))).map_or(Ok(()), Err)
+        self.shared.rejection(GroupId(self.group(path))).map_or(Ok(()), Err)
     }
 
     /// The result of a keyed write with an incarnation ID, if its headers alone determine it: a duplicate or a key

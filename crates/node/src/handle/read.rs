@@ -11,7 +11,7 @@ use crate::threads::Reply;
 use bytes::BytesMut;
 use highwater_base::{GroupId, Offset, limits};
 use highwater_store::{ReadError, ReadPlan};
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{SemaphorePermit, oneshot};
@@ -32,7 +32,7 @@ impl Handle {
     /// Reads bytes, waiting at the tail if the request asks for it. A JSON read ends at a message boundary.
     /// # Errors
     /// `NoLeader`, `LiveReadsExhausted`, or the error of a stopped group.
-    pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         self.read_begun(request, u64::MAX, ClientId::UNMETERED).await
     }
 
@@ -48,7 +48,7 @@ impl Handle {
         request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         let path = request.path.clone();
         match self.read_chunk(request, bytes, client).await? {
             Ok(chunk) if json::is_json(&chunk.content_type) => self.complete_messages(path, chunk, client).await,
@@ -68,9 +68,9 @@ impl Handle {
         path: String,
         mut chunk: ReadAnswer,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         if !chunk.boundary {
-            return Ok(Err(Refusal::NotJsonBoundary));
+            return Ok(Err(StreamRejection::NotJsonBoundary));
         }
         if json::cut(&mut chunk) {
             return Ok(Ok(chunk));
@@ -110,10 +110,10 @@ impl Handle {
         request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         for _ in 0..RELOCATIONS_MAX {
-            match self.read_own(request.clone(), bytes, client).await? {
-                Err(Refusal::Inherited(found)) => {
+            match self.read_uninherited(request.clone(), bytes, client).await? {
+                Err(StreamRejection::Inherited(found)) => {
                     // If bytes are missing, the fork was probably deleted or trimmed meanwhile; the next attempt says so.
                     if let Some(answer) = Box::pin(self.read_inherited(&request, *found, bytes, client)).await? {
                         return Ok(Ok(answer));
@@ -128,20 +128,23 @@ impl Handle {
         )))
     }
 
-    async fn read_own(
+    async fn read_uninherited(
         &self,
         mut request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         if self.forwarding().is_none() {
             return self.read_here(request, bytes, client).await;
         }
         if request.from == ReadFrom::Now && request.wait_ms.is_some() {
             // Fix the offset first: a wait that moves to a new leader must not skip what was appended meanwhile.
             match self.read_routed(ReadRequest { wait_ms: None, ..request.clone() }, bytes, client).await? {
-                Ok(tail) => (request.from, request.incarnation) = (ReadFrom::At(tail.start), Some(tail.incarnation)),
-                refused => return Ok(refused),
+                Ok(tail) => {
+                    request.from = ReadFrom::At(tail.start);
+                    request.incarnation = Some(tail.incarnation);
+                }
+                rejected => return Ok(rejected),
             }
         }
         self.read_routed(request, bytes, client).await
@@ -152,7 +155,7 @@ impl Handle {
         request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         let clock = &self.shared.clock;
         let wait_ms = request.wait_ms.map(|wait_ms| wait_ms.min(limits::LONG_POLL_MS_MAX));
         let until = wait_ms.map(|wait_ms| clock.monotonic() + wait_ms);
@@ -185,7 +188,7 @@ impl Handle {
         mut request: ReadRequest,
         bytes: u64,
         client: ClientId,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+    ) -> Result<Result<ReadAnswer, StreamRejection>, Unavailable> {
         for _ in 0..RELOCATIONS_MAX {
             let (sender, receiver) = oneshot::channel();
             self.send(Input::Read { token: Reply::Read(sender), request: request.clone() })?;
@@ -195,7 +198,7 @@ impl Handle {
             };
             if let Some(plan) = located.plan.as_mut().filter(|plan| plan.length() > bytes)
                 && !json::is_json(&located.content_type)
-                && !self.shared.storage.is_damaged(&request.path)
+                && !self.shared.storage.is_corrupt(&request.path)
             {
                 plan.cut(bytes);
             }

@@ -5,14 +5,14 @@ use crate::api::{Unavailable, WriteAnswer};
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, Request, Retry};
 use crate::handle::read::RELOCATIONS_MAX;
-use crate::shard::{Input, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use crate::shard::{Input, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use crate::threads::Reply;
 use bytes::Bytes;
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_store::ReadError;
 use highwater_stream::{
-    Operation, Outcome, PublishSnapshot, Refusal, SnapshotHead, SnapshotPart, SnapshotScope, SnapshotSource,
+    Operation, Outcome, PublishSnapshot, SnapshotHead, SnapshotPart, SnapshotScope, SnapshotSource, StreamRejection,
 };
 use std::ops::Range;
 use tokio::sync::oneshot;
@@ -62,9 +62,9 @@ impl Handle {
         &self,
         path: &str,
         incarnation: Option<Incarnation>,
-        about: SnapshotAbout,
-    ) -> Result<Result<SnapshotAnswer, Refusal>, Unavailable> {
-        let question = SnapshotQuestion { path: path.to_owned(), incarnation, about };
+        about: SnapshotQueryKind,
+    ) -> Result<Result<SnapshotAnswer, StreamRejection>, Unavailable> {
+        let question = SnapshotQuery { path: path.to_owned(), incarnation, about };
         let local =
             || self.query(|sender| Input::Snapshot { token: Reply::Snapshot(sender), question: question.clone() });
         self.routed(self.group(path), Retry::READ, || Request::Snapshot(question.clone()), local).await
@@ -78,10 +78,10 @@ impl Handle {
         path: &str,
         incarnation: Option<Incarnation>,
         named: SnapshotHead,
-    ) -> Result<Result<Option<Outcome>, Refusal>, Unavailable> {
-        match self.query_snapshot(path, incarnation, SnapshotAbout::Publish(named)).await? {
+    ) -> Result<Result<Option<Outcome>, StreamRejection>, Unavailable> {
+        match self.query_snapshot(path, incarnation, SnapshotQueryKind::Publish(named)).await? {
             Ok(SnapshotAnswer::Publish(known)) => Ok(Ok(known)),
-            Ok(_) => Err(other_kind()),
+            Ok(_) => Err(unexpected_reply()),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
@@ -94,10 +94,10 @@ impl Handle {
         path: &str,
         incarnation: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<Result<SnapshotScope, Refusal>, Unavailable> {
-        match self.query_snapshot(path, incarnation, SnapshotAbout::Latest(offset)).await? {
+    ) -> Result<Result<SnapshotScope, StreamRejection>, Unavailable> {
+        match self.query_snapshot(path, incarnation, SnapshotQueryKind::Latest(offset)).await? {
             Ok(SnapshotAnswer::Latest(scope)) => Ok(Ok(scope)),
-            Ok(_) => Err(other_kind()),
+            Ok(_) => Err(unexpected_reply()),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
@@ -180,13 +180,13 @@ impl Handle {
     /// completion even if the caller has gone.
     /// # Errors
     /// `SnapshotCommitsBusy` or `SnapshotCommitInProgress` before anything is read; otherwise as [`Handle::write`].
-    pub async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
+    pub async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let PartsCommit { path, incarnation, head, content_type, parts } = &commit;
         let request = || Request::CommitParts(path.clone(), *incarnation, *head, content_type.clone(), parts.clone());
         self.routed(self.group(path), Retry::SNAPSHOT, request, || self.commit_here(commit.clone())).await
     }
 
-    async fn commit_here(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
+    async fn commit_here(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let running = self.shared.commits.begin(&commit.path)?;
         let handle = self.clone();
         let task = tokio::spawn(async move {
@@ -197,11 +197,11 @@ impl Handle {
         task.await.unwrap_or_else(|error| Err(Unavailable::Internal(error.to_string())))
     }
 
-    async fn commit(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
-        let about = SnapshotAbout::Parts(commit.parts.clone());
+    async fn commit(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
+        let about = SnapshotQueryKind::Parts(commit.parts.clone());
         let digest_matches = match self.query_snapshot(&commit.path, commit.incarnation, about).await? {
             Ok(SnapshotAnswer::Parts(parts)) => self.has_digest(&commit, &parts).await?,
-            Ok(_) => return Err(other_kind()),
+            Ok(_) => return Err(unexpected_reply()),
             Err(rejection) => return Ok(Err(rejection)),
         };
         let publish = PublishSnapshot {
@@ -259,6 +259,6 @@ async fn hashed(mut hasher: SnapshotHasher, bytes: Bytes) -> Result<SnapshotHash
 }
 
 /// The error for a reply of the wrong kind, which the core never sends.
-pub(super) fn other_kind() -> Unavailable {
+pub(super) fn unexpected_reply() -> Unavailable {
     Unavailable::Internal("internal error: unexpected reply type".to_owned())
 }

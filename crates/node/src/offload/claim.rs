@@ -18,11 +18,11 @@ const BYTES_MAX: u64 = 4096;
 /// An object store of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "{place} is the object store of cluster {found}, but this directory belongs to cluster {ours}; give each cluster \
+    "{url} is the object store of cluster {found}, but this directory belongs to cluster {ours}; give each cluster \
      its own directory or prefix"
 )]
 pub(crate) struct Foreign {
-    pub place: String,
+    pub url: String,
     pub found: String,
     pub ours: String,
 }
@@ -81,12 +81,12 @@ impl Claimed {
 
     /// Verifies that this cluster owns the store. Claims it if it has no marker and was never claimed before.
     pub fn claim(&self) -> Result<(), ClaimError> {
-        let place = || self.tier.place();
+        let url = || self.tier.place();
         let mut found = owner(&*self.tier)?;
         if found.is_none() {
             if self.established.load(Ordering::Relaxed) {
                 self.ours.store(false, Ordering::Relaxed);
-                return Err(ClaimError::Gone(place()));
+                return Err(ClaimError::Gone(url()));
             }
             let mut record = Bytes::from(encode(&self.cluster_id));
             self.tier.put(NAME, record.len() as u64, &mut || Ok(std::mem::take(&mut record)))?;
@@ -98,7 +98,7 @@ impl Claimed {
                 self.ours.store(true, Ordering::Relaxed);
                 Ok(())
             }
-            Some(found) => Err(Foreign { place: place(), found, ours: self.cluster_id.clone() }.into()),
+            Some(found) => Err(Foreign { url: url(), found, ours: self.cluster_id.clone() }.into()),
             None => Err(ClaimError::Tier(ColdError::Unreachable(
                 "an object could not be read back after writing".to_owned(),
             ))),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::codec::{DecodeError, Writer};
 use highwater_disk::{Disk, OpenMode};
-use highwater_store::Life;
+use highwater_store::GenerationId;
 use std::io;
 use std::path::Path;
 
@@ -20,7 +20,7 @@ const FILE_BYTES: usize = 8 + 2 + 8 + 8 + 1 + blake3::OUT_LEN;
 /// One generation of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GenerationFile {
-    pub life: Life,
+    pub id: GenerationId,
     /// The nonce of the restore marker that started this generation, or 0.
     pub mark: u64,
     /// Whether the object store was once known to be this cluster's.
@@ -29,7 +29,7 @@ pub(crate) struct GenerationFile {
 
 impl GenerationFile {
     pub fn draw(mark: u64, established: bool, random: &mut dyn Random) -> Self {
-        Self { life: Life(random.next_u64()), mark, established }
+        Self { id: GenerationId(random.next_u64()), mark, established }
     }
 
     /// The directory's file, if it has one.
@@ -66,14 +66,14 @@ impl GenerationFile {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new();
-        writer.raw(MAGIC).u16(VERSION).u64(self.life.0).u64(self.mark).bool(self.established);
+        writer.raw(MAGIC).u16(VERSION).u64(self.id.0).u64(self.mark).bool(self.established);
         with_digest(writer)
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, String> {
         let mut reader = checked(MAGIC, VERSION, &bytes)?;
         let mut fields = || {
-            let file = Self { life: Life(reader.u64()?), mark: reader.u64()?, established: reader.bool()? };
+            let file = Self { id: GenerationId(reader.u64()?), mark: reader.u64()?, established: reader.bool()? };
             Ok::<_, DecodeError>(file)
         };
         let file = fields().map_err(|error| error.to_string())?;
@@ -89,7 +89,7 @@ mod tests {
     use highwater_disk::SimDisk;
 
     fn sample() -> GenerationFile {
-        GenerationFile { life: Life(0x0123_4567_89ab_cdef), mark: 7, established: true }
+        GenerationFile { id: GenerationId(0x0123_4567_89ab_cdef), mark: 7, established: true }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::restore_marker::Mark;
 use highwater_base::Random;
 use highwater_disk::Disk;
-use highwater_store::{ColdTier as _, Life, moved_files};
+use highwater_store::{ColdTier as _, GenerationId, moved_files};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) struct Cold {
     /// The object store, with its ownership check.
     pub tier: Arc<Claimed>,
     /// The generation ID for new objects.
-    pub life: Life,
+    pub generation: GenerationId,
 }
 
 /// Reads an object store's owner without opening the data directory, for `check-config`.
@@ -43,8 +43,8 @@ pub fn probe(options: &ColdOptions, disk: &dyn Disk, data: &Path) -> Result<Opti
     let cluster = ClusterFile::read(disk, data).ok().flatten();
     match (found, cluster) {
         (Some(found), Some(cluster)) if found != cluster.cluster_id => {
-            let place = options.store.0.place();
-            Err(claim::Foreign { place, found, ours: cluster.cluster_id }.to_string())
+            let url = options.store.0.place();
+            Err(claim::Foreign { url, found, ours: cluster.cluster_id }.to_string())
         }
         (found, _) => Ok(found),
     }
@@ -64,7 +64,7 @@ pub(crate) fn open(
     let data = &config.data;
     let failed = |error| OpenError::Io { path: data.join(generation::NAME), error };
     let Some(options) = &config.cold else {
-        return check_none_away(&**disk, data).map(|()| None);
+        return check_nothing_offloaded(&**disk, data).map(|()| None);
     };
     let known = GenerationFile::read(&**disk, data)?;
     let mark = mark.map_or(0, |mark| mark.nonce);
@@ -78,14 +78,14 @@ pub(crate) fn open(
     if known.as_ref() != Some(&file) {
         file.write(&**disk, data).map_err(failed)?;
     }
-    if claim_patiently(&tier)? && !file.established {
+    if claim_with_timeout(&tier)? && !file.established {
         GenerationFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
     }
-    Ok(Some(Cold { tier, life: file.life }))
+    Ok(Some(Cold { tier, generation: file.id }))
 }
 
 /// Claims the object store, with a timeout. Returns whether it responded.
-fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
+fn claim_with_timeout(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
     let (sender, receiver) = mpsc::channel();
     let claimed_tier = Arc::clone(tier);
     let try_claim = move || {
@@ -109,7 +109,7 @@ fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
 }
 
 /// Fails if any file was offloaded. Used when no object store is configured.
-pub(crate) fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
+pub(crate) fn check_nothing_offloaded(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let root = data.join("store");
     let names = disk.list(&root).map_err(|error| OpenError::Io { path: root.clone(), error })?;
     for folder in names.iter().map(|name| root.join(name)).filter(|folder| disk.list(folder).is_ok()) {

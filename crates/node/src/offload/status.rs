@@ -1,7 +1,7 @@
 //! The object store's status.
 
 use crate::api::ColdStatus;
-use highwater_store::Life;
+use highwater_store::GenerationId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The current [`ColdStatus`], shared between threads.
@@ -9,9 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) struct OffloadStatus(Mutex<ColdStatus>);
 
 impl OffloadStatus {
-    pub fn new(place: String, life: Life, local_bytes_max: u64) -> Self {
-        let life = format!("life-{:016x}", life.0);
-        Self(Mutex::new(ColdStatus { place, life, local_bytes_max, ..ColdStatus::default() }))
+    pub fn new(url: String, generation: GenerationId, local_bytes_max: u64) -> Self {
+        let life = format!("life-{:016x}", generation.0);
+        Self(Mutex::new(ColdStatus { place: url, life, local_bytes_max, ..ColdStatus::default() }))
     }
 
     pub fn lock(&self) -> MutexGuard<'_, ColdStatus> {

@@ -5,7 +5,7 @@ use crate::api::Unavailable;
 use crate::api::config::Config;
 use crate::open::{renew_pds_run, shard_options};
 use crate::shard::{Answer, Input, ShardCore};
-use crate::threadless::Solo;
+use crate::threadless::ThreadlessNode;
 use highwater_base::{Millis, Random};
 use highwater_disk::Disk;
 use highwater_wal::{Log, Metrics, Recovered};
@@ -21,7 +21,7 @@ const TICKS_MAX: u64 = 11;
 pub(super) struct Embedded(Mutex<Option<Running>>);
 
 struct Running {
-    solo: Solo<u64>,
+    solo: ThreadlessNode<u64>,
     answers: BTreeMap<u64, Answer>,
     next_token: u64,
     /// The caller's monotonic time at the last tick.
@@ -58,7 +58,7 @@ impl Embedded {
         let recovery = recovery(disk, &config.data, &recovered, config.store.clone());
         let (core, _) = ShardCore::recover(shard_options(config), &recovery, &log.reader(), random);
         renew_pds_run(&core, &recovery.opener(&log.reader()).stores, random);
-        let solo = Solo::start(core, log, (Arc::clone(disk), config.data.clone()), Millis(0), Vec::new());
+        let solo = ThreadlessNode::start(core, log, (Arc::clone(disk), config.data.clone()), Millis(0), Vec::new());
         let mut running =
             Running { solo, answers: BTreeMap::new(), next_token: 0, ticked_ms: None, is_checkpointing: false };
         running.settle();

@@ -62,7 +62,7 @@ fn pds() -> u32 {
     PartitionId::Pds.number(0)
 }
 
-fn wrong_answer() -> Unavailable {
+fn unexpected_reply() -> Unavailable {
     Unavailable::Internal("the shard sent the response to another kind of request".to_owned())
 }
 
@@ -140,7 +140,7 @@ impl Link {
         with_core!(self, |core| core.pds_phase()).unwrap_or_else(|| Phase::Failed("the node has stopped".to_owned()))
     }
 
-    /// This node's place in its cluster; `None` on a single node.
+    /// This node's cluster membership; `None` on a single node.
     #[must_use]
     pub fn membership(&self) -> Option<Membership> {
         with_core!(self, |core| core.pds_membership()).flatten()
@@ -184,7 +184,7 @@ impl Link {
             Driver::Embedded(embedded) => embedded.call(|token| Input::Pds { token, request })?,
             Driver::Simulated(node) => node.call(Box::new(|token| Input::Pds { token, request }))?,
         };
-        if let Answer::Pds(result) = answer { result } else { Err(wrong_answer()) }
+        if let Answer::Pds(result) = answer { result } else { Err(unexpected_reply()) }
     }
 
     /// Whether a session is still the only one, as of some moment after this call.
@@ -209,7 +209,7 @@ impl Link {
             Driver::Embedded(embedded) => embedded.call(|token| Input::Export { token, group })?,
             Driver::Simulated(node) => node.call(Box::new(move |token| Input::Export { token, group }))?,
         };
-        if let Answer::Pin(result) = answer { result } else { Err(wrong_answer()) }
+        if let Answer::Pin(result) = answer { result } else { Err(unexpected_reply()) }
     }
 
     /// The summary of the leader's replica. This node need not have one.

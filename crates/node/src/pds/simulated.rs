@@ -2,7 +2,7 @@
 
 use crate::api::Unavailable;
 use crate::shard::{Answer, Input};
-use crate::threadless::Solo;
+use crate::threadless::ThreadlessNode;
 use highwater_cluster::Change;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub trait SimulatedNode: Send + Sync {
     fn id(&self) -> u64;
 
     /// Calls `look` with the node, unless it has stopped.
-    fn inspect(&self, look: &mut dyn FnMut(&Solo<u64>));
+    fn inspect(&self, look: &mut dyn FnMut(&ThreadlessNode<u64>));
 
     /// Sends a request and blocks for its response.
     /// # Errors
@@ -35,7 +35,7 @@ pub trait SimulatedNode: Send + Sync {
 }
 
 impl dyn SimulatedNode {
-    pub(super) fn with_node<R>(&self, look: impl FnOnce(&Solo<u64>) -> R) -> Option<R> {
+    pub(super) fn with_node<R>(&self, look: impl FnOnce(&ThreadlessNode<u64>) -> R) -> Option<R> {
         let mut look = Some(look);
         let mut result = None;
         self.inspect(&mut |node| {

@@ -1,6 +1,6 @@
 //! A replica that has left its group. It applies the rest of its log, so that one checkpoint holds everything it had.
 
-use super::{MembershipError, Replication, RolledBack, Surroundings};
+use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_cluster::{ReplicaId, ReplicaReport};
@@ -36,7 +36,7 @@ impl Replication for Frozen {
 
     fn tick(&mut self) {}
 
-    fn reconcile(&mut self, _: &Surroundings<'_>) {}
+    fn reconcile(&mut self, _: &ClusterView<'_>) {}
 
     fn has_ready(&self) -> bool {
         !self.delivered

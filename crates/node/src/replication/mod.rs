@@ -20,7 +20,7 @@ pub(crate) enum MembershipError {
 }
 
 /// A replica's view of the cluster.
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct ClusterView<'a> {
     pub partition: u32,
     pub placement: &'a Placement,
     pub peers: &'a Peers,
@@ -45,15 +45,15 @@ pub(crate) trait Replication: Send {
     fn propose(&mut self, record: Vec<u8>) -> Option<u64>;
     /// Asks for a confirmation of leadership, which comes back in a [`Ready`].
     fn read_index(&mut self, context: u64) -> bool;
-    /// Takes a message. Without `has_room`, entries are dropped, and the leader sends them again.
-    fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack>;
+    /// Takes a message. Without `has_space`, entries are dropped, and the leader sends them again.
+    fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack>;
     fn tick(&mut self);
     /// The connection to a node closed.
     fn unreachable(&mut self, _node: u64) {}
     /// The monotonic time, at the start of every turn.
     fn set_time(&mut self, _now: u64) {}
     /// Moves towards what the control group decided.
-    fn reconcile(&mut self, cluster: &Surroundings<'_>);
+    fn reconcile(&mut self, cluster: &ClusterView<'_>);
 
     fn has_ready(&self) -> bool;
     /// What to store and apply. A batch may replace the unapplied end of the log.

@@ -1,6 +1,6 @@
 //! Primary-copy replication, for spools.
 
-use super::{MembershipError, Replication, RolledBack, Surroundings};
+use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::wire;
@@ -22,17 +22,17 @@ impl PrimaryCopy {
 }
 
 impl Replication for PrimaryCopy {
-    fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack> {
+    fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack> {
         if let Some(message) =
-            wire::decode::<Message>(&message).ok().filter(|message| has_room || !message.has_entries())
+            wire::decode::<Message>(&message).ok().filter(|message| has_space || !message.has_entries())
         {
             self.copy.step(from, message);
         }
         Ok(())
     }
 
-    fn reconcile(&mut self, cluster: &Surroundings<'_>) {
-        let Surroundings { spool: Some(spool), pending_sync, partition, peers, process, lease_end, now, .. } = *cluster
+    fn reconcile(&mut self, cluster: &ClusterView<'_>) {
+        let ClusterView { spool: Some(spool), pending_sync, partition, peers, process, lease_end, now, .. } = *cluster
         else {
             return;
         };

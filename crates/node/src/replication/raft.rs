@@ -1,6 +1,6 @@
 //! Replication by Raft, for streams and the control group.
 
-use super::{MembershipError, Replication, RolledBack, Surroundings};
+use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::NodeId;
@@ -81,9 +81,9 @@ impl Replication for Raft {
         self.group.read_index(context).is_ok()
     }
 
-    fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack> {
+    fn step(&mut self, from: ReplicaId, message: Bytes, has_space: bool) -> Result<(), RolledBack> {
         let Ok(message) = Message::decode(message) else { return Ok(()) };
-        if message.from().0 != from.0 || !has_room && message.has_entries() {
+        if message.from().0 != from.0 || !has_space && message.has_entries() {
             return Ok(());
         }
         match self.group.step(message) {
@@ -108,8 +108,8 @@ impl Replication for Raft {
         }
     }
 
-    fn reconcile(&mut self, cluster: &Surroundings<'_>) {
-        let Surroundings { partition, placement, peers, yielding, now, .. } = *cluster;
+    fn reconcile(&mut self, cluster: &ClusterView<'_>) {
+        let ClusterView { partition, placement, peers, yielding, now, .. } = *cluster;
         let RaftStatus { role, term, .. } = self.group.status();
         let Some(own) = peers.live(self.id, partition).filter(|_| role == Role::Leader && self.successor.is_none())
         else {

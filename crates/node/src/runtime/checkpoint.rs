@@ -38,7 +38,7 @@ struct Corruption {
     /// Consecutive attempts that hit it.
     attempts: u32,
     /// Whether it is in the WAL.
-    of_log: bool,
+    in_wal: bool,
     reason: String,
 }
 
@@ -81,7 +81,7 @@ impl CheckpointState {
         self.logged_bytes += self.running.take().map_or(0, |running| running.logged_bytes);
         self.corruption = error.is_corruption().then(|| Corruption {
             attempts: self.corruption.as_ref().map_or(0, |corruption| corruption.attempts) + 1,
-            of_log: error.is_wal_corruption(),
+            in_wal: error.is_wal_corruption(),
             reason: error.fault.to_string(),
         });
         self.pause_until(monotonic.saturating_add(RETRY_MS));
@@ -93,12 +93,12 @@ impl CheckpointState {
         self.not_before = monotonic;
     }
 
-    /// Why the group must stop, if it must. `behind` says whether it keeps WAL space that other groups need.
+    /// Why the group must stop, if it must. `blocks_wal` says whether it keeps WAL space that other groups need.
     ///
     /// WAL corruption stops the group: recovery rejects such a log, so further acknowledged writes would be lost at a
     /// restart. A group with corrupt store files runs until its WAL space is needed, so that its streams can be copied.
-    pub fn doom(&self, behind: bool) -> Option<String> {
-        let Corruption { attempts, of_log, reason } = self.corruption.as_ref()?;
-        (behind || *of_log && *attempts >= CORRUPT_ATTEMPTS_MAX).then(|| reason.clone())
+    pub fn stop_reason(&self, blocks_wal: bool) -> Option<String> {
+        let Corruption { attempts, in_wal, reason } = self.corruption.as_ref()?;
+        (blocks_wal || *in_wal && *attempts >= CORRUPT_ATTEMPTS_MAX).then(|| reason.clone())
     }
 }

@@ -4,7 +4,7 @@ use super::job::{Job, JobDone};
 use super::load::Load;
 use crate::api::json;
 use crate::api::pds::{PdsRequest, Session};
-use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
+use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use crate::data_dir::clock_jump::ClockJump;
 use bytes::{Buf, Bytes};
@@ -19,7 +19,7 @@ use highwater_store::{
     Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Pin, ReadError, ReadPlan, Reclaim, StoreReader,
 };
 use highwater_stream::fork::{Cleanup, Step};
-use highwater_stream::{Command, Head, Operation, ProducerKey, Refusal};
+use highwater_stream::{Command, Head, Operation, ProducerKey, StreamRejection};
 use highwater_wal::{AppendError, Frame, Location};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ impl Token for u64 {}
 
 /// Which group a write is for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum WriteTarget {
     /// The group of the stream at this path.
     Stream(String),
     /// The control group.
@@ -58,7 +58,7 @@ pub enum Place {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Proposal {
     /// The target group.
-    pub place: Place,
+    pub place: WriteTarget,
     /// The record.
     #[serde(with = "wire::bytes")]
     pub record: Vec<u8>,
@@ -80,7 +80,7 @@ impl Proposal {
         ) || matches!(&operation, Operation::Fork { step, .. } if matches!(**step, Step::Resolve(..) | Step::Release(_) | Step::Forget(_)));
         let command = Command { at, path, operation };
         let record = command.encode_behind(&[0; ENTRY_HEADER_BYTES]);
-        Self { place: Place::Stream(command.path), record, makes_room }
+        Self { place: WriteTarget::Stream(command.path), record, makes_room }
     }
 
     /// Encodes a change of the control plane.
@@ -88,14 +88,14 @@ impl Proposal {
     pub fn control(at: Millis, operation: highwater_control::Operation) -> Self {
         let command = highwater_control::Command { at, operation };
         let record = command.encode_behind(&[0; ENTRY_HEADER_BYTES]);
-        Self { place: Place::Control, record, makes_room: true }
+        Self { place: WriteTarget::Control, record, makes_room: true }
     }
 
     /// Encodes a change of the topology; its response is an [`Answer::Topology`].
     #[must_use]
     pub fn topology(change: &Change) -> Self {
         let record = wire::encode(&[&[0; ENTRY_HEADER_BYTES][..], &topology::TAG].concat(), change);
-        Self { place: Place::Control, record, makes_room: true }
+        Self { place: WriteTarget::Control, record, makes_room: true }
     }
 
     /// The number of the partition that orders it.
@@ -106,21 +106,21 @@ impl Proposal {
 
     pub(crate) fn partition_id(&self, groups: u32) -> PartitionId {
         match &self.place {
-            Place::Stream(path) => PartitionId::Streams(crate::api::route::group_of(path, groups).0),
-            Place::Control => PartitionId::Control,
+            WriteTarget::Stream(path) => PartitionId::Streams(crate::api::route::group_of(path, groups).0),
+            WriteTarget::Control => PartitionId::Control,
         }
     }
 
     /// Builds the failure response of this kind of write.
     pub(crate) fn failure(&self) -> fn(Unavailable) -> Answer {
         match self.place {
-            Place::Stream(_) => |why| Answer::Write(Err(why)),
-            Place::Control
+            WriteTarget::Stream(_) => |why| Answer::Write(Err(why)),
+            WriteTarget::Control
                 if self.record.get(ENTRY_HEADER_BYTES..).is_some_and(|data| data.starts_with(&topology::TAG)) =>
             {
                 |why| Answer::Topology(Err(why))
             }
-            Place::Control => |why| Answer::Control(Err(why)),
+            WriteTarget::Control => |why| Answer::Control(Err(why)),
         }
     }
 }
@@ -236,7 +236,7 @@ pub enum Input<T> {
         /// The reply handle.
         token: T,
         /// The query.
-        question: SnapshotQuestion,
+        question: SnapshotQuery,
     },
     /// Locate bytes of a snapshot part. The reply is [`Answer::Located`].
     Locate {
@@ -386,11 +386,11 @@ pub enum Answer {
     /// To a change of the control plane.
     Control(Result<ControlAnswer, Unavailable>),
     /// To a head.
-    Head(Result<Result<Head, Refusal>, Unavailable>),
+    Head(Result<Result<Head, StreamRejection>, Unavailable>),
     /// To a read: where the bytes are.
-    Read(Result<Result<ReadLocated, Refusal>, Unavailable>),
+    Read(Result<Result<ReadLocated, StreamRejection>, Unavailable>),
     /// To a snapshot query.
-    Snapshot(Result<Result<SnapshotAnswer, Refusal>, Unavailable>),
+    Snapshot(Result<Result<SnapshotAnswer, StreamRejection>, Unavailable>),
     /// The location of a snapshot part's bytes.
     Located(Result<ObjectLocated, Unavailable>),
     /// To the early check of a keyed write.

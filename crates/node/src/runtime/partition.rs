@@ -78,7 +78,7 @@ pub(crate) struct Partition<T> {
 
 impl<T> Partition<T> {
     /// Why this replica takes no request now, if it does not.
-    pub fn refusal(&self) -> Option<Unavailable> {
+    pub fn rejection(&self) -> Option<Unavailable> {
         match self.state {
             GroupState::Serving => self.serving.is_none().then(|| self.no_leader()),
             GroupState::NoLeader => Some(self.no_leader()),
@@ -210,7 +210,7 @@ impl<T> Partition<T> {
 
     pub fn report(&self) -> ReplicaReport {
         ReplicaReport {
-            serves: self.refusal().is_none(),
+            serves: self.rejection().is_none(),
             position: self.journal.durable,
             position_at_open: self.position_at_open,
             corrupt: self.corrupt_since.is_some(),

@@ -5,7 +5,7 @@ use super::partition::Failure;
 use crate::api::ReadRequest;
 use crate::api::pds::PdsRequest;
 use crate::api::route::group_of;
-use crate::api::snapshot::SnapshotQuestion;
+use crate::api::snapshot::SnapshotQuery;
 use highwater_base::{Incarnation, Millis};
 use highwater_cluster::PartitionId;
 use highwater_stream::ProducerKey;
@@ -49,7 +49,7 @@ pub(crate) enum Query {
     Head { path: String, at: Millis },
     Read(ReadRequest),
     Early { path: String, incarnation: Incarnation, key: ProducerKey },
-    Snapshot(SnapshotQuestion),
+    Snapshot(SnapshotQuery),
 }
 
 impl Query {

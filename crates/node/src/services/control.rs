@@ -117,8 +117,8 @@ impl<T> Control<T> {
     }
 
     /// On the leader: renews leases, elects primaries, grows default spools and ends drains.
-    pub fn govern(&mut self, peers: &Peers, now: Now, uncommitted: &mut u64) {
-        if self.partition.refusal().is_some() {
+    pub fn run_leader_duties(&mut self, peers: &Peers, now: Now, uncommitted: &mut u64) {
+        if self.partition.rejection().is_some() {
             return;
         }
         if self.state.topology.spools.active().any(|(_, spool)| spool.replicas > 1) {

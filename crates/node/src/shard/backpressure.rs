@@ -7,18 +7,18 @@ use crate::api::pds::Space;
 use highwater_queue::Request;
 
 /// An upper bound on the file space for a batch with `bytes` of records, including headers and page padding.
-const fn laid_out_bytes(bytes: u64) -> u64 {
+const fn file_bytes_for(bytes: u64) -> u64 {
     bytes + bytes / 64 + 2 * 4_096
 }
 
 impl<T: Token> ShardCore<T> {
     /// The error that a write of `bytes` would get now, if any. A write that frees space may use the WAL's reserve.
     #[must_use]
-    pub fn pressure(&self, bytes: u64, makes_room: bool) -> Option<Unavailable> {
+    pub fn pressure(&self, bytes: u64, frees_space: bool) -> Option<Unavailable> {
         if self.failed.is_some() {
             return Some(Unavailable::ApplyStopped);
         }
-        if self.wal_lacks_space(bytes, makes_room) || bytes > frame_bytes_max(self.options.wal_segment_bytes) {
+        if self.wal_lacks_space(bytes, frees_space) || bytes > frame_bytes_max(self.options.wal_segment_bytes) {
             return Some(Unavailable::WalDiskPressure);
         }
         (self.uncommitted_bytes + bytes > self.options.uncommitted_bytes_max && self.uncommitted_bytes > 0)
@@ -30,20 +30,20 @@ impl<T: Token> ShardCore<T> {
     pub(crate) fn set_disk_free(&mut self, free: u64) {
         let unmoved: u64 = self.running_partitions().map(|partition| partition.store.unmoved_bytes()).sum();
         // A message is in the WAL and in a data file for a while.
-        self.send_room = free.saturating_sub(unmoved + 2 * self.options.wal_segment_bytes) / 2;
-        self.reclaim_due = self.send_room < self.options.wal_segment_bytes;
+        self.send_budget = free.saturating_sub(unmoved + 2 * self.options.wal_segment_bytes) / 2;
+        self.reclaim_due = self.send_budget < self.options.wal_segment_bytes;
         // Two thresholds, so that leaderships do not come and go with each WAL segment.
-        self.vitals.disk_low =
-            self.reclaim_due && (self.vitals.disk_low || self.send_room < self.options.wal_segment_bytes / 8);
+        self.health_state.disk_low =
+            self.reclaim_due && (self.health_state.disk_low || self.send_budget < self.options.wal_segment_bytes / 8);
     }
 
     /// As [`Self::pressure`], for a request to a queue. All but a send may use the WAL's reserve, since they can free space.
     pub(super) fn queue_pressure(&mut self, request: &Request) -> Option<Unavailable> {
         if let Some(bytes) = request.stored_bytes() {
-            if bytes > self.send_room {
+            if bytes > self.send_budget {
                 return Some(Unavailable::WalDiskPressure);
             }
-            self.send_room -= bytes;
+            self.send_budget -= bytes;
             return self.pressure(bytes + 256, false);
         }
         match request {
@@ -67,11 +67,11 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.
-    pub(super) fn follower_has_room(&self, bytes: u64) -> bool {
+    pub(super) fn follower_has_space(&self, bytes: u64) -> bool {
         !self.wal_lacks_space(bytes, bytes < 4_096)
     }
 
-    /// Whether the log has no room for a further write, however small.
+    /// Whether the WAL has no space for another write, however small.
     #[must_use]
     pub fn log_full(&self) -> bool {
         self.wal_lacks_space(0, false)
@@ -79,26 +79,26 @@ impl<T: Token> ShardCore<T> {
 
     /// The largest write that fits into the WAL after those in flight, if disk space is the limit.
     #[must_use]
-    pub fn log_room(&self) -> Option<u64> {
-        let taken = laid_out_bytes(self.uncommitted_bytes) + self.reserve_bytes(false);
-        self.log_room.map(|room| room.saturating_sub(taken) / 65 * 64)
+    pub fn wal_free_bytes(&self) -> Option<u64> {
+        let taken = file_bytes_for(self.uncommitted_bytes) + self.reserve_bytes(false);
+        self.wal_free_bytes.map(|free_bytes| free_bytes.saturating_sub(taken) / 65 * 64)
     }
 
     /// Whether the WAL may lack space for the writes in flight plus `bytes`. Such a write is rejected before it is
     /// proposed, so the client gets an error instead of a stall.
-    fn wal_lacks_space(&self, bytes: u64, makes_room: bool) -> bool {
+    fn wal_lacks_space(&self, bytes: u64, frees_space: bool) -> bool {
         // Keep two segments free for writes already proposed and for internal records. A delete is small, and may use
         // one of them.
-        let segments = if makes_room { 1 } else { 2 };
-        let bound = self.log_bytes() + segments * self.options.wal_segment_bytes > self.options.wal_bytes_max;
-        let needed = laid_out_bytes(self.uncommitted_bytes + bytes) + self.reserve_bytes(makes_room);
-        self.full.is_some() || bound || self.log_room.is_some_and(|room| needed > room)
+        let segments = if frees_space { 1 } else { 2 };
+        let over_limit = self.log_bytes() + segments * self.options.wal_segment_bytes > self.options.wal_bytes_max;
+        let needed = file_bytes_for(self.uncommitted_bytes + bytes) + self.reserve_bytes(frees_space);
+        self.full.is_some() || over_limit || self.wal_free_bytes.is_some_and(|free_bytes| needed > free_bytes)
     }
 
     /// The part of the last segment that a write must leave free on a full disk. An eighth is reserved for deletes, and
     /// an eighth of that for internal records.
-    fn reserve_bytes(&self, makes_room: bool) -> u64 {
-        self.options.wal_segment_bytes / if makes_room { 64 } else { 8 }
+    fn reserve_bytes(&self, frees_space: bool) -> u64 {
+        self.options.wal_segment_bytes / if frees_space { 64 } else { 8 }
     }
 
     /// Bytes of the segments that hold what is still needed, as far as is known here.

@@ -24,10 +24,10 @@ impl Bulk {
     }
 
     /// How many segments one group, and how many bytes all groups, may be behind before a checkpoint begins.
-    pub fn checkpoint_limits(&self, options: &ShardOptions, disk_room: u64) -> (u64, u64) {
+    pub fn checkpoint_limits(&self, options: &ShardOptions, disk_budget: u64) -> (u64, u64) {
         // The rest of the WAL absorbs writes while checkpoints are slow.
         let segments = options.wal_bytes_max / options.wal_segment_bytes * 3 / 8;
-        if self.0 >= LEVEL_MIN && segments > 2 && disk_room > options.wal_bytes_max {
+        if self.0 >= LEVEL_MIN && segments > 2 && disk_budget > options.wal_bytes_max {
             (segments.min(6), options.checkpoint_bytes.saturating_mul(6))
         } else {
             (2, options.checkpoint_bytes)
@@ -49,14 +49,14 @@ mod tests {
             live_reads_max: 0,
             compaction_bytes_per_second: 0,
         };
-        let active = |large: u64, small: u64, stream: bool, disk_room: u64| {
+        let active = |large: u64, small: u64, stream: bool, disk_budget: u64| {
             let mut bulk = Bulk::default();
             for _ in 0..50 {
                 bulk.tick();
                 (0..large).for_each(|_| bulk.logged(16 << 10, stream));
                 (0..small).for_each(|_| bulk.logged(256, stream));
             }
-            bulk.checkpoint_limits(&options, disk_room) != (2, 32 << 20)
+            bulk.checkpoint_limits(&options, disk_budget) != (2, 32 << 20)
         };
         assert!(active(500, 500, true, u64::MAX));
         assert!(!active(100, 0, true, u64::MAX), "slow");

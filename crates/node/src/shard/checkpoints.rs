@@ -13,11 +13,12 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         let reclaim = std::mem::take(&mut self.reclaim_due);
-        let (segments_max, bytes_max) = self.bulk.checkpoint_limits(&self.options, self.send_room);
-        let ready = || self.running_partitions().filter(|g| g.checkpoint.may_begin(now.monotonic));
-        let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
+        let (segments_max, bytes_max) = self.bulk.checkpoint_limits(&self.options, self.send_budget);
+        let ready = || self.running_partitions().filter(|partition| partition.checkpoint.may_begin(now.monotonic));
+        let pinning =
+            ready().filter_map(|partition| partition.checkpoint.segment_oldest().map(|s| (s, partition.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
-            if self.log_room.is_some() {
+            if self.wal_free_bytes.is_some() {
                 return false;
             }
             let span = self.segment_newest.saturating_sub(*segment);
@@ -26,16 +27,22 @@ impl<T: Token> ShardCore<T> {
                 || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
         });
         // Count only eligible groups, so that one whose checkpoint just failed does not trigger the others'.
-        let logged: u64 = ready().map(|g| g.checkpoint.logged_bytes).sum();
-        let largest = ready().filter(|g| g.checkpoint.logged_bytes > 0).max_by_key(|g| g.checkpoint.logged_bytes);
-        let due = if logged >= bytes_max { largest.map(|g| g.id) } else { None };
+        let logged: u64 = ready().map(|partition| partition.checkpoint.logged_bytes).sum();
+        let largest = ready()
+            .filter(|partition| partition.checkpoint.logged_bytes > 0)
+            .max_by_key(|partition| partition.checkpoint.logged_bytes);
+        let due = if logged >= bytes_max { largest.map(|partition| partition.id) } else { None };
         // On a full disk the smallest checkpoint is the most likely to fit, and it reclaims deleted data.
-        let smallest = ready().filter(|g| g.checkpoint.logged_bytes > 0).min_by_key(|g| g.store.unmoved_bytes());
-        let due = if self.log_room.is_some() { smallest.map(|g| g.id) } else { due };
-        let pressed = || {
+        let smallest = ready()
+            .filter(|partition| partition.checkpoint.logged_bytes > 0)
+            .min_by_key(|partition| partition.store.unmoved_bytes());
+        let due = if self.wal_free_bytes.is_some() { smallest.map(|partition| partition.id) } else { due };
+        let needs_memory = || {
             ready()
-                .find(|g| self.slots[&g.id.0].service().is_some_and(|service| service.wants_checkpoint()))
-                .map(|g| g.id)
+                .find(|partition| {
+                    self.slots[&partition.id.0].service().is_some_and(|service| service.wants_checkpoint())
+                })
+                .map(|partition| partition.id)
         };
         // A checkpoint holds only what is applied. Until a diverged tail is, it would be repeated without end.
         let may_save_tail = |partition: &Partition<T>| {
@@ -43,15 +50,16 @@ impl<T: Token> ShardCore<T> {
             partition.has_unsaved_tail() && status.applied == status.last
         };
         let urgent = ready()
-            .find(|g| !g.pins.is_empty() || may_save_tail(g))
-            .map(|g| g.id)
+            .find(|partition| !partition.pins.is_empty() || may_save_tail(partition))
+            .map(|partition| partition.id)
             .or(pinning.map(|(_, id)| id))
             .or(due)
-            .or_else(pressed)
+            .or_else(needs_memory)
             .or_else(|| {
-                let spools =
-                    reclaim.then(ready)?.filter(|g| self.id_of(g.id.0).is_spool() && g.checkpoint.logged_bytes > 0);
-                spools.max_by_key(|g| g.checkpoint.logged_bytes).map(|g| g.id)
+                let spools = reclaim
+                    .then(ready)?
+                    .filter(|partition| self.id_of(partition.id.0).is_spool() && partition.checkpoint.logged_bytes > 0);
+                spools.max_by_key(|partition| partition.checkpoint.logged_bytes).map(|partition| partition.id)
             });
         // Compact only when no other checkpoint is due: releasing the WAL is more urgent.
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
@@ -72,8 +80,8 @@ impl<T: Token> ShardCore<T> {
         let options = &self.options;
         let Some(group) = self.running(number) else { return };
         let pinned = group.checkpoint.segment_oldest().map_or(0, |oldest| newest.saturating_sub(oldest));
-        let behind = pinned.saturating_mul(options.wal_segment_bytes) > options.wal_bytes_max / 2;
-        if let Some(reason) = group.checkpoint.doom(behind) {
+        let blocks_wal = pinned.saturating_mul(options.wal_segment_bytes) > options.wal_bytes_max / 2;
+        if let Some(reason) = group.checkpoint.stop_reason(blocks_wal) {
             self.stop(number, reason, out);
         }
     }
@@ -102,7 +110,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Writes entries again that wait for a quorum in an old segment, so that the next checkpoint can release it.
     fn copy_forward(&mut self, number: u32) {
-        let full = self.log_room.is_some() || self.full.is_some();
+        let full = self.wal_free_bytes.is_some() || self.full.is_some();
         let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { return };
         let journal = &mut partition.journal;
         let segment_bytes = self.options.wal_segment_bytes;

@@ -1,7 +1,7 @@
 //! The shard's part in a cluster: packets, reports, routes, and each partition's placement.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
-use crate::replication::Surroundings;
+use crate::replication::ClusterView;
 use crate::runtime::input::Envelope;
 use highwater_cluster::report::{Grants, NodeReportV3};
 use highwater_cluster::{
@@ -237,14 +237,14 @@ impl<T: Token> ShardCore<T> {
             let Some(number) = lineage.local_number(partition) else { continue };
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
-            let has_room = self.follower_has_room(message.len() as u64);
+            let has_space = self.follower_has_space(message.len() as u64);
             let Some(partition) = self.running_mut(number).filter(|partition| known && partition.replica == to) else {
                 continue;
             };
             if partition.leaving.is_some() || partition.conflicts.contains(&sender) {
                 continue;
             }
-            if partition.replication.step(sender, message, has_room).is_err() {
+            if partition.replication.step(sender, message, has_space).is_err() {
                 self.retire(number, out);
             }
             self.dirty.insert(number);
@@ -275,7 +275,7 @@ impl<T: Token> ShardCore<T> {
         self.plan_rebuilds(current, now, out);
         let number = self.control_number();
         if let Some(Slot::Control(control)) = self.slots.get_mut(&number) {
-            control.govern(&self.cluster.peers, now, &mut self.uncommitted_bytes);
+            control.run_leader_duties(&self.cluster.peers, now, &mut self.uncommitted_bytes);
             if control.partition.replication.has_ready() {
                 self.dirty.insert(number);
             }
@@ -285,7 +285,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether this node should give up its leaderships.
     fn is_yielding(&self) -> bool {
-        self.cluster.leaving || self.vitals.health.impairment.is_some()
+        self.cluster.leaving || self.health_state.health.impairment.is_some()
     }
 
     /// Updates this node's own entry among the peers, and queues the report for the others if it is due.
@@ -336,7 +336,7 @@ impl<T: Token> ShardCore<T> {
             let spool_number = self.id_of(number).as_spool();
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
 
-            partition.replication.reconcile(&Surroundings {
+            partition.replication.reconcile(&ClusterView {
                 spool: spool_number.and_then(|spool| self.cluster.spool(spool)),
                 pending_sync: spool_number.and_then(|spool| self.cluster.routes.topology.pending_sync(spool)),
                 process,
@@ -414,7 +414,7 @@ impl<T: Token> ShardCore<T> {
     fn release(&mut self, number: u32, out: &mut Vec<Output<T>>) {
         let applied = |node| self.cluster.peers.last_known(node, number).map_or(0, |replica| replica.applied);
         let through = self.placement(number).nodes().map(applied).min().unwrap_or(0);
-        let short = self.log_room.is_some() || self.full.is_some();
+        let short = self.wal_free_bytes.is_some() || self.full.is_some();
         let segments = if short { 1 } else { self.options.wal_bytes_max / self.options.wal_segment_bytes / 2 };
         let segment_min = (self.segment_newest + 1).saturating_sub(segments);
         if let Some(partition) = self.running_mut(number).filter(|partition| partition.journal.retains) {

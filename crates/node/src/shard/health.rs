@@ -13,7 +13,7 @@ use highwater_cluster::monitor::{Monitor, Symptoms};
 const STALL_TICKS: u64 = 40;
 
 #[derive(Default)]
-pub(super) struct Vitals {
+pub(super) struct HealthState {
     pub clock: ClusterClock,
     /// The jump that the data directory records.
     pub jump: Option<ClockJump>,
@@ -31,44 +31,44 @@ pub(super) struct Vitals {
 impl<T> ShardCore<T> {
     /// Passes on what the data directory and the settings say. Call it before the start.
     pub(crate) fn set_health_inputs(&mut self, jump: Option<ClockJump>, spools_max: Option<u32>) {
-        self.vitals.jump = jump;
-        self.vitals.spools_max = spools_max;
+        self.health_state.jump = jump;
+        self.health_state.spools_max = spools_max;
     }
 
     /// Notes that the system clock is earlier than the last write to the WAL. Call it before the start.
     pub(crate) fn note_clock_set_back(&mut self) {
-        self.vitals.clock.note_set_back();
+        self.health_state.clock.note_set_back();
     }
 
     /// The time that expiry follows.
     #[must_use]
     pub fn clock(&self) -> &ClusterClock {
-        &self.vitals.clock
+        &self.health_state.clock
     }
 
     /// The recent commit indexes of all partitions.
     pub(crate) fn commits(&self) -> &CommitHistory {
-        &self.vitals.commits
+        &self.health_state.commits
     }
 
     /// Takes the system clock as right.
     pub(crate) fn accept_clock(&mut self, system: Now) {
-        self.vitals.clock.accept(system.monotonic, system.wall);
+        self.health_state.clock.accept(system.monotonic, system.wall);
     }
 
     /// Replaces the system clock with the cluster's time. Services see no other.
     pub(super) fn cluster_time(&self, system: Now) -> Now {
-        Now { wall: self.vitals.clock.time(system.monotonic), ..system }
+        Now { wall: self.health_state.clock.time(system.monotonic), ..system }
     }
 }
 
 impl<T: Token> ShardCore<T> {
     pub(super) fn start_clock(&mut self, system: Now) {
-        if let Some(time) = self.vitals.jump.and_then(|jump| jump.time_at(system.wall)) {
-            self.vitals.clock.resume_after_jump(system.monotonic, time);
+        if let Some(time) = self.health_state.jump.and_then(|jump| jump.time_at(system.wall)) {
+            self.health_state.clock.resume_after_jump(system.monotonic, time);
         }
-        if let Some(jump) = self.vitals.jump.filter(|jump| jump.skew_ms() < 0) {
-            self.vitals.clock.note_earlier_lag(jump.skew_ms().unsigned_abs());
+        if let Some(jump) = self.health_state.jump.filter(|jump| jump.skew_ms() < 0) {
+            self.health_state.clock.note_earlier_lag(jump.skew_ms().unsigned_abs());
         }
         self.update_clock(system);
     }
@@ -76,7 +76,7 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn update_clock(&mut self, system: Now) {
         // The member file may be older than the last join. Only a current control replica shows that a node is alone.
         let others = (!self.is_member() || self.cluster.knows_members()).then(|| self.cluster.others());
-        self.vitals.clock.update(system.monotonic, system.wall, &self.cluster.peers, others);
+        self.health_state.clock.update(system.monotonic, system.wall, &self.cluster.peers, others);
     }
 
     /// Runs at every tick.
@@ -90,36 +90,36 @@ impl<T: Token> ShardCore<T> {
             peers,
             control_voters: peers.replica(node, self.control_number()).map_or(&[], |control| &control.voters),
             stalled: self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS,
-            disk_full: self.vitals.disk_low || self.log_room.is_some() || self.full.is_some(),
+            disk_full: self.health_state.disk_low || self.wal_free_bytes.is_some() || self.full.is_some(),
             now: now.monotonic,
         };
-        let mut health = self.vitals.monitor.assess(&symptoms);
+        let mut health = self.health_state.monitor.assess(&symptoms);
         if active(Bug::IgnoreImpairment) {
             health = Health { impairment: None, stalled: false, recovering: false, ..health };
         }
         if self.is_member() {
-            self.vitals.commits.observe(peers, now.monotonic);
+            self.health_state.commits.observe(peers, now.monotonic);
         }
-        if health.impairment != self.vitals.health.impairment {
+        if health.impairment != self.health_state.health.impairment {
             self.cluster.changed();
             match health.impairment {
                 Some(impairment) => tracing::warn!(event = "node_impaired", "this node {impairment}"),
                 None => tracing::info!(event = "node_recovered", "this node is no longer impaired"),
             }
         }
-        self.vitals.health = health;
+        self.health_state.health = health;
     }
 
     fn log_clock(&mut self) {
-        let skew_ms = self.vitals.clock.skew_ms();
+        let skew_ms = self.health_state.clock.skew_ms();
         let wrong = skew_ms.unsigned_abs() > SKEW_MS_MAX;
-        if wrong == self.vitals.clock_wrong {
+        if wrong == self.health_state.clock_wrong {
             return;
         }
-        self.vitals.clock_wrong = wrong;
+        self.health_state.clock_wrong = wrong;
         if !wrong {
             tracing::info!(event = "clock_agrees", "the system clock agrees with the server's time again");
-        } else if self.vitals.clock.state() == ClockState::Jumped {
+        } else if self.health_state.clock.state() == ClockState::Jumped {
             tracing::error!(
                 event = "clock_jumped",
                 skew_ms,
@@ -137,38 +137,38 @@ impl<T: Token> ShardCore<T> {
     /// Keeps a wrong system clock on disk. After a restart, one that is ahead would be taken as right, and one that is
     /// behind would stamp writes until a majority agrees.
     fn record_jump(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        let clock = &self.vitals.clock;
+        let clock = &self.health_state.clock;
         if clock.state() == ClockState::Unconfirmed {
             return;
         }
         let is_wrong = clock.skew_ms().unsigned_abs() > SKEW_MS_MAX;
         let jump = is_wrong.then(|| ClockJump { time: now.wall, system_time: clock.system_time(now.monotonic) });
-        let recorded = match (jump, self.vitals.jump) {
+        let recorded = match (jump, self.health_state.jump) {
             (Some(jump), Some(known)) => jump.skew_ms().abs_diff(known.skew_ms()) <= SKEW_MS_MAX,
             (jump, known) => jump == known,
         };
         if !recorded {
-            self.vitals.jump = jump;
+            self.health_state.jump = jump;
             out.push(Output::ClockJump(jump));
         }
     }
 
     /// This node's health, for its report.
     pub(super) fn reported_health(&self, now: Now) -> Health {
-        let clock = &self.vitals.clock;
+        let clock = &self.health_state.clock;
         Health {
             system_time: clock.system_time(now.monotonic),
             time: (clock.state() != ClockState::Unconfirmed).then(|| clock.time(now.monotonic)),
             clock_set_back: clock.is_set_back(),
             leaving: self.cluster.leaving,
-            spools_max: self.vitals.spools_max,
-            ..self.vitals.health.clone()
+            spools_max: self.health_state.spools_max,
+            ..self.health_state.health.clone()
         }
     }
 
     /// Whether an impairment makes requests to this node fail. A full disk still serves reads and deletions.
     pub(super) fn is_out_of_service(&self) -> bool {
-        matches!(self.vitals.health.impairment, Some(Impairment::DiskStalled | Impairment::Isolated))
+        matches!(self.health_state.health.impairment, Some(Impairment::DiskStalled | Impairment::Isolated))
     }
 
     fn spool_copies(&self) -> usize {
@@ -177,7 +177,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether opening this partition would take descriptors that the WAL and the connections need.
     pub(super) fn lacks_descriptors_for(&self, number: u32) -> bool {
-        self.vitals.spools_max.is_some_and(|max| {
+        self.health_state.spools_max.is_some_and(|max| {
             self.id_of(number).is_spool() && !self.slots.contains_key(&number) && self.spool_copies() >= max as usize
         })
     }
@@ -185,12 +185,12 @@ impl<T: Token> ShardCore<T> {
     /// This node's health, for its status.
     #[must_use]
     pub fn health(&self) -> NodeHealth {
-        let clock = &self.vitals.clock;
+        let clock = &self.health_state.clock;
         NodeHealth {
-            impairment: self.vitals.health.impairment,
+            impairment: self.health_state.health.impairment,
             clock: ClockStatus { state: clock.state(), skew_ms: clock.skew_ms() },
             spool_copies: self.spool_copies() as u32,
-            spool_copies_max: self.vitals.spools_max,
+            spool_copies_max: self.health_state.spools_max,
         }
     }
 }

@@ -5,7 +5,7 @@ use super::{Mark, Output, ShardCore, Token};
 impl<T: Token> ShardCore<T> {
     /// Requests removal of the restore marker once every group has recorded its history. The marker stays while any
     /// group cannot, or that group could later resume with its old history.
-    pub(super) fn settle_history(&mut self, out: &mut Vec<Output<T>>) {
+    pub(super) fn remove_restore_marker_if_done(&mut self, out: &mut Vec<Output<T>>) {
         let Some(mark) = self.mark else { return };
         let mut refuses = None;
         for (number, slot) in self.slots.range(..self.groups()) {

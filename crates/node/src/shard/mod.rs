@@ -23,8 +23,10 @@ mod status;
 
 pub use crate::api::config::frame_bytes_max;
 pub use crate::api::queue::QueueLocated;
-pub use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
-pub use crate::runtime::input::{Answer, Input, Now, Output, Packet, Place, Proposal, ReadLocated, Routes, Token};
+pub use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
+pub use crate::runtime::input::{
+    Answer, Input, Now, Output, Packet, Proposal, ReadLocated, Routes, Token, WriteTarget,
+};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 
@@ -81,8 +83,8 @@ pub struct ShardCore<T> {
     slots: BTreeMap<u32, Slot<T>>,
     cluster: cluster::Cluster,
     rebuilds: rebuild::Rebuilds,
-    vitals: health::Vitals,
-    pds: pds::PdsSeat,
+    health_state: health::HealthState,
+    pds: pds::LocalPds,
     /// Partitions with an index lookup in flight.
     loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
@@ -97,10 +99,10 @@ pub struct ShardCore<T> {
     /// Set if the batch in flight found no space. It is resubmitted whenever space may have been freed.
     full: Option<Full>,
     /// The file space left in the WAL, if the disk cannot hold another segment.
-    log_room: Option<u64>,
+    wal_free_bytes: Option<u64>,
     /// Bytes that queues may store until the disk's free space is measured again. Checkpoints are delayed only
     /// while it is large.
-    send_room: u64,
+    send_budget: u64,
     /// The disk is nearly full, so a spool should reclaim the space of its settled messages.
     reclaim_due: bool,
     segment_newest: u64,
@@ -118,7 +120,7 @@ pub struct ShardCore<T> {
     /// Whether it was logged that the marker cannot be removed.
     marker_kept_logged: bool,
     /// Whether any group's availability may have changed since the last check.
-    refusals_changed: bool,
+    rejections_changed: bool,
 }
 
 impl<T: Token> ShardCore<T> {
@@ -170,13 +172,13 @@ impl<T: Token> ShardCore<T> {
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
-            Input::Pin { token, group } => self.want_pin(token, group.0, out),
-            Input::Export { token, group } => self.want_export(token, group.0, out),
-            Input::LogRoom(room) => {
-                if room.is_some() {
+            Input::Pin { token, group } => self.request_pin(token, group.0, out),
+            Input::Export { token, group } => self.request_export(token, group.0, out),
+            Input::LogRoom(free_bytes) => {
+                if free_bytes.is_some() {
                     self.aggregates.invalidate_all();
                 }
-                self.log_room = room;
+                self.wal_free_bytes = free_bytes;
             }
             Input::Failed(reason) => self.fail(reason, out),
             Input::Tick => self.tick(now, out),
@@ -201,7 +203,7 @@ impl<T: Token> ShardCore<T> {
     /// checkpoint.
     pub fn turn(&mut self, system: Now, out: &mut Vec<Output<T>>) {
         // A starting node must know its peers' clocks before it can win an election, which takes less than a tick.
-        if self.vitals.clock.state() == ClockState::Unconfirmed {
+        if self.health_state.clock.state() == ClockState::Unconfirmed {
             self.update_clock(system);
         }
         let now = self.cluster_time(system);
@@ -217,7 +219,7 @@ impl<T: Token> ShardCore<T> {
         while self.reconcile(now, out) {
             self.turn_groups(now, out);
         }
-        self.settle_history(out);
+        self.remove_restore_marker_if_done(out);
         self.submit(out);
         if self.aggregates.take_checkpoint_due() {
             self.begin_checkpoint(now, out);
@@ -264,14 +266,14 @@ impl<T: Token> ShardCore<T> {
         let applied_before = applied(service.partition());
         let outputs = out.len();
         let uncommitted = &mut self.uncommitted_bytes;
-        let may_expire = self.vitals.clock.may_expire();
+        let may_expire = self.health_state.clock.may_expire();
         let mut cx =
             Context { now, uncommitted, waiters_left, may_write, may_free, may_expire, is_member, protocol, out };
         let changed = service.turn(&mut self.next, &mut cx)?;
         if changed || waiting != service.waiting() {
             self.aggregates.invalidate();
         }
-        self.refusals_changed |= changed;
+        self.rejections_changed |= changed;
         if out[outputs..].iter().any(|output| matches!(output, Output::Load(..))) {
             self.loading.insert(number);
         }
@@ -303,7 +305,7 @@ impl<T: Token> ShardCore<T> {
         let is_member = self.is_member();
         let may_write = self.may_write_own_record();
         let may_free = self.may_free_space();
-        let may_expire = self.vitals.clock.may_expire();
+        let may_expire = self.health_state.clock.may_expire();
         let uncommitted = &mut self.uncommitted_bytes;
         let mut cx = Context {
             now,
@@ -339,7 +341,7 @@ impl<T: Token> ShardCore<T> {
             service.partition_mut().abandon(why, &mut self.uncommitted_bytes, out);
             service.step_down(why, out);
         }
-        self.refusals_changed = true;
+        self.rejections_changed = true;
         self.cluster.changed();
         self.aggregates.invalidate_all();
     }
@@ -393,3 +395,12 @@ impl<T: Token> ShardCore<T> {
         self.abandon_all(&Unavailable::GroupRestarting, out);
     }
 }
+
+#[doc(hidden)]
+pub use self::WriteTarget as Place;
+
+#[doc(hidden)]
+pub use self::SnapshotQuery as SnapshotQuestion;
+
+#[doc(hidden)]
+pub use self::SnapshotQueryKind as SnapshotAbout;

@@ -13,7 +13,7 @@ const REPLACED: &str = "the cluster's PDS was restored, so this replica is rebui
 
 /// What the shard knows of the PDS on this node.
 #[derive(Default)]
-pub(super) struct PdsSeat {
+pub(super) struct LocalPds {
     /// Whether the node can serve the PDS when it leads. `None` if the PDS is disabled or has not started.
     pub hosts: Option<bool>,
     /// The directory waits to replace the cluster's PDS, and must not be rebuilt from it.
@@ -40,7 +40,7 @@ pub enum Phase {
     Leading,
 }
 
-/// A node's place in its cluster, as far as the PDS depends on it.
+/// A node's cluster membership, as far as the PDS depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Membership {

@@ -59,7 +59,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Writes the first record of every group that has none yet, and makes it durable. Once in a node's life.
+/// Writes the first record of every group that has none yet, and makes it durable. This happens only once per node.
 /// # Errors
 /// The log's.
 pub fn bootstrap(
@@ -167,10 +167,10 @@ impl<T> ShardCore<T> {
             in_flight: None,
             in_flight_since: 0,
             full: None,
-            log_room: None,
-            send_room: u64::MAX,
+            wal_free_bytes: None,
+            send_budget: u64::MAX,
             bulk: Default::default(),
-            vitals: Default::default(),
+            health_state: Default::default(),
             pds: Default::default(),
             reclaim_due: false,
             segment_newest,
@@ -183,7 +183,7 @@ impl<T> ShardCore<T> {
             failed: None,
             mark: recovery.mark,
             marker_kept_logged: false,
-            refusals_changed: true,
+            rejections_changed: true,
         };
         (core, readers)
     }

@@ -11,22 +11,22 @@ use highwater_store::{Found, LookupError, Store};
 
 impl<T: Token> ShardCore<T> {
     /// Why a partition takes no request on this node, if it does not.
-    pub(super) fn refusal(&self, number: u32) -> Option<Unavailable> {
+    pub(super) fn rejection(&self, number: u32) -> Option<Unavailable> {
         let partition = self.running(number).filter(|_| self.failed.is_none());
-        let refusal = partition.map_or(Some(Unavailable::ApplyStopped), |partition| partition.refusal());
+        let rejection = partition.map_or(Some(Unavailable::ApplyStopped), |partition| partition.rejection());
         // In a cluster, another replica can take over.
-        refusal.map(|why| if self.is_member() { Unavailable::NoLeader { group: number } } else { why })
+        rejection.map(|why| if self.is_member() { Unavailable::NoLeader { group: number } } else { why })
     }
 
     /// Why each group of the streams takes no request now, if it does not.
     #[must_use]
-    pub fn refusals(&self) -> Vec<Option<Unavailable>> {
-        (0..self.groups()).map(|number| self.refusal(number)).collect()
+    pub fn rejections(&self) -> Vec<Option<Unavailable>> {
+        (0..self.groups()).map(|number| self.rejection(number)).collect()
     }
 
-    /// Whether [`Self::refusals`] may have changed since the last call.
-    pub fn take_refusals_changed(&mut self) -> bool {
-        std::mem::take(&mut self.refusals_changed)
+    /// Whether [`Self::rejections`] may have changed since the last call.
+    pub fn take_rejections_changed(&mut self) -> bool {
+        std::mem::take(&mut self.rejections_changed)
     }
 
     /// The machine and the store of a stream group that this node leads.
@@ -35,9 +35,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(crate) fn led(&self, number: u32) -> Result<&Streams<T>, Unavailable> {
-        match (self.refusal(number), self.slots.get(&number).and_then(Slot::streams)) {
+        match (self.rejection(number), self.slots.get(&number).and_then(Slot::streams)) {
             (None, Some(streams)) => Ok(streams),
-            (refusal, _) => Err(refusal.unwrap_or(Unavailable::ApplyStopped)),
+            (rejection, _) => Err(rejection.unwrap_or(Unavailable::ApplyStopped)),
         }
     }
 
@@ -78,19 +78,19 @@ impl<T: Token> ShardCore<T> {
 
     /// Why a request is rejected before its service sees it, if it is.
     fn admit(&mut self, number: u32, request: &Request) -> Option<Unavailable> {
-        let refusal = self.refusal(number).filter(|_| !self.takes_without_majority(number, request));
+        let rejection = self.rejection(number).filter(|_| !self.takes_without_majority(number, request));
         match request {
-            Request::Write(proposal) => self.pressure(proposal.record.len() as u64, proposal.makes_room).or(refusal),
+            Request::Write(proposal) => self.pressure(proposal.record.len() as u64, proposal.makes_room).or(rejection),
             Request::Pds(PdsRequest::Commit { entries, space, .. }) => {
-                refusal.or_else(|| self.pds_pressure(entries, *space))
+                rejection.or_else(|| self.pds_pressure(entries, *space))
             }
-            Request::Query(_) | Request::Locate { .. } | Request::Pds(_) => refusal,
+            Request::Query(_) | Request::Locate { .. } | Request::Pds(_) => rejection,
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {
                     // The copy is about to be created.
                     None | Some(Slot::Down(GroupState::Starting)) => Some(Unavailable::NoLeader { group: number }),
-                    Some(_) => refusal.or(pressure),
+                    Some(_) => rejection.or(pressure),
                 }
             }
         }
@@ -105,7 +105,7 @@ impl<T: Token> ShardCore<T> {
     pub fn spools(&self) -> impl Iterator<Item = (u32, &Machine, bool)> {
         self.slots.iter().filter_map(|(number, slot)| {
             let Slot::Queues(queues) = slot else { return None };
-            Some((self.id_of(*number).as_spool()?, &queues.machine, queues.partition.refusal().is_none()))
+            Some((self.id_of(*number).as_spool()?, &queues.machine, queues.partition.rejection().is_none()))
         })
     }
 

@@ -45,9 +45,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// A backup must hold every acknowledged write, so the leadership is confirmed first.
-    pub(super) fn want_pin(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
-        let refusal = self.refusal(number);
-        if refusal.is_none()
+    pub(super) fn request_pin(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+        let rejection = self.rejection(number);
+        if rejection.is_none()
             && let Some(partition) = self.running_mut(number)
             && let Some(context) = partition.confirm()
         {
@@ -56,12 +56,12 @@ impl<T: Token> ShardCore<T> {
         } else {
             out.push(Output::Answer(
                 token,
-                Answer::Pin(Err(refusal.unwrap_or(Unavailable::NoLeader { group: number }))),
+                Answer::Pin(Err(rejection.unwrap_or(Unavailable::NoLeader { group: number }))),
             ));
         }
     }
 
-    pub(super) fn want_export(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+    pub(super) fn request_export(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
         match self.running_mut(number) {
             Some(partition) => partition.pins.push(token),
             None => out.push(Output::Answer(token, Answer::Pin(Err(Unavailable::NoLeader { group: number })))),

@@ -13,7 +13,7 @@ pub(crate) struct Session {
     pub cluster: Bytes,
     /// By the store's folder.
     pub pins: BTreeMap<String, Box<dyn Export>>,
-    pub pds: OnceLock<Result<Part, String>>,
+    pub pds: OnceLock<Result<PdsSnapshot, String>>,
     /// Monotonic milliseconds of the last read.
     pub used_at: Mutex<u64>,
 }
@@ -88,12 +88,12 @@ fn range(bytes: &Bytes, offset: u64, length: u64) -> Bytes {
 }
 
 /// The PDS snapshot of one backup.
-pub(crate) struct Part {
+pub(crate) struct PdsSnapshot {
     listing: Bytes,
     files: Option<Box<dyn Files>>,
 }
 
-impl Part {
+impl PdsSnapshot {
     pub fn take(provider: Option<&Provider>) -> Result<Self, String> {
         let files = provider.map_or(Ok(None), |provider| provider())?;
         let listed = files.iter().flat_map(|files| files.list());

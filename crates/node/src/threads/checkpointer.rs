@@ -17,19 +17,19 @@ pub(crate) enum Work {
     Checkpoint(GroupId, Checkpoint),
     Reclaim(Reclaim),
     /// Remove the restore marker.
-    Unmark,
+    RemoveRestoreMarker,
     ClockJump(Option<ClockJump>),
 }
 
 /// Removes the restore marker. A leftover one is harmless, because its history is already recorded.
-fn unmark(shared: &Shared) {
+fn remove_restore_marker(shared: &Shared) {
     if let Err(error) = Mark::remove(shared.disk.as_ref(), &shared.data) {
         tracing::warn!(%error, "cannot remove the restore marker; the next start tries again");
     }
 }
 
 /// Records corruption that a checkpoint found.
-fn note(shared: &Shared, group: GroupId, error: &CheckpointError) {
+fn record_corruption(shared: &Shared, group: GroupId, error: &CheckpointError) {
     if error.is_corruption() {
         let file = shared.data.join(if error.is_wal_corruption() { "wal" } else { "store" }).display().to_string();
         let what = error.fault.to_string();
@@ -53,16 +53,16 @@ pub(crate) fn checkpointer(
     shard: Arc<Shard>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        let _loud = PanicGuard { shard: Arc::clone(&shard), name: "checkpointer" };
+        let _guard = PanicGuard { shard: Arc::clone(&shard), name: "checkpointer" };
         while let Ok(work) = queue.recv() {
             match work {
                 Work::Reclaim(reclaim) => drop(reclaim),
-                Work::Unmark => unmark(shard.shared()),
+                Work::RemoveRestoreMarker => remove_restore_marker(shard.shared()),
                 Work::ClockJump(jump) => ClockJump::store(jump, &*shard.shared().disk, &shard.shared().data),
                 Work::Checkpoint(group, checkpoint) => {
                     let result = checkpoint.run(&log);
                     if let Err(error) = result.as_ref() {
-                        note(shard.shared(), group, error);
+                        record_corruption(shard.shared(), group, error);
                     }
                     shard.post(ShardMessage::Input(Input::Checkpointed { group, result }));
                 }

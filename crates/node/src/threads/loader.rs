@@ -36,7 +36,7 @@ pub(crate) fn pool<W: Send + 'static>(
         let queue = Arc::clone(&queue);
         let shard = Arc::clone(shard);
         let run = move || {
-            let _loud = PanicGuard { shard: Arc::clone(&shard), name };
+            let _guard = PanicGuard { shard: Arc::clone(&shard), name };
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
             while let Some(work) = next() {
                 shard.post_all(perform(shard.shared(), work));

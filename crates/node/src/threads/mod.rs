@@ -20,7 +20,7 @@ pub use batching::batch_requests;
 pub(crate) use batching::post_batched;
 pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
-pub(crate) use offloader::Mover;
+pub(crate) use offloader::Offloader;
 pub(crate) use reply::Reply;
 pub(crate) use scrubber::{ScrubOptions, Scrubber, scrub_now};
 pub(crate) use shard::Shard;
@@ -107,7 +107,7 @@ pub(crate) struct Shared {
     pub commits: Arc<Commits>,
     pub log_full: AtomicBool,
     /// The size of the largest write that fits in the WAL.
-    pub log_room: AtomicU64,
+    pub wal_free_bytes: AtomicU64,
     pub ready: AtomicBool,
     pub closing: AtomicBool,
     pub failed: watch::Sender<Option<String>>,
@@ -117,7 +117,7 @@ pub(crate) struct Shared {
     pub stored_bytes: RwLock<BTreeMap<String, u64>>,
     pub usage: crate::api::usage::Usage,
     /// Why each group takes no request now; 0 if it does.
-    pub refusals: Vec<AtomicU8>,
+    pub rejections: Vec<AtomicU8>,
     pub looks_restored: bool,
     pub history_pending: AtomicBool,
     /// The control plane's state; `None` until it is known to be current.
@@ -140,8 +140,8 @@ pub(crate) struct Shared {
 }
 
 /// Why a group takes no request, as a number that is shared without a lock; 0 if it does.
-pub(crate) fn rejection_code(refusal: Option<&Unavailable>) -> u8 {
-    match refusal {
+pub(crate) fn rejection_code(rejection: Option<&Unavailable>) -> u8 {
+    match rejection {
         None => 0,
         Some(Unavailable::GroupRestarting) => 1,
         Some(Unavailable::HistoryPending) => 2,
@@ -160,8 +160,8 @@ impl Shared {
     }
 
     /// Why a group rejects requests, as last published by the shard.
-    pub fn refusal(&self, group: GroupId) -> Option<Unavailable> {
-        match self.refusals.get(group.0 as usize)?.load(Ordering::Relaxed) {
+    pub fn rejection(&self, group: GroupId) -> Option<Unavailable> {
+        match self.rejections.get(group.0 as usize)?.load(Ordering::Relaxed) {
             0 => None,
             1 => Some(Unavailable::GroupRestarting),
             2 => Some(Unavailable::HistoryPending),

@@ -26,14 +26,14 @@ const DEBT: Duration = Duration::from_millis(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The thread.
-pub(crate) struct Mover {
+pub(crate) struct Offloader {
     stop: mpsc::Sender<()>,
     stopping: Arc<AtomicBool>,
     ended: mpsc::Receiver<()>,
     thread: JoinHandle<()>,
 }
 
-impl Mover {
+impl Offloader {
     pub fn spawn(
         options: ColdOptions,
         cold: Cold,
@@ -46,7 +46,7 @@ impl Mover {
         let stopping = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&stopping);
         let run = move || {
-            let _loud = PanicGuard { shard: Arc::clone(&shard), name: "mover" };
+            let _guard = PanicGuard { shard: Arc::clone(&shard), name: "mover" };
             // Dropped when the thread ends, also by a panic.
             let _end = end;
             let throttle = Throttle {
@@ -55,7 +55,7 @@ impl Mover {
                 stopped,
                 stopping: flag,
             };
-            Moving { options, cold, offload_status, shard, shared, throttle }.run();
+            Worker { options, cold, offload_status, shard, shared, throttle }.run();
         };
         let thread = std::thread::Builder::new().name("mover".to_owned()).spawn(run)?;
         Ok(Self { stop, stopping, ended, thread })
@@ -105,12 +105,12 @@ impl Throttle {
 }
 
 /// Why a pass ended early.
-enum Broken {
+enum PassError {
     Stopped,
     Failed(String),
 }
 
-impl From<MoveError> for Broken {
+impl From<MoveError> for PassError {
     fn from(error: MoveError) -> Self {
         match error {
             MoveError::Stopped => Self::Stopped,
@@ -119,7 +119,7 @@ impl From<MoveError> for Broken {
     }
 }
 
-struct Moving {
+struct Worker {
     options: ColdOptions,
     cold: Cold,
     offload_status: Arc<OffloadStatus>,
@@ -134,7 +134,7 @@ struct Planned {
     plan: ColdPlan,
 }
 
-impl Moving {
+impl Worker {
     fn run(mut self) {
         let mut wait_ms = self.options.interval_ms.min(RETRY_MS_MIN);
         let mut retry_ms = RETRY_MS_MIN;
@@ -151,8 +151,8 @@ impl Moving {
                         );
                     }
                 }
-                Err(Broken::Stopped) => return,
-                Err(Broken::Failed(error)) => {
+                Err(PassError::Stopped) => return,
+                Err(PassError::Failed(error)) => {
                     if self.offload_status.failed(self.shared.clock.wall().0, &error) {
                         tracing::warn!(event = "object_store_failed", %error, "cannot offload files to the object store; retrying with backoff");
                     }
@@ -168,8 +168,8 @@ impl Moving {
     }
 
     /// Runs one pass over all groups.
-    fn offload_pass(&mut self) -> Result<(), Broken> {
-        let mut groups = self.plans().ok_or(Broken::Stopped)?;
+    fn offload_pass(&mut self) -> Result<(), PassError> {
+        let mut groups = self.plans().ok_or(PassError::Stopped)?;
         let (plans, of) =
             (&groups, |of: fn(&ColdPlan) -> u64, plans: &[Planned]| plans.iter().map(|p| of(&p.plan)).sum());
         let mut local: u64 = of(|plan| plan.local_bytes, plans);
@@ -198,12 +198,12 @@ impl Moving {
         self.move_oldest(groups, local)
     }
 
-    fn claim(&self) -> Result<(), Broken> {
-        self.cold.tier.claim().map_err(|error| Broken::Failed(error.to_string()))
+    fn claim(&self) -> Result<(), PassError> {
+        self.cold.tier.claim().map_err(|error| PassError::Failed(error.to_string()))
     }
 
-    fn erase(&self, reader: &StoreReader, file: u32) -> Result<(), Broken> {
-        match reader.erase(file, self.cold.life)? {
+    fn erase(&self, reader: &StoreReader, file: u32) -> Result<(), PassError> {
+        match reader.erase(file, self.cold.generation)? {
             Erased::Deleted => self.offload_status.lock().erased_objects += 1,
             Erased::Left => {
                 tracing::info!(
@@ -217,7 +217,7 @@ impl Moving {
         Ok(())
     }
 
-    fn recall(&mut self, reader: &StoreReader, file: u32) -> Result<u64, Broken> {
+    fn recall(&mut self, reader: &StoreReader, file: u32) -> Result<u64, PassError> {
         let throttle = &mut self.throttle;
         let Some(bytes) = reader.recall(file, &mut |bytes| throttle.pace(bytes))? else { return Ok(0) };
         self.offload_status.lock().recalled_files += 1;
@@ -226,7 +226,7 @@ impl Moving {
     }
 
     /// Offloads the oldest files of all groups until the local data is within its limit.
-    fn move_oldest(&mut self, groups: Vec<Planned>, mut local: u64) -> Result<(), Broken> {
+    fn move_oldest(&mut self, groups: Vec<Planned>, mut local: u64) -> Result<(), PassError> {
         let mut candidates = Vec::new();
         if local > self.options.local_bytes_max {
             for (group, Planned { reader, plan }) in groups.iter().enumerate() {
@@ -240,9 +240,9 @@ impl Moving {
                 break;
             }
             let nonce = self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
-            let outward = UploadId { life: self.cold.life, nonce };
+            let upload = UploadId { life: self.cold.generation, nonce };
             let throttle = &mut self.throttle;
-            match groups[group].reader.offload(file, outward, &mut |bytes| throttle.pace(bytes)) {
+            match groups[group].reader.offload(file, upload, &mut |bytes| throttle.pace(bytes)) {
                 Ok(None) => {}
                 Ok(Some(bytes)) => {
                     local = local.saturating_sub(bytes);

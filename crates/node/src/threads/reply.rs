@@ -7,7 +7,7 @@ use crate::shard::{Answer, ObjectLocated, QueueLocated, ReadLocated, SnapshotAns
 use highwater_cluster::Rejection;
 use highwater_queue::format::Version1;
 use highwater_store::Pin;
-use highwater_stream::{Head, Refusal};
+use highwater_stream::{Head, StreamRejection};
 use std::sync::Arc;
 use tokio::sync::oneshot::Sender;
 
@@ -21,11 +21,11 @@ pub(crate) enum Reply {
     Queue(Sender<Result<QueueLocated, Unavailable>>),
     Topology(Sender<Result<Result<u64, Rejection>, Unavailable>>),
     Control(Sender<Result<ControlAnswer, Unavailable>>),
-    Head(Sender<Result<Result<Head, Refusal>, Unavailable>>),
-    Read(Sender<Result<Result<ReadLocated, Refusal>, Unavailable>>),
+    Head(Sender<Result<Result<Head, StreamRejection>, Unavailable>>),
+    Read(Sender<Result<Result<ReadLocated, StreamRejection>, Unavailable>>),
     Early(Sender<Result<Option<WriteAnswer>, Unavailable>>),
     Pin(Sender<Result<Pin, Unavailable>>),
-    Snapshot(Sender<Result<Result<SnapshotAnswer, Refusal>, Unavailable>>),
+    Snapshot(Sender<Result<Result<SnapshotAnswer, StreamRejection>, Unavailable>>),
     Located(Sender<Result<ObjectLocated, Unavailable>>),
     /// For callers that may be threads or tasks.
     Callback(Box<dyn FnOnce(Answer) + Send>),
@@ -60,7 +60,7 @@ impl Reply {
             _ => unreachable!("an answer of another kind than its question"),
         };
         if gone {
-            tracing::trace!("an answer found nobody waiting");
+            tracing::trace!("dropped a reply because its caller has gone");
         }
     }
 }

@@ -37,7 +37,7 @@ impl Scrubber {
     pub fn spawn(options: ScrubOptions, shared: Arc<Shared>, shard: Arc<Shard>) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let run = move || {
-            let _loud = PanicGuard { shard: Arc::clone(&shard), name: "scrubber" };
+            let _guard = PanicGuard { shard: Arc::clone(&shard), name: "scrubber" };
             Scrub { options, shard, shared, stopped, debt: Duration::ZERO }.run();
         };
         let thread = std::thread::Builder::new().name("scrubber".to_owned()).spawn(run)?;

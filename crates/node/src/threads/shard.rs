@@ -70,7 +70,7 @@ struct Engine {
     tick_at: u64,
     ticks: u32,
     stop_at: Option<u64>,
-    mails: Vec<ShardMessage>,
+    messages: Vec<ShardMessage>,
     out: Vec<Output<Reply>>,
     /// Bucket sizes counted so far in the current pass.
     counted: BTreeMap<String, u64>,
@@ -114,7 +114,7 @@ impl Shard {
             tick_at: 0,
             ticks: 0,
             stop_at: None,
-            mails: Vec::new(),
+            messages: Vec::new(),
             out: Vec::new(),
             counted: BTreeMap::new(),
         };
@@ -184,7 +184,7 @@ impl Shard {
     /// The shard's thread: starts the groups, ticks, and takes over from callers. Returns when the shard stops.
     pub fn run(self: &Arc<Self>) {
         // On a panic, the node must be marked as failed before any waiting caller is released.
-        let _loud = PanicGuard { shard: Arc::clone(self), name: "shard" };
+        let _guard = PanicGuard { shard: Arc::clone(self), name: "shard" };
         self.thread.get_or_init(std::thread::current);
         if let Some(engine) = self.engine().as_mut() {
             let now = self.now();
@@ -225,7 +225,7 @@ impl Shard {
             // A second panic would end the process.
             return self.wake();
         }
-        let _watch = Watch(self);
+        let _guard = TurnPanicGuard(self);
         // The shard's thread never waits for a sync: it must keep ticking to notice one that hangs.
         let mut writes_here = driver == Driver::Caller;
         for _ in 0..TURNS_MAX {
@@ -276,7 +276,7 @@ impl Shard {
             return Due::default();
         };
         let now = self.now();
-        self.take_mails(&mut engine.mails);
+        self.take_messages(&mut engine.messages);
         engine.step(now, self);
         let batch = engine.out.iter().any(|output| matches!(output, Output::Append(_)));
         if driver == Driver::Log && batch {
@@ -308,11 +308,11 @@ impl Shard {
     }
 
     /// Takes the inbox's messages by swapping buffers, which reuses their allocations.
-    fn take_mails(&self, mails: &mut Vec<ShardMessage>) {
+    fn take_messages(&self, messages: &mut Vec<ShardMessage>) {
         let mut inbox = self.inbox();
-        std::mem::swap(&mut *inbox, mails);
-        if mails.len() > INPUTS_MAX {
-            inbox.extend(mails.drain(INPUTS_MAX..));
+        std::mem::swap(&mut *inbox, messages);
+        if messages.len() > INPUTS_MAX {
+            inbox.extend(messages.drain(INPUTS_MAX..));
         }
     }
 
@@ -331,7 +331,7 @@ impl Shard {
                 Output::Load(group, load) => self.background(&engine.loads, vec![(group, load)]),
                 Output::Publish(view) => drop(self.shared.control.send_replace(Some(view))),
                 Output::Reclaim(reclaim) => self.background(&engine.work, Work::Reclaim(reclaim)),
-                Output::HistoryRecorded => self.background(&engine.work, Work::Unmark),
+                Output::HistoryRecorded => self.background(&engine.work, Work::RemoveRestoreMarker),
                 Output::Release(owner, first_needed) => self.writer.release(owner, first_needed),
                 // Queued under the core's lock, so that packets keep their order.
                 Output::Send(node, packet) => {
@@ -398,15 +398,15 @@ impl Shard {
         if core.clock().offset() != shared.time_offset.load(Ordering::Relaxed) {
             self.publish_health(core);
         }
-        if core.take_refusals_changed() {
-            for (code, refusal) in shared.refusals.iter().zip(core.refusals()) {
-                code.store(rejection_code(refusal.as_ref()), Ordering::Relaxed);
+        if core.take_rejections_changed() {
+            for (code, rejection) in shared.rejections.iter().zip(core.rejections()) {
+                code.store(rejection_code(rejection.as_ref()), Ordering::Relaxed);
             }
         }
         shared.history_pending.store(core.history_pending(), Ordering::Relaxed);
         shared.uncommitted_bytes.store(core.uncommitted_bytes(), Ordering::Relaxed);
         shared.live_reads.store(core.live_reads() as u64, Ordering::Relaxed);
-        shared.log_room.store(core.log_room().unwrap_or(u64::MAX), Ordering::Relaxed);
+        shared.wal_free_bytes.store(core.wal_free_bytes().unwrap_or(u64::MAX), Ordering::Relaxed);
         let log_full = core.log_full();
         shared.log_full.store(log_full, Ordering::Relaxed);
         let failed = shared.failed.borrow().clone();
@@ -452,7 +452,7 @@ impl Engine {
         let core = &mut self.core;
         let out = &mut self.out;
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
-        for message in self.mails.drain(..) {
+        for message in self.messages.drain(..) {
             match message {
                 ShardMessage::Input(input) => {
                     if let Input::Loaded { result: Ok(found), took_us, .. } = &input {
@@ -473,7 +473,7 @@ impl Engine {
                 core.step(now, Input::Failed(ended.to_string()), out);
             }
             self.ticks = self.ticks.wrapping_add(1);
-            if core.log_room().is_some() && self.ticks.is_multiple_of(SPACE_TICKS) {
+            if core.wal_free_bytes().is_some() && self.ticks.is_multiple_of(SPACE_TICKS) {
                 shard.writer.retry_space();
             }
             if self.ticks.is_multiple_of(SPACE_TICKS) {
@@ -512,9 +512,9 @@ impl Engine {
 }
 
 /// A guard that fails the node if a turn panics, so that the inconsistent core is never used again.
-struct Watch<'a>(&'a Shard);
+struct TurnPanicGuard<'a>(&'a Shard);
 
-impl Drop for Watch<'_> {
+impl Drop for TurnPanicGuard<'_> {
     fn drop(&mut self) {
         if !std::thread::panicking() || !self.0.engine.is_poisoned() {
             return;

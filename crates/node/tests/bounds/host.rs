@@ -7,7 +7,7 @@ use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{Disk, OsDisk};
 use highwater_node::config::Config;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use highwater_node::{ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::path::Path;
@@ -41,7 +41,7 @@ pub struct CountingDisk(pub Arc<Read>);
 
 /// A node that a test drives.
 pub struct Host {
-    pub node: Solo<u64>,
+    pub node: ThreadlessNode<u64>,
     random: SplitMix,
     token: u64,
 }
@@ -59,7 +59,7 @@ impl Host {
         let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (16 << 20, 128 << 20, 2 << 20);
         let config =
             Config { wal_segment_bytes, wal_bytes_max, checkpoint_bytes, hot_metadata_bytes, ..Config::new(data) };
-        let mut node = Solo::open(&config, &disk, &mut random).expect("opens");
+        let mut node = ThreadlessNode::open(&config, &disk, &mut random).expect("opens");
         node.sync();
         Self { node, random, token: 0 }
     }

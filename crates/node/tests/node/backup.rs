@@ -441,7 +441,7 @@ fn backup_without_control_group_restores_streams_without_keys() {
     }
     let view = runtime.block_on(async {
         let mut view = handle.control_view();
-        let known = view.wait_for(Option::is_some).await.expect("the node lives");
+        let known = view.wait_for(Option::is_some).await.expect("the node is running");
         known.clone().expect("known")
     });
     assert!(!view.is_keyed());

@@ -23,14 +23,14 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }
 
-/// A folder that answers, answers nothing, or answers late.
-struct Fickle {
+/// An object store that can be made to fail or to respond late.
+struct FlakyStore {
     folder: Folder,
     /// 0: answers; 1: refuses; 2: waits until it is something else.
     mood: AtomicU64,
 }
 
-impl Fickle {
+impl FlakyStore {
     fn new(disk: &SimDisk) -> Arc<Self> {
         disk.create_directory(Path::new("/cold")).expect("made");
         Arc::new(Self { folder: Folder::new(Arc::new(disk.clone()), "/cold"), mood: AtomicU64::new(0) })
@@ -51,7 +51,7 @@ impl Fickle {
     }
 }
 
-impl ColdTier for Fickle {
+impl ColdTier for FlakyStore {
     fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         self.answers().and_then(|()| self.folder.put(name, bytes, next_chunk))
     }
@@ -82,7 +82,7 @@ fn config(data: &str, tier: Option<Arc<dyn ColdTier>>) -> Config {
     }
 }
 
-fn open(disk: &SimDisk, data: &str, tier: &Arc<Fickle>) -> Result<Node, OpenError> {
+fn open(disk: &SimDisk, data: &str, tier: &Arc<FlakyStore>) -> Result<Node, OpenError> {
     open_with(disk, config(data, Some(Arc::clone(tier) as _)))
 }
 
@@ -151,7 +151,7 @@ fn objects(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
 #[test]
 fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects_along() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     let handle = node.handle();
     runtime.block_on(async {
@@ -188,7 +188,7 @@ fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects
 #[test]
 fn node_serves_local_data_without_its_object_store() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     runtime.block_on(fill(&node.handle(), "a"));
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
@@ -205,7 +205,7 @@ fn node_serves_local_data_without_its_object_store() {
         let tail = read(&handle, "a", (2 * usize::from(CHUNKS) - 1) * CHUNK_BYTES).await.expect("it is stored locally");
         assert_eq!(tail.len(), CHUNK_BYTES);
     });
-    let status = wait(&handle, "failures to be told", |status| status.moves_failed > 0 && status.reads_failed > 0);
+    let status = wait(&handle, "failures to be reported", |status| status.moves_failed > 0 && status.reads_failed > 0);
     assert!(status.failing_since_ms.is_some(), "{status:?}");
     assert!(status.last_error.expect("why").contains("connection refused"));
     tier.set(0);
@@ -218,7 +218,7 @@ fn node_serves_local_data_without_its_object_store() {
 #[test]
 fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the_disk_nor_the_end() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let mut settings = config("/data", Some(Arc::clone(&tier) as _));
     settings.cold_reads_max = 2;
     let node = open_with(&disk, settings).expect("opens");
@@ -263,7 +263,7 @@ fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the
 #[test]
 fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_one_that_it_needs() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     runtime.block_on(fill(&node.handle(), "a"));
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
@@ -292,11 +292,11 @@ fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_on
 #[test]
 fn restored_directory_leaves_newer_objects_untouched() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     runtime.block_on(fill(&node.handle(), "a"));
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
-    let life = cold(&node.handle()).life;
+    let generation = cold(&node.handle()).life;
     node.shutdown().expect("a clean end");
     // Take the copy, then continue the newer generation.
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with("/data")) {
@@ -313,7 +313,7 @@ fn restored_directory_leaves_newer_objects_untouched() {
     restored::mark(&disk, Path::new("/copy"), &mut SplitMix::new(3)).expect("marked");
     let node = open(&disk, "/copy", &tier).expect("opens");
     let handle = node.handle();
-    assert_ne!(cold(&handle).life, life, "the copy has its own generation ID");
+    assert_ne!(cold(&handle).life, generation, "the copy has its own generation ID");
     runtime.block_on(async {
         check(&handle, "a", CHUNKS.into()).await;
         let delete = Operation::Delete { incarnation: None };
@@ -341,7 +341,7 @@ fn restored_directory_leaves_newer_objects_untouched() {
 #[test]
 fn backup_includes_offloaded_data() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
-    let tier = Fickle::new(&disk);
+    let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     let handle = node.handle();
     runtime.block_on(fill(&handle, "a"));

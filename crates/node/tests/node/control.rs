@@ -2,11 +2,11 @@
 
 use crate::harness::{Host, config};
 use highwater_base::{Digest, Millis};
-use highwater_control::{CreateKey, KeyId, Operation, Outcome, Refusal, Scope, View};
+use highwater_control::{CreateKey, KeyId, Operation, Outcome, Rejection, Scope, View};
 use highwater_disk::{Disk, OpenMode};
 use highwater_node::api::GroupState;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use highwater_node::{ControlAnswer, Durability};
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ fn a_change_is_published_before_it_is_acknowledged() {
     };
     assert_eq!((key.id, durability), (ADMIN, Durability { synced: 1, of: 1 }));
     let refused = change(&mut host, Operation::RevokeKey { id: READER, last: false });
-    assert_eq!(refused.result, Err(Refusal::KeyNotFound));
+    assert_eq!(refused.result, Err(Rejection::KeyNotFound));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn nothing_is_published_before_the_group_is_current() {
     host.kill();
     let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
     let mut random = highwater_base::random::SplitMix::new(9);
-    let mut node = Solo::<u64>::open(&config(), &disk, &mut random).expect("it opens");
+    let mut node = ThreadlessNode::<u64>::open(&config(), &disk, &mut random).expect("it opens");
     assert!(node.control().is_none(), "it does not know yet what was committed");
     node.sync();
     check(node.control().expect("it serves"));
@@ -132,7 +132,7 @@ fn corrupt_control_group_blocks_authentication_but_not_streams() {
     let file = host.disk.open(&folder.join(index), OpenMode::Write).expect("it is there");
     file.write_at(&[0x5a; 4_096], 0).expect("written");
     host.open().expect("it opens");
-    assert!(host.node().control().is_none(), "an empty view would open the server to everybody");
+    assert!(host.node().control().is_none(), "an empty view would disable authentication");
     assert!(matches!(host.node().core().control_status().state, GroupState::Damaged(_)));
     host.append("s", b"more");
     let token = host.token();

@@ -5,7 +5,7 @@
 
 use crate::harness::{Host, Written, create, delete, keyed, receipt};
 use highwater_base::Incarnation;
-use highwater_stream::{Operation, Outcome, Receipt, Refusal};
+use highwater_stream::{Operation, Outcome, Receipt, StreamRejection};
 use std::collections::BTreeMap;
 
 /// One step of the script. Every write can be retried until it gets a response.
@@ -102,10 +102,10 @@ fn run(host: &mut Host, from: usize, model: &mut Model) -> usize {
     SCRIPT.len()
 }
 
-fn acknowledged(step: Step, result: Result<Outcome, Refusal>, model: &mut Model) {
+fn acknowledged(step: Step, result: Result<Outcome, StreamRejection>, model: &mut Model) {
     match (step, result) {
         (Step::Create(_), Ok(Outcome::Created(_) | Outcome::Matched(_)))
-        | (Step::Delete(_), Ok(Outcome::Deleted) | Err(Refusal::StreamNotFound)) => model.apply(step),
+        | (Step::Delete(_), Ok(Outcome::Deleted) | Err(StreamRejection::StreamNotFound)) => model.apply(step),
         (Step::Append(path, ..) | Step::Close(path, _), Ok(outcome)) => {
             let (receipt, _) = receipt(&outcome).unwrap_or_else(|| panic!("{step:?}: {outcome:?}"));
             model.apply(step);

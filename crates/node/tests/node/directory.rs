@@ -6,7 +6,7 @@ use highwater_disk::{Disk, OpenMode};
 use highwater_node::GroupState;
 use highwater_node::OpenError;
 use highwater_node::config::Config;
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ fn a_lost_state_file_of_the_log_is_named_by_every_group_that_refuses_and_at_ever
 fn a_second_server_on_a_directory_is_refused() {
     let host = Host::serving(1);
     let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
-    let second = Solo::<u64>::open(&config(), &disk, &mut SplitMix::new(2)).err();
+    let second = ThreadlessNode::<u64>::open(&config(), &disk, &mut SplitMix::new(2)).err();
     assert!(matches!(&second, Some(OpenError::InUse(_))), "{second:?}");
     assert!(second.expect("refused").to_string().contains("in use"));
 }

@@ -4,7 +4,7 @@ use crate::harness::{Host, append, create, delete, keyed};
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_node::ReadRequest;
 use highwater_node::shard::{Answer, Input};
-use highwater_stream::{Create, Expiry, Operation, Outcome, ReadFrom, Refusal};
+use highwater_stream::{Create, Expiry, Operation, Outcome, ReadFrom, StreamRejection};
 
 fn expiring(new_incarnation: Incarnation, expiry: Expiry) -> Operation {
     match create(new_incarnation, b"hello") {
@@ -29,11 +29,11 @@ fn streams(host: &mut Host) -> u64 {
 fn idle_stream_expires_and_is_removed() {
     let mut host = sliding(1);
     host.pass(2_000);
-    assert!(host.head("s").is_ok(), "it lives through its window");
+    assert!(host.head("s").is_ok(), "it exists until it expires");
     host.pass(300);
-    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound));
-    assert_eq!(host.write("s", append(b"x")).map(|answer| answer.result), Ok(Err(Refusal::StreamNotFound)));
-    assert_eq!(host.write("s", delete()).map(|answer| answer.result), Ok(Err(Refusal::StreamNotFound)));
+    assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound));
+    assert_eq!(host.write("s", append(b"x")).map(|answer| answer.result), Ok(Err(StreamRejection::StreamNotFound)));
+    assert_eq!(host.write("s", delete()).map(|answer| answer.result), Ok(Err(StreamRejection::StreamNotFound)));
     assert_eq!(host.content("s"), None);
     host.pass(1_200);
     assert_eq!(streams(&mut host), 0, "the sweep removes it");
@@ -86,7 +86,7 @@ fn stream_with_a_waiting_reader_does_not_expire() {
     let answer = host.answer(token).expect("it is woken");
     assert_eq!(host.fetch(answer).map(|read| read.map(|read| read.body.to_vec())), Ok(Ok(b"more".to_vec())));
     host.pass(4_000);
-    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound), "no reader is waiting");
+    assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound), "no reader is waiting");
 }
 
 #[test]
@@ -101,9 +101,9 @@ fn fixed_expiry_ignores_readers_and_ends_their_wait() {
     host.pass(1_500);
     assert!(host.content("s").is_some());
     host.pass(1_500);
-    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound));
+    assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound));
     let answer = host.answer(reader).expect("the reader gets a response");
-    assert_eq!(host.fetch(answer), Ok(Err(Refusal::StreamNotFound)));
+    assert_eq!(host.fetch(answer), Ok(Err(StreamRejection::StreamNotFound)));
 }
 
 /// The published suite never deletes a stream. It waits for expiry and recreates the stream immediately.
@@ -113,13 +113,13 @@ fn a_stream_made_where_one_is_over_is_another_one() {
     let before = host.head("s").expect("there");
     host.pass(2_300);
     let token = host.issue();
-    let Outcome::Created(created) = host.done("s", create(token, b"anew")) else { panic!("it is new") };
+    let Outcome::Created(created) = host.done("s", create(token, b"next")) else { panic!("it is new") };
     assert_ne!(created.incarnation, before.incarnation);
     assert_eq!(created.next, Offset(4));
-    assert_eq!(host.content("s").as_deref(), Some(&b"anew"[..]));
+    assert_eq!(host.content("s").as_deref(), Some(&b"next"[..]));
     assert_eq!(streams(&mut host), 1);
     host.pass(20_000);
-    assert_eq!(host.content("s").as_deref(), Some(&b"anew"[..]), "the first one's end is not the second one's");
+    assert_eq!(host.content("s").as_deref(), Some(&b"next"[..]), "the old stream's expiry does not affect the new one");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn ttl_restarts_after_downtime() {
     host.pass(1_500);
     assert!(host.head("s").is_ok(), "the read renewed it");
     host.pass(2_000);
-    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound));
+    assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound));
 }
 
 /// What was touched stays so through a crash: a window is no shorter for it.
@@ -187,6 +187,6 @@ fn internal_proposals_leave_no_responses() {
     host.pass(10_000);
     let token = host.token();
     let answered = host.request(token, Input::Head { token, path: "s".to_owned(), at: host.wall() });
-    assert!(matches!(answered, Some(Answer::Head(Ok(Err(Refusal::StreamNotFound))))));
+    assert!(matches!(answered, Some(Answer::Head(Ok(Err(StreamRejection::StreamNotFound))))));
     assert!(host.node().core().idle(), "nothing of the sweep is left over");
 }

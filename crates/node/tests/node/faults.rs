@@ -7,7 +7,7 @@ use highwater_control::{CreateKey, KeyId, Operation as ControlOperation, Scope};
 use highwater_disk::sim::Operation as On;
 use highwater_node::Unavailable;
 use highwater_node::api::GroupState;
-use highwater_node::shard::{Answer, Input, Place, Proposal};
+use highwater_node::shard::{Answer, Input, Proposal, WriteTarget};
 use std::sync::Arc;
 
 #[test]
@@ -384,8 +384,11 @@ fn a_group_that_stopped_makes_no_checkpoint_and_does_not_fill_the_log_either() {
         host.disk.files().into_iter().filter(|(path, _)| path.starts_with("/data/store/g0")).collect()
     };
     let (_, good) = host.proposal(&in_0, append(&[7; 60_000]));
-    let unreadable =
-        Proposal { place: Place::Stream(in_0.clone()), record: vec![0xff; ENTRY_HEADER_BYTES + 20], makes_room: false };
+    let unreadable = Proposal {
+        place: WriteTarget::Stream(in_0.clone()),
+        record: vec![0xff; ENTRY_HEADER_BYTES + 20],
+        makes_room: false,
+    };
     let token = host.token();
     host.node().turn([good, Input::Write { token, proposal: unreadable }]);
     let before = files(&host);

@@ -6,20 +6,20 @@ use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::config::Config;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use highwater_node::{OpenError, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
-use highwater_stream::{Append, Create, Head, Operation, Outcome, ProducerKey, ReadFrom, Receipt, Refusal};
+use highwater_stream::{Append, Create, Head, Operation, Outcome, ProducerKey, ReadFrom, Receipt, StreamRejection};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub type Written = Result<WriteAnswer, Unavailable>;
-pub type Read = Result<Result<ReadAnswer, Refusal>, Unavailable>;
+pub type Read = Result<Result<ReadAnswer, StreamRejection>, Unavailable>;
 
 /// A machine with a disk, and a node on it while it runs.
 pub struct Host {
     pub disk: SimDisk,
     pub config: Config,
-    pub node: Option<Solo<u64>>,
+    pub node: Option<ThreadlessNode<u64>>,
     random: SplitMix,
     token: u64,
     at: u64,
@@ -86,7 +86,7 @@ impl Host {
         self.node = None;
         self.answers.clear();
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let node = Solo::open_at(&self.config, &disk, &mut self.random, Millis(self.at))?;
+        let node = ThreadlessNode::open_at(&self.config, &disk, &mut self.random, Millis(self.at))?;
         self.node = Some(node);
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Host {
         self.disk.power_loss();
     }
 
-    pub fn node(&mut self) -> &mut Solo<u64> {
+    pub fn node(&mut self) -> &mut ThreadlessNode<u64> {
         self.node.as_mut().expect("the node runs")
     }
 
@@ -232,13 +232,13 @@ impl Host {
                     }
                     assert!(!answer.body.is_empty(), "a read below the tail got nothing");
                 }
-                Err(Refusal::StreamNotFound) => return None,
+                Err(StreamRejection::StreamNotFound) => return None,
                 Err(other) => panic!("{path} cannot be read: {other:?}"),
             }
         }
     }
 
-    pub fn head(&mut self, path: &str) -> Result<Head, Refusal> {
+    pub fn head(&mut self, path: &str) -> Result<Head, StreamRejection> {
         let token = self.token();
         match self.request(token, Input::Head { token, path: path.to_owned(), at: Millis(self.at) }) {
             Some(Answer::Head(answer)) => answer.expect("the node serves"),

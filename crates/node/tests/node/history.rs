@@ -8,7 +8,7 @@ use highwater_node::config::Config;
 use highwater_node::restored::{self, Mark};
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_node::{GroupState, ReadRequest, Unavailable};
-use highwater_stream::{Append, Operation, Outcome, ReadFrom, Refusal};
+use highwater_stream::{Append, Operation, Outcome, ReadFrom, StreamRejection};
 use std::path::Path;
 
 const DATA: &str = "/data";
@@ -21,7 +21,7 @@ fn marked(host: &Host) -> bool {
     Mark::read(&host.disk, Path::new(DATA)).expect("readable").is_some()
 }
 
-fn tokened(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Result<Outcome, Refusal> {
+fn tokened(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Result<Outcome, StreamRejection> {
     let Operation::Append(append) = keyed(Some(("owner", 1, seq)), format!("write {seq}").as_bytes(), false) else {
         panic!("an append")
     };
@@ -53,13 +53,16 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
     let head = host.head("db").expect("there");
     assert_ne!(head.incarnation, token);
     assert_eq!((head.next, head.previous), (kept, Some((token, kept))));
-    assert_eq!(tokened(&mut host, token, 6), Err(Refusal::IncarnationMismatch { current: Some(head.incarnation) }));
+    assert_eq!(
+        tokened(&mut host, token, 6),
+        Err(StreamRejection::IncarnationMismatch { current: Some(head.incarnation) })
+    );
     // Under the new token: what survived is repeated with its receipt, the rest is fenced at the last that survived.
     let again = tokened(&mut host, head.incarnation, 2).expect("a repeat");
     assert!(receipt(&again).is_some_and(|(receipt, repeat)| repeat && receipt.next == kept));
     for seq in [3, 6] {
         let fenced = tokened(&mut host, head.incarnation, seq);
-        let Err(Refusal::EpochClosedByHistory { closed }) = fenced else { panic!("{fenced:?}") };
+        let Err(StreamRejection::EpochClosedByHistory { closed }) = fenced else { panic!("{fenced:?}") };
         assert_eq!((closed.epoch, closed.last_seq), (1, 2));
     }
     assert!(!marked(&host), "the mark is gone once every group has its history");
@@ -134,7 +137,7 @@ fn requests_are_retryable_until_the_restore_is_recorded() {
     mark(&host, 14);
     host.open_unsynced().expect("it recovers");
     assert!(host.node().core().status().iter().all(|group| group.state == GroupState::HistoryPending));
-    assert!(host.node().core().refusals().iter().all(|why| *why == Some(Unavailable::HistoryPending)));
+    assert!(host.node().core().rejections().iter().all(|why| *why == Some(Unavailable::HistoryPending)));
     assert!(!host.node().core().ready() && host.node().core().history_pending());
     let (token, input) = host.proposal("db", append(b"x"));
     host.node().turn([input]);
@@ -145,7 +148,7 @@ fn requests_are_retryable_until_the_restore_is_recorded() {
     assert!(matches!(host.answer(token), Some(Answer::Read(Err(Unavailable::HistoryPending)))));
     host.node().sync();
     assert!(host.node().core().ready() && !host.node().core().history_pending());
-    assert!(host.node().core().refusals().iter().all(Option::is_none));
+    assert!(host.node().core().rejections().iter().all(Option::is_none));
 }
 
 /// An unreadable group cannot record its history event. The others continue, and the restore marker stays for it.
@@ -185,7 +188,7 @@ fn waiting_readers_are_notified_of_a_new_history() {
     let proposal = Proposal::new(host.wall(), String::new(), Operation::History { nonce: 5 });
     assert!(host.request(event, Input::Write { token: event, proposal }).is_some());
     let answer = host.answer(token).expect("the reader gets a response");
-    let Ok(Err(Refusal::IncarnationMismatch { current: Some(current) })) = host.fetch(answer) else {
+    let Ok(Err(StreamRejection::IncarnationMismatch { current: Some(current) })) = host.fetch(answer) else {
         panic!("another history")
     };
     assert_ne!(current, before);

@@ -5,7 +5,7 @@ use highwater_base::Offset;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_node::shard::{Answer, Input};
 use highwater_node::{GroupState, HotStatus, Unavailable};
-use highwater_stream::{Outcome, PublishSnapshot, ReadFrom, Refusal, SnapshotSource};
+use highwater_stream::{Outcome, PublishSnapshot, ReadFrom, SnapshotSource, StreamRejection};
 
 const STREAMS: usize = 60;
 
@@ -73,11 +73,11 @@ fn a_stream_on_disk_alone_is_read_written_deleted_and_made_again() {
             assert!(matches!(host.done(&path, create(again, b"")), Outcome::Matched(_)));
         }
         assert!(hot(&mut host).loads > before, "{:?}", hot(&mut host));
-        assert_eq!(host.head("bucket/none"), Err(Refusal::StreamNotFound));
+        assert_eq!(host.head("bucket/none"), Err(StreamRejection::StreamNotFound));
         chill(&mut host);
     }
     host.done(&path(3), delete());
-    assert_eq!(host.head(&path(3)), Err(Refusal::StreamNotFound));
+    assert_eq!(host.head(&path(3)), Err(StreamRejection::StreamNotFound));
     chill(&mut host);
     assert_eq!(host.content(&path(3)), None, "it does not come back from the index");
     host.create(&path(3));
@@ -159,7 +159,7 @@ fn a_snapshot_of_a_stream_on_disk_alone_is_served_replaced_and_deleted() {
     chill(&mut host);
     host.done(&path(9), delete());
     chill(&mut host);
-    assert_eq!(host.head(&path(9)), Err(Refusal::StreamNotFound));
+    assert_eq!(host.head(&path(9)), Err(StreamRejection::StreamNotFound));
     assert!(host.node().scrub().faults.is_empty());
     host.power_off();
     host.open().expect("names, parts and streams agree");

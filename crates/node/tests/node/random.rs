@@ -7,7 +7,7 @@ use crate::harness::{Host, config, config_cold, create, delete, keyed};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use highwater_node::{GroupState, Unavailable};
-use highwater_stream::{Operation, Outcome, Refusal};
+use highwater_stream::{Operation, Outcome, StreamRejection};
 use std::collections::BTreeMap;
 
 const PATHS: [&str; 4] = ["a", "b/c", "d", "e/f/g"];
@@ -88,7 +88,7 @@ impl World {
                     Ok(Outcome::Evicted { .. }) | Err(_) if !(deletes && attempt > 0) => {
                         panic!("{}: {path}: {answer:?}", self.what)
                     }
-                    Ok(_) | Err(Refusal::StreamNotFound) => return,
+                    Ok(_) | Err(StreamRejection::StreamNotFound) => return,
                     Err(other) => panic!("{}: {path}: {other:?}", self.what),
                 },
                 Some(Err(Unavailable::WalDiskPressure)) | None if !self.host.disk.stopped() => self.free_space(),

@@ -5,7 +5,7 @@ use highwater_base::{Offset, limits};
 use highwater_node::config::Config;
 use highwater_node::shard::{Answer, Input};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
-use highwater_stream::{ReadFrom, Refusal};
+use highwater_stream::{ReadFrom, StreamRejection};
 
 fn waiting(path: &str, from: ReadFrom, wait_ms: u64) -> ReadRequest {
     ReadRequest { wait_ms: Some(wait_ms), leader: false, ..Host::read_request(path, from) }
@@ -19,7 +19,7 @@ fn wait(host: &mut Host, request: ReadRequest) -> u64 {
     token
 }
 
-fn woken(host: &mut Host, token: u64) -> Result<ReadAnswer, Refusal> {
+fn woken(host: &mut Host, token: u64) -> Result<ReadAnswer, StreamRejection> {
     let answer = host.answer(token).expect("the reader was not woken");
     host.fetch(answer).expect("the node serves")
 }
@@ -127,7 +127,7 @@ fn a_waiting_reader_hears_that_its_stream_is_gone_or_another_one() {
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
     host.done("s", delete());
-    assert_eq!(woken(&mut host, token), Err(Refusal::StreamNotFound));
+    assert_eq!(woken(&mut host, token), Err(StreamRejection::StreamNotFound));
 
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
@@ -137,7 +137,7 @@ fn a_waiting_reader_hears_that_its_stream_is_gone_or_another_one() {
     host.node().turn([gone, back]);
     host.node().sync();
     let answer = woken(&mut host, token);
-    assert_eq!(answer, Err(Refusal::IncarnationMismatch { current: Some(incarnation) }));
+    assert_eq!(answer, Err(StreamRejection::IncarnationMismatch { current: Some(incarnation) }));
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn wal_rollover_and_power_loss_neither_lose_nor_resurrect_data() {
             rolled += host.node().log_bytes() / host.config.wal_segment_bytes;
             host.power_off();
             host.open().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            check(&mut host, &mut streams, unacknowledged, &format!("seed {seed}, after life {number}"));
+            check(&mut host, &mut streams, unacknowledged, &format!("seed {seed}, after run {number}"));
         }
     }
     assert!(rolled > 100, "the log rolled only {rolled} times");

@@ -4,9 +4,9 @@ use crate::harness::{Host, config, create};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_node::Config;
-use highwater_node::shard::{Answer, Input, Proposal, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use highwater_node::shard::{Answer, Input, Proposal, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use highwater_stream::{
-    Operation, Outcome, PublishSnapshot, ReadFrom, Refusal, SnapshotHead, SnapshotPart, SnapshotSource,
+    Operation, Outcome, PublishSnapshot, ReadFrom, SnapshotHead, SnapshotPart, SnapshotSource, StreamRejection,
 };
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -23,9 +23,9 @@ fn stage(host: &mut Host, body: &[u8]) -> Incarnation {
     }
 }
 
-fn request(host: &mut Host, about: SnapshotAbout) -> Result<SnapshotAnswer, Refusal> {
+fn request(host: &mut Host, about: SnapshotQueryKind) -> Result<SnapshotAnswer, StreamRejection> {
     let token = host.token();
-    let question = SnapshotQuestion { path: "s".to_owned(), incarnation: None, about };
+    let question = SnapshotQuery { path: "s".to_owned(), incarnation: None, about };
     match host.request(token, Input::Snapshot { token, question }) {
         Some(Answer::Snapshot(answer)) => answer.expect("the node serves"),
         other => panic!("{other:?}"),
@@ -77,16 +77,16 @@ fn parts_that_no_snapshot_took_are_gone_after_a_day_and_their_space_with_them() 
         let at = Millis(1_000_000 + days * DAY_MS);
         let proposal = Proposal::new(at, "s".to_owned(), Operation::Expire { incarnation });
         assert!(matches!(host.request(token, Input::Write { token, proposal }), Some(Answer::Write(Ok(_)))));
-        let found = request(&mut host, SnapshotAbout::Parts(parts.clone()));
+        let found = request(&mut host, SnapshotQueryKind::Parts(parts.clone()));
         assert_eq!(found.is_ok(), left, "after {days} days: {found:?}");
-        assert!(left || matches!(found, Err(Refusal::UnknownPart { .. })), "{found:?}");
+        assert!(left || matches!(found, Err(StreamRejection::UnknownPart { .. })), "{found:?}");
         assert!(parts.iter().all(|part| stored(&mut host, part.get(), 60_000) == left), "after {days} days");
     }
     let after = settle(&mut host);
     assert!(after + 8 * 60_000 <= before + 50 * 30_000, "{before} bytes before, {after} after, with the filler's");
     host.kill();
     host.open().expect("what is stored and what streams name agree");
-    assert!(matches!(request(&mut host, SnapshotAbout::Parts(parts)), Err(Refusal::UnknownPart { .. })));
+    assert!(matches!(request(&mut host, SnapshotQueryKind::Parts(parts)), Err(StreamRejection::UnknownPart { .. })));
 }
 
 #[test]
@@ -110,17 +110,17 @@ fn a_snapshot_that_is_replaced_takes_its_parts_with_it_and_the_others_stay() {
             _ => {}
         }
         assert!(!stored(&mut host, parts[0].get(), 50_000) && !stored(&mut host, parts[1].get(), 50_000), "{when}");
-        let latest = request(&mut host, SnapshotAbout::Latest(Offset(20))).expect("the latest");
+        let latest = request(&mut host, SnapshotQueryKind::Latest(Offset(20))).expect("the latest");
         let SnapshotAnswer::Latest(scope) = latest else { panic!("{latest:?}") };
         let part = SnapshotPart { object: parts[2].get(), length: 50_000 };
         assert_eq!((scope.parts, scope.length), (vec![part], 50_000), "{when}");
         assert!(stored(&mut host, part.object, 50_000), "{when}");
-        let older = request(&mut host, SnapshotAbout::Latest(Offset(10)));
-        assert!(matches!(older, Err(Refusal::SnapshotNotFound { .. })), "{when}: {older:?}");
+        let older = request(&mut host, SnapshotQueryKind::Latest(Offset(10)));
+        assert!(matches!(older, Err(StreamRejection::SnapshotNotFound { .. })), "{when}: {older:?}");
     }
     let known = request(
         &mut host,
-        SnapshotAbout::Publish(SnapshotHead { offset: Offset(20), digest: highwater_base::Digest([2; 32]) }),
+        SnapshotQueryKind::Publish(SnapshotHead { offset: Offset(20), digest: highwater_base::Digest([2; 32]) }),
     );
     assert!(matches!(known, Ok(SnapshotAnswer::Publish(Some(Outcome::Published { .. })))), "{known:?}");
 }
@@ -176,7 +176,7 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
         assert_eq!(content.next, head.next, "stop {stop}");
         if let Some(snapshot) = head.snapshot {
             assert!(head.retained <= snapshot.offset, "stop {stop}");
-            let latest = request(&mut host, SnapshotAbout::Latest(snapshot.offset)).expect("the latest");
+            let latest = request(&mut host, SnapshotQueryKind::Latest(snapshot.offset)).expect("the latest");
             let SnapshotAnswer::Latest(scope) = latest else { panic!("{latest:?}") };
             assert!(scope.parts.iter().all(|part| stored(&mut host, part.object, part.length)), "stop {stop}");
         }

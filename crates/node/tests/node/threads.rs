@@ -7,7 +7,7 @@ use highwater_disk::system::{SystemClock, SystemRandom};
 use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{OsDisk, SimDisk};
 use highwater_node::{Config, Handle, Node, OpenError, ReadRequest, Unavailable};
-use highwater_stream::{Append, Create, Operation, Outcome, ProducerKey, ReadFrom, Refusal};
+use highwater_stream::{Append, Create, Operation, Outcome, ProducerKey, ReadFrom, StreamRejection};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -287,7 +287,7 @@ fn keyed_retries_and_early_responses_work_with_threads() {
         let key = ProducerKey { id: "p".to_owned(), epoch: 1, seq: 0, digest: Some(Digest::of(b"a")) };
         let early = handle.early("s", head.incarnation, &key).await.expect("serves");
         assert_eq!(early.map(|answer| answer.result), Some(Ok(Outcome::Repeated(first))));
-        assert_eq!(handle.head("missing").await, Ok(Err(Refusal::StreamNotFound)));
+        assert_eq!(handle.head("missing").await, Ok(Err(StreamRejection::StreamNotFound)));
         let status = handle.status();
         assert_eq!(status.groups.len(), 16);
         assert_eq!(status.groups.iter().map(|g| g.streams).sum::<u64>(), 1);
@@ -491,7 +491,7 @@ fn shard_thread_panic_fails_the_node() {
     a_panic_on("shard", 10, true);
 }
 
-/// A caller drives the shard for all others; a panic there is the caller's and everybody's.
+/// A caller drives the shard for all others; a panic there must fail every caller.
 #[test]
 fn caller_panic_inside_the_shard_fails_the_node() {
     a_panic_on(CALLER, 10, true);

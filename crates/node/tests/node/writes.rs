@@ -5,7 +5,7 @@ use highwater_base::{Offset, limits};
 use highwater_node::config::Config;
 use highwater_node::shard::{Answer, Input};
 use highwater_node::{Durability, Unavailable};
-use highwater_stream::{Outcome, ReadFrom, Refusal};
+use highwater_stream::{Outcome, ReadFrom, StreamRejection};
 
 #[test]
 fn a_write_is_answered_after_its_sync_and_never_before() {
@@ -14,7 +14,7 @@ fn a_write_is_answered_after_its_sync_and_never_before() {
     let (token, input) = host.proposal("s", append(b"hello"));
     host.node().turn([input]);
     assert!(host.node().answers().is_empty(), "acknowledged before it was durable");
-    // Nor may anybody read it.
+    // It must not be readable either.
     let (read, request) = (host.token(), Host::read_request("s", ReadFrom::Start));
     host.node().turn([Input::Read { token: read, request }]);
     let Some(Answer::Read(Ok(Ok(located)))) = host.answer(read) else { panic!("a read of what is there is answered") };
@@ -33,7 +33,7 @@ fn response_reports_the_durable_replica_count() {
     assert_eq!(answer.durability, Durability { synced: 1, of: 1 });
     // A rejection is as durable as the state that it was checked against.
     let answer = host.write("missing", append(b"x")).expect("serves");
-    assert_eq!(answer.result, Err(Refusal::StreamNotFound));
+    assert_eq!(answer.result, Err(StreamRejection::StreamNotFound));
     assert_eq!(answer.durability, Durability { synced: 1, of: 1 });
 }
 

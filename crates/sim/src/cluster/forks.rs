@@ -10,10 +10,10 @@ use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
 use highwater_node::route::group_of;
-use highwater_node::shard::{Answer, Input, Proposal, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use highwater_node::shard::{Answer, Input, Proposal, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use highwater_stream::chunk::chunk_id;
 use highwater_stream::fork::{ForkId, Grant, Layer, Progress, Request, Step};
-use highwater_stream::{Create, ForkError, Operation, Outcome, Refusal};
+use highwater_stream::{Create, ForkError, Operation, Outcome, StreamRejection};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -110,7 +110,12 @@ impl Forks {
     }
 
     /// Takes the next step of a snapshot, or of a fork that inherits one. Returns whether the result was of such a step.
-    fn continue_snapshot(&mut self, cluster: &mut Cluster, object: u64, result: &Result<Outcome, Refusal>) -> bool {
+    fn continue_snapshot(
+        &mut self,
+        cluster: &mut Cluster,
+        object: u64,
+        result: &Result<Outcome, StreamRejection>,
+    ) -> bool {
         let Some(manifests) = &mut self.manifests else { return false };
         let Planned { path, source, bytes } = self.planned[&object].clone();
         match (result, source) {
@@ -122,7 +127,7 @@ impl Forks {
                 cluster.trace.count(if snapshot.offset == Offset(0) { "manifest published" } else { "whole snapshot" });
                 manifests.latest.insert(object, snapshot.digest);
             }
-            (Err(Refusal::SnapshotConflict { latest, incarnation }), _) => {
+            (Err(StreamRejection::SnapshotConflict { latest, incarnation }), _) => {
                 cluster.trace.count("stale snapshot rejected");
                 manifests.latest.extend(latest.map(|latest| (incarnation.get(), latest.digest)));
             }
@@ -155,9 +160,9 @@ impl Forks {
         &mut self,
         cluster: &mut Cluster,
         path: &str,
-        about: SnapshotAbout,
+        about: SnapshotQueryKind,
     ) -> Result<Option<SnapshotAnswer>, Violation> {
-        let question = SnapshotQuestion { path: path.to_owned(), incarnation: None, about };
+        let question = SnapshotQuery { path: path.to_owned(), incarnation: None, about };
         cluster.call(
             self,
             group_of(path, GROUPS).0,
@@ -189,7 +194,8 @@ impl Forks {
 
     /// Reads each chunk of a stream's manifest, from the stream or through the holds of its ancestors.
     fn verify_chunks(&mut self, cluster: &mut Cluster, path: &str) -> Checked {
-        let Some(SnapshotAnswer::Latest(scope)) = self.query(cluster, path, SnapshotAbout::Latest(Offset(0)))? else {
+        let Some(SnapshotAnswer::Latest(scope)) = self.query(cluster, path, SnapshotQueryKind::Latest(Offset(0)))?
+        else {
             return Ok(());
         };
         let chunks = self.manifests.as_ref().map(|manifests| manifests.chunks(Some(scope.head.digest)));
@@ -198,7 +204,7 @@ impl Forks {
             let mut holder = path.to_owned();
             let mut fork = None;
             let part = loop {
-                match self.query(cluster, &holder, SnapshotAbout::Chunk(chunk_id(&chunk), fork))? {
+                match self.query(cluster, &holder, SnapshotQueryKind::Chunk(chunk_id(&chunk), fork))? {
                     Some(SnapshotAnswer::Chunk(Some(part), _)) => break part,
                     Some(SnapshotAnswer::Chunk(None, Layer { object, origin: Some(origin) })) => {
                         cluster.trace.count("inherited chunk read");
@@ -225,7 +231,7 @@ impl Forks {
     ) -> Result<Vec<u8>, Violation> {
         let mut bytes = Vec::new();
         if let Some(origin) = origin {
-            let about = SnapshotAbout::SourceOf(ForkId { path: path.to_owned(), object });
+            let about = SnapshotQueryKind::SourceOf(ForkId { path: path.to_owned(), object });
             let Some(SnapshotAnswer::SourceOf(layer)) = self.query(cluster, &origin.source, about)? else {
                 return Err(Invariant::AcknowledgedIsThere.broken(format!("{path} lost its source")));
             };
@@ -250,7 +256,7 @@ impl Forks {
         )?;
         let (object, origin, end) = match found {
             Ok(located) => (located.incarnation.get(), None, located.next),
-            Err(Refusal::Inherited(found)) => (found.0.object, Some(found.1), found.0.next),
+            Err(StreamRejection::Inherited(found)) => (found.0.object, Some(found.1), found.0.next),
             Err(_) => return Ok(()),
         };
         let bytes = self.fetch(cluster, path, Layer { object, origin }, end.0)?;
@@ -311,8 +317,8 @@ impl Workload for Forks {
                 self.post(cluster, Some(object), &path, Operation::Fork { step, body: own_bytes(object) });
             }
             (Ok(Outcome::Created(_)), Some((object, _))) => _ = self.alive.insert(object),
-            (Err(Refusal::Fork(ForkError::Aborted)), _) => cluster.trace.count("late commit rejected"),
-            (Err(Refusal::Fork(ForkError::PathReserved)), _) => cluster.trace.count("deleted source kept"),
+            (Err(StreamRejection::Fork(ForkError::Aborted)), _) => cluster.trace.count("late commit rejected"),
+            (Err(StreamRejection::Fork(ForkError::PathReserved)), _) => cluster.trace.count("deleted source kept"),
             _ => {}
         }
         Ok(())

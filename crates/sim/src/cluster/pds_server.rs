@@ -11,7 +11,7 @@ use highwater_host::{Boot, Dependencies, Host, OpenError, Options, Worker, witne
 use highwater_node::Unavailable;
 use highwater_node::pds::{BuildRequest, Link, SimulatedNode};
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use std::collections::BTreeMap;
 use std::future::Future as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -72,7 +72,7 @@ impl SimulatedNode for LentNode {
         self.id
     }
 
-    fn inspect(&self, look: &mut dyn FnMut(&Solo<u64>)) {
+    fn inspect(&self, look: &mut dyn FnMut(&ThreadlessNode<u64>)) {
         if let Some(process) = &*self.process() {
             look(&process.solo);
         }

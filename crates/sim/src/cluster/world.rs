@@ -12,7 +12,7 @@ use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::shard::{Answer, Export, Input, Packet};
-use highwater_node::solo::Solo;
+use highwater_node::solo::ThreadlessNode;
 use highwater_node::{Config, GroupState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -96,7 +96,7 @@ pub(super) enum Local {
 }
 
 pub(super) struct Process {
-    pub solo: Solo<u64>,
+    pub solo: ThreadlessNode<u64>,
     pub id: u64,
     pub paused_until: u64,
     syncing: bool,
@@ -216,7 +216,7 @@ impl Cluster {
         workload: &mut dyn Workload,
         partition: u32,
         input: impl Fn(u64) -> Input<u64>,
-        accept: impl Fn(&Solo<u64>, Answer) -> Option<R>,
+        accept: impl Fn(&ThreadlessNode<u64>, Answer) -> Option<R>,
     ) -> Result<R, Violation> {
         for _ in 0..100 {
             if let Some(node) = self.leader(partition) {
@@ -265,7 +265,7 @@ impl Cluster {
         let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
         let wall = EPOCH.plus(self.now() + self.random.below(5_000));
         let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
-        let solo = match Solo::open_at(&self.config, &disk, &mut self.random, wall) {
+        let solo = match ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall) {
             Ok(solo) => solo,
             Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) => {
                 self.note("start interrupted", node);

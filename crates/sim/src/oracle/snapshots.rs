@@ -6,7 +6,7 @@ use crate::server::Server;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
 use highwater_node::SnapshotHasher;
-use highwater_node::shard::{SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use highwater_node::shard::{SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use highwater_store::ReadError;
 use highwater_stream::{Head, SnapshotHead, SnapshotScope};
 use std::collections::BTreeMap;
@@ -162,8 +162,8 @@ impl Snapshots {
     /// `SnapshotIsWhole`.
     pub fn verify_latest(&self, StreamRef { path, token }: StreamRef<'_>, server: &mut Server) -> Checked<bool> {
         let Some((named, _)) = &self.latest else { return Ok(true) };
-        let about = SnapshotAbout::Latest(named.offset);
-        let query = SnapshotQuestion { path: path.to_owned(), incarnation: Some(token), about };
+        let about = SnapshotQueryKind::Latest(named.offset);
+        let query = SnapshotQuery { path: path.to_owned(), incarnation: Some(token), about };
         let scope = match server.probe_snapshot(query) {
             Some(Ok(SnapshotAnswer::Latest(scope))) => scope,
             Some(other) => {

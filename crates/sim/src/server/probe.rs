@@ -3,7 +3,7 @@
 use super::Server;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
-use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuestion};
+use highwater_node::shard::{Answer, Input, SnapshotAnswer, SnapshotQuery};
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::{Head, ReadFrom, StreamRejection};
@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// The reply to a snapshot query; `None` if the server is unavailable.
-    pub fn probe_snapshot(&mut self, query: SnapshotQuestion) -> Option<Result<SnapshotAnswer, StreamRejection>> {
+    pub fn probe_snapshot(&mut self, query: SnapshotQuery) -> Option<Result<SnapshotAnswer, StreamRejection>> {
         match self.probe(Input::Snapshot { token: PROBE, question: query })? {
             Answer::Snapshot(Ok(answer)) => Some(answer),
             _ => None,

@@ -34,7 +34,7 @@ fn marker_persists_until_removed() {
 fn only_a_stopped_servers_directory_is_marked() {
     let (disk, data) = (directory(), Path::new(DATA));
     let lock = disk.open(&data.join("lock"), OpenMode::Create).expect("opened");
-    assert!(lock.try_lock().expect("asked"));
+    assert!(lock.try_lock().expect("lockable"));
     assert!(matches!(mark(&disk, data, &mut SplitMix::new(7)), Err(RestoredError::InUse(_))));
     assert_eq!(Mark::read(&disk, data).expect("readable"), None);
     drop(lock);
@@ -91,17 +91,21 @@ fn a_copy_of_a_directory_looks_restored() {
     }
     ClusterFile::draw(1, &mut SplitMix::new(1)).write(&disk, &original).expect("written");
     for _ in 0..2 {
-        assert_eq!(Place::check(&disk, &original).expect("checked"), Place::Same);
+        assert_eq!(DirectoryIdentity::check(&disk, &original).expect("checked"), DirectoryIdentity::Same);
     }
-    for name in ["cluster", NAME_PLACE] {
+    for name in ["cluster", NAME_IDENTITY] {
         std::fs::copy(original.join(name), copy.join(name)).expect("copied");
     }
     for _ in 0..2 {
-        assert_eq!(Place::check(&disk, &copy).expect("checked"), Place::Other, "a look changes nothing");
+        assert_eq!(
+            DirectoryIdentity::check(&disk, &copy).expect("checked"),
+            DirectoryIdentity::Other,
+            "a check changes nothing"
+        );
     }
     moved(&disk, &copy).expect("recorded");
-    assert_eq!(Place::check(&disk, &copy).expect("checked"), Place::Same);
-    assert_eq!(Place::check(&disk, &original).expect("checked"), Place::Same);
+    assert_eq!(DirectoryIdentity::check(&disk, &copy).expect("checked"), DirectoryIdentity::Same);
+    assert_eq!(DirectoryIdentity::check(&disk, &original).expect("checked"), DirectoryIdentity::Same);
     std::fs::remove_dir_all(base).expect("removed");
 }
 
@@ -112,17 +116,17 @@ fn overwriting_with_an_older_copy_is_detected() {
     let disk = OsDisk::new();
     std::fs::create_dir_all(&data).expect("made");
     ClusterFile::draw(1, &mut SplitMix::new(1)).write(&disk, &data).expect("written");
-    assert_eq!(Place::check(&disk, &data).expect("checked"), Place::Same);
-    let yesterday = std::fs::read(data.join(NAME_PLACE)).expect("readable");
+    assert_eq!(DirectoryIdentity::check(&disk, &data).expect("checked"), DirectoryIdentity::Same);
+    let yesterday = std::fs::read(data.join(NAME_IDENTITY)).expect("readable");
     for _ in 0..3 {
         // File timestamps have a granularity of a few milliseconds.
         std::thread::sleep(std::time::Duration::from_millis(20));
-        assert_eq!(Place::check(&disk, &data).expect("checked"), Place::Same, "another start");
-        let today = std::fs::read(data.join(NAME_PLACE)).expect("readable");
-        std::fs::write(data.join(NAME_PLACE), &yesterday).expect("laid over");
-        assert_eq!(Place::check(&disk, &data).expect("checked"), Place::Other);
-        std::fs::write(data.join(NAME_PLACE), &today).expect("put right");
-        assert_eq!(disk.list(&data).expect("listed"), ["cluster", NAME_PLACE], "nothing is left beside it");
+        assert_eq!(DirectoryIdentity::check(&disk, &data).expect("checked"), DirectoryIdentity::Same, "another start");
+        let today = std::fs::read(data.join(NAME_IDENTITY)).expect("readable");
+        std::fs::write(data.join(NAME_IDENTITY), &yesterday).expect("overwritten");
+        assert_eq!(DirectoryIdentity::check(&disk, &data).expect("checked"), DirectoryIdentity::Other);
+        std::fs::write(data.join(NAME_IDENTITY), &today).expect("restored");
+        assert_eq!(disk.list(&data).expect("listed"), ["cluster", NAME_IDENTITY], "no temporary file remains");
     }
     std::fs::remove_dir_all(data).expect("removed");
 }

@@ -86,7 +86,8 @@ impl Handle {
         if self.routes().topology.supports(highwater_cluster::version::V3) { Ok(()) } else { conflict(UPGRADE_FIRST) }
     }
 
-    /// Changes a spool or the place of a queue, and returns the spool's number. Every node that is up knows of it then.
+    /// Changes a spool or a queue's assignment to one. Returns the spool's number once every running node has the
+    /// change.
     /// # Errors
     /// [`ClusterError`].
     pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {

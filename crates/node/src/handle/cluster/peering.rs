@@ -10,7 +10,7 @@ use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
 use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE};
 use crate::read_budget::ClientId;
-use crate::shard::{Export as _, Input, Job, Packet, Place, ShardCore};
+use crate::shard::{Export as _, Input, Job, Packet, ShardCore, WriteTarget};
 use crate::threads::{Reply, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
@@ -195,7 +195,7 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
         }
         CANCEL => network.end_served(call..=call),
         REQUEST => match wire::decode(&body).ok()? {
-            Request::Write(proposal) if proposal.place != Place::Control => {
+            Request::Write(proposal) if proposal.place != WriteTarget::Control => {
                 return Some(Input::Write { token: Reply::Forwarded(Arc::clone(network), call), proposal });
             }
             Request::Queue(spool, queue, request) if request.is_write() => {
@@ -275,8 +275,8 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             network.respond(call, &handle.read_here(request, bytes, ClientId::UNMETERED).await)
         }
         Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),
-        Request::Snapshot(asked) => {
-            network.respond(call, &handle.query_snapshot(&asked.path, asked.incarnation, asked.about).await)
+        Request::Snapshot(query) => {
+            network.respond(call, &handle.query_snapshot(&query.path, query.incarnation, query.about).await)
         }
         Request::ReadPart(path, object, range) => {
             network.respond(call, &handle.read_part_here(&path, object, range).await)

@@ -50,7 +50,7 @@ impl Handle {
             let before = std::mem::take(&mut *counts);
             for (number, spool) in limited {
                 let now = described.get(&number).map(|queues| queues.values().map(|queue| queue.bytes).sum());
-                // While a spool has no primary, its last count stands.
+                // While a spool has no primary, its last count is used.
                 let bytes = now.or_else(|| before.get(&spool.account)?.get(&number).copied());
                 counts.entry(spool.account.clone()).or_default().insert(number, bytes.unwrap_or(0));
             }

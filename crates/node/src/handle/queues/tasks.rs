@@ -26,7 +26,7 @@ impl Handle {
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
     /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {
-        // By spool and task; no task stands for the spool's schedules.
+        // Keyed by spool and task. `None` as the task means the spool's schedules.
         let mut running: BTreeMap<(u32, Option<u64>), JoinHandle<()>> = BTreeMap::new();
         while let Some(spools) = self.led_spools().await {
             running.retain(|_, worker| !worker.is_finished());

@@ -188,12 +188,22 @@ impl PdsState {
         let record = Record::decode(payload).map_err(|error| error.to_string())?;
         for effect in self.state.apply(&record).map_err(|error| error.to_string())? {
             match effect {
-                Effect::EventKept { offset, place } => {
-                    with_object(store, EVENTS).append(EVENTS, offset, location, start + place.start..start + place.end);
+                Effect::EventKept { offset, place: within } => {
+                    with_object(store, EVENTS).append(
+                        EVENTS,
+                        offset,
+                        location,
+                        start + within.start..start + within.end,
+                    );
                 }
-                Effect::BlocksKept { account, offset, place } => {
+                Effect::BlocksKept { account, offset, place: within } => {
                     let object = row_object(account);
-                    with_object(store, object).append(object, offset, location, start + place.start..start + place.end);
+                    with_object(store, object).append(
+                        object,
+                        offset,
+                        location,
+                        start + within.start..start + within.end,
+                    );
                 }
                 Effect::BlocksReleased { account, front } => {
                     let object = row_object(account);

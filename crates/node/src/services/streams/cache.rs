@@ -42,9 +42,9 @@ pub(super) enum Parked<T> {
 }
 
 impl<T> Parked<T> {
-    fn refuse(self, why: Unavailable) -> Output<T> {
+    fn reject(self, why: Unavailable) -> Output<T> {
         match self {
-            Self::Read(pending) => pending.refuse(why),
+            Self::Read(pending) => pending.reject(why),
             Self::Locate(token, ..) => Output::Answer(token, Answer::Located(Err(why))),
             Self::Local(token, _) | Self::Woken(Waiter { token, .. }) | Self::Expired(Waiter { token, .. }) => {
                 Output::Answer(token, Answer::Read(Err(why)))
@@ -65,7 +65,7 @@ pub(super) struct CacheStats {
 }
 
 /// A group's cache budget, pending lookups and parked requests.
-pub(super) struct Hot<T> {
+pub(super) struct StreamCache<T> {
     /// The memory budget for streams and their block locations, excluding dirty records.
     bytes_max: u64,
 
@@ -83,7 +83,7 @@ pub(super) struct Hot<T> {
     /// The monotonic time in milliseconds before which no lookup starts.
     not_before: u64,
     /// Records examined since the last eviction.
-    fruitless_scans: u64,
+    scanned_since_eviction: u64,
     /// Nothing more can be evicted until a checkpoint finishes.
     stuck: bool,
     /// Streams were evicted since the last checkpoint.
@@ -91,7 +91,7 @@ pub(super) struct Hot<T> {
     pub stats: CacheStats,
 }
 
-impl<T> Hot<T> {
+impl<T> StreamCache<T> {
     pub fn new(bytes_max: u64) -> Self {
         Self {
             bytes_max,
@@ -105,7 +105,7 @@ impl<T> Hot<T> {
             sweep_due: false,
             failures: 0,
             not_before: 0,
-            fruitless_scans: 0,
+            scanned_since_eviction: 0,
             stuck: false,
             evicting: false,
             stats: CacheStats::default(),
@@ -145,51 +145,51 @@ impl<T> Hot<T> {
     /// Fails every waiting request.
     pub fn abandon(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         let all = self.resumed.drain(..).chain(self.parked.drain(..));
-        out.extend(all.map(|parked| parked.refuse(why.clone())));
+        out.extend(all.map(|parked| parked.reject(why.clone())));
     }
 }
 
 impl<T> Streams<T> {
     /// Queues the keys that a query about a path needs. Returns whether the query must wait.
-    pub fn lacks(&mut self, path: &str) -> bool {
+    pub fn must_load(&mut self, path: &str) -> bool {
         let streams = &self.state.machine;
         if streams.is_whole() {
             return false;
         }
         let store = &self.partition.store;
         let missing = streams.missing_at(path, &|key| is_stored(store, key));
-        let lacks = !missing.is_empty();
-        self.hot.want(missing);
-        lacks
+        let is_missing = !missing.is_empty();
+        self.cache.want(missing);
+        is_missing
     }
 
     /// Queues the keys that a write to a path will need.
     pub fn prefetch(&mut self, path: &str) {
         let store = &self.partition.store;
-        self.hot.want(self.state.machine.prefetch_at(path, &|key| is_stored(store, key)));
+        self.cache.want(self.state.machine.prefetch_at(path, &|key| is_stored(store, key)));
     }
 
     /// Queues the keys needed to locate an object's bytes. Returns whether the caller must wait.
-    pub fn lacks_object(&mut self, object: u64) -> bool {
+    pub fn must_load_object(&mut self, object: u64) -> bool {
         let store = &self.partition.store;
         let stored = |key| is_stored(store, key);
-        let lacks = self.state.machine.misses_object(object, &stored);
-        self.hot.want(lacks.then_some(object));
-        lacks
+        let is_missing = self.state.machine.misses_object(object, &stored);
+        self.cache.want(is_missing.then_some(object));
+        is_missing
     }
 
     /// Starts a lookup of the queued keys, unless one is in flight.
     pub fn begin_load(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        if self.hot.loading || self.hot.wanted.is_empty() || now.monotonic < self.hot.not_before {
+        if self.cache.loading || self.cache.wanted.is_empty() || now.monotonic < self.cache.not_before {
             return;
         }
         let mut keys = Vec::new();
         while keys.len() < KEYS_MAX
-            && let Some(key) = self.hot.wanted.pop_first()
+            && let Some(key) = self.cache.wanted.pop_first()
         {
             keys.push(key);
         }
-        self.hot.loading = true;
+        self.cache.loading = true;
         out.push(Output::Load(self.partition.id, lookup(keys, &self.partition.store)));
     }
 
@@ -200,32 +200,32 @@ impl<T> Streams<T> {
         took_us: u64,
         monotonic: u64,
     ) -> Result<(), String> {
-        self.hot.loading = false;
-        self.hot.stats.loads += 1;
-        self.hot.stats.loads_us += took_us;
+        self.cache.loading = false;
+        self.cache.stats.loads += 1;
+        self.cache.stats.loads_us += took_us;
         // Requests that still miss will queue their keys again.
-        self.hot.resumed.append(&mut self.hot.parked);
-        self.hot.sweep_due |= self.hot.sweep_waits && result.is_ok();
-        self.hot.sweep_waits = false;
+        self.cache.resumed.append(&mut self.cache.parked);
+        self.cache.sweep_due |= self.cache.sweep_waits && result.is_ok();
+        self.cache.sweep_waits = false;
         match result {
             Ok(found) => {
-                self.hot.failures = 0;
+                self.cache.failures = 0;
                 for found in &found {
-                    self.hot.wanted.remove(&found.key());
+                    self.cache.wanted.remove(&found.key());
                 }
                 if !self.partition.committed.is_empty() {
-                    self.hot.held.extend(found.iter().map(Found::key));
+                    self.cache.held.extend(found.iter().map(Found::key));
                 }
                 admit(&mut self.state.machine, &mut self.partition.store, found)?;
                 Ok(())
             }
-            Err(LookupError::Io { path, source }) if self.hot.failures < FAILURES_MAX => {
-                if self.hot.failures == 0 {
+            Err(LookupError::Io { path, source }) if self.cache.failures < FAILURES_MAX => {
+                if self.cache.failures == 0 {
                     let path = path.display();
                     tracing::warn!(event = "index_read_failed", group = %self.partition.owner, %path, error = %source, "cannot read an index; retrying");
                 }
-                self.hot.not_before = monotonic.saturating_add(RETRY_MS * u64::from(self.hot.failures));
-                self.hot.failures += 1;
+                self.cache.not_before = monotonic.saturating_add(RETRY_MS * u64::from(self.cache.failures));
+                self.cache.failures += 1;
                 Ok(())
             }
             Err(error) => Err(PartitionError::ReadIndex(error).into()),
@@ -234,7 +234,7 @@ impl<T> Streams<T> {
 
     /// Retries the requests that waited for a lookup.
     pub fn resume_parked(&mut self, now: Now, waiters_left: &mut usize, out: &mut Vec<Output<T>>) {
-        for parked in self.hot.take_resumed() {
+        for parked in self.cache.take_resumed() {
             match parked {
                 Parked::Read(pending) => self.answer(pending, now, waiters_left, out),
                 Parked::Local(token, request) => self.answer_local(token, request, now, out),
@@ -247,32 +247,33 @@ impl<T> Streams<T> {
 
     /// Evicts streams while the cache is over its budget.
     pub fn evict(&mut self) {
-        if self.hot.stuck || self.resident_bytes() <= self.hot.bytes_max {
+        if self.cache.stuck || self.resident_bytes() <= self.cache.bytes_max {
             return;
         }
-        let swept = evict(&mut self.state.machine, &mut self.partition.store, self.hot.bytes_max, &self.hot.held);
-        self.hot.stats.evictions += swept.streams;
-        self.hot.evicting |= swept.streams > 0;
-        self.hot.fruitless_scans = if swept.records > 0 { 0 } else { self.hot.fruitless_scans + swept.looked_at };
+        let swept = evict(&mut self.state.machine, &mut self.partition.store, self.cache.bytes_max, &self.cache.held);
+        self.cache.stats.evictions += swept.streams;
+        self.cache.evicting |= swept.streams > 0;
+        self.cache.scanned_since_eviction =
+            if swept.records > 0 { 0 } else { self.cache.scanned_since_eviction + swept.looked_at };
         let records = self.state.machine.resident().records;
         // Two full rounds over the objects, which may get only every other step of the scan.
-        self.hot.stuck = self.hot.fruitless_scans > 4 * (records + 64);
+        self.cache.stuck = self.cache.scanned_since_eviction > 4 * (records + 64);
     }
 
     /// Records a finished checkpoint, whose records can now be evicted.
     pub fn note_stored(&mut self) {
-        self.hot.stuck = false;
-        self.hot.evicting = false;
-        self.hot.fruitless_scans = 0;
+        self.cache.stuck = false;
+        self.cache.evicting = false;
+        self.cache.scanned_since_eviction = 0;
     }
 
     /// Whether eviction needs a checkpoint, or soon will.
-    pub fn is_pressed(&self) -> bool {
+    pub fn needs_checkpoint(&self) -> bool {
         let machine = &self.state.machine;
-        let bytes_max = self.hot.bytes_max;
+        let bytes_max = self.cache.bytes_max;
         let changed = machine.changed_records();
-        let crowded = self.hot.evicting && changed > machine.resident().streams / 4 * 3;
-        (self.hot.stuck || crowded) && changed * CHANGED_BYTES > bytes_max / 8
+        let mostly_dirty = self.cache.evicting && changed > machine.resident().streams / 4 * 3;
+        (self.cache.stuck || mostly_dirty) && changed * CHANGED_BYTES > bytes_max / 8
     }
 
     /// Approximate memory used by streams and their block locations.

@@ -12,7 +12,7 @@ use highwater_base::Millis;
 
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::Residence;
-use highwater_stream::{Applied, Command, Due, Operation, Outcome, Refusal};
+use highwater_stream::{Applied, Command, Due, Operation, Outcome, StreamRejection};
 use std::collections::BTreeSet;
 
 /// Streams that one expiry sweep examines per group. The rest wait for the next tick.
@@ -20,21 +20,21 @@ const SWEEP_STREAMS_MAX: usize = 256;
 
 /// The state of a group's own proposals.
 #[derive(Default)]
-pub(super) struct Own {
+pub(super) struct OwnProposals {
     /// The restore marker. Its history event must precede all other commands.
     mark: Option<Mark>,
     /// The term in which the initial commands were proposed, and the index of the last one.
     proposed: Option<(u64, u64)>,
 
     /// Streams that were read or written, and may need a touch to extend their expiry.
-    reached: BTreeSet<String>,
+    accessed: BTreeSet<String>,
     /// Streams with a touch in flight.
     touching: BTreeSet<String>,
     /// Streams with a sliding expiry that have waiting readers.
     waited_for: BTreeSet<String>,
 }
 
-impl Own {
+impl OwnProposals {
     pub fn new(mark: Option<Mark>) -> Self {
         Self { mark, ..Self::default() }
     }
@@ -56,12 +56,12 @@ impl<T> Streams<T> {
         let event =
             self.own.mark.filter(|_| !self.history_recorded()).map(|Mark { nonce }| Operation::History { nonce });
         let grace = (self.state.machine.streams_sliding() > 0).then_some(Operation::Lead);
-        let owes = event.is_some() || grace.is_some();
+        let has_commands = event.is_some() || grace.is_some();
         for operation in event.into_iter().chain(grace) {
             self.own.proposed =
                 self.propose_own(String::new(), operation, now.wall, uncommitted).map(|index| (term, index));
         }
-        !owes
+        !has_commands
     }
 
     /// Whether this group has applied the restore marker's history event. True if there is no marker.
@@ -70,15 +70,15 @@ impl<T> Streams<T> {
     }
 
     /// Records an access to a stream, which extends a sliding expiry.
-    pub fn reached(&mut self, path: &str) {
+    pub fn note_access(&mut self, path: &str) {
         if !self.own.touching.contains(path) {
-            self.own.reached.insert(path.to_owned());
+            self.own.accessed.insert(path.to_owned());
         }
     }
 
     /// Whether any accessed stream may need a touch.
-    pub fn has_reached(&self) -> bool {
-        !self.own.reached.is_empty()
+    pub fn has_accessed(&self) -> bool {
+        !self.own.accessed.is_empty()
     }
 
     /// Records that a reader waits on a stream with a sliding expiry.
@@ -87,13 +87,13 @@ impl<T> Streams<T> {
     }
 
     /// Proposes touches for the accessed streams that need one. Returns whether it proposed any.
-    pub fn touch_reached(&mut self, now: Now, may: bool, uncommitted: &mut u64) -> bool {
-        let reached = std::mem::take(&mut self.own.reached);
+    pub fn touch_accessed(&mut self, now: Now, may_write: bool, uncommitted: &mut u64) -> bool {
+        let accessed = std::mem::take(&mut self.own.accessed);
         let mut proposed = false;
-        for path in reached.into_iter().filter(|_| may) {
-            if self.lacks(&path) {
+        for path in accessed.into_iter().filter(|_| may_write) {
+            if self.must_load(&path) {
                 // The stream was evicted while a reader waits on it. It must still be kept alive.
-                self.own.reached.insert(path);
+                self.own.accessed.insert(path);
                 continue;
             }
             let token = self.state.machine.touch_due(&path, now.wall);
@@ -116,15 +116,15 @@ impl<T> Streams<T> {
         }
         let waiters = &self.waiters;
         self.own.waited_for.retain(|path| waiters.any(path));
-        self.own.reached.extend(self.own.waited_for.iter().cloned());
+        self.own.accessed.extend(self.own.waited_for.iter().cloned());
         if !cx.may_expire {
             return;
         }
         let stored = |object| self.partition.store.residence(object) == Residence::Stored;
         let mut missing = Vec::new();
         let due = self.state.machine.take_due(cx.now.wall, SWEEP_STREAMS_MAX, &stored, &mut missing);
-        self.hot.sweep_waits |= !missing.is_empty();
-        self.hot.want(missing);
+        self.cache.sweep_waits |= !missing.is_empty();
+        self.cache.want(missing);
         let cleanups = self.state.machine.take_cleanups();
         if self.partition.serving.is_some() && !cleanups.is_empty() {
             cx.out.push(Output::Cleanup(cleanups));
@@ -137,8 +137,8 @@ impl<T> Streams<T> {
     /// Notes what an applied command means for expiry.
     pub fn note_applied(&mut self, path: &str, applied: &Applied) {
         self.own.touching.remove(path);
-        if reached_only(applied) {
-            self.reached(path);
+        if is_access_only(applied) {
+            self.note_access(path);
         }
         if matches!(applied.result, Ok(Outcome::Expired { stream: true })) {
             tracing::debug!(group = %self.partition.owner, path, "deleted an expired stream");
@@ -160,7 +160,7 @@ impl<T> Streams<T> {
 }
 
 /// Whether an append accessed its stream without changing it. That still restarts a sliding expiry.
-fn reached_only(applied: &Applied) -> bool {
+fn is_access_only(applied: &Applied) -> bool {
     applied.effects.is_empty()
         && match &applied.result {
             Ok(outcome) => {
@@ -168,10 +168,10 @@ fn reached_only(applied: &Applied) -> bool {
             }
             Err(rejection) => !matches!(
                 rejection,
-                Refusal::StreamNotFound
-                    | Refusal::AlreadyExists
-                    | Refusal::Fork(_)
-                    | Refusal::IncarnationMismatch { .. }
+                StreamRejection::StreamNotFound
+                    | StreamRejection::AlreadyExists
+                    | StreamRejection::Fork(_)
+                    | StreamRejection::IncarnationMismatch { .. }
             ),
         }
 }
@@ -179,8 +179,8 @@ fn reached_only(applied: &Applied) -> bool {
 impl<T> Streams<T> {
     /// Responds to a waiting reader, or lets it keep waiting.
     pub(super) fn wake_one(&mut self, waiter: Waiter<T>, at: Millis, out: &mut Vec<Output<T>>) {
-        if self.lacks(&waiter.request.path) {
-            return self.hot.park(Parked::Woken(waiter));
+        if self.must_load(&waiter.request.path) {
+            return self.cache.park(Parked::Woken(waiter));
         }
         let Waiter { token, request, deadline } = waiter;
         match self.evaluate(request, at) {
@@ -193,14 +193,15 @@ impl<T> Streams<T> {
     pub(super) fn note_read(&mut self, path: &str, answer: &Answer, at: Millis) {
         let found = matches!(
             answer,
-            Answer::Read(Ok(
-                Ok(_) | Err(Refusal::Gone { .. } | Refusal::Inherited(_) | Refusal::OffsetOutOfRange { .. })
-            ))
+            Answer::Read(Ok(Ok(_)
+                | Err(StreamRejection::Gone { .. }
+                    | StreamRejection::Inherited(_)
+                    | StreamRejection::OffsetOutOfRange { .. })))
         );
         if found && self.state.machine.streams_sliding() > 0 {
             let due = self.state.machine.touch_due(path, at).is_some();
             if due {
-                self.reached(path);
+                self.note_access(path);
             }
         }
     }

@@ -52,7 +52,7 @@ impl StateMachine for StreamState {
             admit(machine, store, found)?;
         }
         let applied = machine.apply(&command);
-        keep(&command, &applied, location, store);
+        apply_effects(&command, &applied, location, store);
         if resident_bytes(machine, store) > self.hot_bytes_max {
             evict(machine, store, self.hot_bytes_max, &BTreeSet::new());
         }
@@ -115,7 +115,7 @@ pub(super) fn resident_bytes(streams: &Machine, store: &Store) -> u64 {
 }
 
 /// Applies a command's effects to the store.
-pub(super) fn keep(
+pub(super) fn apply_effects(
     command: &highwater_stream::Command,
     applied: &highwater_stream::Applied,
     location: Location,

@@ -15,7 +15,7 @@ pub(crate) use read::PendingRead;
 use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::error::PartitionError;
-use crate::runtime::input::{Answer, Now, Output, Place, Token};
+use crate::runtime::input::{Answer, Now, Output, Token, WriteTarget};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::StateMachine;
 use crate::runtime::request::{Query, Request};
@@ -35,8 +35,8 @@ pub(crate) struct Streams<T> {
     pub state: StreamState,
     reads: read::Reads<T>,
     waiters: wait::Waiters<T>,
-    own: housekeeping::Own,
-    hot: cache::Hot<T>,
+    own: housekeeping::OwnProposals,
+    cache: cache::StreamCache<T>,
     feed: feed::Feed,
     /// The latest time that a command carried.
     clock: Millis,
@@ -51,8 +51,8 @@ impl<T> Streams<T> {
             partition,
             reads: read::Reads::new(),
             waiters: wait::Waiters::new(),
-            own: housekeeping::Own::new(mark),
-            hot: cache::Hot::new(state.hot_bytes_max),
+            own: housekeeping::OwnProposals::new(mark),
+            cache: cache::StreamCache::new(state.hot_bytes_max),
             state,
             feed: feed::Feed::default(),
             clock: Millis(0),
@@ -73,7 +73,7 @@ impl<T> Streams<T> {
 
     /// Takes a read. Returns whether a turn is due.
     fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
-        match pending.question {
+        match pending.query {
             Query::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
             _ => self.enqueue_read(pending),
         }
@@ -94,7 +94,7 @@ impl<T> Streams<T> {
     }
 
     pub fn is_due(&self, now: Now) -> bool {
-        self.has_reached() || !self.reads.pending.is_empty() || self.hot.is_due(now.monotonic)
+        self.has_accessed() || !self.reads.pending.is_empty() || self.cache.is_due(now.monotonic)
     }
 }
 
@@ -114,7 +114,7 @@ impl<T: Token> Service<T> for Streams<T> {
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
         match request {
             Request::Write(mut proposal) => {
-                if let Place::Stream(path) = &proposal.place {
+                if let WriteTarget::Stream(path) = &proposal.place {
                     // The stream is loaded while the WAL is synced.
                     self.prefetch(path);
                 }
@@ -123,7 +123,7 @@ impl<T: Token> Service<T> for Streams<T> {
                 }
                 self.partition.propose_write(token, proposal, cx.uncommitted, cx.out);
             }
-            Request::Query(question) => return self.query(PendingRead { token, question }, cx.now, cx.out),
+            Request::Query(query) => return self.query(PendingRead { token, query }, cx.now, cx.out),
             Request::Locate { object, range, .. } => self.locate_object(token, object, range, cx.out),
             other => cx.reject_misrouted(token, &other),
         }
@@ -135,13 +135,13 @@ impl<T: Token> Service<T> for Streams<T> {
         let store = &mut self.partition.store;
         let missing = self.state.machine.missing(&command, &|key| machine::is_stored(store, key));
         if !missing.is_empty() {
-            self.hot.want(missing);
+            self.cache.want(missing);
             return Ok(Applied::Later);
         }
-        self.hot.note_applied();
+        self.cache.note_applied();
         self.clock = self.clock.max(command.at);
         let applied = self.state.machine.apply(&command);
-        machine::keep(&command, &applied, location, store);
+        machine::apply_effects(&command, &applied, location, store);
         self.note_applied(&command.path, &applied);
         self.history_changed |= applied.effects.contains(&Effect::HistoryBegun);
         let machine = &self.state.machine;
@@ -163,17 +163,17 @@ impl<T: Token> Service<T> for Streams<T> {
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         self.forget_touches();
         for pending in self.reads.take_all() {
-            out.push(pending.refuse(why.clone()));
+            out.push(pending.reject(why.clone()));
         }
         for waiter in self.waiters.take_all() {
             out.push(Output::Answer(waiter.token, Answer::Read(Err(why.clone()))));
         }
-        self.hot.abandon(why, out);
+        self.cache.abandon(why, out);
     }
 
     fn begin_turn(&mut self, cx: &mut Context<'_, T>) {
         self.resume_parked(cx.now, cx.waiters_left, cx.out);
-        if self.hot.take_sweep_due() && cx.may_free {
+        if self.cache.take_sweep_due() && cx.may_free {
             self.sweep(cx);
         }
         self.request_read_index(cx.out);
@@ -191,7 +191,7 @@ impl<T: Token> Service<T> for Streams<T> {
             self.wake(&path, cx.now.wall, cx.out);
         }
         self.answer_confirmed(cx.now, cx.waiters_left, cx.out);
-        self.touch_reached(cx.now, cx.may_write && self.partition.serving.is_some(), cx.uncommitted);
+        self.touch_accessed(cx.now, cx.may_write && self.partition.serving.is_some(), cx.uncommitted);
         self.expire(cx.now, cx.out);
         self.begin_load(cx.now, cx.out);
         self.evict();
@@ -213,7 +213,7 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn wants_checkpoint(&self) -> bool {
-        self.is_pressed()
+        self.needs_checkpoint()
     }
 
     fn checkpointed(&mut self) {
@@ -222,7 +222,7 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn status(&self) -> GroupStatus {
         let machine = &self.state.machine;
-        let cache::CacheStats { loads, loads_us, evictions } = self.hot.stats;
+        let cache::CacheStats { loads, loads_us, evictions } = self.cache.stats;
         let hot =
             HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
         GroupStatus {

@@ -14,18 +14,18 @@ use crate::api::{ReadRequest, Unavailable, WriteAnswer};
 use crate::runtime::input::{Answer, Now, Output, ReadLocated};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;
-use highwater_stream::{ProducerKey, ReadFrom, ReadScope, Refusal};
+use highwater_stream::{ProducerKey, ReadFrom, ReadScope, StreamRejection};
 use std::collections::BTreeMap;
 
 /// A query and its reply handle.
 pub(crate) struct PendingRead<T> {
     pub token: T,
-    pub question: Query,
+    pub query: Query,
 }
 
 impl<T> PendingRead<T> {
-    pub fn refuse(self, why: Unavailable) -> Output<T> {
-        let answer = self.question.failure()(why);
+    pub fn reject(self, why: Unavailable) -> Output<T> {
+        let answer = self.query.failure()(why);
         Output::Answer(self.token, answer)
     }
 }
@@ -72,7 +72,7 @@ impl<T> Streams<T> {
             }
             None => {
                 let why = self.partition.no_leader();
-                out.extend(pending.into_iter().map(|read| read.refuse(why.clone())));
+                out.extend(pending.into_iter().map(|read| read.reject(why.clone())));
             }
         }
     }
@@ -87,7 +87,7 @@ impl<T> Streams<T> {
         let why = self.partition.no_leader();
         for context in lost {
             let reads = self.reads.confirming.remove(context).unwrap_or_default();
-            out.extend(reads.into_iter().map(|read| read.refuse(why.clone())));
+            out.extend(reads.into_iter().map(|read| read.reject(why.clone())));
         }
     }
 
@@ -110,13 +110,13 @@ impl<T> Streams<T> {
         waiters_left: &mut usize,
         out: &mut Vec<Output<T>>,
     ) {
-        if self.lacks(pending.question.path()) {
-            return self.hot.park(Parked::Read(pending));
+        if self.must_load(pending.query.path()) {
+            return self.cache.park(Parked::Read(pending));
         }
-        let PendingRead { token, question } = pending;
-        let answer = match question {
+        let PendingRead { token, query } = pending;
+        let answer = match query {
             Query::Read(request) => return self.answer_read(token, request, now, waiters_left, out),
-            Query::Snapshot(question) => Answer::Snapshot(Ok(self.snapshot(&question, now.wall))),
+            Query::Snapshot(query) => Answer::Snapshot(Ok(self.snapshot(&query, now.wall))),
             Query::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
             Query::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
         };
@@ -127,7 +127,7 @@ impl<T> Streams<T> {
     fn answer_early(&mut self, path: &str, incarnation: Incarnation, key: &ProducerKey, now: Now) -> Answer {
         let result = self.state.machine.early(path, now.wall, incarnation, key);
         if result.is_some() {
-            self.reached(path);
+            self.note_access(path);
         }
         let durability = self.partition.replication.durability(self.partition.replication.status().applied);
         Answer::Early(Ok(result.map(|result| WriteAnswer { result, durability })))
@@ -153,7 +153,7 @@ impl<T> Streams<T> {
             Evaluated::Wait(request, wait_ms) => {
                 *waiters_left -= 1;
                 if self.state.machine.slides(&path) {
-                    self.reached(&path);
+                    self.note_access(&path);
                     self.waited_for(&path);
                 }
                 self.waiters.add(Waiter { token, request, deadline: now.monotonic.saturating_add(wait_ms) });
@@ -177,8 +177,8 @@ impl<T> Streams<T> {
 
     /// Sends a timed-out reader an empty response at the tail.
     pub(super) fn expire_one(&mut self, waiter: Waiter<T>, at: Millis, out: &mut Vec<Output<T>>) {
-        if self.lacks(&waiter.request.path) {
-            return self.hot.park(Parked::Expired(waiter));
+        if self.must_load(&waiter.request.path) {
+            return self.cache.park(Parked::Expired(waiter));
         }
         let request = ReadRequest { wait_ms: None, ..waiter.request };
         let answer = match self.evaluate(request, at) {
@@ -244,15 +244,15 @@ pub(crate) fn is_local(request: &ReadRequest) -> bool {
 impl<T> Streams<T> {
     /// Serves a local read. Parks it if its stream is not loaded, and requests a confirmation if its result needs one.
     pub fn answer_local(&mut self, token: T, request: ReadRequest, now: Now, out: &mut Vec<Output<T>>) {
-        if self.lacks(&request.path) {
-            return self.hot.park(Parked::Local(token, request));
+        if self.must_load(&request.path) {
+            return self.cache.park(Parked::Local(token, request));
         }
         match self.read_local(&request, now.wall) {
             Some(answer) => {
                 self.note_read(&request.path, &answer, now.wall);
                 out.push(Output::Answer(token, answer));
             }
-            None => self.enqueue_read(PendingRead { token, question: Query::Read(request) }),
+            None => self.enqueue_read(PendingRead { token, query: Query::Read(request) }),
         }
     }
 
@@ -261,10 +261,10 @@ impl<T> Streams<T> {
     fn read_local(&self, request: &ReadRequest, at: Millis) -> Option<Answer> {
         match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Err(
-                Refusal::StreamNotFound
-                | Refusal::SoftDeleted
-                | Refusal::IncarnationMismatch { .. }
-                | Refusal::OffsetOutOfRange { .. },
+                StreamRejection::StreamNotFound
+                | StreamRejection::SoftDeleted
+                | StreamRejection::IncarnationMismatch { .. }
+                | StreamRejection::OffsetOutOfRange { .. },
             ) => None,
             Err(rejection) => Some(Answer::Read(Ok(Err(rejection)))),
             Ok(scope) => Some(Answer::Read(Ok(Ok(self.located(scope, request.length_max))))),

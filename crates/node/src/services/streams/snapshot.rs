@@ -2,32 +2,34 @@
 
 use super::Streams;
 use super::cache::Parked;
-use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use crate::runtime::input::{Answer, Output};
 use highwater_base::Millis;
-use highwater_stream::Refusal;
+use highwater_stream::StreamRejection;
 use std::ops::Range;
 
 impl<T> Streams<T> {
     /// Serves a snapshot query from the current state.
-    pub fn snapshot(&self, question: &SnapshotQuestion, at: Millis) -> Result<SnapshotAnswer, Refusal> {
+    pub fn snapshot(&self, query: &SnapshotQuery, at: Millis) -> Result<SnapshotAnswer, StreamRejection> {
         let streams = &self.state.machine;
-        let path = &question.path;
-        let requested = question.incarnation;
-        match &question.about {
-            SnapshotAbout::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
-            SnapshotAbout::Chunks => streams.chunk_ids(path, at, requested).map(SnapshotAnswer::Chunks),
-            SnapshotAbout::Chunk(id, fork) => {
+        let path = &query.path;
+        let requested = query.incarnation;
+        match &query.about {
+            SnapshotQueryKind::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
+            SnapshotQueryKind::Chunks => streams.chunk_ids(path, at, requested).map(SnapshotAnswer::Chunks),
+            SnapshotQueryKind::Chunk(id, fork) => {
                 let (part, layer) = streams.find_chunk((path, requested), at, id, fork.as_ref())?;
                 Ok(SnapshotAnswer::Chunk(part, layer))
             }
-            SnapshotAbout::Family => streams.family(path, at).map(SnapshotAnswer::Family),
-            SnapshotAbout::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
-            SnapshotAbout::Publish(named) => {
+            SnapshotQueryKind::Family => streams.family(path, at).map(SnapshotAnswer::Family),
+            SnapshotQueryKind::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
+            SnapshotQueryKind::Publish(named) => {
                 streams.check_publish(path, at, requested, *named).map(SnapshotAnswer::Publish)
             }
-            SnapshotAbout::Parts(parts) => streams.check_parts(path, at, requested, parts).map(SnapshotAnswer::Parts),
-            SnapshotAbout::Latest(offset) => {
+            SnapshotQueryKind::Parts(parts) => {
+                streams.check_parts(path, at, requested, parts).map(SnapshotAnswer::Parts)
+            }
+            SnapshotQueryKind::Latest(offset) => {
                 streams.check_snapshot(path, at, requested, *offset).map(SnapshotAnswer::Latest)
             }
         }
@@ -36,8 +38,8 @@ impl<T> Streams<T> {
     /// Locates a part's bytes, once its block locations are loaded. Parts are immutable, so no leadership confirmation
     /// is needed.
     pub fn locate_object(&mut self, token: T, object: u64, range: Range<u64>, out: &mut Vec<Output<T>>) {
-        if self.lacks_object(object) {
-            return self.hot.park(Parked::Locate(token, object, range));
+        if self.must_load_object(object) {
+            return self.cache.park(Parked::Locate(token, object, range));
         }
         let plan = self.partition.store.plan_read(object, range.start, range.end.saturating_sub(range.start));
         let answer = Answer::Located(Ok(ObjectLocated { group: self.partition.id, plan }));

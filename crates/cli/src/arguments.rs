@@ -137,12 +137,12 @@ pub enum ExtensionCommand {
 /// What a backup is taken of, and where it goes.
 #[derive(Debug, Args)]
 pub struct BackupArguments {
-    /// Something else than taking one.
+    /// A subcommand, instead of taking a backup.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
     /// Optionally the server's URL, then the directory to write the backup to
     #[arg(value_names = ["URL", "TO"], num_args = 1..=2, required = true)]
-    pub places: Vec<String>,
+    pub url_and_directory: Vec<String>,
     /// Data directory of a stopped server
     #[arg(long)]
     pub data: Option<PathBuf>,

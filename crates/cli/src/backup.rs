@@ -27,29 +27,33 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if let Some(BackupCommand::Verify { backup, json }) = arguments.command {
         return verify(&backup, json);
     }
-    let BackupArguments { mut places, data, object_store, since, except_damaged, json, .. } = arguments;
-    if places.last().is_some_and(|to| crate::values::url(to).contains("://")) {
-        return Err(wrong(
+    let BackupArguments { mut url_and_directory, data, object_store, since, except_damaged, json, .. } = arguments;
+    if url_and_directory.last().is_some_and(|to| crate::values::url(to).contains("://")) {
+        return Err(usage_error(
             "the last argument is a URL, but the backup directory belongs there: highwater backup URL TO",
         ));
     }
-    if data.is_none() && places.len() == 1 {
-        places.insert(0, server.to_owned());
+    if data.is_none() && url_and_directory.len() == 1 {
+        url_and_directory.insert(0, server.to_owned());
     }
-    let (mut taken, to) = match (data, &places[..]) {
+    let (mut taken, to) = match (data, &url_and_directory[..]) {
         (Some(data), [to]) => {
-            let cold =
-                object_store.as_deref().map(object_store::open).transpose().map_err(exit::wrong)?.map(ColdOptions::new);
+            let cold = object_store
+                .as_deref()
+                .map(object_store::open)
+                .transpose()
+                .map_err(exit::usage_error)?
+                .map(ColdOptions::new);
             (of_directory(&data, cold, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to))
         }
         (None, [url, to]) => (of_server(url, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to)),
         _ => {
-            return Err(wrong("--data takes exactly one destination: highwater backup --data DIR BACKUP_DIR"));
+            return Err(usage_error("--data takes exactly one destination: highwater backup --data DIR BACKUP_DIR"));
         }
     };
     // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.
     let (mut verified, mut accounts) = check(&to)?;
-    if let [url, _] = &places[..]
+    if let [url, _] = &url_and_directory[..]
         && replace_corrupt_leaders(url, &verified.faults)
     {
         eprintln!("highwater: a node had corrupt data; taking the backup again from other replicas");
@@ -57,7 +61,7 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
         taken = of_server(url, &to, since.as_deref(), except_damaged)?;
         (verified, accounts) = check(&to)?;
     }
-    let Taken { copied, pds_error, may_lack_jobs } = taken;
+    let TakenBackup { copied, pds_error, may_lack_jobs } = taken;
     let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     let Copied { manifest, copied_bytes, shared_bytes } = copied;
     if json {
@@ -90,7 +94,7 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if let Some(why) = &pds_error {
         eprintln!("highwater: PDS accounts are NOT in this backup: {why}");
     }
-    sound(&to, &verified.faults)?;
+    ensure_intact(&to, &verified.faults)?;
     report_absent(&to, &manifest.absent)?;
     if may_lack_jobs {
         let text = "the backup may lack outbox jobs of its last commits, because the server's checkpoints took over 10 s; \
@@ -129,7 +133,7 @@ fn empty(directory: &Path) -> std::io::Result<()> {
 }
 
 /// A backup, and why it lacks the PDS if that failed.
-struct Taken {
+struct TakenBackup {
     copied: Copied,
     pds_error: Option<String>,
     may_lack_jobs: bool,
@@ -169,22 +173,22 @@ pub fn include_pds(handle: &Handle, data: &Path, running: impl Fn() -> Option<Ho
     }));
 }
 
-fn wrong(words: impl Into<String>) -> anyhow::Error {
+fn usage_error(words: impl Into<String>) -> anyhow::Error {
     exit::with(Status::Wrong, words)
 }
 
 /// Copies from a running server.
-fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<Taken> {
+fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<TakenBackup> {
     let url = &crate::values::url(url);
     if !url.starts_with("http://") && !url.starts_with("https://") {
-        return Err(wrong(format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437")));
+        return Err(usage_error(format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437")));
     }
     // The server makes checkpoints before it responds.
     let timeout = Duration::from_millis(backup::session::IDLE_MS_MAX);
     let client = Client::new(Options { patience: timeout, ..Options::from_environment() })
         .context("cannot set up the HTTP client")?;
     let client = BackupClient::new(client, url);
-    let answer = client.begin(except_damaged).map_err(|refused| not_taken(url, &refused))?;
+    let answer = client.begin(except_damaged).map_err(|refused| backup_error(url, &refused))?;
     let plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
     let copied = copy(&plan, &Remote { client: &client, id: &plan.id }, to, since);
     if let Err(refused) = client.end(&plan.id) {
@@ -203,7 +207,7 @@ fn of_directory(
     to: &Path,
     since: Option<&Path>,
     except_damaged: bool,
-) -> Result<Taken> {
+) -> Result<TakenBackup> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     if ClusterFile::read(&*disk, data)?.is_none() {
         return Err(exit::with(Status::NotFound, format!("{} is not a data directory", data.display())));
@@ -236,18 +240,21 @@ fn of_directory(
     copied
 }
 
-fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>) -> Result<Taken> {
+fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>) -> Result<TakenBackup> {
     let plan = &mut plan.clone();
     // A failed PDS must not prevent a backup of the streams.
     let pds_error = backup::pds::extend(plan, source).err();
     let total = plan.files.iter().map(|file| file.bytes).sum();
     let mut progress = Progress::new("copying");
     let copied = backup::copy(plan, source, &OsDisk::private(), to, since, &mut |bytes| progress.set(bytes, total));
-    copied.map(|copied| Taken { copied, pds_error, may_lack_jobs: plan.may_lack_jobs }).map_err(|error| match error {
-        CopyError::NotEmpty(_) | CopyError::Since(_) => error.into(),
-        other => {
-            let folder = to.display();
-            anyhow::Error::new(other).context(format!("backup failed; you can delete the partial files in {folder}"))
+    copied.map(|copied| TakenBackup { copied, pds_error, may_lack_jobs: plan.may_lack_jobs }).map_err(|error| {
+        match error {
+            CopyError::NotEmpty(_) | CopyError::Since(_) => error.into(),
+            other => {
+                let folder = to.display();
+                anyhow::Error::new(other)
+                    .context(format!("backup failed; you can delete the partial files in {folder}"))
+            }
         }
     })
 }
@@ -269,7 +276,7 @@ impl Source for Remote<'_> {
     }
 }
 
-fn not_taken(url: &str, refused: &BackupRefused) -> anyhow::Error {
+fn backup_error(url: &str, refused: &BackupRefused) -> anyhow::Error {
     let (status, words) = match refused.status {
         0 => (Status::Later, format!("{url}: no response ({refused}); is the server running?")),
         429 | 503 => (Status::Later, format!("{url}: {refused}; no backup was taken")),
@@ -327,7 +334,7 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
             ("faults", faults.len().to_string()),
         ])?;
     }
-    sound(backup, &faults)?;
+    ensure_intact(backup, &faults)?;
     report_absent(backup, &manifest.absent)
 }
 
@@ -345,7 +352,7 @@ fn report_absent(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
 }
 
 /// Fails with a list of the backup's corruption, if there is any.
-fn sound(backup: &Path, faults: &[BackupFault]) -> Result<()> {
+fn ensure_intact(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     if faults.is_empty() {
         return Ok(());
     }

@@ -65,17 +65,17 @@ struct FoundCertificate {
 /// Checks the settings and prints what would be served.
 pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     let settings = serve::settings(arguments)?;
-    serve::log::filter(&settings).map_err(exit::wrong)?;
-    settings.log_is_json().map_err(exit::wrong)?;
-    settings.log_requests().map_err(exit::wrong)?;
-    settings.webhook_allow().map_err(exit::wrong)?;
-    let config = serve::config(&settings).map_err(exit::wrong)?;
+    serve::log::filter(&settings).map_err(exit::usage_error)?;
+    settings.log_is_json().map_err(exit::usage_error)?;
+    settings.log_requests().map_err(exit::usage_error)?;
+    settings.webhook_allow().map_err(exit::usage_error)?;
+    let config = serve::config(&settings).map_err(exit::usage_error)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
     let planned = runtime.block_on(serve::plan(&settings))?;
     let data_exists = config.data.exists();
-    let mut notes: Vec<String> = planned.iter().filter_map(|listener| listener.settings.doubt()).collect();
-    notes.extend(serve::data::exposed(&config.data));
+    let mut notes: Vec<String> = planned.iter().filter_map(|listener| listener.settings.proxy_warning()).collect();
+    notes.extend(serve::data::permissions_warning(&config.data));
     if serve::data::in_use(&config.data)? {
         let data = config.data.display();
         notes.push(format!("{data} is in use by a running server; stop it before starting another"));
@@ -83,15 +83,15 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     for listener in &planned {
         notes.extend(runtime.block_on(listener.probe())?);
     }
-    let pds = settings.pds().map_err(exit::wrong)?;
+    let pds = settings.pds().map_err(exit::usage_error)?;
     if let Some(pds) = &pds {
-        pds.check_files().map_err(exit::wrong)?;
+        pds.check_files().map_err(exit::usage_error)?;
         notes.extend(pds.notes(&config.data));
     }
     let cluster = config.cold.as_ref().map(|cold| owner_of(cold, &config.data)).transpose()?.flatten();
     // Checked last: a missing key is expected before the first start, and must not hide a real error.
     if !data_exists {
-        planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::wrong)?;
+        planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
     let found = Found {
         data: config.data.display().to_string(),

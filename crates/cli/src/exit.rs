@@ -44,7 +44,7 @@ pub fn with(status: Status, message: impl Into<String>) -> anyhow::Error {
 }
 
 /// Marks an error as a usage or settings error, unless it already has a status.
-pub fn wrong(error: anyhow::Error) -> anyhow::Error {
+pub fn usage_error(error: anyhow::Error) -> anyhow::Error {
     if error.downcast_ref::<WithStatus>().is_some() { error } else { with(Status::Wrong, format!("{error:#}")) }
 }
 

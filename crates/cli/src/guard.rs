@@ -112,7 +112,7 @@ pub fn run() -> Result<()> {
     let report = match command.spawn() {
         Ok(child) => {
             let requests = socket.try_clone()?;
-            thread::spawn(move || obey(requests));
+            thread::spawn(move || serve_requests(requests));
             Report::Ended { wait_status: reap_all(Pid::from_child(&child))? }
         }
         Err(error) => Report::NotStarted { errno: error.raw_os_error().unwrap_or(libc::EINVAL) },
@@ -135,7 +135,7 @@ fn survive_signals() {
     }
 }
 
-fn obey(mut requests: UnixStream) {
+fn serve_requests(mut requests: UnixStream) {
     while requests.read_exact(&mut [0]).is_ok() {
         thread::spawn(terminate_descendants);
     }

@@ -79,7 +79,7 @@ pub fn bytes(count: u64) -> String {
 pub struct Progress {
     bar: ProgressBar,
     what: &'static str,
-    said: std::time::Instant,
+    printed_at: std::time::Instant,
 }
 
 /// How often a line is written where there is no terminal.
@@ -94,16 +94,16 @@ impl Progress {
             bar.set_style(style);
         }
         bar.set_message(what);
-        Self { bar, what, said: std::time::Instant::now() }
+        Self { bar, what, printed_at: std::time::Instant::now() }
     }
 
     /// Reports that `done` of `total` bytes are complete.
     pub fn set(&mut self, done: u64, total: u64) {
         self.bar.set_length(total.max(done));
         self.bar.set_position(done);
-        if self.bar.is_hidden() && self.said.elapsed().as_secs() >= LINE_EVERY_S {
+        if self.bar.is_hidden() && self.printed_at.elapsed().as_secs() >= LINE_EVERY_S {
             eprintln!("{}: {} of {}", self.what, bytes(done), bytes(total));
-            self.said = std::time::Instant::now();
+            self.printed_at = std::time::Instant::now();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The state that all services share. Each service wraps it in a state of its own.
 
 use crate::auth::{self, Guard};
-use crate::core::body::{self, Whole};
+use crate::core::body::{self, CompleteBody};
 use crate::core::closing::Closing;
 use crate::core::metrics::Counts;
 use crate::core::options::HttpOptions;
@@ -52,9 +52,9 @@ impl<S: Service> Context<S> {
     }
 
     /// Reads a whole request body, then checks the key again: it may have been revoked in the meantime.
-    pub(crate) async fn read_body(&self, body: Body, head: &Parts) -> Result<Whole<S::Admission>, Error> {
+    pub(crate) async fn read_body(&self, body: Body, head: &Parts) -> Result<CompleteBody<S::Admission>, Error> {
         let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), &self.options).await?;
-        auth::still(&self.guard, &self.service, head)?;
+        auth::reauthorize(&self.guard, &self.service, head)?;
         Ok(whole)
     }
 }

@@ -4,14 +4,14 @@ use crate::admin::{self, Admin};
 use crate::auth::{self, Guard};
 use crate::console;
 use crate::context::Context;
-use crate::core::cors::Pages;
+use crate::core::cors::AllowedOrigins;
 use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
 use crate::core::paths::{self, below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
 use crate::core::policy::Arrival;
-use crate::core::routes::{Answering, Routes};
+use crate::core::routes::{ResponseFuture, Routes};
 use crate::core::tls::Tls;
 use crate::core::{access, cors, date_header, drain, head_limits};
 use crate::error::{Code, Error};
@@ -76,7 +76,7 @@ impl<S: Service> App<S> {
     /// All routes. Each listener's policy restricts which of them it serves.
     pub(crate) fn routes(self) -> Routes {
         let app = Arc::new(self.clone());
-        let direct = move |request: Request| -> Answering {
+        let direct = move |request: Request| -> ResponseFuture {
             let app = Arc::clone(&app);
             let (exchange, mut head, body) = Exchange::begin(&app.context, request);
             Box::pin(async move {
@@ -144,8 +144,8 @@ struct Exchange {
     is_head: bool,
     plain_post: bool,
     open: bool,
-    pages: Pages,
-    leftover: Option<drain::Leftover>,
+    allowed_origins: AllowedOrigins,
+    unread_body: Option<drain::UnreadBody>,
     observed: Observed,
     client: IpAddr,
     credential: Option<HeaderValue>,
@@ -154,7 +154,7 @@ struct Exchange {
 impl Exchange {
     /// Authorizes a request. Returns its body, or the response that rejects it.
     fn begin<S: Service>(context: &Context<S>, request: Request) -> (Self, Parts, Result<Body, Box<Response>>) {
-        let (request, leftover) = drain::watch(request);
+        let (request, unread_body) = drain::watch(request);
         let (mut head, body) = request.into_parts();
         let (arrival, streams) = (arrive(&mut head), below_streams(head.uri.path()).is_some());
         let mut credential = head.headers.get(header::AUTHORIZATION).cloned();
@@ -168,15 +168,15 @@ impl Exchange {
             credential = None;
         }
         let observed = Observed::begin(&head, &arrival);
-        let Authorized { open, pages, body } = authorize(context, &mut head, &arrival, body);
+        let Authorized { open, allowed_origins, body } = authorize(context, &mut head, &arrival, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
             is_head: head.method == Method::HEAD,
             plain_post: head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
             open,
-            pages,
-            leftover,
+            allowed_origins,
+            unread_body,
             observed,
             client: arrival.client,
             credential,
@@ -204,7 +204,7 @@ impl Exchange {
             if self.plain_post && response.status().is_success() && response.body().is_end_stream() {
                 cors::mark_plain_append(response.headers_mut());
             } else {
-                cors::mark_stream(response.headers_mut(), &self.pages);
+                cors::mark_stream(response.headers_mut(), &self.allowed_origins);
             }
         }
         if self.xrpc {
@@ -213,8 +213,8 @@ impl Exchange {
         cors::mark(response.headers_mut());
         date_header::mark(response.headers_mut(), context.service.wall());
         self.observed.end(&context.counts, &context.traffic, &context.options, &response);
-        if let Some(leftover) = self.leftover {
-            response = leftover.follow(response, &context.options);
+        if let Some(unread_body) = self.unread_body {
+            response = unread_body.follow(response, &context.options);
         }
         // The PDS limits failed requests itself.
         if !self.open && !self.xrpc && auth::refuses(&response) {
@@ -235,7 +235,7 @@ struct Authorized {
     /// Whether it needs no key.
     open: bool,
     /// Which browser pages may read the response.
-    pages: Pages,
+    allowed_origins: AllowedOrigins,
     /// Its body, with the error if it was rejected.
     body: Result<Body, (Error, Body)>,
 }
@@ -251,8 +251,8 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         node.and_then(|node| node.service.stale_control_view()).ok_or(unavailable)
     });
     let open = arrival.front.open && view.as_ref().is_ok_and(|view| !view.is_keyed());
-    let pages = access::pages(head, &arrival.front, open);
-    let fits = head_limits::check_head(head).and_then(|()| access::check(head, arrival, &pages, open));
+    let allowed_origins = access::allowed_origins(head, &arrival.front, open);
+    let fits = head_limits::check_head(head).and_then(|()| access::check(head, arrival, &allowed_origins, open));
     let authority = fits.and_then(|()| {
         // A signature covers the body, so the SQS endpoint checks it.
         if is_public(head) || !open && is_sqs(head) {
@@ -279,7 +279,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
             metered
         }
     };
-    Authorized { open, pages, body }
+    Authorized { open, allowed_origins, body }
 }
 
 fn is_sqs(head: &Parts) -> bool {
@@ -349,7 +349,7 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
     }
     if paths::is_databases(path) {
         let served = databases::serve(app.context.of_node(), app.databases.as_ref(), head, body);
-        return Box::pin(served).await.unwrap_or_else(|error| error.towards(&head.uri).into_response());
+        return Box::pin(served).await.unwrap_or_else(|error| error.with_request_target(&head.uri).into_response());
     }
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
@@ -360,5 +360,5 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
     }
     // Handlers drop an unneeded body before responding, so that it can be drained.
     let answer = streams::dispatch(&app.streams, head, body).await;
-    answer.unwrap_or_else(|error| error.towards(&head.uri).into_response())
+    answer.unwrap_or_else(|error| error.with_request_target(&head.uri).into_response())
 }

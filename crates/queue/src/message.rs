@@ -29,7 +29,7 @@ pub struct Content {
     /// Its body.
     #[serde(with = "wire::bytes")]
     pub body: Bytes,
-    /// Its place in an outbox.
+    /// Its position in an outbox.
     #[serde(with = "since_2")]
     pub origin: Option<Box<Origin>>,
     /// Present if it was sent through the SQS endpoint.

@@ -30,7 +30,7 @@ pub(crate) enum Operation {
     Send(Vec<Item>),
     Settle(Vec<Settlement>),
     Manage(Manage),
-    /// Leases ran out: each message's ID and attempts. Nobody waits for it.
+    /// Leases expired: each message's ID and attempts. No client waits for this record.
     Attempts(Vec<(u64, u64)>),
     /// Drops the dedup keys that have left their window. In version 1 it also drops expired messages.
     Expire,

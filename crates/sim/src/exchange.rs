@@ -2,7 +2,7 @@
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{ClientRequest, Party, Reply};
-use crate::network::{Return, TIMEOUT_MS};
+use crate::network::{ReplyDelivery, TIMEOUT_MS};
 use crate::trace::Trace;
 use crate::wire;
 use crate::world::{Call, Event, Execution, World};
@@ -31,7 +31,7 @@ impl World {
         self.outstanding.insert(from, call);
     }
 
-    pub(crate) fn arrive(&mut self, call: u64, returns: Return) {
+    pub(crate) fn arrive(&mut self, call: u64, returns: ReplyDelivery) {
         let now_ms = self.schedule.now_ms();
         let Some(Call { from, request }) = self.calls.get(&call) else { return };
         if !self.server.is_up() {
@@ -43,7 +43,7 @@ impl World {
         if matches!(from, Party::Database(_)) && request.body_bytes() > limit {
             self.trace.meet("a request was too large");
             let reply = Reply::Written(wire::too_large(request.kind(), limit));
-            let plain = returns == Return::Plain;
+            let plain = returns == ReplyDelivery::Plain;
             let (party, kept) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
             if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
                 self.schedule.after(delay_ms, Event::Answer(call, Box::new(kept)));
@@ -98,7 +98,7 @@ impl World {
 
     pub(crate) fn take_answers(&mut self, answers: Vec<(u64, Answer)>) -> Checked {
         let now_ms = self.schedule.now_ms();
-        self.take_in(&answers)?;
+        self.observe_replies(&answers)?;
         // Inspect the streams before the replies are sent: what they acknowledge must already be there.
         self.oracle.look(&mut self.server, now_ms)?;
         if self.oracle.take_ended() {
@@ -137,8 +137,8 @@ impl World {
                     if let ClientRequest::Read(request) = &execution.request {
                         self.server.keep(token, request.clone(), located);
                         // A slow fetch lets a checkpoint relocate the bytes first.
-                        let most_ms = if self.random.below(4) == 0 { 400 } else { 10 };
-                        self.schedule.after(self.random.below(most_ms), Event::ServerFetch(token));
+                        let delay_ms_max = if self.random.below(4) == 0 { 400 } else { 10 };
+                        self.schedule.after(self.random.below(delay_ms_max), Event::ServerFetch(token));
                     }
                     continue;
                 }
@@ -151,7 +151,7 @@ impl World {
                 // No client pins a checkpoint, and only the oracle locates parts.
                 _ => continue,
             };
-            self.leave(token, reply);
+            self.send_reply(token, reply);
         }
         self.oracle.check_usage(&self.server)
     }
@@ -175,8 +175,8 @@ impl World {
             Ok(Some(earlier)) => {
                 self.trace.meet("a write was answered early");
                 if let Ok(outcome) = &earlier.result {
-                    let there = self.oracle.register.get(write).is_some_and(|fact| fact.place.is_some());
-                    hold(Invariant::RepeatHasTheReceipt, there, || {
+                    let was_applied = self.oracle.register.get(write).is_some_and(|record| record.place.is_some());
+                    hold(Invariant::RepeatHasTheReceipt, was_applied, || {
                         format!("write {} was answered early with {outcome:?} and never applied", write.0)
                     })?;
                     self.oracle.acknowledged(write, outcome)?;
@@ -192,7 +192,7 @@ impl World {
             Some(ClientRequest::Read(request)) => request.clone(),
             Some(ClientRequest::Commit { .. } | ClientRequest::Snapshot { .. }) => {
                 if let Some(reply) = self.fetch_objects(token)? {
-                    self.leave(token, reply);
+                    self.send_reply(token, reply);
                 }
                 return Ok(());
             }
@@ -202,7 +202,7 @@ impl World {
             None => {}
             Some(Ok(answer)) => {
                 self.oracle.read(&request.path, &answer)?;
-                self.leave(token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
+                self.send_reply(token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
             }
             Some(Err(ReadError::Moved)) => {
                 self.trace.meet("a read's bytes had moved");
@@ -212,22 +212,22 @@ impl World {
                 return violated(Invariant::AcknowledgedIsThere, error.to_string());
             }
             Some(Err(error)) => {
-                self.leave(token, Reply::Read(wire::read_response(Err(Unavailable::Internal(error.to_string())))));
+                self.send_reply(token, Reply::Read(wire::read_response(Err(Unavailable::Internal(error.to_string())))));
             }
         }
         Ok(())
     }
 
     /// Sends a reply from the server.
-    fn leave(&mut self, token: u64, reply: Reply) {
+    fn send_reply(&mut self, token: u64, reply: Reply) {
         let now_ms = self.schedule.now_ms();
         let Some(Execution { call, party, request, returns, .. }) = self.executions.remove(&token) else { return };
         self.trace.note(now_ms, format_args!("{party:?} call {call} is answered: {}", reply.describe()));
         let reply = match returns {
-            Return::Plain => reply,
-            Return::Never => return,
-            Return::SuccessOnly if reply.succeeded() => reply,
-            Return::SuccessOnly => request.unanswered("a layer timed out"),
+            ReplyDelivery::Plain => reply,
+            ReplyDelivery::Never => return,
+            ReplyDelivery::SuccessOnly if reply.succeeded() => reply,
+            ReplyDelivery::SuccessOnly => request.unanswered("a layer timed out"),
         };
         if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
             self.schedule.after(delay_ms, Event::Answer(call, Box::new(reply)));
@@ -236,8 +236,8 @@ impl World {
 
     pub(crate) fn give_up(&mut self, call: u64) -> Checked {
         let Some(Call { from, request }) = self.calls.get(&call) else { return Ok(()) };
-        let waits = self.outstanding.get(from) == Some(&call);
-        if !waits {
+        let is_outstanding = self.outstanding.get(from) == Some(&call);
+        if !is_outstanding {
             // Already completed or abandoned. Late duplicates may still arrive for a while.
             self.calls.remove(&call);
             return Ok(());
@@ -269,7 +269,7 @@ impl World {
 }
 
 /// Counts the coverage events in a reply.
-pub(crate) fn meet(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>) {
+pub(crate) fn count_coverage(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>) {
     let what = match answer {
         Ok(WriteAnswer { result: Ok(outcome), .. }) => match outcome {
             Outcome::Repeated(_) => "a write was repeated",

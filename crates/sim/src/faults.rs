@@ -72,7 +72,7 @@ impl World {
                 self.oracle.clock_jumped();
                 Ok(())
             }
-            FaultKind::ServerOldFiles => self.old_files(),
+            FaultKind::ServerOldFiles => self.back_up_or_restore(),
             FaultKind::RequestLimit => {
                 self.swarm.request_bytes_max = REQUEST_LIMITS[self.random.below(REQUEST_LIMITS.len() as u64) as usize];
                 Ok(())
@@ -100,7 +100,7 @@ impl World {
     }
 
     /// Backs up the server's files, or restores an earlier backup and marks it as restored.
-    fn old_files(&mut self) -> Checked {
+    fn back_up_or_restore(&mut self) -> Checked {
         let taken = match &self.copy {
             Some(taken) if self.random.below(3) > 0 => taken,
             _ => {

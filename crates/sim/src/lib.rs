@@ -32,6 +32,7 @@
 
 pub mod clients;
 pub mod cluster;
+mod compat;
 pub mod database;
 pub mod exchange;
 pub mod faults;

@@ -13,7 +13,7 @@ const SLOW_MS: u64 = 25_000;
 
 /// How the reply to one copy of a request is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Return {
+pub enum ReplyDelivery {
     /// Unchanged.
     Plain,
     /// Not at all: the proxy has abandoned this copy.
@@ -29,7 +29,7 @@ pub struct Copy {
     /// Milliseconds until it arrives.
     pub delay_ms: u64,
     /// How the response is delivered.
-    pub returns: Return,
+    pub returns: ReplyDelivery,
 }
 
 /// The network's state.
@@ -73,7 +73,7 @@ impl Network {
     ) -> Vec<Copy> {
         let delay_ms = self.delay(swarm, random);
         if self.healed {
-            return vec![Copy { delay_ms, returns: Return::Plain }];
+            return vec![Copy { delay_ms, returns: ReplyDelivery::Plain }];
         }
         if self.is_cut(from, now_ms) || chance(random, swarm.lose_request) {
             return Vec::new();
@@ -81,11 +81,11 @@ impl Network {
         if request.repeatable() && chance(random, swarm.duplicate) {
             let again_ms = self.delay(swarm, random);
             return vec![
-                Copy { delay_ms, returns: Return::Never },
-                Copy { delay_ms: again_ms, returns: Return::SuccessOnly },
+                Copy { delay_ms, returns: ReplyDelivery::Never },
+                Copy { delay_ms: again_ms, returns: ReplyDelivery::SuccessOnly },
             ];
         }
-        vec![Copy { delay_ms, returns: Return::Plain }]
+        vec![Copy { delay_ms, returns: ReplyDelivery::Plain }]
     }
 
     /// Milliseconds until a response arrives; `None` if it is lost.
@@ -98,3 +98,6 @@ impl Network {
 
 #[doc(hidden)]
 pub use self::TIMEOUT_MS as PATIENCE_MS;
+
+#[doc(hidden)]
+pub use self::ReplyDelivery as Return;

@@ -1,6 +1,6 @@
 //! Executes snapshot requests and control plane changes on the server.
 
-use crate::exchange::meet;
+use crate::exchange::count_coverage;
 use crate::invariants::{Checked, Invariant, violated};
 use crate::message::{ClientRequest, Reply};
 use crate::world::{Event, Execution, World};
@@ -60,9 +60,9 @@ impl World {
                 if matches!(rejection, StreamRejection::UnknownPart { .. }) {
                     self.trace.meet("a part was gone when a snapshot was made of it");
                 }
-                Some(described(false, rejection))
+                Some(text_reply(false, rejection))
             }
-            Err(unavailable) => Some(described(false, unavailable)),
+            Err(unavailable) => Some(text_reply(false, unavailable)),
         })
     }
 
@@ -73,20 +73,20 @@ impl World {
             (ClientRequest::Snapshot { path, .. }, Some(SnapshotAnswer::Latest(scope))) => {
                 self.trace.meet("a snapshot was read");
                 match self.fetch_parts(&path, &scope.parts)? {
-                    Fetched::Unknown => Ok(Some(described(false, "the bytes could not be read"))),
+                    Fetched::Unknown => Ok(Some(text_reply(false, "the bytes could not be read"))),
                     Fetched::Gone => {
                         self.oracle.snapshot_read(&path, &scope, None)?;
-                        Ok(Some(described(false, "cut off")))
+                        Ok(Some(text_reply(false, "cut off")))
                     }
                     Fetched::Bytes(bytes) => {
                         self.oracle.snapshot_read(&path, &scope, Some(&bytes))?;
-                        Ok(Some(described(true, "the snapshot")))
+                        Ok(Some(text_reply(true, "the snapshot")))
                     }
                 }
             }
             (ClientRequest::Commit { path, publish, write, .. }, Some(SnapshotAnswer::Parts(parts))) => {
                 let digest_matches = match self.fetch_parts(&path, &parts)? {
-                    Fetched::Unknown => return Ok(Some(described(false, "the bytes could not be read"))),
+                    Fetched::Unknown => return Ok(Some(text_reply(false, "the bytes could not be read"))),
                     Fetched::Gone => false,
                     Fetched::Bytes(bytes) => {
                         let mut hasher = SnapshotHasher::new(&publish.content_type);
@@ -132,9 +132,9 @@ impl World {
             self.oracle.refused_parts(path, parts, rejection)?;
         }
         Ok(match answer {
-            Ok(WriteAnswer { result: Ok(outcome), .. }) => described(true, format_args!("{outcome:?}")),
-            Ok(WriteAnswer { result: Err(rejection), .. }) => described(false, rejection),
-            Err(unavailable) => described(false, unavailable),
+            Ok(WriteAnswer { result: Ok(outcome), .. }) => text_reply(true, format_args!("{outcome:?}")),
+            Ok(WriteAnswer { result: Err(rejection), .. }) => text_reply(false, rejection),
+            Err(unavailable) => text_reply(false, unavailable),
         })
     }
 
@@ -153,22 +153,22 @@ impl World {
             self.oracle.control.acknowledged(*order)?;
         }
         Ok(match answer {
-            Ok(ControlAnswer { result: Ok(_), .. }) => described(true, "done"),
-            Ok(ControlAnswer { result: Err(rejection), .. }) => described(false, rejection),
-            Err(unavailable) => described(false, unavailable),
+            Ok(ControlAnswer { result: Ok(_), .. }) => text_reply(true, "done"),
+            Ok(ControlAnswer { result: Err(rejection), .. }) => text_reply(false, rejection),
+            Err(unavailable) => text_reply(false, unavailable),
         })
     }
 
     /// Counts the coverage events in one step's replies and passes the replies to the oracle, before it inspects the
     /// streams.
-    pub(crate) fn take_in(&mut self, answers: &[(u64, highwater_node::shard::Answer)]) -> Checked {
+    pub(crate) fn observe_replies(&mut self, answers: &[(u64, highwater_node::shard::Answer)]) -> Checked {
         use highwater_node::shard::Answer;
         for (token, answer) in answers {
             let Some(Execution { write, request, .. }) = self.executions.get(token) else { continue };
             match (answer, request) {
                 (Answer::Write(answer), _) => {
                     let Some(write) = *write else { continue };
-                    meet(&mut self.trace, answer);
+                    count_coverage(&mut self.trace, answer);
                     self.oracle.answered(write, answer)?;
                 }
                 (Answer::Control(answer), ClientRequest::Control { order, .. }) => {
@@ -181,6 +181,6 @@ impl World {
     }
 }
 
-fn described(done: bool, words: impl ToString) -> Reply {
+fn text_reply(done: bool, words: impl ToString) -> Reply {
     Reply::Told { done, words: words.to_string() }
 }

@@ -150,12 +150,12 @@ fn converge(world: &mut World) -> Checked {
             break;
         }
         if world.now_ms() > deadline_ms {
-            return Err(world.unhealed("the world has not converged"));
+            return Err(world.not_converged("the world has not converged"));
         }
         replace_retired(world)?;
         world.step()?;
     }
-    if converged(world) { Ok(()) } else { Err(world.unhealed("the world does not converge")) }
+    if converged(world) { Ok(()) } else { Err(world.not_converged("the world does not converge")) }
 }
 
 /// Restores a database again if all its processes have lost the stream, as an operator would.
@@ -206,11 +206,11 @@ fn scan(world: &mut World) -> Checked {
     for index in 0..world.bound.len() {
         world.take_over(index)?;
     }
-    run_out(world)
+    expire_everything(world)
 }
 
 /// Advances time until every expiring stream and staged part has expired, then checks what remains.
-fn run_out(world: &mut World) -> Checked {
+fn expire_everything(world: &mut World) -> Checked {
     world.server.jump(RUN_OUT_MS);
     world.oracle.clock_jumped();
     for _ in 0..RUN_OUT_TICKS {
@@ -222,5 +222,5 @@ fn run_out(world: &mut World) -> Checked {
     let now_ms = world.now_ms();
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
     hold(Invariant::AcknowledgedIsThere, verified, || "the server does not give what it has".to_owned())?;
-    world.oracle.check_run_out(&world.server)
+    world.oracle.check_all_expired(&world.server)
 }

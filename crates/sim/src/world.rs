@@ -4,7 +4,7 @@ use crate::clients::{Administrator, Client, KeylessClient, Producer, Publisher};
 use crate::database::{Context, Database};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::{ClientRequest, Party, Reply, WriteId};
-use crate::network::{Network, Return};
+use crate::network::{Network, ReplyDelivery};
 use crate::ops::Draft;
 use crate::oracle::{Memory, Oracle};
 use crate::schedule::Schedule;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub enum Event {
     /// A copy of a request reaches the server.
-    Arrive(u64, Return),
+    Arrive(u64, ReplyDelivery),
     /// A reply reaches the sender.
     Answer(u64, Box<Reply>),
     /// A request times out.
@@ -67,7 +67,7 @@ pub(crate) struct Execution {
     pub(crate) party: Party,
     pub(crate) request: ClientRequest,
     pub(crate) write: Option<WriteId>,
-    pub(crate) returns: Return,
+    pub(crate) returns: ReplyDelivery,
     /// The snapshot whose bytes must be read before it is returned or published.
     pub(crate) located: Option<SnapshotAnswer>,
 }
@@ -368,7 +368,7 @@ impl World {
         let mut context = Context { now_ms, server_time: self.server.wall(now_ms), oracle, trace, asks: &mut requests };
         does(database, &mut context)?;
         if now_ms >= database.paused_until_ms && !database.disk.stopped() {
-            database.carry_out(&mut context)?;
+            database.perform(&mut context)?;
         }
         if let Some(death) = database.must_die() {
             context.trace.note(now_ms, format_args!("{} dies: {death:?}", database.name()));
@@ -417,7 +417,7 @@ impl World {
                 self.trace.meet("a write's outcome was unknown");
             }
             // The client may notice the broken connection after a delay.
-            if self.random.below(2) == 0 && execution.returns == Return::Plain {
+            if self.random.below(2) == 0 && execution.returns == ReplyDelivery::Plain {
                 let delay_ms = 1 + self.random.below(self.swarm.latency_ms + 1);
                 let reply = execution.request.unanswered("the connection broke");
                 self.schedule.after(delay_ms, Event::Answer(execution.call, Box::new(reply)));
@@ -469,7 +469,7 @@ impl World {
 
     /// Builds the violation for a run that did not converge.
     #[must_use]
-    pub fn unhealed(&self, what: &str) -> Violation {
+    pub fn not_converged(&self, what: &str) -> Violation {
         let databases: Vec<_> = self.databases.iter().map(Database::describe).collect();
         let seen = format!("{what} at {} ms; {databases:#?}", self.now_ms());
         Violation { invariant: Invariant::Heals, seen }

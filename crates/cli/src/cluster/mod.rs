@@ -113,7 +113,7 @@ pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64
     let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
     let disk = OsDisk::private_in(data);
     let listen = peer_listen.as_ref().unwrap_or(peer_address);
-    open::check_joinable(&disk, data).map_err(|error| exit::wrong(error.into()))?;
+    open::check_joinable(&disk, data).map_err(|error| exit::usage_error(error.into()))?;
     TcpListener::bind(listen).map_err(|error| {
         let advice = "Run this on the new machine, or set --peer-listen";
         exit::with(Status::Wrong, format!("cannot listen for peers on {listen}: {error}. {advice}"))

@@ -77,7 +77,7 @@ impl ListenerSettings {
     }
 
     /// A warning if the trusted proxy range is too wide.
-    pub fn doubt(&self) -> Option<String> {
+    pub fn proxy_warning(&self) -> Option<String> {
         let wide = self.proxies.iter().find(|network| network.is_wide())?;
         Some(format!(
             "{}: behind_proxy includes {wide}, so any machine there can spoof client addresses and send keys \

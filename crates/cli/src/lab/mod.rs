@@ -43,7 +43,7 @@ fn up(dir: &Path, arguments: Up) -> Result<()> {
     let lock = fs::create_dir_all(dir).and_then(|()| File::open(dir));
     let lock = lock.with_context(|| format!("cannot create {}", dir.display()))?;
     lock.try_lock().map_err(|_| exit::with(Status::Later, format!("a lab is already running in {}", dir.display())))?;
-    let nodes = layout::load_or_create(dir, &arguments).map_err(exit::wrong)?;
+    let nodes = layout::load_or_create(dir, &arguments).map_err(exit::usage_error)?;
     let supervisor = Supervisor::new(dir, nodes, arguments.flags)?;
     let listener = control::listen(dir).context("cannot create the control socket")?;
     stop_on_signal(dir)?;

@@ -19,11 +19,11 @@ use std::path::Path;
 pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
     match command {
         KeyCommand::Create { scopes, prefix, account, expires_in, note, data, target } => {
-            let expires_in_s = expires_in.as_deref().map(seconds).transpose().map_err(exit::wrong)?;
+            let expires_in_s = expires_in.as_deref().map(seconds).transpose().map_err(exit::usage_error)?;
             let scopes = known(scopes)?;
             let new = New { scopes, prefixes: prefix, account, expires_in_s, note };
             match data {
-                Some(data) => show(&new.make_in(&data)?, target.json),
+                Some(data) => show(&new.create_offline(&data)?, target.json),
                 None => create(&new, &target, nodes),
             }
         }
@@ -40,7 +40,7 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
         }
         KeyCommand::Expire { id, expires_in, never, target } => {
             let body = match expires_in {
-                Some(text) if !never => json!({ "expires_in_s": seconds(&text).map_err(exit::wrong)? }),
+                Some(text) if !never => json!({ "expires_in_s": seconds(&text).map_err(exit::usage_error)? }),
                 _ => json!({ "expires_ms": null }),
             };
             let path = format!("/v1/keys/{}", segment(id_of(&id)));
@@ -106,9 +106,9 @@ impl New {
     }
 
     /// Creates the key in a stopped server's data directory, so that the server can start on a public address.
-    fn make_in(&self, data: &Path) -> Result<Value> {
+    fn create_offline(&self, data: &Path) -> Result<Value> {
         if serve::data::is_member(data) {
-            return self.leave_in(data);
+            return self.queue_for_next_start(data);
         }
         let flags = [("data".to_owned(), data.display().to_string())].into();
         let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
@@ -124,7 +124,7 @@ impl New {
     }
 
     /// A member cannot change the keys alone, so it gets a request that it proposes after its next start.
-    fn leave_in(&self, data: &Path) -> Result<Value> {
+    fn queue_for_next_start(&self, data: &Path) -> Result<Value> {
         if self.account.is_some() || !self.scopes.iter().any(|scope| scope == Scope::Admin.name()) {
             let advice =
                 "only an admin key without an account can be created there. For others, give the URL of a running node";
@@ -176,7 +176,7 @@ fn show(made: &Value, json: bool) -> Result<()> {
         "highwater: the key {} may {} {}; it is shown only once",
         text(&made["id"]),
         joined(&made["scopes"], "nothing"),
-        reach(made)
+        describe_paths(made)
     );
     Ok(())
 }
@@ -196,7 +196,7 @@ fn show_sqs(key: &Value, json: bool) -> Result<()> {
 }
 
 /// Describes the paths that a key covers.
-fn reach(key: &Value) -> String {
+fn describe_paths(key: &Value) -> String {
     let prefixes = joined(&key["prefixes"], "");
     let below = if prefixes.is_empty() { "everywhere".to_owned() } else { format!("at and below {prefixes}") };
     match key["account"].as_str() {

@@ -66,7 +66,7 @@ impl Server {
             }
             std::thread::sleep(PAUSE);
         };
-        let answer = answer.map_err(|unanswered| without_answer(verb, &url, &unanswered))?;
+        let answer = answer.map_err(|unanswered| no_response_error(verb, &url, &unanswered))?;
         if answer.status == 204 {
             return Ok(Value::Null);
         }
@@ -98,7 +98,7 @@ impl Server {
 }
 
 /// The error for a request without a response: the cause, whether it may have been applied, and advice.
-fn without_answer(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) -> anyhow::Error {
+fn no_response_error(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) -> anyhow::Error {
     match why {
         Why::Token => {
             let file = std::env::var_os("HIGHWATER_TOKEN_FILE").unwrap_or_default();

@@ -25,7 +25,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::Create { name, replicas, sync } => {
             let body = json!({"name": name, "numReplicas": replicas, "numSync": sync});
             let created = queues.request(Method::POST, "/v1/spools", &body)?;
-            eprintln!("If a node is lost, {}.", promise(replicas, sync));
+            eprintln!("If a node is lost, {}.", durability_guarantee(replicas, sync));
             created
         }
         Command::List => {
@@ -54,7 +54,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     })
 }
 
-fn promise(replicas: u8, sync: u8) -> &'static str {
+fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {
     match (replicas, sync) {
         (1, _) => "the spool waits for it to return; if its disk is lost, so is the data",
         (_, 0) => "writes continue, but the latest acknowledged writes can be lost",

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// A warning if other users can access the directory.
-pub fn exposed(data: &Path) -> Option<String> {
+pub fn permissions_warning(data: &Path) -> Option<String> {
     let mode = std::fs::metadata(data).ok()?.mode() & 0o777;
     let shown = data.display();
     (mode & 0o077 != 0)
@@ -130,14 +130,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mode = |mode| {
             std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(mode)).unwrap();
-            exposed(folder.path())
+            permissions_warning(folder.path())
         };
         assert_eq!(mode(0o700), None);
         for wide in [0o755, 0o750, 0o701] {
             let warning = mode(wide).unwrap();
             assert!(warning.contains("chmod 700") && warning.contains(&format!("{wide:04o}")), "{warning}");
         }
-        assert_eq!(exposed(&folder.path().join("none")), None);
+        assert_eq!(permissions_warning(&folder.path().join("none")), None);
     }
 
     #[test]

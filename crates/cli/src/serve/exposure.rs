@@ -17,7 +17,7 @@ pub struct Planned {
     /// Its certificate.
     pub tls: Option<Tls>,
     /// Whether the server runs a public PDS.
-    accounts_public: bool,
+    pds_is_public: bool,
 }
 
 impl Planned {
@@ -25,14 +25,14 @@ impl Planned {
     ///
     /// # Errors
     /// If the address does not resolve, the certificate is unusable, or keys would cross the network unencrypted.
-    pub async fn new(settings: ListenerSettings, accounts_public: bool) -> Result<Self> {
+    pub async fn new(settings: ListenerSettings, pds_is_public: bool) -> Result<Self> {
         let name = &settings.name;
         let address = resolve(&settings.address)
             .await
             .with_context(|| format!("{name}: expected HOST:PORT, such as 127.0.0.1:4437 or 0.0.0.0:443"))?;
         let load = |files: &crate::config::TlsFiles| Tls::load(&files.certificate, &files.key);
         let tls = settings.tls.as_ref().map(load).transpose().with_context(|| name.clone())?;
-        let planned = Self { settings, address, tls, accounts_public };
+        let planned = Self { settings, address, tls, pds_is_public };
         if !planned.is_local() && planned.tls.is_none() && planned.settings.proxies.is_empty() {
             return Err(exit::with(
                 Status::Wrong,
@@ -54,7 +54,7 @@ impl Planned {
 
     /// Whether it serves without a key while no keys exist. It must be local, not proxied, and without a public PDS.
     pub fn is_open(&self) -> bool {
-        self.is_direct() && !self.accounts_public
+        self.is_direct() && !self.pds_is_public
     }
 
     /// Whether it is local and not proxied.
@@ -105,7 +105,7 @@ impl Planned {
     pub async fn bind(self) -> Result<Listener> {
         let open = self.is_open();
         let socket = TcpListener::bind(self.address).await;
-        let socket = socket.map_err(|error| self.unopened(&error))?;
+        let socket = socket.map_err(|error| self.bind_error(&error))?;
         let ListenerSettings { services, proxies, url_public, origins, .. } = self.settings;
         Ok(Listener { socket, tls: self.tls, front: ListenerPolicy { open, services, url_public, proxies, origins } })
     }
@@ -120,14 +120,14 @@ impl Planned {
         match TcpListener::bind(self.address).await {
             Ok(_) => Ok(None),
             Err(error) if matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::PermissionDenied) => {
-                Ok(Some(self.unopened(&error).to_string()))
+                Ok(Some(self.bind_error(&error).to_string()))
             }
-            Err(error) => Err(self.unopened(&error)),
+            Err(error) => Err(self.bind_error(&error)),
         }
     }
 
     /// Why its socket was not opened, and what to do.
-    fn unopened(&self, error: &io::Error) -> anyhow::Error {
+    fn bind_error(&self, error: &io::Error) -> anyhow::Error {
         let (status, advice) = match error.kind() {
             ErrorKind::AddrInUse => {
                 (Status::Later, ": another program is using the port; stop it or choose another port")
@@ -167,8 +167,8 @@ mod tests {
     /// Whether the file's first listener is open. Fails if it is rejected.
     async fn check_exposure(file: &str, keys: bool) -> Result<bool> {
         let settings = Settings::resolve(&Default::default(), |_| None, Some(&file.parse()?))?;
-        let accounts_public = settings.pds()?.is_some_and(|pds| pds.is_public());
-        let planned = Planned::new(settings.listeners()?.remove(0), accounts_public).await?;
+        let pds_is_public = settings.pds()?.is_some_and(|pds| pds.is_public());
+        let planned = Planned::new(settings.listeners()?.remove(0), pds_is_public).await?;
         planned.check_keys(keys)?;
         Ok(planned.is_open())
     }

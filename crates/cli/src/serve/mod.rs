@@ -28,7 +28,7 @@ pub fn run(arguments: &ServeArguments) -> Result<()> {
         print!("{}", settings.print());
         return Ok(());
     }
-    log::start(&settings).map_err(exit::wrong)?;
+    log::start(&settings).map_err(exit::usage_error)?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let served = runtime.block_on(serve(&settings));
     // Abandon tasks that still block, such as a certificate read on a hung mount.
@@ -38,8 +38,8 @@ pub fn run(arguments: &ServeArguments) -> Result<()> {
 
 /// The settings of a command line.
 pub fn settings(arguments: &ServeArguments) -> Result<Settings> {
-    let file = arguments.config.as_deref().map(Settings::load_file).transpose().map_err(exit::wrong)?;
-    Settings::resolve(&arguments.flags, |name| std::env::var(name).ok(), file.as_ref()).map_err(exit::wrong)
+    let file = arguments.config.as_deref().map(Settings::load_file).transpose().map_err(exit::usage_error)?;
+    Settings::resolve(&arguments.flags, |name| std::env::var(name).ok(), file.as_ref()).map_err(exit::usage_error)
 }
 
 /// The node's settings.
@@ -58,10 +58,10 @@ pub fn config(settings: &Settings) -> Result<Config> {
 
 /// The listeners, validated as far as possible before the data directory is opened.
 pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
-    let accounts_public = settings.pds().map_err(exit::wrong)?.is_some_and(|pds| pds.is_public());
+    let pds_is_public = settings.pds().map_err(exit::usage_error)?.is_some_and(|pds| pds.is_public());
     let mut planned = Vec::new();
-    for listener in settings.listeners().map_err(exit::wrong)? {
-        let listener = Planned::new(listener, accounts_public).await.map_err(exit::wrong)?;
+    for listener in settings.listeners().map_err(exit::usage_error)? {
+        let listener = Planned::new(listener, pds_is_public).await.map_err(exit::usage_error)?;
         if let Some(other) = planned.iter().find(|other: &&Planned| other.collides(&listener)) {
             let (one, two) = (&other.settings.name, &listener.settings.name);
             return Err(exit::with(
@@ -71,7 +71,7 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
         }
         planned.push(listener);
     }
-    if accounts_public && !planned.iter().any(|listener| listener.settings.services.xrpc) {
+    if pds_is_public && !planned.iter().any(|listener| listener.settings.services.xrpc) {
         return Err(exit::with(
             Status::Wrong,
             "pds.zone or pds.public_url is set, but no listener has the service xrpc. Add xrpc to a listener's \
@@ -88,34 +88,34 @@ pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
 }
 
 async fn serve(settings: &Settings) -> Result<()> {
-    let mut config = config(settings).map_err(exit::wrong)?;
+    let mut config = config(settings).map_err(exit::usage_error)?;
     let options =
-        HttpOptions { requests_logged: settings.log_requests().map_err(exit::wrong)?, ..HttpOptions::default() };
+        HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
     let options = descriptors::fit(options, &mut config);
-    let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::wrong)?);
+    let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;
-    if let Some(pds) = settings.pds().map_err(exit::wrong)? {
+    if let Some(pds) = settings.pds().map_err(exit::usage_error)? {
         // Check this before keys, or the operator would create a key and only then see this error.
-        pds.check_files().map_err(exit::wrong)?;
+        pds.check_files().map_err(exit::usage_error)?;
     }
     let data = config.data.clone();
     if !data.exists() {
         // A missing directory has no keys. Do not create it for a server that will not start.
-        planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::wrong)?;
+        planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
-    let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::wrong);
+    let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::usage_error);
     let (refused_without_keys, certificates) = (refused(false), certificates(&planned));
     let local = local(&planned);
     let mut listeners = Vec::new();
     for listener in planned {
-        if let Some(doubt) = listener.settings.doubt() {
-            tracing::warn!(event = "proxies_wide", "{doubt}");
+        if let Some(proxy_warning) = listener.settings.proxy_warning() {
+            tracing::warn!(event = "proxies_wide", "{proxy_warning}");
         }
         listeners.push(listener.bind().await?);
     }
     let node = open(config.clone(), &data).await?;
     let handle = node.handle();
-    if let Some(warning) = data::exposed(&data) {
+    if let Some(warning) = data::permissions_warning(&data) {
         tracing::warn!(event = "data_exposed", "{warning}");
     }
     // A member learns its keys from a majority, which may come later. Until then it rejects requests.
@@ -130,7 +130,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::Accounts::host);
     crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
-    greet(&listeners, &data, &handle, settings.log_is_json()?)?;
+    announce_ready(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
     let connection_threads = ConnectionThreads::start().context("cannot start the connection threads")?;
@@ -210,7 +210,7 @@ const LEFTOVERS_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
 const KEYS_KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Says that the server is ready: to the log, to the terminal, and to the service manager.
-fn greet(listeners: &[highwater_http::Listener], data: &Path, handle: &Handle, json: bool) -> Result<()> {
+fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &Handle, json: bool) -> Result<()> {
     let (mut urls, mut console) = (Vec::new(), None);
     for listener in listeners {
         let scheme = if listener.tls.is_some() { "https" } else { "http" };
@@ -254,7 +254,7 @@ async fn until_ended(handle: &Handle, certificates: &[Tls]) -> Result<Option<Str
                 for tls in certificates {
                     let (tls, now) = (tls.clone(), handle.wall());
                     // Do not wait: the read may block on a slow disk, and other signals must still be handled.
-                    drop(tokio::task::spawn_blocking(move || tls.tell(&tls.reload_now(now))));
+                    drop(tokio::task::spawn_blocking(move || tls.log_reload(&tls.reload_now(now))));
                 }
             }
         }

@@ -23,7 +23,7 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
     let head = fetch_head(stream)?;
     let input = match file.filter(|path| *path != "-" || path.exists()) {
         Some(path) => {
-            File::open(path).with_context(|| format!("cannot read {}", path.display())).map_err(exit::wrong)?
+            File::open(path).with_context(|| format!("cannot read {}", path.display())).map_err(exit::usage_error)?
         }
         None => std::io::stdin().as_fd().try_clone_to_owned()?.into(),
     };

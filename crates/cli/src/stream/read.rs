@@ -18,7 +18,7 @@ pub fn all(stream: &Stream, offset: Option<From>, leader: bool, json: bool) -> R
     let mut read = Read { from, bytes_max: None, leader, incarnation: None, wait_ms: None };
     loop {
         let (_, answer) = stream.read(&read);
-        if let (From::Start, Some(retained)) = (read.from, gone_below(&answer)) {
+        if let (From::Start, Some(retained)) = (read.from, first_retained_offset(&answer)) {
             eprintln!(
                 "highwater: {}: data before offset {} is no longer retained; starting there",
                 stream.url(),
@@ -38,7 +38,7 @@ pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
     let mut read = Read { from, bytes_max: None, leader: false, incarnation: None, wait_ms: None };
     loop {
         let (_, answer) = stream.read(&read);
-        if let (From::Start, Some(retained)) = (read.from, gone_below(&answer)) {
+        if let (From::Start, Some(retained)) = (read.from, first_retained_offset(&answer)) {
             read.from = From::At(retained);
         } else if is_transient(&answer) {
             // A reader changes nothing, so it may retry for ever; the incarnation ID shows whether the stream is still the same.
@@ -65,7 +65,7 @@ fn advance(stream: &Stream, read: &mut Read, answer: Answer<ReadResponse>, json:
 }
 
 /// The first retained offset, if a read was rejected for starting below it.
-fn gone_below(answer: &Answer<ReadResponse>) -> Option<Offset> {
+fn first_retained_offset(answer: &Answer<ReadResponse>) -> Option<Offset> {
     match &answer.outcome {
         Outcome::Refused(rejection) if rejection.status == 410 => rejection.next,
         _ => None,

@@ -38,7 +38,7 @@ fn certificate_reloads_and_an_invalid_one_is_rejected() {
 
     fs::write(&key, "half of a renewal").expect("written");
     server.hang_up();
-    wait_for("the refusal in the log", || server.log().contains("\"tls_refused\"").then_some(()));
+    wait_for("the rejection in the log", || server.log().contains("\"tls_refused\"").then_some(()));
     assert!(reached(&url, &first), "the old certificate stays");
 
     certify(folder.path(), &second);
@@ -138,7 +138,7 @@ fn exposed_server_starts_with_tls_and_requires_a_key() {
         Ran::of(&mut command, b"")
     };
     wait_for("the server to answer one with a key", || (create(&key).status == 0).then_some(()));
-    assert!(create("").status != 0 && create("hw_nobody_knows").status != 0, "nobody else");
+    assert!(create("").status != 0 && create("hw_nobody_knows").status != 0, "other callers are rejected");
     process.kill().and_then(|()| process.wait()).expect("it ends");
 }
 

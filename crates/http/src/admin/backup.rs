@@ -102,7 +102,7 @@ impl From<BackupError> for Error {
     fn from(error: BackupError) -> Self {
         let message = error.to_string();
         match error {
-            BackupError::Group { why, .. } => Self::from(why).saying(message),
+            BackupError::Group { why, .. } => Self::from(why).with_message(message),
             BackupError::Unknown => Self::new(Code::NotFound, message),
             BackupError::TooMany => Self::new(Code::BackupsLimit, message),
             BackupError::Io { .. } | BackupError::SpoolsChanging => Self::new(Code::Internal, message),

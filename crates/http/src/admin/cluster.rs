@@ -1,6 +1,6 @@
 //! `/v1/admin/cluster` and `/v1/admin/nodes`: cluster status, membership and metrics.
 
-use crate::admin::manage::{answered, by, only, read};
+use crate::admin::manage::{by, json_response, only, read};
 use crate::context::Context;
 use crate::core::metrics::{family, label, number};
 use crate::error::{Code, Error};
@@ -89,11 +89,11 @@ struct Verify {
 async fn verify(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let Verify { partition } = read(&app, &head, body).await?;
     let replaced = app.service.replace_corrupt_leader(&partition).await?;
-    Ok(answered(StatusCode::OK, &json!({ "replaced": replaced })))
+    Ok(json_response(StatusCode::OK, &json!({ "replaced": replaced })))
 }
 
 async fn status(app: App) -> Result<Response, Error> {
-    Ok(answered(StatusCode::OK, &json!(app.service.cluster_status().await?)))
+    Ok(json_response(StatusCode::OK, &json!(app.service.cluster_status().await?)))
 }
 
 async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
@@ -117,7 +117,7 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
         app.service.set_zone(invitation.node, zone).await.map_err(rejected)?;
     }
     tracing::info!(event = "node_invited", node = invitation.node, replaces, by = by(&head), "admitted a node");
-    Ok(answered(StatusCode::CREATED, &json!(invitation)))
+    Ok(json_response(StatusCode::CREATED, &json!(invitation)))
 }
 
 async fn set_address(app: App, head: Parts, body: Body) -> Result<Response, Error> {
@@ -151,7 +151,7 @@ async fn rotate_secret(app: App, head: Parts) -> Result<Response, Error> {
 async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
     let spools = app.service.accept_single_copy().await.map_err(rejected)?;
     tracing::warn!(event = "single_copy_accepted", spools, by = by(&head), "spools confirm writes with one copy");
-    Ok(answered(StatusCode::OK, &json!({ "spools": spools })))
+    Ok(json_response(StatusCode::OK, &json!({ "spools": spools })))
 }
 
 async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
@@ -176,7 +176,7 @@ fn node_id(text: &str) -> Result<u64, Error> {
 async fn accept_clock(app: App, head: Parts) -> Result<Response, Error> {
     let step_ms = app.service.accept_clock().await.map_err(rejected)?;
     tracing::info!(event = "clock_accepted", step_ms, by = by(&head), "the server follows its system clock");
-    Ok(answered(StatusCode::OK, &json!({ "step_ms": step_ms })))
+    Ok(json_response(StatusCode::OK, &json!({ "step_ms": step_ms })))
 }
 
 fn rejected(error: ClusterError) -> Error {

@@ -47,19 +47,21 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
             };
             (StatusCode::SERVICE_UNAVAILABLE, no_store, why).into_response()
         }
-        Ok(status) if app.service.ready() && (member || serves(&status)) => match beside(&app, &arrival) {
+        Ok(status) if app.service.ready() && (member || serves(&status)) => match pds_readiness(&app, &arrival) {
             Ok(said) => (no_store, said).into_response(),
             Err(said) => (StatusCode::SERVICE_UNAVAILABLE, no_store, said).into_response(),
         },
-        Ok(status) => (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", reason(&arrival, &why_not(&status))))
-            .into_response(),
+        Ok(status) => {
+            (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", reason(&arrival, &not_ready_reason(&status))))
+                .into_response()
+        }
         Err(error) => error.into_response(),
     }
 }
 
 /// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
 /// just adds a message.
-fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
+fn pds_readiness<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
     let unavailable =
         |mounted: &Mounted| mounted.routers.as_ref().err().cloned().or_else(|| mounted.told.unavailable());
     let Some(why) = app.mounted.as_deref().and_then(unavailable) else {
@@ -89,7 +91,7 @@ async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
-fn why_not(status: &Status) -> String {
+fn not_ready_reason(status: &Status) -> String {
     if let Some(failure) = &status.failed {
         return format!("stopped: {failure}");
     }

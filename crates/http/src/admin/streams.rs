@@ -1,6 +1,6 @@
 //! `GET /v1/admin/streams` and `/v1/admin/forks`: a paged list of all streams, and the relatives of one.
 
-use crate::admin::manage::{answered, invalid, only};
+use crate::admin::manage::{invalid, json_response, only};
 use crate::context::Context;
 use crate::core::page_cursor;
 use crate::error::Error;
@@ -51,12 +51,12 @@ async fn list(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> 
         streams.extend(found.into_iter().filter(|stream| stream.path.contains(&page.contains)));
         next = after;
     }
-    Ok(answered(StatusCode::OK, &json!({ "streams": streams, "cursor": next.map(page_cursor::render) })))
+    Ok(json_response(StatusCode::OK, &json!({ "streams": streams, "cursor": next.map(page_cursor::render) })))
 }
 
 async fn forks(app: State<Context<Handle>>, uri: Uri) -> Result<Response, Error> {
     let Query(OneStream { path }) =
         Query::try_from_uri(&uri).map_err(|_| invalid("the parameter is path".to_owned()))?;
     let family = app.service.family(&path).await??;
-    Ok(answered(StatusCode::OK, &json!({ "source": family.source, "forks": family.forks })))
+    Ok(json_response(StatusCode::OK, &json!({ "source": family.source, "forks": family.forks })))
 }

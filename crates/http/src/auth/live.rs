@@ -5,7 +5,7 @@
 //! response with a declared length is aborted, so that it does not look complete.
 
 use super::Authority;
-use crate::core::wakeups::rarely;
+use crate::core::wakeups::poll_when_woken;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
@@ -40,8 +40,8 @@ pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Re
     if body.is_end_stream() || body.size_hint().exact().is_some_and(|bytes| bytes <= SLICE_BYTES as u64) {
         return response;
     }
-    let ended = Box::pin(rarely(ended(service.clone(), authority.clone())));
-    response.map(|body| Body::new(Until { body, slices: Bytes::new(), ended }))
+    let ended = Box::pin(poll_when_woken(ended(service.clone(), authority.clone())));
+    response.map(|body| Body::new(GuardedBody { body, slices: Bytes::new(), ended }))
 }
 
 /// Waits until the authorization ends.
@@ -76,7 +76,7 @@ pub(crate) async fn ended<S: Service>(service: S, authority: Authority) -> Error
 }
 
 /// A response body that ends with its authorization.
-pub(crate) struct Until {
+pub(crate) struct GuardedBody {
     body: Body,
     /// The unsent rest of the last frame.
     slices: Bytes,
@@ -86,9 +86,9 @@ pub(crate) struct Until {
 /// Why a response with a declared length was aborted.
 #[derive(Debug, thiserror::Error)]
 #[error("the API key was revoked or expired during the response")]
-struct Over;
+struct AuthorizationEnded;
 
-impl HttpBody for Until {
+impl HttpBody for GuardedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -99,7 +99,7 @@ impl HttpBody for Until {
             self.body = Body::empty();
             self.slices = Bytes::new();
             self.ended = Box::pin(std::future::pending());
-            return Poll::Ready(stated.filter(|left| *left > 0).map(|_| Err(axum::Error::new(Over))));
+            return Poll::Ready(stated.filter(|left| *left > 0).map(|_| Err(axum::Error::new(AuthorizationEnded))));
         }
         if self.slices.is_empty() {
             let frame = match Pin::new(&mut self.body).poll_frame(cx) {

@@ -285,7 +285,7 @@ fn check_permission(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Res
 /// half sent and complete them after the revocation.
 /// # Errors
 /// The authorization error.
-pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
+pub(crate) fn reauthorize<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
     let authority = Authority::of(head)?;
     let view = guard.view().or_else(|unavailable| authority.stale_view().ok_or(unavailable))?;
     authority.recheck(&view, service.wall())

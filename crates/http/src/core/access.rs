@@ -10,7 +10,7 @@
 //! An allowed page may use only the streams. Otherwise it could create the first key without a preflight, and no one
 //! would ever see that key.
 
-use crate::core::cors::Pages;
+use crate::core::cors::AllowedOrigins;
 use crate::core::paths::{below_streams, is_sqs, is_xrpc};
 use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::error::{Code, Error};
@@ -24,28 +24,33 @@ use std::net::IpAddr;
 /// # Errors
 /// `NOT_FOUND` if the listener does not serve the path, `MISDIRECTED_REQUEST` if it comes from another machine,
 /// `FORBIDDEN` if it comes from another site's page.
-pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) -> Result<(), Error> {
-    let front = &arrival.front;
+pub(crate) fn check(
+    head: &Parts,
+    arrival: &Arrival,
+    allowed_origins: &AllowedOrigins,
+    open: bool,
+) -> Result<(), Error> {
+    let policy = &arrival.front;
     let path = head.uri.path();
-    let offered = if is_sqs(&head.method, path, &head.headers) { front.services.streams } else { front.offers(path) };
+    let offered = if is_sqs(&head.method, path, &head.headers) { policy.services.streams } else { policy.offers(path) };
     if !offered {
         return Err(Error::new(Code::NotFound, "this listener does not serve this path; see its `services` setting"));
     }
     if !open {
-        return closed(head, arrival);
+        return check_proxy_only(head, arrival);
     }
     direct(head)?;
     // Let preflights through. A response without CORS headers is the rejection.
     if head.method == Method::OPTIONS {
         return Ok(());
     }
-    match pages {
-        Pages::All => Ok(()),
-        Pages::Origin(origin) if streams_or_probe(head.uri.path()) || is_own(origin, head) => Ok(()),
-        Pages::Origin(_) => Err(Error::new(Code::Forbidden, "cross-origin requests may access only streams")),
+    match allowed_origins {
+        AllowedOrigins::All => Ok(()),
+        AllowedOrigins::Origin(origin) if streams_or_probe(head.uri.path()) || is_own(origin, head) => Ok(()),
+        AllowedOrigins::Origin(_) => Err(Error::new(Code::Forbidden, "cross-origin requests may access only streams")),
         // An OAuth client sends the browser here from its own site. The page only asks for a password.
-        Pages::None if head.method == Method::GET && path == "/oauth/authorize" => Ok(()),
-        Pages::None => Err(Error::new(
+        AllowedOrigins::None if head.method == Method::GET && path == "/oauth/authorize" => Ok(()),
+        AllowedOrigins::None => Err(Error::new(
             Code::Forbidden,
             "cross-site requests are not allowed in open mode; add the origin to cors_origins, or use API keys",
         )),
@@ -70,10 +75,10 @@ fn is_own(origin: &HeaderValue, head: &Parts) -> bool {
 
 /// A plaintext listener behind a proxy serves only that proxy, because other clients' keys would cross the network
 /// unencrypted.
-fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
+fn check_proxy_only(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
     let probe = is_probe(head.uri.path());
-    let front = &arrival.front;
-    if probe || arrival.secure || front.proxies.is_empty() || front.is_proxy(arrival.peer.ip()) {
+    let policy = &arrival.front;
+    if probe || arrival.secure || policy.proxies.is_empty() || policy.is_proxy(arrival.peer.ip()) {
         return Ok(());
     }
     Err(Error::new(
@@ -83,21 +88,21 @@ fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
 }
 
 /// Which browser pages may read the response.
-pub(crate) fn pages(head: &Parts, front: &ListenerPolicy, open: bool) -> Pages {
+pub(crate) fn allowed_origins(head: &Parts, policy: &ListenerPolicy, open: bool) -> AllowedOrigins {
     if !open {
-        return Pages::All;
+        return AllowedOrigins::All;
     }
     let mut origins = head.headers.get_all(header::ORIGIN).iter().peekable();
     let Some(first) = origins.peek().copied() else {
         // Some page requests have no `Origin`, but every current browser sends this header.
         let foreign = head.headers.get(names::SEC_FETCH_SITE).is_some_and(|site| site.as_bytes() == b"cross-site");
-        return if foreign { Pages::None } else { Pages::All };
+        return if foreign { AllowedOrigins::None } else { AllowedOrigins::All };
     };
     let may = |origin: &HeaderValue| {
         let text = origin.to_str().unwrap_or_default();
-        is_loopback_origin(text) || front.origins.iter().any(|stated| stated == text)
+        is_loopback_origin(text) || policy.origins.iter().any(|stated| stated == text)
     };
-    if origins.all(may) { Pages::Origin(first.clone()) } else { Pages::None }
+    if origins.all(may) { AllowedOrigins::Origin(first.clone()) } else { AllowedOrigins::None }
 }
 
 /// Vendor-specific headers that proxies and CDNs add. Browsers and clients do not send them.
@@ -171,7 +176,7 @@ mod tests {
 
     fn check_head(head: &Parts) -> Result<(), Code> {
         let arrival = Arrival::default();
-        check(head, &arrival, &pages(head, &arrival.front, true), true).map_err(|error| error.code())
+        check(head, &arrival, &allowed_origins(head, &arrival.front, true), true).map_err(|error| error.code())
     }
 
     #[test]
@@ -264,13 +269,14 @@ mod tests {
     /// owner out.
     #[test]
     fn allowed_page_can_use_only_streams() {
-        let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
-        let arrival = Arrival::new("127.0.0.1:1".parse().expect("an address"), false, std::sync::Arc::new(front));
+        let policy =
+            ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
+        let arrival = Arrival::new("127.0.0.1:1".parse().expect("an address"), false, std::sync::Arc::new(policy));
         let check_request = |path: &str, origin: &str| {
             let request = Request::builder().method("POST").uri(path);
             let request = request.header("host", "localhost:4437").header("origin", origin);
             let (head, ()) = request.body(()).expect("a request").into_parts();
-            check(&head, &arrival, &pages(&head, &arrival.front, true), true).map_err(|error| error.code())
+            check(&head, &arrival, &allowed_origins(&head, &arrival.front, true), true).map_err(|error| error.code())
         };
         for page in ["http://localhost:5173", "http://127.0.0.1:4437", "https://app.example.com"] {
             assert_eq!(check_request("/v1/stream/a", page), Ok(()), "{page}");
@@ -313,12 +319,12 @@ mod tests {
 
     #[test]
     fn listener_behind_a_proxy_serves_only_that_proxy() {
-        let front = ListenerPolicy {
+        let policy = ListenerPolicy {
             open: false,
             proxies: vec!["10.0.0.0/8".parse().expect("a network")],
             ..ListenerPolicy::default()
         };
-        let front = std::sync::Arc::new(front);
+        let policy = std::sync::Arc::new(policy);
         for (peer, path, secure, answered) in [
             ("10.0.0.1:1", "/v1/stream/a", false, true),
             ("192.0.2.1:1", "/v1/stream/a", false, false),
@@ -326,11 +332,11 @@ mod tests {
             ("192.0.2.1:1", "/readyz", false, true),
             ("192.0.2.1:1", "/v1/stream/a", true, true),
         ] {
-            let arrival = Arrival::new(peer.parse().expect("an address"), secure, front.clone());
+            let arrival = Arrival::new(peer.parse().expect("an address"), secure, policy.clone());
             let request = Request::builder().uri(path).header("host", "streams.example.com");
             let (head, ()) = request.body(()).expect("a request").into_parts();
-            let result =
-                check(&head, &arrival, &pages(&head, &front, front.open), front.open).map_err(|error| error.code());
+            let result = check(&head, &arrival, &allowed_origins(&head, &policy, policy.open), policy.open)
+                .map_err(|error| error.code());
             assert_eq!(result, if answered { Ok(()) } else { Err(Code::MisdirectedRequest) }, "{peer} {path}");
         }
     }

@@ -50,7 +50,7 @@ pub(crate) fn check_length(body: &Body, options: &HttpOptions) -> Result<(), Err
 }
 
 /// A complete body with its memory reservations.
-pub(crate) struct Whole<A> {
+pub(crate) struct CompleteBody<A> {
     /// Its bytes.
     pub bytes: Bytes,
     /// The first reservation, which is passed to the node with the body.
@@ -67,7 +67,7 @@ pub(crate) async fn read<A>(
     body: Body,
     admit: impl Fn(u64) -> Result<A, Error>,
     options: &HttpOptions,
-) -> Result<Whole<A>, Error> {
+) -> Result<CompleteBody<A>, Error> {
     let declared = body.size_hint().exact();
     let mut admitted = declared.unwrap_or(STEP_BYTES).min(STEP_BYTES);
     let admission = admit(admitted)?;
@@ -87,7 +87,7 @@ pub(crate) async fn read<A>(
         Ok(())
     };
     let bytes = body.read(reserve).await?;
-    Ok(Whole { bytes, admission, _more: more })
+    Ok(CompleteBody { bytes, admission, _more: more })
 }
 
 /// Reserves whole steps until `held` bytes are covered.

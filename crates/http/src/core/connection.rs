@@ -6,10 +6,10 @@ use crate::core::head_timer::HeadTimer;
 use crate::core::options::HttpOptions;
 use crate::core::permits::Permits;
 use crate::core::policy::{Arrival, ListenerPolicy};
-use crate::core::routes::{Answering, Routes};
-use crate::core::stall_timeout::{Held, Timed};
+use crate::core::routes::{ResponseFuture, Routes};
+use crate::core::stall_timeout::{ConnectionResources, StallTimeout};
 use crate::core::traffic::{self, Traffic};
-use crate::core::wakeups::rarely;
+use crate::core::wakeups::poll_when_woken;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use hyper::body::Incoming;
@@ -62,7 +62,7 @@ impl Acceptor {
     pub(crate) async fn serve(
         &self,
         stream: TcpStream,
-        (peer, held): (SocketAddr, Held),
+        (peer, held): (SocketAddr, ConnectionResources),
         tls: Option<TlsAcceptor>,
         front: Arc<ListenerPolicy>,
         routes: Routes,
@@ -71,14 +71,14 @@ impl Acceptor {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
         let arrival = Arrival::new(peer, tls.is_some(), front);
-        let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival)).await };
+        let Some(tls) = tls else { return self.serve_http(stream, held, (routes, arrival)).await };
         let handshake_timeout = Duration::from_millis(self.options.handshake_ms_max);
         let handshake = tokio::select! {
             () = self.closing.wait() => return,
             handshake = tokio::time::timeout(handshake_timeout, tls.accept(stream)) => handshake,
         };
         let reason = match handshake {
-            Ok(Ok(stream)) => return self.speak(stream, held, (routes, arrival)).await,
+            Ok(Ok(stream)) => return self.serve_http(stream, held, (routes, arrival)).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
@@ -88,19 +88,19 @@ impl Acceptor {
         }
     }
 
-    async fn speak<T>(&self, io: T, held: Held, (routes, arrival): (Routes, Arrival))
+    async fn serve_http<T>(&self, io: T, held: ConnectionResources, (routes, arrival): (Routes, Arrival))
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let service = ConnectionService { routes, arrival, held: held.clone() };
-        let timed = Timed::new(io, &self.options, held);
+        let timed = StallTimeout::new(io, &self.options, held);
         let mut builder = self.builder.clone();
         builder.http1().timer(HeadTimer::default());
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(timed), service).into_owned();
         let mut connection = std::pin::pin!(connection);
         let ended = tokio::select! {
             biased;
-            () = rarely(self.closing.wait()) => {
+            () = poll_when_woken(self.closing.wait()) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -108,7 +108,7 @@ impl Acceptor {
         };
         if let Err(error) = ended {
             if is_stall(&*error) {
-                traffic::count(&self.traffic.readers_cut);
+                traffic::count(&self.traffic.slow_readers_closed);
             }
             tracing::debug!(%error, "a connection ended early");
         }
@@ -146,13 +146,13 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
 struct ConnectionService {
     routes: Routes,
     arrival: Arrival,
-    held: Held,
+    held: ConnectionResources,
 }
 
 impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
     type Response = axum::response::Response;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);

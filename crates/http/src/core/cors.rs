@@ -75,7 +75,7 @@ pub(crate) fn preflight() -> Response {
 
 /// Which browser pages may read a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Pages {
+pub(crate) enum AllowedOrigins {
     /// Any page, because a key protects the data or the request is not from a page.
     All,
     /// Only the requesting origin, which is local or configured.
@@ -94,13 +94,13 @@ const NO_SNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 /// Adds CORS headers to a stream response, including errors.
 ///
 /// The content security policy stops an HTML stream from running with this server's origin.
-pub(crate) fn mark_stream(headers: &mut HeaderMap, pages: &Pages) {
+pub(crate) fn mark_stream(headers: &mut HeaderMap, allowed_origins: &AllowedOrigins) {
     headers.insert(header::CONTENT_SECURITY_POLICY, SANDBOX);
     vary_by_origin(headers);
-    let origin = match pages {
-        Pages::All => ANY_ORIGIN,
-        Pages::Origin(origin) => origin.clone(),
-        Pages::None => return,
+    let origin = match allowed_origins {
+        AllowedOrigins::All => ANY_ORIGIN,
+        AllowedOrigins::Origin(origin) => origin.clone(),
+        AllowedOrigins::None => return,
     };
     STREAMS.allow(origin, headers);
 }

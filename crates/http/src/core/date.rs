@@ -4,7 +4,7 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use highwater_base::Millis;
 
 /// Reads a time with any zone. A time before 1970 becomes 0; digits beyond milliseconds are dropped.
-pub(crate) fn moment(text: &str) -> Option<Millis> {
+pub(crate) fn parse_time(text: &str) -> Option<Millis> {
     // chrono also takes a space for the T and a Unicode minus, which the grammar does not.
     let time = DateTime::parse_from_rfc3339(text).ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_graphic()))?;
     Some(Millis(u64::try_from(time.timestamp_millis()).unwrap_or(0)))

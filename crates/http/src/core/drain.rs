@@ -26,25 +26,25 @@ use tokio::time::{Instant, timeout_at};
 type Slot = Arc<Mutex<Option<Body>>>;
 
 /// Wraps a request so that its body outlives the handler, and returns a handle to it.
-pub(crate) fn watch(request: Request) -> (Request, Option<Leftover>) {
+pub(crate) fn watch(request: Request) -> (Request, Option<UnreadBody>) {
     if request.body().is_end_stream() {
         return (request, None);
     }
     let slot = Slot::default();
     let expected = request.version() <= Version::HTTP_11 && headers::expects_continue(request.headers());
-    let leftover = Leftover { slot: slot.clone(), expected };
+    let unread_body = UnreadBody { slot: slot.clone(), expected };
     let (head, body) = request.into_parts();
-    (Request::from_parts(head, Body::new(Watched { body: Some(body), slot })), Some(leftover))
+    (Request::from_parts(head, Body::new(Watched { body: Some(body), slot })), Some(unread_body))
 }
 
 /// The body of a request, if its handler left it.
-pub(crate) struct Leftover {
+pub(crate) struct UnreadBody {
     slot: Slot,
     /// Whether an HTTP/1.1 client is waiting for `100 Continue`, and so may never send the body.
     expected: bool,
 }
 
-impl Leftover {
+impl UnreadBody {
     /// Drains the rest of the body once `response` is sent.
     pub(crate) fn follow(self, response: Response, options: &HttpOptions) -> Response {
         let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -61,7 +61,7 @@ impl Leftover {
             // The next bytes could be the body or a new request, so close the connection.
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Response::from_parts(head, Body::new(Followed { body, left: Some((left, drain)) }))
+        Response::from_parts(head, Body::new(DrainOnDrop { body, left: Some((left, drain)) }))
     }
 }
 
@@ -123,12 +123,12 @@ impl Drain {
 }
 
 /// A response body that starts the drain when dropped, by which time the connection has the whole response.
-struct Followed {
+struct DrainOnDrop {
     body: Body,
     left: Option<(Body, Drain)>,
 }
 
-impl HttpBody for Followed {
+impl HttpBody for DrainOnDrop {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -145,7 +145,7 @@ impl HttpBody for Followed {
     }
 }
 
-impl Drop for Followed {
+impl Drop for DrainOnDrop {
     fn drop(&mut self) {
         if let (Some((left, drain)), Ok(runtime)) = (self.left.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn(drain.run(left));

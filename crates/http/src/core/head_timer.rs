@@ -12,11 +12,11 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// A connection's timer.
-type Kept = Arc<Mutex<Option<Pin<Box<tokio::time::Sleep>>>>>;
+type SharedSleep = Arc<Mutex<Option<Pin<Box<tokio::time::Sleep>>>>>;
 
 /// A connection's timer. Only one deadline is active at a time.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct HeadTimer(Kept);
+pub(crate) struct HeadTimer(SharedSleep);
 
 impl Timer for HeadTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
@@ -24,7 +24,7 @@ impl Timer for HeadTimer {
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        Box::pin(Deadline { kept: Arc::clone(&self.0), at: deadline.into() })
+        Box::pin(Deadline { shared: Arc::clone(&self.0), at: deadline.into() })
     }
 
     fn reset(&self, sleep: &mut Pin<Box<dyn Sleep>>, deadline: Instant) {
@@ -38,7 +38,7 @@ impl Timer for HeadTimer {
 
 /// One head's deadline. Dropping it leaves the timer running.
 struct Deadline {
-    kept: Kept,
+    shared: SharedSleep,
     at: tokio::time::Instant,
 }
 
@@ -46,8 +46,8 @@ impl Future for Deadline {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        let timer = kept.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(self.at)));
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let timer = shared.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(self.at)));
         if timer.deadline() > self.at {
             timer.as_mut().reset(self.at);
         }

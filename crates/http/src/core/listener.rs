@@ -6,7 +6,7 @@ use crate::core::network::Network;
 use crate::core::options::HttpOptions;
 use crate::core::policy::{ListenerPolicy, Services};
 use crate::core::routes::Routes;
-use crate::core::stall_timeout::Held;
+use crate::core::stall_timeout::ConnectionResources;
 use crate::core::threads::ConnectionThreads;
 use crate::core::tls::{CertificateStatus, Reloaded, Tls};
 use crate::core::traffic::{self, Traffic};
@@ -156,7 +156,7 @@ async fn accept(
         let present = acceptor.traffic.enter();
         let (acceptor, tls) = (acceptor.clone(), listener.tls.as_ref().map(Tls::acceptor));
         let (front, routes) = (front.clone(), routes.clone());
-        let held = Held::new((permit, present));
+        let held = ConnectionResources::new((permit, present));
         let serve = move |stream| async move { acceptor.serve(stream, (peer, held), tls, front, routes).await };
         if let Err(error) = threads.spawn(&mut connections, stream, serve) {
             tracing::warn!(event = "accept_failed", %error, "a connection could not be served");
@@ -194,7 +194,7 @@ pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, acceptor: Arc<Acc
         // Reading files may block. If the thread panics, nothing has changed.
         let Ok(reloaded) = tokio::task::spawn_blocking(move || again.reload(now)).await else { continue };
         match &reloaded {
-            Reloaded::Changed => traffic::count(&acceptor.traffic.certificates_taken),
+            Reloaded::Changed => traffic::count(&acceptor.traffic.certificates_reloaded),
             Reloaded::Refused(_) => traffic::count(&acceptor.traffic.certificates_refused),
             Reloaded::Unchanged | Reloaded::RefusedBefore => {}
         }

@@ -157,10 +157,15 @@ pub(crate) fn render_traffic(traffic: &Traffic, out: &mut String) {
             "highwater_connections_stalled",
             "counter",
             "Connections closed because the client read too slowly.",
-            &traffic.readers_cut,
+            &traffic.slow_readers_closed,
         ),
         ("highwater_tls_handshakes_failed", "counter", "TLS handshakes that failed.", &traffic.handshakes_failed),
-        ("highwater_tls_certificates_taken", "counter", "Successful certificate reloads.", &traffic.certificates_taken),
+        (
+            "highwater_tls_certificates_taken",
+            "counter",
+            "Successful certificate reloads.",
+            &traffic.certificates_reloaded,
+        ),
         ("highwater_tls_certificates_refused", "counter", "Failed certificate reloads.", &traffic.certificates_refused),
     ];
     for (name, kind, help, value) in families {

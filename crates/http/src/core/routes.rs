@@ -10,14 +10,14 @@ use std::sync::Arc;
 use tower::ServiceExt;
 
 /// The future of a response.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
 
 /// All routes. Hot paths bypass axum's router, whose layers cost about as much as the rest of a small append.
 #[derive(Clone)]
 pub(crate) struct Routes {
     pub others: Router,
     /// Serves the paths of `is_direct`. Without it, the router serves them too.
-    pub direct: Option<Arc<dyn Fn(Request) -> Answering + Send + Sync>>,
+    pub direct: Option<Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>>,
 }
 
 impl From<Router> for Routes {
@@ -28,7 +28,7 @@ impl From<Router> for Routes {
 
 impl Routes {
     /// Routes a request.
-    pub(crate) fn answer(&self, request: Request) -> Answering {
+    pub(crate) fn answer(&self, request: Request) -> ResponseFuture {
         match &self.direct {
             Some(direct) if is_direct(&request) => direct(request),
             _ => Box::pin(self.others.clone().oneshot(request)),

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A connection with stall timeouts.
-pub(crate) struct Timed<T> {
+pub(crate) struct StallTimeout<T> {
     io: T,
     /// The preface bytes received so far, or `None` once the version is known.
     preface: Option<usize>,
@@ -26,21 +26,21 @@ pub(crate) struct Timed<T> {
     pace: Pace,
     /// Runs while a write waits for the peer.
     writing: Option<Waiting>,
-    held: Held,
+    held: ConnectionResources,
 }
 
 /// Resources that a connection holds until it closes, even after an upgrade, and whether it was upgraded.
 #[derive(Clone)]
-pub(crate) struct Held(Arc<HeldBy>);
+pub(crate) struct ConnectionResources(Arc<ResourcesInner>);
 
-struct HeldBy {
+struct ResourcesInner {
     socket: AtomicBool,
     _what: Box<dyn Send + Sync>,
 }
 
-impl Held {
+impl ConnectionResources {
     pub(crate) fn new(what: impl Send + Sync + 'static) -> Self {
-        Self(Arc::new(HeldBy { socket: AtomicBool::new(false), _what: Box::new(what) }))
+        Self(Arc::new(ResourcesInner { socket: AtomicBool::new(false), _what: Box::new(what) }))
     }
 
     /// Marks the connection as upgraded, so that the socket timeout applies.
@@ -95,9 +95,9 @@ impl Pace {
     }
 }
 
-impl<T> Timed<T> {
+impl<T> StallTimeout<T> {
     /// Wraps `io`.
-    pub(crate) fn new(io: T, options: &HttpOptions, held: Held) -> Self {
+    pub(crate) fn new(io: T, options: &HttpOptions, held: ConnectionResources) -> Self {
         Self {
             io,
             held,
@@ -143,7 +143,7 @@ impl<T> Timed<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Timed<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for StallTimeout<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
@@ -159,7 +159,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Timed<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Timed<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for StallTimeout<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.io).poll_write(cx, bytes);
@@ -205,9 +205,9 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    fn timed<T>(io: T, head_ms_max: u64, write_idle_ms_max: u64) -> Timed<T> {
+    fn timed<T>(io: T, head_ms_max: u64, write_idle_ms_max: u64) -> StallTimeout<T> {
         let options = HttpOptions { head_ms_max, write_idle_ms_max, socket_idle_ms_max: 500, ..HttpOptions::default() };
-        Timed::new(io, &options, Held::new(()))
+        StallTimeout::new(io, &options, ConnectionResources::new(()))
     }
 
     /// A rate-limited relay stops reading for a minute and then continues.
@@ -269,7 +269,7 @@ mod tests {
     #[tokio::test]
     async fn silent_peer_is_disconnected() {
         let (ours, mut theirs) = tokio::io::duplex(16);
-        theirs.write_all(b"PRI").await.expect("there is room");
+        theirs.write_all(b"PRI").await.expect("the pipe has space");
         let mut timed = timed(ours, 20, 1_000);
         let error = timed.read_exact(&mut [0; 4]).await.expect_err("the peer is silent");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);

@@ -16,9 +16,9 @@ pub(crate) struct Traffic {
     /// Connections that ended in the TLS handshake.
     pub handshakes_failed: AtomicU64,
     /// Connections closed because the client read too slowly.
-    pub readers_cut: AtomicU64,
+    pub slow_readers_closed: AtomicU64,
     /// Certificates reloaded.
-    pub certificates_taken: AtomicU64,
+    pub certificates_reloaded: AtomicU64,
     /// Certificates rejected on reload.
     pub certificates_refused: AtomicU64,
     /// Throttles the log lines for rejected connections.

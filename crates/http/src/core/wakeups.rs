@@ -64,12 +64,12 @@ impl Wakeups {
     }
 }
 
-struct Flagged {
+struct WakeFlag {
     woken: AtomicBool,
     task: Waker,
 }
 
-impl Wake for Flagged {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::Release);
         self.task.wake_by_ref();
@@ -77,13 +77,13 @@ impl Wake for Flagged {
 }
 
 /// Polls a future only after its own wake-ups. For rare signals whose poll takes a lock that many busy tasks share.
-pub(crate) fn rarely<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    let (mut future, mut flag) = (Box::pin(future), None::<Arc<Flagged>>);
+pub(crate) fn poll_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (mut future, mut flag) = (Box::pin(future), None::<Arc<WakeFlag>>);
     poll_fn(move |cx| {
         if flag.as_ref().is_some_and(|flag| !flag.woken.load(Ordering::Acquire) && flag.task.will_wake(cx.waker())) {
             return Poll::Pending;
         }
-        let flag = flag.insert(Arc::new(Flagged { woken: AtomicBool::new(false), task: cx.waker().clone() }));
+        let flag = flag.insert(Arc::new(WakeFlag { woken: AtomicBool::new(false), task: cx.waker().clone() }));
         future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
     })
 }

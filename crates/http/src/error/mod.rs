@@ -22,7 +22,7 @@ pub struct Error {
     message: Cow<'static, str>,
     headers: Vec<(HeaderName, HeaderValue)>,
     /// Another server to redirect to, instead of sending the error.
-    elsewhere: Option<String>,
+    redirect_url: Option<String>,
     /// Further members of the body's `error` object.
     details: Option<Box<serde_json::Value>>,
 }
@@ -36,7 +36,7 @@ impl Error {
             status: code.row().status,
             message: message.into(),
             headers: Vec::new(),
-            elsewhere: None,
+            redirect_url: None,
             details: None,
         }
     }
@@ -59,7 +59,7 @@ impl Error {
 
     /// Replaces the message.
     #[must_use]
-    pub(crate) fn saying(mut self, message: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn with_message(mut self, message: impl Into<Cow<'static, str>>) -> Self {
         self.message = message.into();
         self
     }
@@ -76,13 +76,13 @@ impl Error {
 
     /// Redirects the request to the server at `url`.
     pub(crate) fn redirect(mut self, url: String) -> Self {
-        self.elsewhere = Some(url);
+        self.redirect_url = Some(url);
         self
     }
 
     /// Appends the request's path and query to a redirect.
-    pub(crate) fn towards(self, target: &Uri) -> Self {
-        let Some(url) = &self.elsewhere else { return self };
+    pub(crate) fn with_request_target(self, target: &Uri) -> Self {
+        let Some(url) = &self.redirect_url else { return self };
         let location = format!("{url}{}", target.path_and_query().map_or("", |target| target.as_str()));
         self.with(header::LOCATION, location).with_status(307)
     }
@@ -107,7 +107,7 @@ impl Error {
 impl IntoResponse for Error {
     /// Renders the body as `{"error":{"code","message"}}`.
     fn into_response(self) -> Response {
-        if self.elsewhere.is_some() {
+        if self.redirect_url.is_some() {
             let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();
             response.headers_mut().insert(header::CACHE_CONTROL, names::NO_STORE);
             response.headers_mut().extend(self.headers);

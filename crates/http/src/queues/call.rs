@@ -210,7 +210,7 @@ impl<'a> Call<'a> {
             // Not the budget of writes: receives and acks must go on while the disk is full or sends pile up.
             self.app.read_body(head, body, false).await?
         };
-        auth::still(&context.guard, node, head)?;
+        auth::reauthorize(&context.guard, node, head)?;
         Ok(bytes)
     }
 

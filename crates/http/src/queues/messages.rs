@@ -194,7 +194,7 @@ impl NewMessage {
                 (seconds, None) => seconds.map(|seconds| seconds.saturating_mul(1_000)),
                 (None, Some(time)) => {
                     let delay_ms_max = RETENTION_SECONDS_MAX * 1_000;
-                    let mut delay = date::moment(&time).map(|due| due.since(now));
+                    let mut delay = date::parse_time(&time).map(|due| due.since(now));
                     if self.origin.is_some() {
                         // An outbox checked the time by its own clock. A rejection would hold all its later rows.
                         delay = delay.map(|ms| ms.min(delay_ms_max));

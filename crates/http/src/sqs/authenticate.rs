@@ -59,7 +59,7 @@ pub(super) async fn authenticate(
 ) -> Result<(), SqsError> {
     let (guard, node) = (&app.context.guard, &app.context.service);
     if is_open(head) {
-        return Ok(auth::still(guard, node, head)?);
+        return Ok(auth::reauthorize(guard, node, head)?);
     }
     let view = current_view(app).await?;
     if !view.is_keyed() && Arrival::of(&head.extensions).front.open {

@@ -54,7 +54,7 @@ pub(crate) struct ChunkedBody<S> {
 
 impl<S: Service> ChunkedBody<S> {
     /// The part of `answer` that its body does not hold, or `None` if the body is complete.
-    pub(crate) fn behind(
+    pub(crate) fn remainder(
         app: &Streams<S>,
         request: ReadRequest,
         client: ClientId,
@@ -82,7 +82,7 @@ impl<S: Service> ChunkedBody<S> {
     }
 
     /// Polls the read of the next chunk, starting it if necessary.
-    fn read_on(&mut self, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
+    fn poll_next_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
         if self.next.is_none() {
             if self.at >= self.end {
                 return Poll::Ready(None);
@@ -133,7 +133,7 @@ impl<S: Service> HttpBody for ChunkedBody<S> {
         let this = &mut *self;
         let chunk = match this.ready.take() {
             Some(ready) => ready,
-            None => match std::task::ready!(this.read_on(cx)) {
+            None => match std::task::ready!(this.poll_next_chunk(cx)) {
                 None => return Poll::Ready(None),
                 Some(Ok(chunk)) => chunk,
                 Some(Err(cut)) => {
@@ -143,7 +143,7 @@ impl<S: Service> HttpBody for ChunkedBody<S> {
             },
         };
         // Read ahead while this chunk is sent. An error is reported when its chunk is due.
-        if let Poll::Ready(Some(next)) = this.read_on(cx) {
+        if let Poll::Ready(Some(next)) = this.poll_next_chunk(cx) {
             match next {
                 Ok(bytes) => this.ready = Some(bytes),
                 Err(cut) => this.next = Some(Box::pin(std::future::ready(Err(cut)))),

@@ -2,7 +2,7 @@
 //!
 //! Source: PROTOCOL.md section 5.1; RFC 3339 section 5.6.
 
-use crate::core::date::{moment, render};
+use crate::core::date::{parse_time, render};
 use crate::core::headers::set;
 use crate::core::headers::single;
 use crate::error::{Code, Error};
@@ -32,7 +32,7 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Expiry>, Error> {
             Ok(Some(Expiry::Sliding { ttl_s }))
         }
         (None, Some(at)) => {
-            let at = moment(at)
+            let at = parse_time(at)
                 .ok_or_else(|| invalid("stream-expires-at must be an RFC 3339 time, such as 2027-01-31T18:30:00Z"))?;
             Ok(Some(Expiry::At(at)))
         }
@@ -147,12 +147,12 @@ mod tests {
         #[test]
         fn expiry_time_round_trips(at in 0..=253_402_300_799_999u64) {
             let text = render(Millis(at));
-            prop_assert_eq!(moment(&text), Some(Millis(at)), "{}", text);
+            prop_assert_eq!(parse_time(&text), Some(Millis(at)), "{}", text);
         }
 
         #[test]
         fn expiry_parser_never_panics(text in "[0-9TZtz:.+ -]{0,30}|\\PC{0,30}") {
-            let _read = moment(&text);
+            let _read = parse_time(&text);
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Request>, Error> {
         Some(REFERENCE_START | "-1") => Some(Offset(0)),
         Some(text) => Some(
             snapshot::offset(text)
-                .map_err(|error| error.saying("stream-fork-offset must be an offset of the source"))?,
+                .map_err(|error| error.with_message("stream-fork-offset must be an offset of the source"))?,
         ),
     };
     Ok(Some(Request { source, anchor: offset.map(|offset| (offset, count)), ..Request::default() }))

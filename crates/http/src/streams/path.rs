@@ -102,16 +102,16 @@ fn invalid(message: String) -> Error {
 /// Finds a sub-resource suffix and its start. At least one segment must precede it.
 fn part(segments: &[String]) -> Option<(usize, Part)> {
     let tail: Vec<&str> = segments.iter().skip(1).map(String::as_str).collect();
-    let behind = |count: usize| segments.len() - count;
+    let without_last = |count: usize| segments.len() - count;
     if let Some(immutable) = immutable(segments) {
         return Some(immutable);
     }
     match tail.as_slice() {
-        [.., "snapshot", offset, "parts"] => Some((behind(3), Part::StageParts((*offset).to_owned()))),
-        [.., "snapshot", "parts"] => Some((behind(2), Part::DiscardParts)),
-        [.., "snapshot", offset] => Some((behind(2), Part::Snapshot((*offset).to_owned()))),
-        [.., "snapshot"] => Some((behind(1), Part::BareSnapshot)),
-        [.., "retention", offset] => Some((behind(2), Part::Retention((*offset).to_owned()))),
+        [.., "snapshot", offset, "parts"] => Some((without_last(3), Part::StageParts((*offset).to_owned()))),
+        [.., "snapshot", "parts"] => Some((without_last(2), Part::DiscardParts)),
+        [.., "snapshot", offset] => Some((without_last(2), Part::Snapshot((*offset).to_owned()))),
+        [.., "snapshot"] => Some((without_last(1), Part::BareSnapshot)),
+        [.., "retention", offset] => Some((without_last(2), Part::Retention((*offset).to_owned()))),
         _ => None,
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     let reservation = app.answers.wait(bytes, client).await;
     let reservation =
         reservation.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
-    let rest = ChunkedBody::behind(app, request, client, &answer);
+    let rest = ChunkedBody::remainder(app, request, client, &answer);
     Ok(render(answer, reservation, rest, &query, head))
 }
 

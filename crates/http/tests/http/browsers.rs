@@ -238,7 +238,7 @@ fn shutdown_ends_waits_and_finishes_writes() {
         server.stop();
     });
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
-    assert!(std::net::TcpStream::connect(server.address).is_err(), "nobody listens any more");
+    assert!(std::net::TcpStream::connect(server.address).is_err(), "the listener is closed");
 }
 
 #[test]

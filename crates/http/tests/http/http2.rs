@@ -37,7 +37,7 @@ fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
     stream.write_all(&frame(SETTINGS, 1, 0, &[])).expect("it is taken");
     stream.write_all(&frame(HEADERS, END_HEADERS, 1, &refused())).expect("it is taken");
     let said = kinds(&mut stream);
-    assert!(said.contains(&HEADERS) && said.contains(&DATA), "the refusal: {said:?}");
+    assert!(said.contains(&HEADERS) && said.contains(&DATA), "the error response: {said:?}");
     (stream, said)
 }
 

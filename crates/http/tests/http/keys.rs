@@ -64,7 +64,7 @@ fn the_first_key_closes_an_open_server_at_once() {
     assert_eq!(
         reader.status_and_code(),
         (409, "ADMIN_KEY_FIRST".to_owned()),
-        "nobody could manage the server afterwards"
+        "no key could manage the server afterwards"
     );
     let foreign = [("origin", "https://example.com")];
     assert_eq!(server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status, 403, "nor may a page");
@@ -82,7 +82,7 @@ fn the_first_key_closes_an_open_server_at_once() {
         assert_eq!(server.request("GET", probe, &[], b"").status, 200, "{probe} needs none");
     }
     let preflight = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
-    assert_eq!(server.request("OPTIONS", PATH, &preflight, b"").status, 204, "a browser asks this without a key");
+    assert_eq!(server.request("OPTIONS", PATH, &preflight, b"").status, 204, "a browser sends this without a key");
     let page = [("authorization", admin.as_str()), ("origin", "https://example.com")];
     assert_eq!(server.request("GET", PATH, &page, b"").header("access-control-allow-origin"), Some("*"));
 }
@@ -130,7 +130,7 @@ fn key_is_limited_by_scopes_and_prefixes() {
             "metrics" => (&[], &[]),
             _ => (&["other", "app"], &["ap", "app/d", "app/db/snapshot"]),
         };
-        // A new key each time, because the server delays repeated refusals of one key.
+        // A new key each time, because the server delays repeated rejections of one key.
         let key = |prefixes| keyed.key(&json!({ "scopes": [scope], "prefixes": prefixes })).1;
         for (method, target, scopes) in requests {
             let reported = keyed.request(&key(within), method, target, &[TEXT], b"").status;
@@ -186,7 +186,7 @@ fn forbidden_path_does_not_reveal_existence() {
         assert_eq!(known(&there), known(&missing), "{method}");
         assert_eq!(there.status, 403);
     }
-    assert_eq!(keyed.fake.seen(), [], "the node was never asked");
+    assert_eq!(keyed.fake.seen(), [], "no request reached the node");
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn storage_quota_blocks_writes_but_not_deletes() {
         assert_eq!(
             refused.status_and_code(),
             (402, "PAYMENT_REQUIRED".to_owned()),
-            "whoever writes, the bucket's account pays"
+            "every write is charged to the bucket's account"
         );
     }
     keyed.fake.store("app", 700);

@@ -185,7 +185,7 @@ fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
         let line = text.lines().find_map(|line| line.strip_prefix("highwater_connections ").map(str::to_owned));
         line.and_then(|count| count.parse::<u64>().ok()).expect("a number")
     };
-    assert!(open() >= 2, "the socket and the one that asks");
+    assert!(open() >= 2, "the WebSocket and this request");
     server.stop();
     let mut rest = Vec::new();
     socket.read_to_end(&mut rest).expect("it ends");

@@ -125,7 +125,7 @@ fn client_parses_every_server_response() {
     }
     let request =
         Read { from: From::Start, bytes_max: None, leader: true, incarnation: Some(incarnation), wait_ms: None };
-    let chunk = stream.read(&request).1.done().expect("a piece");
+    let chunk = stream.read(&request).1.done().expect("a chunk");
     assert_eq!((chunk.body.len(), chunk.up_to_date, chunk.closed), (body.len() + 5, true, false));
     let head = stream.head().1.answer.done().expect("a head");
     assert_eq!((head.incarnation, head.next), (incarnation, chunk.next));

@@ -66,7 +66,7 @@ pub(super) struct Session {
     attempt: Attempt,
     phase: Phase,
     queues: Vec<u64>,
-    /// The target has no room for IDs from here on.
+    /// The first ID that the target has no space for.
     ids_end: u64,
     /// Chunks that may differ at the target.
     stale: BTreeSet<u64>,
@@ -307,7 +307,7 @@ impl Machine {
             if builder.is_full() {
                 return;
             }
-            // The key keeps the ID that its sender was told.
+            // The key keeps the ID that its sender received.
             builder.page.keys.push((translation.queue(number), DedupKey { at: translation.time(key.at), ..*key }));
             builder.bytes += KEY_BYTES;
             *cursor = (object, index + 1);

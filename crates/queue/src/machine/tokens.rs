@@ -44,7 +44,7 @@ impl Tokens {
         format!("{id:x}-{delivery:x}-{:032x}", self.signature(queue, (id, delivery)))
     }
 
-    /// What a genuine token stands for.
+    /// The contents of a valid token.
     pub fn verify(&self, queue: u64, token: &str) -> Option<Delivered> {
         let token = token.trim();
         if let Some(delivered) = self.adopted.get(&queue).and_then(|adopted| adopted.get(token)) {

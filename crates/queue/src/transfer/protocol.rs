@@ -103,7 +103,7 @@ impl Translation {
         id + offset
     }
 
-    /// 0 stands for no time, and stays.
+    /// 0 means no time, and is unchanged.
     pub fn time(&self, time: u64) -> u64 {
         if time == 0 { 0 } else { time.saturating_add_signed(self.time_offset) }
     }

@@ -20,14 +20,14 @@ pub struct Producer {
     /// The write whose outcome is not known yet.
     pending: Option<(WriteId, u64)>,
     /// A request to look up or create the stream is in flight.
-    looking: bool,
+    lookup_in_flight: bool,
 }
 
 impl Producer {
     /// A producer that has done nothing.
     #[must_use]
     pub fn new(path: String, id: String) -> Self {
-        Self { path, id, token: None, epoch: 0, seq: None, pending: None, looking: false }
+        Self { path, id, token: None, epoch: 0, seq: None, pending: None, lookup_in_flight: false }
     }
 
     /// Whether the outcome of every write is known.
@@ -50,7 +50,7 @@ impl Producer {
             return None;
         }
         let Some(token) = self.token else {
-            self.looking = true;
+            self.lookup_in_flight = true;
             let makes = draft.random.below(2) == 0;
             return Some(if makes { ops::create(draft, &self.path) } else { ops::head(&self.path) });
         };
@@ -69,13 +69,13 @@ impl Producer {
     pub fn answered(&mut self, reply: &Reply) {
         match reply {
             Reply::Head(head) => {
-                self.looking = false;
+                self.lookup_in_flight = false;
                 if let Outcome::Done(head) = &head.answer.outcome {
                     self.token = Some(head.incarnation).filter(|_| !head.closed);
                 }
             }
-            Reply::Written(answer) if self.looking => {
-                self.looking = false;
+            Reply::Written(answer) if self.lookup_in_flight => {
+                self.lookup_in_flight = false;
                 if let Outcome::Done(Written::Incarnation(token)) = &answer.outcome {
                     self.token = Some(*token);
                 }

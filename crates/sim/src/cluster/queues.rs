@@ -45,7 +45,7 @@ struct Spool {
 }
 
 #[derive(Clone, Copy)]
-enum Asked {
+enum PendingRequest {
     /// With the latest epoch that had acknowledged a write before.
     Send(usize, u64),
     Ack(usize),
@@ -56,7 +56,7 @@ enum Asked {
 #[derive(Default)]
 pub struct Queues {
     spools: BTreeMap<u32, Spool>,
-    pending: BTreeMap<u64, (u32, Asked)>,
+    pending: BTreeMap<u64, (u32, PendingRequest)>,
     stopped: bool,
 }
 
@@ -156,7 +156,7 @@ impl Queues {
         messages.push(Known { possible: 1, ..Known::default() });
         self.pending.insert(
             cluster.request(primary, |token| input(token, spool, send(number))),
-            (spool, Asked::Send(number, 0)),
+            (spool, PendingRequest::Send(number, 0)),
         );
         cluster.run_for(4_000, self)?;
         self.call(cluster, spool, &receive(1))?;
@@ -206,46 +206,48 @@ impl Workload for Queues {
         else {
             return Ok(());
         };
-        let (asked, request) = match (cluster.random.below(10), spool.leases.is_empty()) {
+        let (pending_request, request) = match (cluster.random.below(10), spool.leases.is_empty()) {
             (kind @ 0..=3, _) => {
                 // One in four repeats a recent send, whatever became of it.
                 let number =
                     spool.messages.len().saturating_sub(if kind == 0 { cluster.random.below(30) as usize } else { 0 });
                 spool.messages.resize_with(spool.messages.len().max(number + 1), Known::default);
                 spool.messages[number].possible += 1;
-                (Asked::Send(number, spool.writing), send(number))
+                (PendingRequest::Send(number, spool.writing), send(number))
             }
-            (4, _) | (_, true) => (Asked::Other, receive(3)),
+            (4, _) | (_, true) => (PendingRequest::Other, receive(3)),
             (kind, false) => {
                 let (number, token) =
                     spool.leases.swap_remove(cluster.random.below(spool.leases.len() as u64) as usize);
                 let known = &mut spool.messages[number];
                 known.lease = Some((0, 0));
                 known.ack_requested = known.ack_requested || kind > 6;
-                let (asked, how) = match kind {
-                    5 => (Asked::Other, Settle::Release),
-                    6 => (Asked::Other, Settle::Nack { delay_seconds: Some(1), reason: None }),
-                    _ => (Asked::Ack(number), Settle::Ack),
+                let (pending_request, how) = match kind {
+                    5 => (PendingRequest::Other, Settle::Release),
+                    6 => (PendingRequest::Other, Settle::Nack { delay_seconds: Some(1), reason: None }),
+                    _ => (PendingRequest::Ack(number), Settle::Ack),
                 };
-                (asked, Request::Settle(vec![(token, how)]))
+                (pending_request, Request::Settle(vec![(token, how)]))
             }
         };
-        self.pending.insert(cluster.request(node, |token| input(token, id, request)), (id, asked));
+        self.pending.insert(cluster.request(node, |token| input(token, id, request)), (id, pending_request));
         Ok(())
     }
 
     fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
-        let (Some((id, asked)), Answer::Queue(located)) = (self.pending.remove(&token), answer) else { return Ok(()) };
+        let (Some((id, pending_request)), Answer::Queue(located)) = (self.pending.remove(&token), answer) else {
+            return Ok(());
+        };
         let (spool, lossy) = (self.spools.entry(id).or_default(), lossy_epoch(cluster, id));
         hold(Invariant::AcknowledgedIsThere, spool.may_lose || lossy == 0, || {
             "a synchronous or growing spool accepted loss".to_owned()
         })?;
-        let QueueAnswer { result, durability, epoch } = match (located, asked) {
+        let QueueAnswer { result, durability, epoch } = match (located, pending_request) {
             (Ok(located), _) => cluster.up[&node]
                 .solo
                 .fetch_messages(located)
                 .map_err(|error| Invariant::AcknowledgedIsThere.broken(error.to_string()))?,
-            (Err(why), Asked::Send(number, _)) => {
+            (Err(why), PendingRequest::Send(number, _)) => {
                 spool.messages[number].possible -= u32::from(!matches!(why, Unavailable::OutcomeUnknown { .. }));
                 return Ok(());
             }
@@ -254,8 +256,8 @@ impl Workload for Queues {
         hold(Invariant::AnswersAreDurable, durability.is_none_or(|held| held.synced as usize > spool.sync), || {
             format!("{durability:?}")
         })?;
-        match (result, asked) {
-            (Ok(Response::Sent(sent)), Asked::Send(number, writing)) => {
+        match (result, pending_request) {
+            (Ok(Response::Sent(sent)), PendingRequest::Send(number, writing)) => {
                 cluster.trace.count(if sent[0].1 { "duplicate send" } else { "send acknowledged" });
                 hold(Invariant::OneLeader, epoch >= writing, || {
                     format!("epoch {epoch} acknowledges after epoch {writing}")
@@ -267,7 +269,9 @@ impl Workload for Queues {
                 known.sent.get_or_insert((sent[0].0, epoch));
                 spool.writing = spool.writing.max(epoch);
             }
-            (Ok(Response::Settled(done)), Asked::Ack(number)) if done[0] => spool.messages[number].acked = Some(epoch),
+            (Ok(Response::Settled(done)), PendingRequest::Ack(number)) if done[0] => {
+                spool.messages[number].acked = Some(epoch)
+            }
             (Ok(Response::Settled(done)), _) if !done[0] => cluster.trace.count("stale token"),
             (Ok(Response::Messages(messages, _)), _) => {
                 messages.into_iter().try_for_each(|one| spool.deliver(one, epoch, lossy, cluster.now()))?

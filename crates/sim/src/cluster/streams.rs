@@ -84,7 +84,7 @@ impl Workload for Streams {
                     self.learn(path, start.0, token)?;
                 }
                 Ok(_) => _ = self.known.entry(path).or_default(),
-                Err(refusal) => return Err(Invariant::AcknowledgedIsThere.broken(format!("{path}: {refusal}"))),
+                Err(rejection) => return Err(Invariant::AcknowledgedIsThere.broken(format!("{path}: {rejection}"))),
             },
             Answer::Write(Err(Unavailable::OutcomeUnknown { .. })) => cluster.trace.count("outcome unknown"),
             Answer::Write(Err(_)) => _ = self.rejected.insert(token),

@@ -31,7 +31,7 @@ const OPENING_BYTES: u64 = 4 << 10;
 
 /// A caller of `synced()`.
 #[derive(Debug, Clone, Copy)]
-struct Promise {
+struct SyncWaiter {
     target_lsn: u64,
     /// Claims that the stream had at the call.
     claims: usize,
@@ -52,7 +52,7 @@ pub struct Replicator {
     random: SplitMix,
     todo: VecDeque<Action>,
     blocked_until_ms: Option<u64>,
-    promises: BTreeMap<WaiterId, Promise>,
+    promises: BTreeMap<WaiterId, SyncWaiter>,
     next_waiter: u64,
     sent: Sent,
     stop_reported: bool,
@@ -109,7 +109,7 @@ impl Database {
         replicator.next_waiter += 1;
         let (id, target_lsn) = (WaiterId(replicator.next_waiter), engine.progress().last_lsn);
         let claims = context.oracle.batches(&self.stream).map_or(0, |batches| batches.claims().len());
-        replicator.promises.insert(id, Promise { target_lsn, claims });
+        replicator.promises.insert(id, SyncWaiter { target_lsn, claims });
         context.trace.note(context.now_ms, format_args!("{} synced() {} for {target_lsn}", self.name(), id.0));
         self.step(Event::Synced { id, target_lsn }, context);
     }
@@ -123,7 +123,7 @@ impl Database {
     /// Performs the machine's actions, up to and including one request.
     /// # Errors
     /// `SyncedIsOwned` and `StopHasACause`.
-    pub fn carry_out(&mut self, context: &mut Context<'_>) -> Checked {
+    pub fn perform(&mut self, context: &mut Context<'_>) -> Checked {
         let (Some(engine), Some(replicator)) = (self.engine.clone(), &mut self.replicator) else { return Ok(()) };
         replicator.machine.set_claim_note(ClaimNote::new(Some(WINDOW_MS), Some(context.server_time)));
         if let Some(reason) = engine.stop_reason()
@@ -144,7 +144,7 @@ impl Database {
                 self.send(request, &engine, context);
                 continue;
             }
-            if let Err(error) = self.write_down(&action, &engine, context)? {
+            if let Err(error) = self.perform_local(&action, &engine, context)? {
                 context.trace.note(context.now_ms, format_args!("{} cannot note {action:?}: {error}", self.name()));
                 if let Some(replicator) = &mut self.replicator {
                     replicator.todo.push_front(action);
@@ -156,7 +156,7 @@ impl Database {
         Ok(())
     }
 
-    fn write_down(
+    fn perform_local(
         &mut self,
         action: &Action,
         engine: &Arc<Engine>,

@@ -206,7 +206,9 @@ impl Batches {
     /// Checks a complete commit against its owner's history.
     fn committed(&mut self, offset: u64, image: Image, owner: Lineage, databases: &Databases) -> Checked {
         let lsn = self.lsn + 1;
-        let differs = databases.get(&owner).map_or_else(|| Some("nobody's log".to_owned()), |m| m.differs(lsn, &image));
+        let differs = databases
+            .get(&owner)
+            .map_or_else(|| Some("no database wrote this log".to_owned()), |m| m.differs(lsn, &image));
         if let Some(differs) = differs {
             let seen = format!("in the batch at {offset}: commit {lsn} is not its owner's: {differs}");
             return violated(Invariant::StreamIsLogPrefix, seen);

@@ -15,9 +15,9 @@ pub struct OrderId(pub usize);
 type Field = (String, &'static str);
 
 const REVOKED: &str = "revoked";
-const BARRED: &str = "barred";
+const ACCOUNT_REVOKED: &str = "barred";
 /// A pseudo-field that means the entity does not exist.
-const GONE: &str = "gone";
+const DELETED: &str = "gone";
 
 #[derive(Debug, Clone)]
 struct RequestedChange {
@@ -26,7 +26,7 @@ struct RequestedChange {
     effects: Vec<(Field, String)>,
     undecided: bool,
     /// It got a reply since the view was last inspected.
-    fresh: bool,
+    just_succeeded: bool,
     server_run: u64,
 }
 
@@ -45,9 +45,15 @@ pub struct Control {
 impl Control {
     /// Registers a change that a client may send.
     pub fn add(&mut self, operation: &Operation) -> OrderId {
-        let (undecided, fresh, server_run) = (false, false, 0);
+        let (undecided, just_succeeded, server_run) = (false, false, 0);
         let creates = matches!(operation, Operation::CreateAccount(_));
-        self.orders.push(RequestedChange { creates, effects: effects(operation), undecided, fresh, server_run });
+        self.orders.push(RequestedChange {
+            creates,
+            effects: effects(operation),
+            undecided,
+            just_succeeded,
+            server_run,
+        });
         OrderId(self.orders.len() - 1)
     }
 
@@ -71,7 +77,7 @@ impl Control {
         let done = matches!(answer, Ok(ControlAnswer { result: Ok(_), .. }));
         let order = &mut self.orders[order.0];
         order.undecided = order.undecided && !decided;
-        order.fresh = done;
+        order.just_succeeded = done;
     }
 
     /// Checks a successful change against the published view.
@@ -80,17 +86,18 @@ impl Control {
     pub fn acknowledged(&self, order: OrderId) -> Checked {
         let RequestedChange { creates, effects, .. } = &self.orders[order.0];
         // An existing account may already be revoked.
-        for (field, value) in effects.iter().filter(|(field, _)| !creates || field.1 != BARRED) {
-            if field.1 == GONE {
-                let there = self.fields.keys().any(|(thing, _)| *thing == field.0);
-                let again = self.open().any(|((thing, changed), _)| *thing == field.0 && *changed != GONE);
-                hold(Invariant::AcknowledgedIsThere, !there || again, || format!("{} is not gone", field.0))?;
+        for (field, value) in effects.iter().filter(|(field, _)| !creates || field.1 != ACCOUNT_REVOKED) {
+            if field.1 == DELETED {
+                let exists = self.fields.keys().any(|(entity, _)| *entity == field.0);
+                let recreated =
+                    self.possible_effects().any(|((entity, changed), _)| *entity == field.0 && *changed != DELETED);
+                hold(Invariant::AcknowledgedIsThere, !exists || recreated, || format!("{} is not gone", field.0))?;
                 continue;
             }
             let published = self.fields.get(field);
             let later = match published {
-                Some(published) => self.explained(field, published),
-                None => self.explained(&(field.0.clone(), GONE), ""),
+                Some(published) => self.was_requested(field, published),
+                None => self.was_requested(&(field.0.clone(), DELETED), ""),
             };
             hold(invariant(field), published == Some(value) || later, || {
                 format!("{field:?} was acknowledged as {value} and is published as {published:?}")
@@ -111,7 +118,7 @@ impl Control {
         let (server_run, orders) = (self.server_run, std::mem::take(&mut self.orders));
         *self = earlier.clone();
         let later = orders.into_iter().skip(earlier.orders.len());
-        self.orders.extend(later.map(|order| RequestedChange { undecided: false, fresh: false, ..order }));
+        self.orders.extend(later.map(|order| RequestedChange { undecided: false, just_succeeded: false, ..order }));
         self.server_run = server_run;
     }
 
@@ -127,7 +134,7 @@ impl Control {
         }
         let (server_run, restarted) = (self.server_run, std::mem::take(&mut self.restarted));
         for order in &mut self.orders {
-            order.fresh = false;
+            order.just_succeeded = false;
             order.undecided &= !restarted || order.server_run == server_run;
         }
         Ok(())
@@ -135,21 +142,21 @@ impl Control {
 
     fn compare(&mut self, view: &View, wall: Millis) -> Checked {
         let found = fields(view);
-        let removed = |field: &Field| self.explained(&(field.0.clone(), GONE), "");
+        let removed = |field: &Field| self.was_requested(&(field.0.clone(), DELETED), "");
         let mut missing = self.fields.iter().filter(|(field, _)| !found.contains_key(*field));
         if let Some((field, value)) = missing.find(|(field, _)| !removed(field)) {
             return violated(invariant(field), format!("{field:?} was {value} and is gone"));
         }
         for (field, value) in &found {
             let before = self.fields.get(field);
-            if before != Some(value) && !self.explained(field, value) {
+            if before != Some(value) && !self.was_requested(field, value) {
                 let broken = if before.is_none() { Invariant::NothingUnwritten } else { invariant(field) };
                 return violated(broken, format!("{field:?} was {before:?} and is {value}, which no client requested"));
             }
         }
         for key in view.keys().filter(|key| key.revoked.is_some()) {
             hold(Invariant::RevokedStaysRevoked, view.recheck(key.id, wall).is_err(), || {
-                format!("the key {} is revoked and taken", key.id)
+                format!("the key {} is revoked but still accepted", key.id)
             })?;
         }
         self.keys = view.keys().map(|key| key.id).collect();
@@ -157,14 +164,14 @@ impl Control {
         Ok(())
     }
 
-    fn explained(&self, field: &Field, value: &str) -> bool {
-        self.open().any(|(changed, to)| changed == field && to == value)
+    fn was_requested(&self, field: &Field, value: &str) -> bool {
+        self.possible_effects().any(|(changed, to)| changed == field && to == value)
     }
 
     /// The effects of orders that may have been applied since the view was last inspected.
-    fn open(&self) -> impl Iterator<Item = &(Field, String)> {
-        let open = self.orders.iter().filter(|order| order.undecided || order.fresh);
-        open.flat_map(|order| &order.effects)
+    fn possible_effects(&self) -> impl Iterator<Item = &(Field, String)> {
+        let possible_effects = self.orders.iter().filter(|order| order.undecided || order.just_succeeded);
+        possible_effects.flat_map(|order| &order.effects)
     }
 }
 
@@ -201,7 +208,7 @@ fn fields(view: &View) -> BTreeMap<Field, String> {
         let name = account(&known.name);
         fields.insert((name.clone(), "plan"), known.plan.clone());
         fields.insert((name.clone(), "buckets"), format!("{:?}", known.buckets));
-        fields.insert((name, BARRED), known.revoked.is_some().to_string());
+        fields.insert((name, ACCOUNT_REVOKED), known.revoked.is_some().to_string());
     }
     for known in view.plans() {
         let limits = known.limits;
@@ -235,26 +242,26 @@ fn effects(operation: &Operation) -> Vec<(Field, String)> {
             vec![
                 ((name.clone(), "plan"), create.plan.clone()),
                 ((name.clone(), "buckets"), format!("{:?}", create.buckets)),
-                ((name, BARRED), false.to_string()),
+                ((name, ACCOUNT_REVOKED), false.to_string()),
             ]
         }
         Operation::PatchAccount(patch) => {
             let name = account(&patch.name);
             let plan = patch.plan.clone().map(|plan| ((name.clone(), "plan"), plan));
             let buckets = patch.buckets.as_ref().map(|buckets| ((name.clone(), "buckets"), format!("{buckets:?}")));
-            let barred = patch.revoked.map(|barred| ((name.clone(), BARRED), barred.to_string()));
-            plan.into_iter().chain(buckets).chain(barred).collect()
+            let revoked = patch.revoked.map(|revoked| ((name.clone(), ACCOUNT_REVOKED), revoked.to_string()));
+            plan.into_iter().chain(buckets).chain(revoked).collect()
         }
-        Operation::CreatePlan { name, limits, .. } => limited(name, limits, true),
-        Operation::PatchPlan { name, limits } => limited(name, limits, false),
-        Operation::DeleteAccount { name } => vec![((account(name), GONE), String::new())],
-        Operation::DeletePlan { name } => vec![((plan(name), GONE), String::new())],
+        Operation::CreatePlan { name, limits, .. } => limit_effects(name, limits, true),
+        Operation::PatchPlan { name, limits } => limit_effects(name, limits, false),
+        Operation::DeleteAccount { name } => vec![((account(name), DELETED), String::new())],
+        Operation::DeletePlan { name } => vec![((plan(name), DELETED), String::new())],
         // The workload sends none.
         Operation::SetSqsCredential { .. } => Vec::new(),
     }
 }
 
-fn limited(name: &str, changes: &PlanChanges, is_new: bool) -> Vec<(Field, String)> {
+fn limit_effects(name: &str, changes: &PlanChanges, is_new: bool) -> Vec<(Field, String)> {
     let PlanChanges {
         storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, ..
     } = *changes;

@@ -180,7 +180,7 @@ impl History {
             let (start_offset, end) = (Offset(start as u64), Offset((start + length) as u64));
             let location = WriteLocation { token: self.token_at(start_offset), start: start_offset, end };
             register.found(write, location)?;
-            if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|fact| fact.deed.clone()) {
+            if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|record| record.deed.clone()) {
                 self.key(path, &key, start_offset)?;
             }
             if let Content::Batches(batches) = &mut self.content {
@@ -214,8 +214,8 @@ impl History {
             Content::Raw => body_head(bytes).map(|(id, _)| id),
             Content::Batches(_) => register.by_digest(path, Digest::of(bytes)),
         };
-        let fact = write.and_then(|id| register.get(id)).filter(|fact| fact.path == path && fact.body == bytes);
-        match write.filter(|_| fact.is_some()) {
+        let record = write.and_then(|id| register.get(id)).filter(|record| record.path == path && record.body == bytes);
+        match write.filter(|_| record.is_some()) {
             Some(write) => Ok(write),
             None => violated(
                 Invariant::NothingUnwritten,

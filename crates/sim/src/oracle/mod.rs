@@ -15,4 +15,7 @@ mod usage;
 pub use batches::Batches;
 pub use history::History;
 pub use paths::{Memory, Oracle};
-pub use register::{Fact, Key, Register};
+pub use register::{Key, Register, WriteRecord};
+
+#[doc(hidden)]
+pub use self::WriteRecord as Fact;

@@ -23,8 +23,8 @@ pub(super) struct Path {
     pub(super) current: Option<History>,
     token: Option<Incarnation>,
     /// An expired history. It can reappear if the clock goes back before it is removed.
-    pub(super) over: Option<History>,
-    gone: BTreeSet<Incarnation>,
+    pub(super) expired: Option<History>,
+    dead_incarnations: BTreeSet<Incarnation>,
     /// The number of deleted histories.
     deleted: u64,
     /// Deletes that happened or may have.
@@ -114,11 +114,13 @@ impl Oracle {
         self.control.rewind(&memory.control);
         for (path, known) in &mut self.paths {
             let Some(earlier) = memory.paths.get(path) else { continue };
-            let named = |known: &Path| known.current.iter().chain(&known.over).map(History::token).collect::<Vec<_>>();
+            let named =
+                |known: &Path| known.current.iter().chain(&known.expired).map(History::token).collect::<Vec<_>>();
             // Every incarnation ID from before the restore is now invalid.
-            let mut gone: BTreeSet<_> = known.gone.union(&earlier.gone).copied().collect();
-            gone.extend(named(known).into_iter().chain(named(earlier)));
-            *known = Path { gone, ..earlier.clone() };
+            let mut dead_incarnations: BTreeSet<_> =
+                known.dead_incarnations.union(&earlier.dead_incarnations).copied().collect();
+            dead_incarnations.extend(named(known).into_iter().chain(named(earlier)));
+            *known = Path { dead_incarnations, ..earlier.clone() };
             // Time went on since the copy was taken.
             known.current.iter_mut().for_each(|history| history.snapshots.age());
         }
@@ -131,10 +133,10 @@ impl Oracle {
         self.control.server_died();
         for (path, known) in &mut self.paths {
             let Some(history) = &mut known.current else { continue };
-            for fact in self.register.of_path(path).filter(|fact| fact.undecided > 0) {
-                match &fact.deed {
-                    WriteIntent::Discard => history.snapshots.doubt(None),
-                    WriteIntent::Publish { parts, .. } => history.snapshots.doubt(Some(parts)),
+            for record in self.register.of_path(path).filter(|record| record.undecided > 0) {
+                match &record.deed {
+                    WriteIntent::Discard => history.snapshots.mark_uncertain(None),
+                    WriteIntent::Publish { parts, .. } => history.snapshots.mark_uncertain(Some(parts)),
                     _ => {}
                 }
             }
@@ -149,9 +151,9 @@ impl Oracle {
     /// A request with a write reached the server.
     pub fn arrived(&mut self, write: WriteId, wall: Millis) {
         self.register.arrived(write, wall, self.server_run);
-        if let Some(fact) = self.register.get(write)
-            && fact.deed == WriteIntent::Delete
-            && let Some(path) = self.paths.get_mut(&fact.path)
+        if let Some(record) = self.register.get(write)
+            && record.deed == WriteIntent::Delete
+            && let Some(path) = self.paths.get_mut(&record.path)
         {
             path.deletes += 1;
         }
@@ -171,9 +173,9 @@ impl Oracle {
             }
             Err(unavailable) => !matches!(unavailable, Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)),
         };
-        if let (true, Some(fact)) = (refused, self.register.get(write))
-            && fact.deed == WriteIntent::Delete
-            && let Some(path) = self.paths.get_mut(&fact.path)
+        if let (true, Some(record)) = (refused, self.register.get(write))
+            && record.deed == WriteIntent::Delete
+            && let Some(path) = self.paths.get_mut(&record.path)
         {
             path.deletes -= 1;
         }
@@ -185,26 +187,26 @@ impl Oracle {
     /// `AcknowledgedIsThere`, `RepeatHasTheReceipt`.
     pub fn acknowledged(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
         self.keep_alive(write, outcome);
-        let Some(fact) = self.register.get(write) else { return Ok(()) };
-        let there = |token: Incarnation, start: Offset, end: Offset| {
+        let Some(record) = self.register.get(write) else { return Ok(()) };
+        let check_stored = |token: Incarnation, start: Offset, end: Offset| {
             // A delete in the same turn may have removed the stream.
-            let Some(history) = self.history(&fact.path).filter(|_| self.token(&fact.path) == Some(token)) else {
+            let Some(history) = self.history(&record.path).filter(|_| self.token(&record.path) == Some(token)) else {
                 return Ok(());
             };
-            hold(Invariant::AcknowledgedIsThere, end.since(start) == fact.body.len() as u64, || {
-                format!("write {} of {} bytes was acknowledged as {start}..{end}", write.0, fact.body.len())
+            hold(Invariant::AcknowledgedIsThere, end.since(start) == record.body.len() as u64, || {
+                format!("write {} of {} bytes was acknowledged as {start}..{end}", write.0, record.body.len())
             })?;
-            history.check_bytes(&fact.path, start, &fact.body)
+            history.check_bytes(&record.path, start, &record.body)
         };
         match outcome {
             Outcome::Applied(receipt) | Outcome::Repeated(receipt) => {
                 self.register.receipt(write, receipt)?;
-                there(receipt.incarnation, receipt.start, receipt.next)
+                check_stored(receipt.incarnation, receipt.start, receipt.next)
             }
-            Outcome::Appended { start, incarnation, .. } if !fact.body.is_empty() => {
-                there(*incarnation, *start, Offset(start.0 + fact.body.len() as u64))
+            Outcome::Appended { start, incarnation, .. } if !record.body.is_empty() => {
+                check_stored(*incarnation, *start, Offset(start.0 + record.body.len() as u64))
             }
-            Outcome::Created(created) => there(created.incarnation, Offset(0), Offset(fact.body.len() as u64)),
+            Outcome::Created(created) => check_stored(created.incarnation, Offset(0), Offset(record.body.len() as u64)),
             _ => self.kept(write, outcome),
         }
     }
@@ -216,7 +218,7 @@ impl Oracle {
             Outcome::Appended { incarnation, .. } => *incarnation,
             _ => return,
         };
-        let Some((path, Some(at))) = self.register.get(write).map(|fact| (&fact.path, fact.at)) else { return };
+        let Some((path, Some(at))) = self.register.get(write).map(|record| (&record.path, record.at)) else { return };
         let Some(known) = self.paths.get_mut(path).filter(|known| known.token == Some(token)) else { return };
         if let Some(lifetime) = known.current.as_mut().and_then(|history| history.lifetime.as_mut()) {
             lifetime.reached(at);
@@ -230,10 +232,12 @@ impl Oracle {
         let Some(known) = self.paths.get(path) else { return Ok(()) };
         if known.token != Some(answer.incarnation) {
             // The read was located before the stream was deleted; its bytes were checked when they were written.
-            let over = known.over.as_ref().is_some_and(|history| history.is_named(answer.incarnation));
-            return hold(Invariant::DeletedStaysDeleted, over || known.gone.contains(&answer.incarnation), || {
-                format!("{path} was read in the history {}, which the oracle never saw", answer.incarnation)
-            });
+            let over = known.expired.as_ref().is_some_and(|history| history.is_named(answer.incarnation));
+            return hold(
+                Invariant::DeletedStaysDeleted,
+                over || known.dead_incarnations.contains(&answer.incarnation),
+                || format!("{path} was read in the history {}, which the oracle never saw", answer.incarnation),
+            );
         }
         match self.history(path) {
             Some(history) => history.check_bytes(path, answer.start, &answer.body),
@@ -258,8 +262,8 @@ impl Oracle {
         let head = match head {
             Ok(head) => head,
             Err(StreamRejection::StreamNotFound) => {
-                known.vanish(path, None, wall)?;
-                self.ended += u64::from(known.token.is_none() && known.over.is_some());
+                known.stream_disappeared(path, None, wall)?;
+                self.ended += u64::from(known.token.is_none() && known.expired.is_some());
                 return Ok(());
             }
             Err(rejection) => {
@@ -267,24 +271,24 @@ impl Oracle {
             }
         };
         if known.token != Some(head.incarnation) {
-            let before = head.previous.filter(|_| known.awaits(restores));
+            let before = head.previous.filter(|_| known.awaits_restore(restores));
             match before {
                 Some(before) => known.renew(path, head.incarnation, before, (wall, restores), &self.register)?,
-                None => known.appear(path, head.incarnation, (wall, restores), &self.register)?,
+                None => known.stream_appeared(path, head.incarnation, (wall, restores), &self.register)?,
             }
         }
         let Some(history) = &mut known.current else { return Ok(()) };
         hold(Invariant::RestoreIsTold, history.restores() == restores, || {
-            format!("{path} has the token {} still, after a restore of the server's files", head.incarnation)
+            format!("{path} still has the incarnation ID {} after a restore of the server's files", head.incarnation)
         })?;
         let over = history.lifetime.is_some_and(|lifetime| lifetime.must_be_over(wall));
-        hold(Invariant::TimeIsKept, !over, || format!("{path} is there at {wall:?}, and was to end before"))?;
+        hold(Invariant::TimeIsKept, !over, || format!("{path} exists at {wall:?}, after its expiry"))?;
         history.check_head(path, head.next, head.closed)?;
         while history.end() < head.next {
             let answer = match server.probe_read(path, head.incarnation, history.end()) {
                 Some(Ok(answer)) => answer,
                 Some(Err(ReadError::Damaged { path: file, position, fault })) => {
-                    let seen = format!("{path}: {} is damaged at {position}: {fault}", file.display());
+                    let seen = format!("{path}: {} is corrupt at {position}: {fault}", file.display());
                     return violated(Invariant::AcknowledgedIsThere, seen);
                 }
                 Some(Err(_)) | None => return Ok(()),
@@ -295,8 +299,8 @@ impl Oracle {
             history.push(path, &answer.body, &mut self.register, &mut self.databases)?;
         }
         if head.closed && !history.is_closed() {
-            let close_requested = self.register.of_path(path).any(|fact| fact.closes && fact.possible());
-            hold(Invariant::DeletedStaysDeleted, close_requested, || format!("{path} was closed unasked"))?;
+            let close_requested = self.register.of_path(path).any(|record| record.closes && record.possible());
+            hold(Invariant::DeletedStaysDeleted, close_requested, || format!("{path} was closed without a request"))?;
             history.close();
         }
         let stream = StreamRef { path, token: head.incarnation };
@@ -311,9 +315,9 @@ impl Oracle {
         for (path, known) in &mut self.paths {
             let (Some(history), Some(token)) = (&mut known.current, known.token) else { continue };
             let stream = StreamRef { path, token };
-            let restore_reported = history.snapshots.verify_latest(stream, server)?
+            let verified = history.snapshots.verify_latest(stream, server)?
                 && history.snapshots.verify_parts(stream, &self.register, server)?;
-            if !restore_reported {
+            if !verified {
                 return Ok(false);
             }
             self.register.settle_snapshots(path, self.server_run);
@@ -322,7 +326,7 @@ impl Oracle {
                 let answer = match server.probe_read(path, token, at) {
                     Some(Ok(answer)) => answer,
                     Some(Err(ReadError::Damaged { path: file, position, fault })) => {
-                        let seen = format!("{path}: {} is damaged at {position}: {fault}", file.display());
+                        let seen = format!("{path}: {} is corrupt at {position}: {fault}", file.display());
                         return violated(Invariant::AcknowledgedIsThere, seen);
                     }
                     Some(Err(_)) | None => return Ok(false),
@@ -341,18 +345,18 @@ impl Oracle {
 
 impl Path {
     /// Whether the stream here has yet to reflect a restore.
-    fn awaits(&self, restores: u64) -> bool {
-        self.current.as_ref().or(self.over.as_ref()).is_none_or(|history| history.restores() < restores)
+    fn awaits_restore(&self, restores: u64) -> bool {
+        self.current.as_ref().or(self.expired.as_ref()).is_none_or(|history| history.restores() < restores)
     }
 
     /// Handles the disappearance of the known history.
-    fn vanish(&mut self, path: &str, successor: Option<Incarnation>, wall: Millis) -> Checked {
+    fn stream_disappeared(&mut self, path: &str, successor: Option<Incarnation>, wall: Millis) -> Checked {
         let (Some(token), Some(history)) = (self.token.take(), self.current.take()) else { return Ok(()) };
         if history.lifetime.is_some_and(|lifetime| lifetime.may_be_over(wall)) {
-            self.over = Some(history);
+            self.expired = Some(history);
             return Ok(());
         }
-        self.gone.insert(token);
+        self.dead_incarnations.insert(token);
         self.deleted += 1;
         hold(Invariant::AcknowledgedIsThere, self.deleted <= self.deletes, || {
             format!(
@@ -362,30 +366,30 @@ impl Path {
         })
     }
 
-    fn appear(
+    fn stream_appeared(
         &mut self,
         path: &str,
         token: Incarnation,
         (wall, restores): (Millis, u64),
         register: &Register,
     ) -> Checked {
-        if self.over.as_ref().is_some_and(|history| history.token() == token) {
+        if self.expired.as_ref().is_some_and(|history| history.token() == token) {
             self.token = Some(token);
-            self.current = self.over.take();
+            self.current = self.expired.take();
             return Ok(());
         }
-        self.vanish(path, Some(token), wall)?;
-        if let Some(expired) = self.over.take() {
-            self.gone.insert(expired.token());
+        self.stream_disappeared(path, Some(token), wall)?;
+        if let Some(expired) = self.expired.take() {
+            self.dead_incarnations.insert(expired.token());
         }
-        hold(Invariant::DeletedStaysDeleted, !self.gone.contains(&token), || {
+        hold(Invariant::DeletedStaysDeleted, !self.dead_incarnations.contains(&token), || {
             format!("{path}: the deleted history {token} is back")
         })?;
-        let made = register.of_path(path).find_map(|fact| match fact.deed {
-            WriteIntent::Create(drawn, expiry) if drawn == token && fact.possible() => Some((expiry, fact.at)),
+        let created = register.of_path(path).find_map(|record| match record.deed {
+            WriteIntent::Create(drawn, expiry) if drawn == token && record.possible() => Some((expiry, record.at)),
             _ => None,
         });
-        let Some((expiry, at)) = made else {
+        let Some((expiry, at)) = created else {
             return violated(Invariant::NothingUnwritten, format!("{path}: no client created the incarnation {token}"));
         };
         self.token = Some(token);
@@ -404,18 +408,18 @@ impl Path {
         (wall, restores): (Millis, u64),
         register: &Register,
     ) -> Checked {
-        if self.over.as_ref().is_some_and(|history| history.is_named(before.0)) {
+        if self.expired.as_ref().is_some_and(|history| history.is_named(before.0)) {
             self.token = Some(before.0);
-            self.current = self.over.take();
+            self.current = self.expired.take();
         } else if !self.current.as_ref().is_some_and(|history| history.is_named(before.0)) {
             // It was created by a write whose outcome was unknown when the backup was taken.
-            self.gone.remove(&before.0);
-            self.appear(path, before.0, (wall, restores - 1), register)?;
+            self.dead_incarnations.remove(&before.0);
+            self.stream_appeared(path, before.0, (wall, restores - 1), register)?;
         }
         let known_token = self.current.as_ref().map(History::token);
-        self.gone.extend(known_token);
-        hold(Invariant::RestoreIsTold, !self.gone.contains(&token), || {
-            format!("{path}: the token {token} is one of before the restore")
+        self.dead_incarnations.extend(known_token);
+        hold(Invariant::RestoreIsTold, !self.dead_incarnations.contains(&token), || {
+            format!("{path}: the incarnation ID {token} predates the restore")
         })?;
         self.token = Some(token);
         match &mut self.current {

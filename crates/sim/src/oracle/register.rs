@@ -73,7 +73,7 @@ pub struct WriteLocation {
 
 /// One write.
 #[derive(Debug, Clone)]
-pub struct Fact {
+pub struct WriteRecord {
     /// The stream.
     pub path: String,
     /// What it would do.
@@ -96,7 +96,7 @@ pub struct Fact {
     pub life: u64,
 }
 
-impl Fact {
+impl WriteRecord {
     /// Whether it may have been applied.
     #[must_use]
     pub fn possible(&self) -> bool {
@@ -107,7 +107,7 @@ impl Fact {
 /// All writes.
 #[derive(Debug, Clone, Default)]
 pub struct Register {
-    facts: Vec<Fact>,
+    writes: Vec<WriteRecord>,
     by_digest: BTreeMap<(String, Digest), WriteId>,
 }
 
@@ -115,7 +115,7 @@ impl Register {
     /// The number that the next write gets, for its body.
     #[must_use]
     pub fn next(&self) -> WriteId {
-        WriteId(self.facts.len())
+        WriteId(self.writes.len())
     }
 
     /// Adds a write that may be sent.
@@ -131,14 +131,14 @@ impl Register {
         self.by_digest.insert((path.to_owned(), Digest::of(&body)), id);
         let path = path.to_owned();
         let (applied, undecided, place, at, life) = (false, 0, None, None, 0);
-        self.facts.push(Fact { path, deed, token, closes, body, applied, undecided, place, at, life });
+        self.writes.push(WriteRecord { path, deed, token, closes, body, applied, undecided, place, at, life });
         id
     }
 
     /// The write with this number.
     #[must_use]
-    pub fn get(&self, id: WriteId) -> Option<&Fact> {
-        self.facts.get(id.0)
+    pub fn get(&self, id: WriteId) -> Option<&WriteRecord> {
+        self.writes.get(id.0)
     }
 
     /// The last write to a path with a body of this digest.
@@ -148,37 +148,37 @@ impl Register {
     }
 
     /// All writes to a path.
-    pub fn of_path<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Fact> {
-        self.facts.iter().filter(move |fact| fact.path == path)
+    pub fn of_path<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a WriteRecord> {
+        self.writes.iter().filter(move |record| record.path == path)
     }
 
     /// A request with this write reached the server.
     pub fn arrived(&mut self, id: WriteId, wall: Millis, life: u64) {
-        let fact = &mut self.facts[id.0];
-        fact.undecided += 1;
-        fact.at.get_or_insert(wall);
-        fact.life = life;
+        let record = &mut self.writes[id.0];
+        record.undecided += 1;
+        record.at.get_or_insert(wall);
+        record.life = life;
     }
 
     /// Resolves the snapshot operations of earlier server runs, once their effects were looked for. Appends are
     /// resolved when they are found in a stream.
     pub fn settle_snapshots(&mut self, path: &str, life: u64) {
-        let settles = |fact: &Fact| {
+        let settles = |record: &WriteRecord| {
             let snapshots = matches!(
-                fact.deed,
+                record.deed,
                 WriteIntent::Stage(_) | WriteIntent::Discard | WriteIntent::Publish { .. } | WriteIntent::Retain(_)
             );
-            snapshots && fact.path == path && fact.life < life
+            snapshots && record.path == path && record.life < life
         };
-        self.facts.iter_mut().filter(|fact| settles(fact)).for_each(|fact| fact.undecided = 0);
+        self.writes.iter_mut().filter(|record| settles(record)).for_each(|record| record.undecided = 0);
     }
 
     /// Rolls back to the state at which `earlier` was taken. Requests sent since then may still arrive.
     pub fn rewind(&mut self, earlier: &Self) {
-        for (index, fact) in self.facts.iter_mut().enumerate() {
-            match earlier.facts.get(index) {
-                Some(earlier) => *fact = earlier.clone(),
-                None => (fact.applied, fact.undecided, fact.place) = (false, 0, None),
+        for (index, record) in self.writes.iter_mut().enumerate() {
+            match earlier.writes.get(index) {
+                Some(earlier) => *record = earlier.clone(),
+                None => (record.applied, record.undecided, record.place) = (false, 0, None),
             }
         }
     }
@@ -187,21 +187,21 @@ impl Register {
     /// # Errors
     /// `RepeatHasTheReceipt` if the write was applied twice.
     pub fn answered(&mut self, id: WriteId, answer: &Result<WriteAnswer, Unavailable>) -> Checked {
-        let fact = &mut self.facts[id.0];
+        let record = &mut self.writes[id.0];
         let decided = match answer {
             Ok(WriteAnswer { result: Ok(outcome), .. }) => {
                 let newly_applied = matches!(outcome, Outcome::Applied(_));
-                hold(Invariant::RepeatHasTheReceipt, !(newly_applied && fact.applied), || {
-                    format!("{:?} on {} applied twice", fact.deed, fact.path)
+                hold(Invariant::RepeatHasTheReceipt, !(newly_applied && record.applied), || {
+                    format!("{:?} on {} applied twice", record.deed, record.path)
                 })?;
-                fact.applied = true;
+                record.applied = true;
                 true
             }
             Ok(WriteAnswer { result: Err(_), .. }) => true,
             Err(Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)) => false,
             Err(_) => true,
         };
-        fact.undecided -= u32::from(decided);
+        record.undecided -= u32::from(decided);
         Ok(())
     }
 
@@ -210,17 +210,17 @@ impl Register {
     /// `NothingUnwritten` if it cannot have been applied; `RepeatHasTheReceipt` if it is there twice;
     /// `DeletedStaysDeleted` if it was meant for another history.
     pub fn found(&mut self, id: WriteId, place: WriteLocation) -> Checked {
-        let fact = &mut self.facts[id.0];
-        let what = || format!("write {} ({:?}) at {} of {}", id.0, fact.deed, place.start, fact.path);
-        let appended = fact.possible() && fact.deed.appends();
+        let record = &mut self.writes[id.0];
+        let what = || format!("write {} ({:?}) at {} of {}", id.0, record.deed, place.start, record.path);
+        let appended = record.possible() && record.deed.appends();
         hold(Invariant::NothingUnwritten, appended, || format!("{} was refused, or never sent", what()))?;
-        hold(Invariant::DeletedStaysDeleted, fact.token.is_none_or(|token| token == place.token), || {
-            format!("{} was meant for the history {:?} and is in {}", what(), fact.token, place.token)
+        hold(Invariant::DeletedStaysDeleted, record.token.is_none_or(|token| token == place.token), || {
+            format!("{} was meant for the history {:?} and is in {}", what(), record.token, place.token)
         })?;
-        if let Some(before) = fact.place {
+        if let Some(before) = record.place {
             return violated(Invariant::RepeatHasTheReceipt, format!("{} is also at {}", what(), before.start));
         }
-        fact.place = Some(place);
+        record.place = Some(place);
         Ok(())
     }
 
@@ -228,8 +228,8 @@ impl Register {
     /// # Errors
     /// `RepeatHasTheReceipt` if the ranges differ.
     pub fn receipt(&self, id: WriteId, receipt: &Receipt) -> Checked {
-        let fact = &self.facts[id.0];
-        let Some(place) = fact.place.filter(|place| place.token == receipt.incarnation) else { return Ok(()) };
+        let record = &self.writes[id.0];
+        let Some(place) = record.place.filter(|place| place.token == receipt.incarnation) else { return Ok(()) };
         hold(Invariant::RepeatHasTheReceipt, (place.start, place.end) == (receipt.start, receipt.next), || {
             format!(
                 "write {} is at {}..{}, its receipt says {}..{}",
@@ -269,3 +269,6 @@ pub use self::WriteIntent as Deed;
 
 #[doc(hidden)]
 pub use self::WriteLocation as Place;
+
+#[doc(hidden)]
+pub use self::WriteRecord as Fact;

@@ -1,6 +1,6 @@
 //! The snapshot state of one history: its retention start offset, latest snapshot and staged parts.
 
-use super::register::{Fact, Register, WriteIntent};
+use super::register::{Register, WriteIntent, WriteRecord};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Server;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub struct Part {
 impl Part {
     /// Whether it must be there.
     #[must_use]
-    pub fn is_sure(&self) -> bool {
+    pub fn must_exist(&self) -> bool {
         !self.doubtful && !self.aged
     }
 }
@@ -91,7 +91,7 @@ impl Snapshots {
     }
 
     /// Marks the given parts, or all of them, as possibly removed.
-    pub fn doubt(&mut self, parts: Option<&[Incarnation]>) {
+    pub fn mark_uncertain(&mut self, parts: Option<&[Incarnation]>) {
         let named = |number: u64| parts.is_none_or(|parts| parts.iter().any(|part| part.get() == number));
         let hit = self.parts.iter_mut().filter(|(number, _)| named(**number));
         hit.for_each(|(_, part)| part.doubtful = true);
@@ -111,7 +111,8 @@ impl Snapshots {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
                 format!("{path} was given up below {} and is below {} now", self.retained, head.retained)
             })?;
-            let is_request = |fact: &Fact| fact.deed == WriteIntent::Retain(head.retained) && fact.possible();
+            let is_request =
+                |record: &WriteRecord| record.deed == WriteIntent::Retain(head.retained) && record.possible();
             let requested = register.of_path(path).any(is_request);
             hold(Invariant::RetainedNeverGoesBack, requested, || {
                 format!("{path} is truncated below {}, which no client requested", head.retained)
@@ -143,17 +144,17 @@ impl Snapshots {
         hold(Invariant::SnapshotIsWhole, before.is_none_or(|before| before.offset < named.offset), || {
             format!("the snapshot {named:?} of {path} took the place of {before:?}")
         })?;
-        let published = register.of_path(path).find_map(|fact| match &fact.deed {
-            WriteIntent::Publish { head, honest: true, parts } if *head == named && fact.possible() => {
-                Some((fact, parts))
+        let published = register.of_path(path).find_map(|record| match &record.deed {
+            WriteIntent::Publish { head, honest: true, parts } if *head == named && record.possible() => {
+                Some((record, parts))
             }
             _ => None,
         });
-        let Some((fact, parts)) = published else {
+        let Some((record, parts)) = published else {
             return violated(Invariant::NothingUnwritten, format!("no client published {named:?} of {path}"));
         };
         self.taken(parts);
-        self.latest = Some((named, fact.body.clone()));
+        self.latest = Some((named, record.body.clone()));
         self.verify_latest(at, server).map(|_| ())
     }
 
@@ -208,9 +209,9 @@ impl Snapshots {
     /// # Errors
     /// `SnapshotIsWhole` if a part is missing or differs.
     pub fn verify_parts(&mut self, at: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
-        let undecided = register.of_path(at.path).filter_map(|fact| match fact.deed {
-            WriteIntent::Stage(drawn) if fact.undecided > 0 => {
-                Some((drawn.get(), Part { bytes: fact.body.clone(), doubtful: true, aged: true }))
+        let undecided = register.of_path(at.path).filter_map(|record| match record.deed {
+            WriteIntent::Stage(drawn) if record.undecided > 0 => {
+                Some((drawn.get(), Part { bytes: record.body.clone(), doubtful: true, aged: true }))
             }
             _ => None,
         });
@@ -224,7 +225,7 @@ impl Snapshots {
                     })?;
                     found.insert(number, Part { doubtful: false, ..part });
                 }
-                Some(Ok(None)) => hold(Invariant::SnapshotIsWhole, !part.is_sure(), || {
+                Some(Ok(None)) => hold(Invariant::SnapshotIsWhole, !part.must_exist(), || {
                     format!("{}: the part {number} is gone", at.path)
                 })?,
                 Some(Err(error @ ReadError::Damaged { .. })) => {
@@ -235,7 +236,7 @@ impl Snapshots {
         }
         // A committed part is still an object, but is no longer staged.
         if let Some((named, _)) = &self.latest {
-            let taken = register.of_path(at.path).filter_map(|fact| match &fact.deed {
+            let taken = register.of_path(at.path).filter_map(|record| match &record.deed {
                 WriteIntent::Publish { head, parts, .. } if head == named => Some(parts),
                 _ => None,
             });

@@ -1,7 +1,7 @@
 //! Checks of snapshot replies and bucket usage.
 
 use super::paths::Oracle;
-use super::register::{Fact, WriteIntent};
+use super::register::{WriteIntent, WriteRecord};
 use super::snapshots::Part;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -16,7 +16,7 @@ impl Oracle {
     /// # Errors
     /// `SnapshotIsWhole`, `RetainedNeverGoesBack`.
     pub(super) fn kept(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
-        let Some(Fact { path, deed, body, .. }) = self.register.get(write).cloned() else { return Ok(()) };
+        let Some(WriteRecord { path, deed, body, .. }) = self.register.get(write).cloned() else { return Ok(()) };
         let token = match outcome {
             Outcome::PartStaged { incarnation, .. }
             | Outcome::PartsDiscarded { incarnation }
@@ -62,7 +62,7 @@ impl Oracle {
         let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
-        let sure = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::is_sure);
+        let sure = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::must_exist);
         let distinct: BTreeSet<_> = parts.iter().collect();
         let missing = distinct.len() < parts.len() || !parts.iter().all(sure);
         hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {rejection}"))
@@ -87,7 +87,7 @@ impl Oracle {
     /// Checks that no expiring stream and no staged part remains after all deadlines have passed.
     /// # Errors
     /// `TimeIsKept`, `UsageIsWhatIsStored`.
-    pub fn check_run_out(&self, server: &Server) -> Checked {
+    pub fn check_all_expired(&self, server: &Server) -> Checked {
         let mut buckets: BTreeMap<&str, u64> = BTreeMap::new();
         for (path, known) in &self.paths {
             let bytes = buckets.entry(bucket_of(path)).or_default();
@@ -116,18 +116,19 @@ impl Oracle {
             let (least, most) = buckets.entry(bucket_of(path)).or_default();
             if let Some(history) = &known.current {
                 let parts = history.snapshots.parts().values();
-                let (sure, doubtful): (Vec<_>, Vec<_>) = parts.partition(|part| part.is_sure());
+                let (sure, doubtful): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
                 *least += history.held_bytes() + sure.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
                 let parts = doubtful.iter().chain(&sure).map(|part| part.bytes.len() as u64);
                 *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.
-            let ends = |fact: &Fact| matches!(fact.deed, WriteIntent::Create(_, Some(_))) && fact.possible();
+            let ends =
+                |record: &WriteRecord| matches!(record.deed, WriteIntent::Create(_, Some(_))) && record.possible();
             if known.current.is_none() && self.register.of_path(path).any(ends) {
                 *most = u64::MAX;
                 continue;
             }
-            let undecided = self.register.of_path(path).filter(|fact| fact.undecided > 0);
+            let undecided = self.register.of_path(path).filter(|record| record.undecided > 0);
             *most = most.saturating_add(
                 undecided.filter(|f| matches!(f.deed, WriteIntent::Stage(_))).map(|f| f.body.len() as u64).sum::<u64>(),
             );

@@ -132,7 +132,7 @@ impl World {
             86..88 => self.cancel(writer),
             88..90 => self.crash(any),
             90 => self.replace(any),
-            91 => self.go_back(writer),
+            91 => self.restore_earlier_commit(writer),
             92 => self.sites[any].saved_relay = self.sites[any].relay.clone(),
             93..95 => return self.deliver_late(),
             95 => self.spool.fail_over(),
@@ -183,7 +183,7 @@ impl World {
     }
 
     /// A point-in-time restore, adopted as the next commit.
-    fn go_back(&mut self, at: usize) {
+    fn restore_earlier_commit(&mut self, at: usize) {
         let commit = self.pick(self.sites[at].database.acknowledged as usize + 1);
         let site = &mut self.sites[at];
         let earlier = (*site.database.log[commit]).clone();

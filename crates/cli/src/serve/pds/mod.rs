@@ -121,8 +121,8 @@ pub async fn open(
     local: Option<SocketAddr>,
     handle: &Handle,
 ) -> Result<Option<Accounts>> {
-    let Some(pds) = settings.pds().map_err(exit::wrong)? else { return Ok(None) };
-    pds.check_files().map_err(exit::wrong)?;
+    let Some(pds) = settings.pds().map_err(exit::usage_error)? else { return Ok(None) };
+    pds.check_files().map_err(exit::usage_error)?;
     for note in pds.notes(&config.data) {
         tracing::warn!(event = "pds_settings", "{note}");
     }

@@ -215,7 +215,9 @@ pub fn check(history: &[Event]) -> Vec<String> {
                 current = owner;
                 synced.extend(pending.extract_if(.., |(by, _)| *by == owner).map(|(_, row)| row));
             }
-            Event::Fenced { owner } if owner >= current => violations.push(format!("fenced by nobody: {event:?}")),
+            Event::Fenced { owner } if owner >= current => {
+                violations.push(format!("fenced without a newer owner: {event:?}"))
+            }
             Event::Restored { ref rows } if !rows.iter().eq(&synced) => {
                 let differing = &synced ^ &rows.iter().copied().collect();
                 violations.push(format!(
@@ -243,7 +245,7 @@ fn the_checker_rejects_bad_histories() {
     };
     assert_eq!(after_takeover(Event::Fenced { owner: 0 }) + &after_takeover(Event::Restored { rows: vec![1, 2] }), "");
     assert!(after_takeover(Event::Synced { owner: 0 }).starts_with("synced while fenced"));
-    assert!(after_takeover(Event::Fenced { owner: 1 }).starts_with("fenced by nobody"));
+    assert!(after_takeover(Event::Fenced { owner: 1 }).starts_with("fenced without a newer owner"));
     assert_eq!(after_takeover(Event::Forked { rows: vec![1, 2, FORK_ROW] }), "");
     assert!(after_takeover(Event::Forked { rows: vec![1, 2] }).starts_with("wrong fork"));
     assert!(after_takeover(Event::Retained { commit: 2 }).starts_with("history deleted"));

@@ -90,10 +90,10 @@ fn work(clients: &Clients, client: usize, slow: bool, history: &Mutex<History>) 
         let input = json!({"ReceiptHandle": message["ReceiptHandle"]});
         let delete = (!failed).then(|| call(clients, client, "DeleteMessage", input));
         failed = !delete.as_ref().is_some_and(Response::ok);
-        let place = serde_json::from_str(message["Body"].as_str().expect("a body")).expect("a group and a position");
+        let position = serde_json::from_str(message["Body"].as_str().expect("a body")).expect("a group and a position");
         let receive = Response { body: String::new(), ..receive };
         let delivery = Delivery { message_id: message["MessageId"].clone(), receive, delete };
-        history.lock().expect("not poisoned").0.entry(place).or_default().deliveries.push(delivery);
+        history.lock().expect("not poisoned").0.entry(position).or_default().deliveries.push(delivery);
     }
 }
 

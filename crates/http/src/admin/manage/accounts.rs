@@ -1,6 +1,6 @@
 //! `/v1/accounts`.
 
-use super::{answered, by, change as ordered, internal, read, written};
+use super::{by, change as ordered, internal, json_response, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -34,7 +34,7 @@ struct Changes {
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let view = app.guard.view()?;
     let accounts: Vec<Value> = view.accounts().map(|account| describe(&app, account)).collect();
-    Ok(answered(StatusCode::OK, &json!({ "accounts": accounts })))
+    Ok(json_response(StatusCode::OK, &json!({ "accounts": accounts })))
 }
 
 /// GET `/v1/accounts/{name}`.
@@ -42,7 +42,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
     let view = app.guard.view()?;
     let account = view.account(&name);
     let account = account.ok_or_else(|| Error::new(Code::AccountNotFound, format!("there is no account {name}")))?;
-    Ok(answered(StatusCode::OK, &describe(&app, account)))
+    Ok(json_response(StatusCode::OK, &describe(&app, account)))
 }
 
 /// POST `/v1/accounts`: creates an account, or confirms one with the same plan and buckets.
@@ -88,7 +88,7 @@ pub(crate) async fn remove<S: Service>(
     tracing::info!(event = "account_deleted", account = account.name, by = by(&head), "account deleted");
     let mut was = describe(&app, &account);
     was["state"] = "deleted".into();
-    Ok(written(StatusCode::OK, &was, durability))
+    Ok(write_response(StatusCode::OK, &was, durability))
 }
 
 async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
@@ -110,7 +110,7 @@ async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) ->
         "account created or updated"
     );
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(written(status, &describe(app, &account), durability))
+    Ok(write_response(status, &describe(app, &account), durability))
 }
 
 fn describe<S: Service>(app: &Admin<S>, account: &Account) -> Value {

@@ -1,6 +1,6 @@
 //! `/v1/keys`.
 
-use super::{answered, by, change as ordered, internal, invalid, present, read, written};
+use super::{by, change as ordered, internal, invalid, json_response, present, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -51,7 +51,7 @@ pub(crate) struct Revocation {
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let (view, now) = (app.guard.view()?, app.service.wall());
     let keys: Vec<Value> = view.keys().map(|key| describe(key, now)).collect();
-    Ok(answered(StatusCode::OK, &json!({ "keyed": view.is_keyed(), "keys": keys })))
+    Ok(json_response(StatusCode::OK, &json!({ "keyed": view.is_keyed(), "keys": keys })))
 }
 
 /// GET `/v1/keys/{id}`.
@@ -59,7 +59,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(id): Path<
     let view = app.guard.view()?;
     let id = parse_id(&id)?;
     let key = view.key(id).ok_or_else(|| not_found(format!("there is no key {id}")))?;
-    Ok(answered(StatusCode::OK, &describe(key, app.service.wall())))
+    Ok(json_response(StatusCode::OK, &describe(key, app.service.wall())))
 }
 
 /// POST `/v1/keys`: creates a key. Its secret appears only in this response.
@@ -96,9 +96,9 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
             tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by = by(&head), "API key created");
             let mut value = describe(&key, now);
             value["key"] = credential.with_id(key.id).reveal().into();
-            Ok(written(StatusCode::CREATED, &value, durability))
+            Ok(write_response(StatusCode::CREATED, &value, durability))
         }
-        Outcome::KeyRepeated(key) => Ok(written(StatusCode::OK, &describe(&key, now), durability)),
+        Outcome::KeyRepeated(key) => Ok(write_response(StatusCode::OK, &describe(&key, now), durability)),
         Outcome::Account { .. } | Outcome::Plan { .. } | Outcome::AccountDeleted(_) | Outcome::PlanDeleted(_) => {
             Err(internal())
         }
@@ -119,7 +119,7 @@ pub(crate) async fn create_sqs<S: Service>(
     tracing::info!(event = "key_sqs_created", key = %key.id, by = by(&head), "SQS credential created");
     let mut value = describe(&key, app.service.wall());
     value["sqs_secret_access_key"] = credential.secret().into();
-    Ok(written(StatusCode::CREATED, &value, durability))
+    Ok(write_response(StatusCode::CREATED, &value, durability))
 }
 
 /// PATCH `/v1/keys/{id}`: sets or removes a key's expiry.
@@ -159,7 +159,7 @@ async fn settle<S: Service>(
 ) -> Result<Response, Error> {
     let (Outcome::Key(key), durability) = ordered(app, operation).await? else { return Err(internal()) };
     tracing::info!(event, key = %key.id, by, "API key changed");
-    Ok(written(StatusCode::OK, &describe(&key, app.service.wall()), durability))
+    Ok(write_response(StatusCode::OK, &describe(&key, app.service.wall()), durability))
 }
 
 /// Describes a key without its secret or hash.

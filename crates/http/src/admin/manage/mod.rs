@@ -88,13 +88,13 @@ pub(super) fn by(head: &Parts) -> String {
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
 }
 
-fn written(status: StatusCode, value: &Value, durability: Durability) -> Response {
-    let mut response = answered(status, value);
+fn write_response(status: StatusCode, value: &Value, durability: Durability) -> Response {
+    let mut response = json_response(status, value);
     headers::durability(response.headers_mut(), durability);
     response
 }
 
-pub(super) fn answered(status: StatusCode, value: &Value) -> Response {
+pub(super) fn json_response(status: StatusCode, value: &Value) -> Response {
     let kind = (header::CONTENT_TYPE, axum::http::HeaderValue::from_static("application/json"));
     (status, [kind, (header::CACHE_CONTROL, names::NO_STORE)], format!("{value}\n")).into_response()
 }

@@ -1,6 +1,6 @@
 //! `/v1/plans`.
 
-use super::{answered, by, change as ordered, internal, invalid, read, written};
+use super::{by, change as ordered, internal, invalid, json_response, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -43,7 +43,7 @@ fn changes(fields: Map<String, Value>) -> Result<PlanChanges, Error> {
 pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
     let view = app.guard.view()?;
     let plans: Vec<Value> = view.plans().map(|plan| describe(plan)).collect();
-    Ok(answered(StatusCode::OK, &json!({ "plans": plans })))
+    Ok(json_response(StatusCode::OK, &json!({ "plans": plans })))
 }
 
 /// GET `/v1/plans/{name}`.
@@ -51,7 +51,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
     let view = app.guard.view()?;
     let plan = view.plan(&name);
     let plan = plan.ok_or_else(|| Error::new(Code::PlanNotFound, format!("there is no plan {name}")))?;
-    Ok(answered(StatusCode::OK, &describe(plan)))
+    Ok(json_response(StatusCode::OK, &describe(plan)))
 }
 
 /// POST `/v1/plans`: creates a plan, or confirms one with the same limits.
@@ -86,14 +86,14 @@ pub(crate) async fn remove<S: Service>(
     let (outcome, durability) = ordered(&app, Operation::DeletePlan { name }).await?;
     let Outcome::PlanDeleted(plan) = outcome else { return Err(internal()) };
     tracing::info!(event = "plan_deleted", plan = plan.name, by = by(&head), "plan deleted");
-    Ok(written(StatusCode::OK, &describe(&plan), durability))
+    Ok(write_response(StatusCode::OK, &describe(&plan), durability))
 }
 
 async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
     let (Outcome::Plan { plan, created }, durability) = ordered(app, operation).await? else { return Err(internal()) };
     tracing::info!(event = "plan_set", plan = plan.name, created, by, "plan created or updated");
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(written(status, &describe(&plan), durability))
+    Ok(write_response(status, &describe(&plan), durability))
 }
 
 fn describe(plan: &Plan) -> Value {

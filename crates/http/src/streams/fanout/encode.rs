@@ -147,11 +147,11 @@ fn lines(text: &[u8], out: &mut Vec<u8>) {
     let mut rest = text;
     loop {
         let end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(rest.len());
-        let (line, behind) = rest.split_at(end);
+        let (line, after_line) = rest.split_at(end);
         out.extend_from_slice(if line.starts_with(b" ") { b"data: " } else { b"data:" });
         out.extend_from_slice(line);
         out.push(b'\n');
-        rest = match behind {
+        rest = match after_line {
             [] => return,
             [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => rest,
         };

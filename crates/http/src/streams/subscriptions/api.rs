@@ -90,7 +90,7 @@ impl Call<'_> {
         };
         let body = body::read(body, |bytes| Ok(context.service.admit(bytes)?), &options).await?;
         if !is_public(self.head.uri.path()) {
-            auth::still(&context.guard, &context.service, self.head)?;
+            auth::reauthorize(&context.guard, &context.service, self.head)?;
         }
         wire::parse(&body.bytes)
     }

@@ -78,7 +78,7 @@ impl Subscriptions {
             let dispatches = leads && !self.log.replica().registry.subscriptions().is_empty();
             if !dispatches || surveyed.elapsed() >= IDLE_PERIOD {
                 surveyed = Instant::now();
-                self.survey(leads);
+                self.refresh_status(leads);
                 if dispatches {
                     let app = Arc::clone(&self);
                     jobs.start(Job::UpdateLimits, async move { app.update_limits(None).await });

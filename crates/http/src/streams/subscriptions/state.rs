@@ -70,7 +70,7 @@ impl Subscriptions {
     }
 
     /// Updates what the status, the metrics and the accounts' usage show. Only the dispatcher `logs` changes.
-    pub(super) fn survey(&self, logs: bool) {
+    pub(super) fn refresh_status(&self, logs: bool) {
         let (mut health, mut usage) = (Health::default(), BTreeMap::new());
         for (id, subscription) in self.log.replica().registry.subscriptions() {
             health.0.insert(id.clone(), self.problem(subscription));

@@ -128,7 +128,8 @@ struct AckedStream {
 impl Ack {
     pub fn offsets(&self) -> Result<Vec<(String, Offset)>, Error> {
         let offset = |text| {
-            snapshot::offset(text).map_err(|error| error.saying("an ack needs an offset that the server returned"))
+            snapshot::offset(text)
+                .map_err(|error| error.with_message("an ack needs an offset that the server returned"))
         };
         self.acks.iter().map(|ack| Ok((stream_path(&ack.stream)?, offset(&ack.offset)?))).collect()
     }

@@ -66,9 +66,9 @@ fn readers_at_the_end_share_one_event() {
 #[test]
 fn reader_at_another_position_reads_alone() {
     let mut buffer = buffer();
-    let behind = buffer.register(Offset(0), &clean()).expect("registered");
+    let lagging = buffer.register(Offset(0), &clean()).expect("registered");
     buffer.push(event(0, 5, 10));
-    assert_eq!(buffer.register(Offset(0), &clean()), Some(behind), "the event is still there");
+    assert_eq!(buffer.register(Offset(0), &clean()), Some(lagging), "the event is still there");
     assert_eq!(buffer.register(Offset(0), &holding()), None, "it holds half a character");
     assert_eq!(buffer.register(Offset(3), &clean()), None, "nothing begins there");
     assert_eq!(buffer.register(Offset(5), &holding()), None);

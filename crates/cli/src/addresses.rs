@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_completed_and_a_host_is_never_taken_for_one() {
+    fn path_is_expanded_and_never_confused_with_a_host() {
         let resolve = |text| stream(text, "http://server", true);
         for (text, url) in [
             ("shop/orders", "http://server/v1/stream/shop/orders"),

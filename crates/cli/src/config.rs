@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_wins_over_the_environment_over_the_file_over_the_default() {
+    fn precedence_is_flag_environment_file_default() {
         let all = settings(&[("groups", "1")], &[("HIGHWATER_GROUPS", "2")], "groups = 3").unwrap();
         assert_eq!(all.groups().unwrap(), 1);
         let two = settings(&[], &[("HIGHWATER_GROUPS", "2")], "groups = 3").unwrap();
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_refuses_to_start_and_names_the_known_ones() {
+    fn unknown_key_error_lists_the_known_keys() {
         let error = settings(&[], &[], "lisen = \"127.0.0.1:1\"").unwrap_err().to_string();
         assert!(error.contains("lisen") && error.contains("listen"), "{error}");
         let error = settings(&[], &[], "[listener]\naddress = \"127.0.0.1:1\"").unwrap_err().to_string();

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_moves_no_time_even_while_another_node_is_down() {
+    fn one_wrong_clock_is_ignored_while_a_node_is_down() {
         for error in [5 * DAY, -5 * DAY] {
             let mut node = Node::default();
             assert_eq!(node.tick(0, &[Other::Starting(0), Other::Starting(0)]), 0);

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflicting_tail_is_cut_before_the_new_one_is_taken() {
+    fn append_truncates_a_conflicting_tail() {
         let mut log = log(4, &[1, 1, 1]);
         log.append(&[entry(6, 2)]);
         assert_eq!((log.last(), log.term(5), log.term(6)), (6, Ok(1), Ok(2)));

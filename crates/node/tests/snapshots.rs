@@ -354,7 +354,7 @@ fn concurrent_publishes_leave_one_intact_snapshot() {
 }
 
 #[test]
-fn commits_are_bounded_and_one_of_a_stream_runs_at_a_time() {
+fn commits_are_limited_and_serialized_per_stream() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = runtime();
     let none = Config { snapshot_commits_max: 0, ..config(directory.path()) };

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn each_table_is_a_listener_of_its_own() {
+    fn each_table_defines_one_listener() {
         let all = listeners(
             "[[listener]]\naddress = \"0.0.0.0:443\"\nservices = [\"streams\"]\ntls_certificate = \"c\"\n\
              tls_key = \"k\"\n[[listener]]\naddress = \"127.0.0.1:4437\"\n",

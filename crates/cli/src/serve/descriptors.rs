@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_and_spools_get_all_they_can_need_or_half_of_the_rest() {
+    fn descriptor_reserve_is_capped_at_half_of_the_rest() {
         let config = Config::new(tempfile::tempdir().expect("a directory").path());
         let fixed = Budget::new(&config, 0).reserved;
         let budget = |limit| {

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_that_others_reach_is_served_without_keys_and_tls() {
+    async fn public_listener_requires_keys_and_tls() {
         const PROXY: &str = "behind_proxy = \"10.0.0.1\"\n";
         const URL: &str = "public_url = \"https://s.example.com\"\n";
         for local in ["127.0.0.1:0", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {

@@ -130,7 +130,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
 }
 
 #[test]
-fn a_wiped_or_copied_member_starts_only_after_the_operator_says_what_happened() {
+fn wiped_or_copied_member_needs_operator_confirmation() {
     let folder = folder();
     let (lab, copy) = (Lab::start(folder.path()), folder.path().join("copy"));
     let (data, status) = (lab.data(1), lab.run(1, &["cluster", "status", "--json"]).json());

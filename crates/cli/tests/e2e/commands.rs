@@ -92,7 +92,7 @@ fn input_larger_than_one_request_is_fully_appended() {
 }
 
 #[test]
-fn a_json_stream_takes_texts_and_prints_a_message_a_line() {
+fn json_stream_prints_one_message_per_line() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("json");
@@ -198,7 +198,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
 
 /// Simulates silent disk corruption: the contents change, but the size and timestamps do not.
 #[test]
-fn verify_finds_a_page_that_changed_without_anyone_writing_it() {
+fn verify_finds_a_silently_changed_page() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/rot");

@@ -44,7 +44,7 @@ fn index(command: &[&str], out: &mut String) {
 }
 
 #[test]
-fn the_page_of_the_command_line_has_every_command_and_flag() {
+fn cli_reference_lists_every_command_and_flag() {
     let written = fs::read_to_string(page()).expect("the page is there");
     let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
     let mut expected = format!("{by_hand}{GENERATED}\n| Example | Purpose | Flags |\n| --- | --- | --- |\n");
@@ -251,7 +251,7 @@ fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
 }
 
 #[test]
-fn the_settings_that_the_server_prints_start_it_the_same() {
+fn printed_settings_round_trip() {
     let folder = folder();
     let data = folder.path().join("data");
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));

@@ -56,7 +56,7 @@ fn opening_reading_and_committing_need_no_server() {
 
 /// The backlog limit is the only way in which the stream can block a commit, and it blocks only the next one.
 #[test]
-fn a_full_backlog_refuses_writes_until_the_stream_takes_some() {
+fn full_backlog_rejects_writes_until_it_drains() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/backlog");

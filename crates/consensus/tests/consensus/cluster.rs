@@ -116,7 +116,7 @@ fn three_replicas_elect_replicate_and_apply_the_same_log() {
 }
 
 #[test]
-fn a_follower_refuses_a_proposal_instead_of_passing_it_on() {
+fn follower_rejects_proposals_without_forwarding() {
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());
     let follower = (1..=3).find(|id| Some(*id) != cluster.leader()).expect("a follower");
@@ -219,7 +219,7 @@ fn heartbeat_beyond_a_lost_log_is_an_error() {
 }
 
 #[test]
-fn a_message_of_a_stranger_or_for_another_node_is_refused() {
+fn message_from_non_member_or_misaddressed_is_rejected() {
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());
     let leader = cluster.leader().expect("elected");

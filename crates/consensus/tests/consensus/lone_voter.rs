@@ -101,14 +101,14 @@ fn batches_become_durable_in_order() {
 }
 
 #[test]
-fn a_proposal_without_a_leader_is_refused_and_nothing_is_proposed() {
+fn proposal_without_a_leader_is_rejected() {
     let mut group = fresh();
     assert_eq!(group.propose(command(b"a")), Err(NotLeader));
     assert!(!group.has_ready());
 }
 
 #[test]
-fn a_read_is_refused_until_an_entry_of_the_leaders_own_term_is_committed() {
+fn read_index_requires_a_commit_in_the_current_term() {
     // Raft thesis, section 6.4, step 1: a new leader does not yet know what is committed.
     let mut group = fresh();
     group.campaign();
@@ -120,7 +120,7 @@ fn a_read_is_refused_until_an_entry_of_the_leaders_own_term_is_committed() {
 }
 
 #[test]
-fn applied_entries_leave_memory_and_the_base_moves_with_them() {
+fn applying_entries_compacts_the_memory_log() {
     let mut group = leading();
     for _ in 0..100 {
         group.propose(command(&[7; 1000])).expect("leads");

@@ -62,7 +62,7 @@ fn term_is_never_below_the_last_entry() {
 }
 
 #[test]
-fn a_replaced_tail_is_cut_and_a_committed_entry_is_never_replaced() {
+fn only_an_uncommitted_tail_can_be_replaced() {
     let mut log = RecoveredLog::new(Base::bootstrap(US));
     for index in 2..=5 {
         log.entry(entry(index, 1)).expect("follows");

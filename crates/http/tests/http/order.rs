@@ -28,7 +28,7 @@ fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str
 }
 
 #[test]
-fn size_comes_before_everything() {
+fn size_limit_is_checked_first() {
     let fake = Fake::new();
     break_all(&fake);
     let server = Server::start(fake.clone());
@@ -44,7 +44,7 @@ fn size_comes_before_everything() {
 }
 
 #[test]
-fn a_malformed_head_comes_before_routing() {
+fn malformed_head_is_rejected_before_routing() {
     let fake = Fake::new();
     break_all(&fake);
     let server = Server::start(fake.clone());
@@ -129,7 +129,7 @@ fn only_large_or_waiting_conditional_writes_resolve_early() {
 }
 
 #[test]
-fn backpressure_comes_before_the_body_is_read() {
+fn backpressure_rejects_before_reading_the_body() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"");

@@ -245,7 +245,7 @@ fn long_poll_notices_deletion_and_recreation() {
 
 /// A disconnected reader must not hold its slot until the timeout.
 #[test]
-fn a_long_poll_ends_when_its_reader_goes_away() {
+fn long_poll_ends_when_the_client_disconnects() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"");

@@ -88,7 +88,7 @@ fn streams_and_forks_count_against_the_owner_of_their_bucket() {
 }
 
 #[test]
-fn what_queues_hold_counts_across_all_queues_of_the_account() {
+fn queue_limits_apply_across_the_account() {
     let (real, _) = team(json!({ "messages_max": 5, "dedup_keys_max": 3, "schedules_max": 1 }));
     for queue in ["/v1/queues/a", "/v1/queues/b"] {
         assert_eq!(real.send("PUT", queue, &[], json!({ "dedupWindowSeconds": 600 })).status, 201);

@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_stays_in_its_group_for_ever() {
+    fn stream_to_group_mapping_is_stable() {
         let groups = ["a", "bucket/stream", "events/2026", ""].map(|path| group_of(path, 16).0);
         assert_eq!(groups, [7, 11, 7, 15]);
     }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_version_1_are_those_of_the_golden_file_and_no_others_are_read() {
+    fn version_1_matches_golden_file_and_rejects_changes() {
         let golden = include_bytes!("../../golden/bucket-1.bin");
         let id = "hw-00112233445566778899aabbccddeeff";
         assert_eq!(encode(id), golden);

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_version_1_are_those_of_the_golden_file_and_no_others_are_read() {
+    fn version_1_matches_golden_file_and_rejects_changes() {
         let golden = include_bytes!("../../golden/life-1.bin");
         assert_eq!(sample().encode(), golden);
         assert_eq!(GenerationFile::decode(Bytes::from_static(golden)), Ok(sample()));

@@ -15,7 +15,7 @@ fn path(number: usize) -> String {
 }
 
 #[test]
-fn ten_thousand_readers_wait_in_600_bytes_each_and_all_of_them_are_woken() {
+fn waiting_readers_take_600_bytes_each_and_all_wake() {
     let _alone = alone();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
@@ -47,7 +47,7 @@ fn ten_thousand_readers_wait_in_600_bytes_each_and_all_of_them_are_woken() {
 }
 
 #[test]
-fn a_reader_above_the_bound_is_refused_and_the_others_go_on_waiting() {
+fn reader_over_the_limit_is_rejected_and_others_keep_waiting() {
     let _alone = alone();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());

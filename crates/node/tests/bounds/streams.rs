@@ -26,7 +26,7 @@ fn make(host: &mut Host, numbers: std::ops::Range<u64>, body: &'static [u8]) {
 /// Counts the whole node, including state machines, data locations and the WAL. Paths have 24 bytes; ten more would
 /// cost another 16.
 #[test]
-fn a_hundred_thousand_idle_streams_cost_300_bytes_each_and_a_restart_reads_no_payload() {
+fn idle_streams_take_300_bytes_and_restart_reads_no_payload() {
     let _alone = alone();
     let directory = tempfile::tempdir().expect("a directory");
     let before = held();
@@ -108,7 +108,7 @@ fn evicted_streams_cost_a_few_bytes_each() {
 /// electric #4695 and #4697: with 100,000 streams, the append rate fell to a third because each round scanned them all.
 /// The cost of an append, a tick and a checkpoint must not depend on the number of idle streams.
 #[test]
-fn appends_cost_the_same_with_a_hundred_streams_and_with_a_hundred_thousand() {
+fn append_cost_is_independent_of_stream_count() {
     let _alone = alone();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
@@ -135,7 +135,7 @@ fn work(host: &mut Host) -> u64 {
 
 /// Regression test for electric #4703: 300 parallel creates took 4 ms each, one after another.
 #[test]
-fn three_hundred_creates_that_come_together_share_one_sync() {
+fn concurrent_creates_share_one_sync() {
     let _alone = alone();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());

@@ -203,7 +203,7 @@ fn incremental_backup_reuses_files_and_is_self_contained() {
 
 /// A restored directory reuses file numbers, so a file's number and length do not identify it.
 #[test]
-fn a_file_of_the_same_name_and_length_with_other_bytes_is_copied_again() {
+fn changed_file_with_same_name_and_length_is_copied_again() {
     let runtime = runtime();
     let folder = tempfile::tempdir().expect("a folder");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
@@ -228,7 +228,7 @@ fn a_file_of_the_same_name_and_length_with_other_bytes_is_copied_again() {
 }
 
 #[test]
-fn a_flipped_bit_of_a_backup_is_found_with_its_stream_and_not_restored() {
+fn corrupt_backup_names_the_stream_and_is_not_restored() {
     let runtime = runtime();
     let (sim, disk) = backed_up(&runtime);
     let data = data_file(&sim);
@@ -275,7 +275,7 @@ impl Source for Broken<'_> {
 }
 
 #[test]
-fn a_copy_that_broke_off_is_no_backup_and_a_backup_that_ended_is_not_read() {
+fn interrupted_copy_and_ended_backup_are_unusable() {
     let runtime = runtime();
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let node = open(&disk, Path::new("/data")).expect("opens");

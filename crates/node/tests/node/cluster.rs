@@ -181,7 +181,7 @@ async fn five_nodes_share_the_groups_and_a_drained_one_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listing_has_every_stream_once_whether_it_is_in_memory_or_not() {
+async fn listing_has_cached_and_evicted_streams_once() {
     let config = Config { groups: 2, hot_metadata_bytes: 8 << 10, wal_segment_bytes: 4 << 20, ..Config::new("/data") };
     let node = Node::open(config, Arc::new(SimDisk::new(1)), Arc::new(SystemClock::new()), Box::new(SystemRandom))
         .expect("opens");

@@ -149,7 +149,7 @@ fn objects(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects_along() {
+fn old_files_are_offloaded_read_and_deleted_with_their_stream() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
@@ -216,7 +216,7 @@ fn node_serves_local_data_without_its_object_store() {
 
 /// A hung object store blocks only a few of its own readers, and never a shutdown.
 #[test]
-fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the_disk_nor_the_end() {
+fn unresponsive_object_store_blocks_no_local_io_or_shutdown() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let mut settings = config("/data", Some(Arc::clone(&tier) as _));
@@ -261,7 +261,7 @@ fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the
 }
 
 #[test]
-fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_one_that_it_needs() {
+fn foreign_or_missing_object_store_prevents_startup() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");

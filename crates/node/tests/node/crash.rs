@@ -192,7 +192,7 @@ fn a_power_failure_at_any_operation_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_second_power_failure_during_the_recovery_loses_nothing_either() {
+fn power_failure_during_recovery_loses_nothing() {
     let all = operations(23);
     for i in 0..60 {
         crash_at(1 + i * all / 60, 23 + i, Some(1 + i % 9));

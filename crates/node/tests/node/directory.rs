@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-fn an_empty_directory_is_made_once_and_keeps_its_identity() {
+fn directory_is_initialized_once_and_keeps_its_identity() {
     let mut host = Host::serving(1);
     let id = host.node().cluster_id().to_owned();
     assert!(id.starts_with("hw-") && id.len() == 35, "{id}");
@@ -24,7 +24,7 @@ fn an_empty_directory_is_made_once_and_keeps_its_identity() {
 }
 
 #[test]
-fn each_directory_names_its_log_at_random_and_keeps_the_name() {
+fn wal_identity_is_random_and_persistent() {
     let identity = |host: &Host| {
         let file = host.disk.open(Path::new("/data/wal/state"), OpenMode::Read).expect("the log's state");
         let mut identity = [0; 8];
@@ -42,7 +42,7 @@ fn each_directory_names_its_log_at_random_and_keeps_the_name() {
 /// Regression: when the WAL's state file was lost, every group reported corruption at byte 0 of a segment, and no
 /// message named the file.
 #[test]
-fn a_lost_state_file_of_the_log_is_named_by_every_group_that_refuses_and_at_every_start() {
+fn lost_wal_state_file_is_reported_by_every_group_at_every_start() {
     for corrupt in [false, true] {
         let mut host = Host::serving(1);
         host.create("s");
@@ -121,7 +121,7 @@ fn settings_that_cannot_work_are_refused_in_words() {
 }
 
 #[test]
-fn a_crash_at_any_point_of_the_making_leaves_a_directory_that_opens() {
+fn directory_opens_after_a_crash_during_initialization() {
     let operations = {
         let host = Host::serving(1);
         host.disk.operations()

@@ -108,7 +108,7 @@ fn fixed_expiry_ignores_readers_and_ends_their_wait() {
 
 /// The published suite never deletes a stream. It waits for expiry and recreates the stream immediately.
 #[test]
-fn a_stream_made_where_one_is_over_is_another_one() {
+fn recreating_an_expired_stream_starts_a_new_one() {
     let mut host = sliding(6);
     let before = host.head("s").expect("there");
     host.pass(2_300);
@@ -123,7 +123,7 @@ fn a_stream_made_where_one_is_over_is_another_one() {
 }
 
 #[test]
-fn settings_of_expiry_are_compared_when_a_stream_is_created_again() {
+fn repeated_create_compares_expiry_settings() {
     let mut host = sliding(7);
     for (expiry, matches) in [
         (Some(Expiry::Sliding { ttl_s: 2 }), true),

@@ -119,7 +119,7 @@ fn batch_is_retried_serially_on_a_full_disk() {
 }
 
 #[test]
-fn a_write_that_waits_too_long_for_a_full_log_hears_that_its_outcome_is_unknown() {
+fn write_stalled_on_a_full_wal_reports_unknown_outcome() {
     let (mut host, first, second) = full_with_two_waiting();
     for _ in 0..50 {
         host.node().pass(100);
@@ -173,7 +173,7 @@ fn a_node_that_starts_on_a_full_disk_opens_and_serves_once_there_is_space() {
 }
 
 #[test]
-fn a_checkpoint_that_fails_loses_nothing_and_is_tried_again() {
+fn failed_checkpoint_loses_nothing_and_is_retried() {
     let mut host = Host::serving(1);
     host.create("s");
     host.append("s", &[1; 60_000]);
@@ -220,7 +220,7 @@ fn corrupt_group_does_not_affect_other_groups() {
 /// Regression: an append hit the full disk after it was proposed, and returned an unknown outcome after five seconds.
 /// The documented behaviour is a rejection with nothing proposed.
 #[test]
-fn an_append_that_meets_a_full_disk_is_refused_at_once_and_was_not_proposed() {
+fn full_disk_rejects_an_append_before_proposing_it() {
     let (mut host, kept) = full_disk_with_a_prepared_log();
     for _ in 0..20 {
         assert_eq!(host.write(&two_groups().0, append(&[4; 20_000])), Err(Unavailable::WalDiskPressure));
@@ -375,7 +375,7 @@ fn corrupt_group_does_not_fill_the_shared_wal() {
 /// Regression: a group stopped in the middle of a batch, and its next checkpoint stored the partly applied batch under
 /// the previous index. A restart would have applied those entries twice. The WAL also waited for that checkpoint.
 #[test]
-fn a_group_that_stopped_makes_no_checkpoint_and_does_not_fill_the_log_either() {
+fn stopped_group_neither_checkpoints_nor_fills_the_wal() {
     let mut host = Host::serving(4);
     let (in_0, in_1) = two_groups();
     host.create(&in_0);

@@ -69,7 +69,7 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
 }
 
 #[test]
-fn every_stream_gets_another_token_once_and_no_start_afterwards_changes_it() {
+fn restore_changes_each_incarnation_id_once() {
     let mut host = Host::serving(3);
     let tokens: Vec<_> = (0..20).map(|n| (format!("s{n}"), host.create(&format!("s{n}")))).collect();
     host.kill();
@@ -88,7 +88,7 @@ fn every_stream_gets_another_token_once_and_no_start_afterwards_changes_it() {
 
 /// Two restores of one copy end in two histories, even if the copy holds the mark of the first.
 #[test]
-fn the_same_copy_restored_twice_never_gives_one_token_to_two_histories() {
+fn restoring_a_backup_twice_gives_distinct_incarnation_ids() {
     let mut host = Host::serving(4);
     host.create("db");
     host.kill();

@@ -54,7 +54,7 @@ fn streams(host: &mut Host) -> u64 {
 }
 
 #[test]
-fn a_stream_on_disk_alone_is_read_written_deleted_and_made_again() {
+fn evicted_stream_is_read_written_deleted_and_recreated() {
     let mut host = cold(1);
     assert_eq!(streams(&mut host), STREAMS as u64, "they are counted all the same");
     for restart in [false, true] {
@@ -136,7 +136,7 @@ fn a_write_looks_its_stream_up_while_the_log_is_synced() {
 }
 
 #[test]
-fn a_snapshot_of_a_stream_on_disk_alone_is_served_replaced_and_deleted() {
+fn evicted_streams_snapshot_is_served_replaced_and_deleted() {
     let mut host = cold(4);
     let publish = |host: &mut Host, offset: u64| {
         let part = host.issue();

@@ -165,7 +165,7 @@ fn run(seed: u64, steps: u32) -> u64 {
 }
 
 #[test]
-fn random_trouble_loses_nothing_and_applies_nothing_twice() {
+fn random_faults_lose_nothing_and_apply_nothing_twice() {
     for seed in 0..40 {
         run(seed, 120);
     }

@@ -122,7 +122,7 @@ fn a_waiting_reader_is_woken_by_the_end_of_its_stream() {
 }
 
 #[test]
-fn a_waiting_reader_hears_that_its_stream_is_gone_or_another_one() {
+fn waiting_reader_is_notified_of_deletion_or_recreation() {
     let mut host = Host::serving(1);
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
@@ -141,7 +141,7 @@ fn a_waiting_reader_hears_that_its_stream_is_gone_or_another_one() {
 }
 
 #[test]
-fn a_waiting_reader_leaves_at_its_deadline_with_the_tail() {
+fn waiting_reader_gets_the_tail_at_its_deadline() {
     let mut host = Host::serving(1);
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 250));
@@ -178,7 +178,7 @@ fn a_read_sees_every_write_that_was_answered_before_it() {
 }
 
 #[test]
-fn an_early_answer_comes_from_the_head_alone() {
+fn early_response_needs_no_request_body() {
     let mut host = Host::serving(1);
     let incarnation = host.create("s");
     host.done("s", keyed(Some(("p", 1, 0)), b"body", false));

@@ -64,7 +64,7 @@ fn settle(host: &mut Host) -> u64 {
 
 /// A client that staged a gibibyte and never came back must not keep it.
 #[test]
-fn parts_that_no_snapshot_took_are_gone_after_a_day_and_their_space_with_them() {
+fn unpublished_parts_are_reclaimed_after_a_day() {
     let mut host = Host::with(1, one_group());
     host.open().expect("an empty disk is initialised");
     host.create("s");
@@ -90,7 +90,7 @@ fn parts_that_no_snapshot_took_are_gone_after_a_day_and_their_space_with_them() 
 }
 
 #[test]
-fn a_snapshot_that_is_replaced_takes_its_parts_with_it_and_the_others_stay() {
+fn replacing_a_snapshot_removes_only_its_parts() {
     let mut host = Host::with(2, one_group());
     host.open().expect("an empty disk is initialised");
     host.create("s");

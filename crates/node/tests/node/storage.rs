@@ -93,7 +93,7 @@ fn scrub_reports_a_corrupt_index_before_restart() {
 /// Ursula 107 and 111: the log and journal never shrank after deletes. Here streams are created, filled and deleted for
 /// a long time, and the WAL and data files stay within a small multiple of the live data.
 #[test]
-fn log_and_journal_never_shrink_is_not_our_story() {
+fn disk_usage_stays_proportional_to_live_data() {
     let small = highwater_store::Options { file_bytes_max: 256 << 10, ..Default::default() };
     let mut host = Host::with(3, Config { store: small, ..config() });
     host.open().expect("an empty disk");

@@ -63,7 +63,7 @@ fn fifty_parallel_appends_get_fifty_offsets() {
 }
 
 #[test]
-fn writes_that_come_together_share_one_sync() {
+fn concurrent_writes_share_one_sync() {
     let mut host = Host::serving(1);
     host.create("s");
     host.create("t");
@@ -121,7 +121,7 @@ fn a_deleted_stream_stays_deleted() {
 }
 
 #[test]
-fn the_largest_request_is_taken_with_the_default_settings() {
+fn default_settings_accept_the_largest_request() {
     let mut host = Host::with(1, Config::new("/data"));
     host.open().expect("made");
     host.create("s");

@@ -130,7 +130,7 @@ fn false_positive_is_absent_after_lookup() {
 
 #[test]
 #[should_panic(expected = "object 5 is on disk and was not looked up")]
-fn an_object_on_disk_is_not_appended_to_as_if_it_were_new() {
+fn evicted_object_is_not_appended_to_as_new() {
     let mut world = folded(&new_disk(1));
     evict_all(&mut world);
     let source = world.log.append(vec![0; 10]);

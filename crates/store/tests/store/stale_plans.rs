@@ -87,7 +87,7 @@ fn object_recreated_during_checkpoint_keeps_only_new_bytes() {
 }
 
 #[test]
-fn a_plan_is_bounded_in_bytes_and_pieces() {
+fn plan_is_limited_in_bytes_and_fragments() {
     let mut world = World::new(&new_disk(1), small());
     for _ in 0..5000 {
         world.append(0, 1);

@@ -99,7 +99,7 @@ impl Node {
 }
 
 #[test]
-fn a_stream_ten_times_larger_than_the_log_lives_on_a_real_disk() {
+fn real_disk_holds_a_stream_ten_times_the_wal_size() {
     let folder = tempfile::tempdir().expect("a folder");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let store = || Options { file_bytes_max: 4 << 20, ..Options::default() };

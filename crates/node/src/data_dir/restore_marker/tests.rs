@@ -46,7 +46,7 @@ fn only_a_stopped_servers_directory_is_marked() {
 }
 
 #[test]
-fn the_bytes_of_version_1_are_those_of_the_golden_files_and_no_others_are_read() {
+fn version_1_matches_golden_files_and_rejects_changes() {
     for (magic, golden) in [
         (MAGIC_MARK, &include_bytes!("../../../golden/restored-1.bin")[..]),
         (MAGIC_IDENTITY, &include_bytes!("../../../golden/place-1.bin")[..]),

@@ -153,7 +153,7 @@ fn delayed_messages_need_no_detail_and_come_when_due() {
 }
 
 #[test]
-fn watermark_drops_repeats_for_ever() {
+fn watermark_drops_repeats_permanently() {
     let mut spool = Spool::new(Settings::default());
     let row = |source: &str, row| {
         let origin = Origin { source: source.into(), sequence: (7, row) };

@@ -442,12 +442,12 @@ mod tests;
 
 /// A session or service-auth token.
 pub fn xrpc_token(data: &[u8]) {
-    std::hint::black_box(highwater_xrpc::jose::token_anything(data));
+    std::hint::black_box(highwater_xrpc::jose::fuzz_token(data));
 }
 
 /// A query, the input of a method that writes, or messages of a subscriber.
 pub fn xrpc_request(data: &[u8]) {
-    std::hint::black_box(highwater_xrpc::fuzz::request_anything(data));
+    std::hint::black_box(highwater_xrpc::fuzz::fuzz_request(data));
 }
 
 /// A key file, and an encrypted secret.

@@ -21,7 +21,9 @@ fn main() -> Result<()> {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if NAMESPACES.iter().any(|namespace| name.starts_with(namespace)) {
             let lexicon: Value = serde_json::from_slice(&fs::read(folder.join(&name))?)?;
-            open.extend((lexicon["defs"]["main"]["type"] == "record").then_some(name));
+            if lexicon["defs"]["main"]["type"] == "record" {
+                open.push(name);
+            }
         }
     }
     // The record types, and every lexicon that they refer to.

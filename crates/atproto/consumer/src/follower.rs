@@ -210,7 +210,7 @@ pub struct Follower {
     /// The next sequence number on this connection must be above this.
     last: u64,
     /// Whether the connection ended with an error.
-    over: bool,
+    has_ended: bool,
 }
 
 impl Follower {
@@ -281,7 +281,8 @@ impl Follower {
     }
 
     fn connected(&mut self, cursor: Option<u64>) {
-        (self.last, self.over) = (cursor.unwrap_or_default(), false);
+        self.last = cursor.unwrap_or_default();
+        self.has_ended = false;
         if cursor.is_none() {
             // Events between the two connections will not be sent.
             self.missed();
@@ -305,14 +306,15 @@ impl Follower {
             Err(error) => return out.push(violation(None, None, error.into())),
         };
         let (sequence, did) = (frame.sequence(), frame.did().cloned());
-        if self.over {
+        if self.has_ended {
             return out.push(violation(sequence, did, Violation::AfterError(frame.kind())));
         }
         if let Some(number) = sequence {
             if number <= self.last {
                 return out.push(violation(sequence, did, Violation::Sequence { last: self.last, told: number }));
             }
-            (self.last, self.cursor) = (number, sequence);
+            self.last = number;
+            self.cursor = sequence;
         }
         match frame {
             Frame::Outdated(_) => {
@@ -320,7 +322,7 @@ impl Follower {
                 out.push(Output::Outdated);
             }
             Frame::Error(error) => {
-                self.over = true;
+                self.has_ended = true;
                 out.push(Output::Refused(error));
             }
             event => {

@@ -252,7 +252,7 @@ impl Relay {
     fn pass(&mut self, now: Millis, out: &mut Vec<Output>) {
         while let Some(Millis(at)) = self.due().filter(|at| *at <= now) {
             self.now = self.now.max(at);
-            self.turn(out);
+            self.advance(out);
         }
         self.now = self.now.max(now.0);
         if self.subscription.is_none() {
@@ -261,7 +261,7 @@ impl Relay {
         }
     }
 
-    fn turn(&mut self, out: &mut Vec<Output>) {
+    fn advance(&mut self, out: &mut Vec<Output>) {
         if self.persist_at <= self.now {
             self.persist_at = self.now + PERSIST_MS;
             self.persist(out);
@@ -275,7 +275,7 @@ impl Relay {
             }
             Link::Waiting(_) | Link::Dialing => {}
             Link::Open(connection) => {
-                let ended = connection.turn(now, &mut subscription.limits, accounts, out);
+                let ended = connection.advance(now, &mut subscription.limits, accounts, out);
                 if connection.is_cancelled() && self.status != HostStatus::Idle {
                     self.status = HostStatus::Idle;
                     out.push(Output::Host(HostStatus::Idle));
@@ -354,7 +354,8 @@ impl Relay {
         subscription.link = Link::Waiting(self.now);
         let moved = subscription.last > subscription.cursor;
         if moved {
-            (subscription.cursor, subscription.failures) = (subscription.last, 0);
+            subscription.cursor = subscription.last;
+            subscription.failures = 0;
             self.stored = subscription.last;
         }
         if cancelled {

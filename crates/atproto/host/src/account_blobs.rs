@@ -29,21 +29,21 @@ impl Host {
         if usage.temporary >= TEMPORARY_MAX as u64 {
             return Err(KeepError::Temporary);
         }
-        Ok(self.blob_files().begin(account, bytes_max)?.asked_by(caller.authority))
+        Ok(self.blob_files().begin(account, bytes_max)?.with_authority(caller.authority))
     }
 
-    /// Finishes an upload and blocks until its bytes and row are durable. `said` is the media type that the client
+    /// Finishes an upload and blocks until its bytes and row are durable. `declared_type` is the media type that the client
     /// declared.
     /// # Errors
     /// [`KeepError`]. Nothing is stored.
-    pub fn keep_blob(&self, upload: Upload, said: Option<&str>) -> Result<Kept, KeepError> {
-        self.keep_blob_within(upload, said, u64::MAX)
+    pub fn keep_blob(&self, upload: Upload, declared_type: Option<&str>) -> Result<Kept, KeepError> {
+        self.keep_blob_within(upload, declared_type, u64::MAX)
     }
 
     /// As [`Self::keep_blob`], unless the account's blobs would then exceed `quota` bytes.
     /// # Errors
     /// [`KeepError`].
-    pub fn keep_blob_within(&self, upload: Upload, said: Option<&str>, quota: u64) -> Result<Kept, KeepError> {
+    pub fn keep_blob_within(&self, upload: Upload, declared_type: Option<&str>, quota: u64) -> Result<Kept, KeepError> {
         let authority = upload.authority().clone();
         let stored = self.blob_files().store(upload)?;
         let Stored { account, cid, bytes, .. } = stored;
@@ -62,10 +62,11 @@ impl Host {
                 }
                 // A repeated upload must sort after every reference so far, even if revisions are ahead of the clock.
                 let after_head = open_transaction.row().head.filter(|_| known).map_or(0, |head| head.rev.micros() + 1);
-                let (at, media_type) = (open_transaction.at.max(Micros(after_head)), media_type(&stored.head, said));
+                let (at, media_type) =
+                    (open_transaction.at.max(Micros(after_head)), media_type(&stored.head, declared_type));
                 let draft = Draft::new(open_transaction.at)
                     .fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
-                Ok(Built { draft, handed: Submission::default(), answer: Ok(()) })
+                Ok(Built { draft, submission: Submission::default(), answer: Ok(()) })
             });
         let row = self.shared.storage.wait(row);
         // A blob that records already refer to keeps the media type they name.
@@ -73,7 +74,7 @@ impl Host {
         self.shared.end_upload(upload);
         row??;
         removed?;
-        let media_type = kept.unwrap_or_else(|| media_type(&stored.head, said));
+        let media_type = kept.unwrap_or_else(|| media_type(&stored.head, declared_type));
         Ok(Kept { cid, bytes, media_type })
     }
 
@@ -146,7 +147,7 @@ impl Host {
                 let expired = expired(&open_transaction.blobs());
                 let removed = expired.iter().map(|cid| Fact::Blob(account, Change::Removed(*cid)));
                 let draft = removed.fold(Draft::new(open_transaction.at), Draft::fact);
-                Ok(Built { draft, handed: Submission::default(), answer: expired.len() as u64 })
+                Ok(Built { draft, submission: Submission::default(), answer: expired.len() as u64 })
             });
             match done.wait() {
                 Ok(removed) => count += removed,

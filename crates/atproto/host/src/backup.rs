@@ -6,7 +6,7 @@
 use crate::error::OpenError;
 use crate::files;
 use crate::host::Host;
-use crate::layout::{Paths, damaged, decode_framed, encode_framed};
+use crate::layout::{Paths, corrupt, decode_framed, encode_framed};
 use crate::pending::pending;
 use crate::queue::Message;
 use crate::worker::Worker;
@@ -55,7 +55,7 @@ pub fn decode_note(bytes: &Bytes) -> Result<Note, DecodeError> {
 pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, OpenError> {
     let path = paths.note();
     let Some(bytes) = files::read(disk, &path).map_err(OpenError::io(&path))? else { return Ok(None) };
-    decode_note(&bytes).map(Some).map_err(damaged(path))
+    decode_note(&bytes).map(Some).map_err(corrupt(path))
 }
 
 /// Marks a newly opened backup as restored, then removes its note. The first record carries the backup's time, because the

@@ -147,21 +147,21 @@ impl BlobFiles {
         if !self.disk.exists(&directory)? {
             create_directory_durably(&*self.disk, &directory)?;
         }
-        let room = self.room(&directory, bytes_max)?;
+        let reservation = self.reserve_space(&directory, bytes_max)?;
         let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         let path = directory.join(format!("{}{serial:016x}{}", sweep::UPLOAD_PREFIX, sweep::UPLOAD_SUFFIX));
-        Upload::create(Arc::clone(&self.disk), account, path, room)
+        Upload::create(Arc::clone(&self.disk), account, path, reservation)
     }
 
     /// Reserves disk space for an upload. Without reservations, concurrent uploads would all count on the same free
     /// bytes.
-    fn room(&self, directory: &Path, bytes: u64) -> Result<SpaceReservation, BlobError> {
+    fn reserve_space(&self, directory: &Path, bytes: u64) -> Result<SpaceReservation, BlobError> {
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
-        let together = announced.saturating_add(bytes);
-        if self.disk.free_bytes(directory)? < FREE_BYTES_MIN.saturating_add(together) {
+        let total = announced.saturating_add(bytes);
+        if self.disk.free_bytes(directory)? < FREE_BYTES_MIN.saturating_add(total) {
             return Err(BlobError::Full);
         }
-        *announced = together;
+        *announced = total;
         drop(announced);
         Ok(SpaceReservation::new(Arc::clone(&self.announced), bytes))
     }

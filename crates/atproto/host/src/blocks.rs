@@ -66,12 +66,12 @@ impl<'a> AccountBlocks<'a> {
 
     /// Whether the block is stored before `offset`.
     pub fn is_stored_below(&self, cid: &Cid, offset: u64) -> bool {
-        self.location(cid).is_some_and(|place| place.offset < offset)
+        self.location(cid).is_some_and(|location| location.offset < offset)
     }
 
-    fn fetch(&self, cid: &Cid, place: BlockLocation) -> Result<Bytes, Fault> {
+    fn fetch(&self, cid: &Cid, location: BlockLocation) -> Result<Bytes, Fault> {
         let object = row_object(self.slot.id);
-        let range = place.range();
+        let range = location.range();
         let section = match self.windows {
             None => self.shared.read(object, range)?,
             Some(windows) => windows.borrow_mut().read(self.shared, object, range)?,
@@ -95,7 +95,7 @@ impl Blocks for AccountBlocks<'_> {
         }
         // Retry once, because compaction may have moved the block.
         for _ in 0..2 {
-            match self.location(cid).map(|place| self.fetch(cid, place)) {
+            match self.location(cid).map(|location| self.fetch(cid, location)) {
                 None => break,
                 Some(Ok(block)) => return Some(block),
                 Some(Err(Fault::Gone)) => {}
@@ -114,7 +114,7 @@ impl Blocks for AccountBlocks<'_> {
     }
 
     fn block_bytes(&self, cid: &Cid) -> Option<usize> {
-        self.location(cid).map(|place| place.length as usize)
+        self.location(cid).map(|location| location.length as usize)
     }
 }
 
@@ -133,11 +133,11 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
             Err(Fault::Gone) => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
-        let whole = complete_sections_len(&bytes);
-        if whole == 0 {
+        let complete_len = complete_sections_len(&bytes);
+        if complete_len == 0 {
             return Err(ReadError::Damaged(format!("no block at offset {} of account {}", index.end, slot.id.0)));
         }
-        index.add(&bytes[..whole]).map_err(|error| ReadError::Damaged(error.to_string()))?;
+        index.add(&bytes[..complete_len]).map_err(|error| ReadError::Damaged(error.to_string()))?;
     }
     Ok(())
 }

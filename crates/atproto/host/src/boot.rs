@@ -81,10 +81,10 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
     let state = shared.state();
     boot.frames = state.events.count - before;
     boot.relay_poke_pending = state.poke_pending;
-    let told = state.accounts.values().filter(|account| account.position().is_some()).count() as u64;
-    if told > shared.options.account_limit {
+    let announced_count = state.accounts.values().filter(|account| account.position().is_some()).count() as u64;
+    if announced_count > shared.options.account_limit {
         boot.warnings.push(format!(
-            "this PDS has {told} announced accounts, but relays accept {} per host; ask their operators for a higher \
+            "this PDS has {announced_count} announced accounts, but relays accept {} per host; ask their operators for a higher \
              limit",
             shared.options.account_limit
         ));
@@ -159,7 +159,7 @@ fn announce_unless_full(worker: &mut Worker, boot: &mut Boot) -> Result<u64, Ope
             ));
             Ok(0)
         }
-        told => told,
+        result => result,
     }
 }
 
@@ -173,11 +173,11 @@ pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
             let block = head_block(worker, account)?;
             let draft = boot::draft(account, block.as_ref(), shared.now());
             // This fails only on a corrupt commit block. Do not report it as a restore error: there is no marker.
-            let damaged = |error: highwater_pds::Refused| OpenError::Damaged {
+            let corrupt = |error: highwater_pds::Refused| OpenError::Damaged {
                 path: shared.paths.store(),
                 what: format!("{}: {error}", account.did),
             };
-            drafts.extend(draft.map_err(damaged)?);
+            drafts.extend(draft.map_err(corrupt)?);
         }
         worker.settle(drafts)?;
     }

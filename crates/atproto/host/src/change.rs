@@ -114,9 +114,12 @@ impl Host {
         let (state, mut naming) = (shared.state(), lock(&shared.naming));
         let pending_owner = RefCell::new(None);
         let taken = |name: &str| {
-            let other = naming.taken.get(name).cloned();
-            is_taken(&state, name)
-                || other.inspect(|other| *pending_owner.borrow_mut() = Some(Arc::clone(other))).is_some()
+            if is_taken(&state, name) {
+                return true;
+            }
+            let Some(owner) = naming.taken.get(name) else { return false };
+            *pending_owner.borrow_mut() = Some(Arc::clone(owner));
+            true
         };
         let handle = new.handle.as_ref().map(|handle| handle.as_str());
         let names = shared.zone.give(handle, taken, || shared.random_u64()).map_err(|error| match error {
@@ -173,7 +176,7 @@ impl Host {
             }
             facts.iter().try_for_each(|fact| fact.check(row))?;
             let draft = facts.into_iter().fold(Draft::new(open_transaction.at), Draft::fact);
-            Ok(Built { draft, handed: Submission::default(), answer: () })
+            Ok(Built { draft, submission: Submission::default(), answer: () })
         })
     }
 
@@ -184,7 +187,7 @@ impl Host {
             let head = open_transaction.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
             let block = open_transaction.blocks()?.get(&head.commit)?;
             let draft = boot::resync(open_transaction.row(), &block, open_transaction.at)?;
-            Ok(Built { draft, handed: Submission::default(), answer: () })
+            Ok(Built { draft, submission: Submission::default(), answer: () })
         })
     }
 }
@@ -202,7 +205,7 @@ fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: 
     });
     // The next transaction may need the new commit block for its own events.
     let blocks = commit_blocks(&draft);
-    Ok(Built { draft, handed: Submission { fallback, urgent, tree, blocks }, answer: true })
+    Ok(Built { draft, submission: Submission { fallback, urgent, tree, blocks }, answer: true })
 }
 
 /// The commit blocks that a draft stores outside any event.

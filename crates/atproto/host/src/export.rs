@@ -13,7 +13,7 @@ use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use bytes::Bytes;
 use highwater_pds::{AccountId, Head};
-use highwater_repo::export::Export as Course;
+use highwater_repo::export::Export as ExportCursor;
 use highwater_repo::{Cid, Tid};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,14 +26,14 @@ use std::time::{Duration, Instant};
 const CHUNK_BYTES: usize = 256 << 10;
 /// An export request.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted {
+pub struct ExportRequest {
     /// Export only blocks newer than this revision. If the revision is unknown, everything is exported.
     pub since: Option<Tid>,
     /// The client whose export quota is charged.
     pub whose: IpAddr,
 }
 
-impl Default for Wanted {
+impl Default for ExportRequest {
     fn default() -> Self {
         Self { since: None, whose: Ipv4Addr::UNSPECIFIED.into() }
     }
@@ -48,11 +48,11 @@ struct SharedExport {
 }
 
 struct ExportBuffer {
-    course: Course,
+    cursor: ExportCursor,
     /// Readers already have the blocks below this offset.
     known_below: u64,
     /// The client whose quota is charged.
-    whose: IpAddr,
+    client: IpAddr,
     windows: RefCell<ReadCache>,
     /// Buffered chunks, starting with number `first`.
     chunks: VecDeque<Chunk>,
@@ -67,16 +67,16 @@ struct ExportBuffer {
 struct Chunk {
     bytes: Bytes,
     /// The position from which the chunk can be regenerated.
-    before: Course,
+    before: ExportCursor,
 }
 
 /// One reader of a shared export.
 struct ExportReader {
-    whose: IpAddr,
+    client: IpAddr,
     /// The chunk that it needs next.
     next: usize,
     /// The reader's own position, used once that chunk has left the buffer.
-    own: Option<Course>,
+    own: Option<ExportCursor>,
 }
 
 /// A repository export in progress. Each call to [`Export::chunk`] may read from disk.
@@ -99,32 +99,32 @@ impl std::fmt::Debug for Export {
 }
 
 /// Starts exporting the account's latest commit, or joins an identical export that still has its first chunk.
-pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export, ReadError> {
+pub(crate) fn begin(host: &Host, id: AccountId, request: ExportRequest) -> Result<Export, ReadError> {
     let shared = &host.shared;
     let slot = shared.slots.get(id);
-    let key = (id, host.served(id)?.0.commit, wanted.since);
-    if let Some(export) = acquire_or_join(shared, &key, wanted.whose)? {
+    let key = (id, host.served(id)?.0.commit, request.since);
+    if let Some(export) = acquire_or_join(shared, &key, request.whose)? {
         return Ok(export);
     }
     // This prevents compaction from releasing the commit's blocks.
     slot.exports.fetch_add(1, Ordering::AcqRel);
-    let (head, buffer) = match open(host, &slot, wanted) {
+    let (head, buffer) = match open(host, &slot, request) {
         Ok(opened) => opened,
         Err(error) => {
             slot.exports.fetch_sub(1, Ordering::AcqRel);
-            release(shared, wanted.whose);
+            release(shared, request.whose);
             return Err(error);
         }
     };
     let common = Arc::new(SharedExport { shared: Arc::clone(shared), slot, head, buffer: Mutex::new(buffer) });
     lock(&shared.exports.running)
         .exports
-        .insert((id, head.commit, wanted.since), Arc::<SharedExport>::downgrade(&common));
+        .insert((id, head.commit, request.since), Arc::<SharedExport>::downgrade(&common));
     Ok(Export { common, reader: 0, next: 0 })
 }
 
 /// Waits for an identical export to join, or for a permit. Returns `None` after taking a permit.
-fn acquire_or_join(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, ReadError> {
+fn acquire_or_join(shared: &Shared, key: &Key, client: IpAddr) -> Result<Option<Export>, ReadError> {
     let exports = &shared.exports;
     let until = Instant::now() + Duration::from_millis(shared.options.export_wait_ms_max);
     let mut running = lock(&exports.running);
@@ -132,12 +132,12 @@ fn acquire_or_join(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<E
         if let Some(common) = running.exports.get(key).and_then(Weak::upgrade) {
             // Unlock first: dropping the last reference to `common` takes this lock.
             drop(running);
-            if let Some(export) = common.downcast().ok().and_then(|common| join(common, whose)) {
+            if let Some(export) = common.downcast().ok().and_then(|common| join(common, client)) {
                 return Ok(Some(export));
             }
             running = lock(&exports.running);
         }
-        if running.places.take(whose, 1).is_ok() {
+        if running.permits.take(client, 1).is_ok() {
             running.exports.retain(|_, export| export.strong_count() > 0);
             return Ok(None);
         }
@@ -149,41 +149,41 @@ fn acquire_or_join(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<E
     }
 }
 
-fn open(host: &Host, slot: &Arc<Slot>, wanted: Wanted) -> Result<(Head, ExportBuffer), ReadError> {
+fn open(host: &Host, slot: &Arc<Slot>, request: ExportRequest) -> Result<(Head, ExportBuffer), ReadError> {
     let shared = &host.shared;
     let (head, row) = host.served(slot.id)?;
     let blocks = AccountBlocks::open(shared, slot, row.blocks)?;
     let commit = blocks.get(&head.commit)?;
     let tree = tree(shared, slot, &row)?;
     let buffer = ExportBuffer {
-        course: Course::new(&head.commit, &commit, &tree),
-        known_below: wanted.since.and_then(|since| blocks.known_below(since)).unwrap_or_default(),
-        whose: wanted.whose,
+        cursor: ExportCursor::new(&head.commit, &commit, &tree),
+        known_below: request.since.and_then(|since| blocks.known_below(since)).unwrap_or_default(),
+        client: request.whose,
         windows: RefCell::new(ReadCache::new(row.blocks.front..row.blocks.end)),
         chunks: VecDeque::new(),
         first: 0,
         kept_bytes: 0,
         kept_bytes_max: shared.options.export_kept_bytes_max,
         complete: false,
-        readers: BTreeMap::from([(0, ExportReader { whose: wanted.whose, next: 0, own: None })]),
+        readers: BTreeMap::from([(0, ExportReader { client: request.whose, next: 0, own: None })]),
         next_reader: 1,
     };
     Ok((head, buffer))
 }
 
-fn release(shared: &Shared, whose: IpAddr) {
-    lock(&shared.exports.running).places.give(&whose, 1);
+fn release(shared: &Shared, client: IpAddr) {
+    lock(&shared.exports.running).permits.release(&client, 1);
     shared.exports.freed.notify_all();
 }
 
-fn join(common: Arc<SharedExport>, whose: IpAddr) -> Option<Export> {
+fn join(common: Arc<SharedExport>, client: IpAddr) -> Option<Export> {
     let mut buffer = lock(&common.buffer);
     if buffer.first > 0 {
         return None;
     }
     let reader = buffer.next_reader;
     buffer.next_reader += 1;
-    buffer.readers.insert(reader, ExportReader { whose, next: 0, own: None });
+    buffer.readers.insert(reader, ExportReader { client, next: 0, own: None });
     drop(buffer);
     Some(Export { common, reader, next: 0 })
 }
@@ -219,10 +219,11 @@ impl ExportBuffer {
         if self.complete {
             return Ok(None);
         }
-        let before = self.course.clone();
-        let mut course = before.clone();
-        let (bytes, more) = self.fill(common, &mut course)?;
-        (self.course, self.complete) = (course, !more);
+        let before = self.cursor.clone();
+        let mut cursor = before.clone();
+        let (bytes, more) = self.fill(common, &mut cursor)?;
+        self.cursor = cursor;
+        self.complete = !more;
         if bytes.is_empty() {
             return Ok(None);
         }
@@ -234,23 +235,23 @@ impl ExportBuffer {
     /// Regenerates an evicted chunk for a lagging reader.
     fn regenerate(&mut self, common: &SharedExport, reader: u64) -> Result<Option<Bytes>, ReadError> {
         let own = self.readers.get_mut(&reader).and_then(|reader| reader.own.take());
-        let mut course =
+        let mut cursor =
             own.ok_or_else(|| ReadError::Damaged("a repository export lost a reader's position".into()))?;
-        let (bytes, _) = self.fill(common, &mut course)?;
+        let (bytes, _) = self.fill(common, &mut cursor)?;
         if let Some(reader) = self.readers.get_mut(&reader) {
-            reader.own = Some(course);
+            reader.own = Some(cursor);
         }
         Ok(Some(bytes))
     }
 
-    /// Produces the chunk at `course`, and returns whether more may follow.
-    fn fill(&mut self, common: &SharedExport, course: &mut Course) -> Result<(Bytes, bool), ReadError> {
+    /// Produces the chunk at `cursor`, and returns whether more may follow.
+    fn fill(&mut self, common: &SharedExport, cursor: &mut ExportCursor) -> Result<(Bytes, bool), ReadError> {
         let extent = common.shared.state().accounts.get(&common.slot.id).map(|account| account.blocks);
         let blocks = AccountBlocks::open(&common.shared, &common.slot, extent.unwrap_or_default())?;
         let blocks = blocks.through(&self.windows);
         let known = |cid: &Cid| self.known_below > 0 && blocks.is_stored_below(cid, self.known_below);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + (64 << 10));
-        let more = course.fill_unknown(&mut chunk, CHUNK_BYTES, &blocks, known);
+        let more = cursor.fill_unknown(&mut chunk, CHUNK_BYTES, &blocks, known);
         let more = more.map_err(|error| blocks.explain(error))?;
         Ok((chunk.into(), more))
     }
@@ -279,11 +280,11 @@ impl Drop for Export {
     fn drop(&mut self) {
         let mut buffer = lock(&self.common.buffer);
         buffer.readers.remove(&self.reader);
-        let (before, now) = (buffer.whose, buffer.readers.values().next().map(|reader| reader.whose));
+        let (before, now) = (buffer.client, buffer.readers.values().next().map(|reader| reader.client));
         if let Some(now) = now.filter(|now| *now != before) {
-            buffer.whose = now;
+            buffer.client = now;
             let exports = &self.common.shared.exports;
-            lock(&exports.running).places.pass(&before, now, 1);
+            lock(&exports.running).permits.transfer(&before, now, 1);
             exports.freed.notify_all();
         }
     }
@@ -292,7 +293,10 @@ impl Drop for Export {
 impl Drop for SharedExport {
     fn drop(&mut self) {
         self.slot.exports.fetch_sub(1, Ordering::AcqRel);
-        let whose = self.buffer.get_mut().unwrap_or_else(PoisonError::into_inner).whose;
-        release(&self.shared, whose);
+        let client = self.buffer.get_mut().unwrap_or_else(PoisonError::into_inner).client;
+        release(&self.shared, client);
     }
 }
+
+#[doc(hidden)]
+pub use self::ExportRequest as Wanted;

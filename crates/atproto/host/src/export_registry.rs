@@ -20,14 +20,14 @@ pub(crate) type Key = (AccountId, Cid, Option<Tid>);
 
 #[derive(Debug)]
 pub(crate) struct Running {
-    pub places: Shares<IpAddr>,
+    pub permits: Shares<IpAddr>,
     /// Opaque, because an export refers to the shared state that contains this registry.
     pub exports: BTreeMap<Key, Weak<dyn Any + Send + Sync>>,
 }
 
 impl Exports {
     pub fn new(exports_max: usize) -> Self {
-        let running = Running { places: Shares::new(exports_max.max(1)), exports: BTreeMap::new() };
+        let running = Running { permits: Shares::new(exports_max.max(1)), exports: BTreeMap::new() };
         Self { running: Mutex::new(running), freed: Condvar::new() }
     }
 }

@@ -39,38 +39,38 @@ impl<K: Ord + Copy> Shares<K> {
 
     /// The amount held by one client.
     #[must_use]
-    pub fn held(&self, who: &K) -> usize {
-        self.held.get(who).copied().unwrap_or_default()
+    pub fn held(&self, client: &K) -> usize {
+        self.held.get(client).copied().unwrap_or_default()
     }
 
     /// Acquires `amount` more for a client.
     /// # Errors
     /// [`Full`]. Nothing is acquired.
-    pub fn take(&mut self, who: K, amount: usize) -> Result<(), Full> {
-        let (left, own) = (self.all_max.saturating_sub(self.taken), self.held(&who));
+    pub fn take(&mut self, client: K, amount: usize) -> Result<(), Full> {
+        let (left, own) = (self.all_max.saturating_sub(self.taken), self.held(&client));
         if own.saturating_add(amount) > left {
             return Err(if own == 0 { Full::All } else { Full::Own });
         }
         self.taken += amount;
-        *self.held.entry(who).or_default() += amount;
+        *self.held.entry(client).or_default() += amount;
         Ok(())
     }
 
     /// Releases up to `amount`.
-    pub fn give(&mut self, who: &K, amount: usize) {
-        let Some(held) = self.held.get_mut(who) else { return };
+    pub fn release(&mut self, client: &K, amount: usize) {
+        let Some(held) = self.held.get_mut(client) else { return };
         let amount = amount.min(*held);
         *held -= amount;
         self.taken -= amount;
         if *held == 0 {
-            self.held.remove(who);
+            self.held.remove(client);
         }
     }
 
     /// Transfers up to `amount` from one client to another.
-    pub fn pass(&mut self, from: &K, to: K, amount: usize) {
+    pub fn transfer(&mut self, from: &K, to: K, amount: usize) {
         let before = self.taken;
-        self.give(from, amount);
+        self.release(from, amount);
         let amount = before - self.taken;
         self.taken = before;
         *self.held.entry(to).or_default() += amount;
@@ -81,10 +81,10 @@ impl<K: Ord + Copy> Shares<K> {
 mod tests {
     use super::*;
 
-    fn fill(shares: &mut Shares<u8>, who: u8) -> (usize, Full) {
+    fn fill(shares: &mut Shares<u8>, client: u8) -> (usize, Full) {
         let mut got = 0;
         loop {
-            match shares.take(who, 1) {
+            match shares.take(client, 1) {
                 Ok(()) => got += 1,
                 Err(full) => return (got, full),
             }
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn first_client_gets_half_and_later_clients_get_some() {
         let mut shares = Shares::new(32);
-        let got: Vec<_> = (0..6).map(|who| fill(&mut shares, who)).collect();
+        let got: Vec<_> = (0..6).map(|client| fill(&mut shares, client)).collect();
         assert_eq!(got.iter().map(|(got, _)| *got).collect::<Vec<_>>(), [16, 8, 4, 2, 1, 1]);
         assert!(got.iter().all(|(_, full)| *full == Full::Own), "{got:?}");
         assert_eq!(shares.take(9, 1), Err(Full::All));
         assert_eq!(shares.take(0, 1), Err(Full::Own));
-        shares.give(&0, 16);
+        shares.release(&0, 16);
         assert_eq!((shares.taken(), shares.held(&0)), (16, 0));
         assert_eq!(fill(&mut shares, 9).0, 8);
     }
@@ -110,9 +110,9 @@ mod tests {
         assert_eq!(shares.take('a', 2), Err(Full::All));
         assert_eq!(shares.take('a', 1), Ok(()));
         assert_eq!((shares.take('a', 1), shares.take('b', 1)), (Err(Full::Own), Err(Full::All)));
-        shares.pass(&'a', 'b', 1);
+        shares.transfer(&'a', 'b', 1);
         assert_eq!((shares.taken(), shares.held(&'a'), shares.held(&'b')), (1, 0, 1));
-        shares.give(&'b', 7);
+        shares.release(&'b', 7);
         assert_eq!((shares.taken(), shares.held.len()), (0, 0), "nobody gives back more than it has");
     }
 }

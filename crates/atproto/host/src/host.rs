@@ -33,10 +33,10 @@ impl Host {
         Self { owner: true, ..self.clone() }
     }
 
-    /// Calls `look` with the durable state. Writes are blocked meanwhile, so it must be brief and must not call this
+    /// Calls `read` with the durable state. Writes are blocked meanwhile, so it must be brief and must not call this
     /// method again.
-    pub fn state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.shared.state())
+    pub fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.shared.state())
     }
 
     /// The current time.

@@ -134,8 +134,8 @@ impl Host {
             };
             let signer = open_transaction.signer(key);
             let draft = identity::update(open_transaction.row(), update, &signer, open_transaction.at)?;
-            let handed = Submission { blocks: commit_blocks(&draft), ..Submission::default() };
-            Ok(Built { draft, handed, answer: () })
+            let submission = Submission { blocks: commit_blocks(&draft), ..Submission::default() };
+            Ok(Built { draft, submission, answer: () })
         });
         updating.wait()
     }

@@ -151,7 +151,7 @@ impl Import {
             run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
                 importable(open_transaction.row())?;
                 let draft = Draft::new(open_transaction.at).part(part.clone());
-                Ok(Built { draft, handed: Submission::default(), answer: () })
+                Ok(Built { draft, submission: Submission::default(), answer: () })
             })
         };
         for _ in 0..PAUSES_MAX {
@@ -182,8 +182,8 @@ impl Import {
             let changes = open_transaction.blobs().imported(&references, fresh.commit.rev).map_err(invalid)?;
             let draft = Draft::new(open_transaction.at).part(identity::unannounced(open_transaction.row(), &fresh));
             let draft = changes.into_iter().map(|change| Fact::Blob(id, change)).fold(draft, Draft::fact);
-            let handed = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
-            Ok(Built { draft, handed, answer: () })
+            let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
+            Ok(Built { draft, submission, answer: () })
         });
         switching.wait()
     }

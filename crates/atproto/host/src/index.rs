@@ -79,7 +79,7 @@ impl Index {
             let at = self.sorted.binary_search_by_key(&short, |(key, _)| *key).ok()?;
             Some(self.sorted[at].1)
         })?;
-        Some(BlockLocation::unpack(packed)).filter(|place| place.offset >= self.front)
+        Some(BlockLocation::unpack(packed)).filter(|location| location.offset >= self.front)
     }
 
     /// Indexes CAR sections stored at the end of the indexed range.
@@ -87,13 +87,13 @@ impl Index {
         let start = self.end;
         for section in Sections::new(sections) {
             let (cid, range) = section?;
-            let place = BlockLocation { offset: start + range.start as u64, length: range.len() as u32 };
-            self.recent.insert(short_hash(&cid), place.pack());
+            let location = BlockLocation { offset: start + range.start as u64, length: range.len() as u32 };
+            self.recent.insert(short_hash(&cid), location.pack());
             // Skip old commits that compaction has copied after newer ones.
             if let Some(rev) =
                 commit_rev(&sections[range]).filter(|rev| self.newest().is_none_or(|newest| newest < *rev))
             {
-                self.commits.push((rev, place.offset));
+                self.commits.push((rev, location.offset));
             }
         }
         self.end = start + sections.len() as u64;
@@ -159,12 +159,12 @@ mod tests {
             object.extend(sections);
         }
         let found = |index: &Index, block: &[u8], object: &[u8]| {
-            let place = index.get(&name(block))?;
-            let range = place.range();
-            let whole = &object[range.start as usize..range.end as usize];
-            assert_eq!(whole[..CID_BYTES], name(block).to_bytes());
-            assert_eq!(&whole[CID_BYTES..], block);
-            Some(place.offset)
+            let location = index.get(&name(block))?;
+            let range = location.range();
+            let section = &object[range.start as usize..range.end as usize];
+            assert_eq!(section[..CID_BYTES], name(block).to_bytes());
+            assert_eq!(&section[CID_BYTES..], block);
+            Some(location.offset)
         };
         assert!(blocks.iter().all(|block| found(&index, block, &object).is_some()));
         let front = object.len() as u64;

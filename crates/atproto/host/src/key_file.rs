@@ -81,9 +81,9 @@ fn decode(text: &[u8]) -> Option<[u8; KEY_BYTES]> {
     let mut words = text.strip_suffix('\n').unwrap_or(text).split(' ');
     let (magic, digits, checksum) = (words.next()?, words.next()?, words.next()?);
     let key = Digest::parse(digits)?.0;
-    let whole =
+    let is_valid =
         magic == MAGIC && words.next().is_none() && checksum == hex(&digest("highwater key file, checksum", &key)[..4]);
-    whole.then_some(key)
+    is_valid.then_some(key)
 }
 
 impl KeyFile {
@@ -153,7 +153,7 @@ mod tests {
 
     const PATH: &str = "/keys/pds.key";
 
-    fn made(seed: u64) -> (SimDisk, KeyFile) {
+    fn create_key(seed: u64) -> (SimDisk, KeyFile) {
         let disk = SimDisk::new(1);
         highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
         let key = KeyFile::create(&disk, Path::new(PATH), &mut SplitMix::new(seed)).expect("made");
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn decryption_needs_the_right_key_and_intact_bytes() {
-        let (disk, key) = made(1);
+        let (disk, key) = create_key(1);
         let sealed = key.seal(b"thirty-two bytes of signing key!", [7; 24]);
         assert!(
             !sealed.windows(8).any(|part| b"thirty-two bytes of signing key!".windows(8).any(|plain| plain == part))
@@ -170,7 +170,7 @@ mod tests {
         let read = KeyFile::read(&disk, Path::new(PATH)).expect("read");
         assert_eq!(read.id(), key.id());
         assert_eq!(read.open(&sealed).as_deref(), Some(&b"thirty-two bytes of signing key!"[..]));
-        let (_, other) = made(2);
+        let (_, other) = create_key(2);
         assert_ne!(other.id(), key.id());
         assert_eq!(other.open(&sealed), None);
         for bit in 0..sealed.len() * 8 {
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn key_file_is_never_replaced_and_detects_corruption() {
-        let (disk, _) = made(1);
+        let (disk, _) = create_key(1);
         let path = Path::new(PATH);
         assert!(matches!(KeyFile::create(&disk, path, &mut SplitMix::new(2)), Err(KeyFileError::Exists(_))));
         disk.power_loss();

@@ -192,7 +192,7 @@ pub fn decode_floor(bytes: &Bytes) -> Result<u64, DecodeError> {
     Ok(floor)
 }
 
-pub(crate) fn damaged(path: PathBuf) -> impl FnOnce(DecodeError) -> OpenError {
+pub(crate) fn corrupt(path: PathBuf) -> impl FnOnce(DecodeError) -> OpenError {
     move |error| match error {
         DecodeError::Version(layout) => OpenError::Layout { path, layout },
         other => OpenError::Damaged { path, what: other.to_string() },
@@ -214,7 +214,7 @@ pub(crate) fn enter(
     let Some(bytes) = files::read(disk, &path).map_err(OpenError::io(&path))? else {
         return create(disk, paths, key, may_create).map(|()| true);
     };
-    check_key(decode_layout(&bytes).map_err(damaged(path))?, key).map(|()| false)
+    check_key(decode_layout(&bytes).map_err(corrupt(path))?, key).map(|()| false)
 }
 
 /// Checks that `key` is the key that the directory was created with.
@@ -269,7 +269,7 @@ fn create(
 pub fn read_floor(disk: &dyn Disk, paths: &Paths) -> Result<u64, OpenError> {
     let path = paths.floor();
     match files::read(disk, &path).map_err(OpenError::io(&path))? {
-        Some(bytes) => decode_floor(&bytes).map_err(damaged(path)),
+        Some(bytes) => decode_floor(&bytes).map_err(corrupt(path)),
         None => Ok(0),
     }
 }
@@ -282,8 +282,8 @@ mod tests {
     #[test]
     fn metadata_files_round_trip_and_detect_bit_flips() {
         for bytes in [encode_layout(None), encode_layout(Some(7)), encode_floor(1 << 40)] {
-            let whole = Bytes::from(bytes.clone());
-            assert!(decode_layout(&whole).is_ok() != decode_floor(&whole).is_ok());
+            let intact = Bytes::from(bytes.clone());
+            assert!(decode_layout(&intact).is_ok() != decode_floor(&intact).is_ok());
             for bit in 0..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 /// A pending result. Tasks await it, and threads call [`Pending::wait`].
-#[must_use = "what was asked for may still fail"]
+#[must_use = "the request may still fail"]
 pub struct Pending<T>(Arc<Shared<T>>);
 
 /// The sending half. If dropped unused, for example in a panic, it sends its fallback value.

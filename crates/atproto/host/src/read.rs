@@ -2,7 +2,7 @@
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::ReadError;
-use crate::export::{self, Export, Wanted};
+use crate::export::{self, Export, ExportRequest};
 use crate::host::Host;
 use crate::types::{List, Listed, Page};
 use bytes::Bytes;
@@ -170,13 +170,13 @@ impl Host {
     /// # Errors
     /// [`ReadError`].
     pub fn export(&self, account: AccountId) -> Result<Export, ReadError> {
-        export::begin(self, account, Wanted::default())
+        export::begin(self, account, ExportRequest::default())
     }
 
     /// Like [`Self::export`], with a `since` revision and a client address.
     /// # Errors
     /// [`ReadError`].
-    pub fn export_wanted(&self, account: AccountId, wanted: Wanted) -> Result<Export, ReadError> {
-        export::begin(self, account, wanted)
+    pub fn export_with(&self, account: AccountId, request: ExportRequest) -> Result<Export, ReadError> {
+        export::begin(self, account, request)
     }
 }

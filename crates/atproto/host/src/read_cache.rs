@@ -28,8 +28,8 @@ impl ReadCache {
     pub fn new(used: Range<u64>) -> Self {
         // Large windows cost little extra, because the WAL is read in whole frames. Large objects get small windows,
         // because they are accessed in random order.
-        let whole = used.end - used.start <= WHOLE_BYTES_MAX;
-        let (window_bytes, windows_max) = if whole { (1 << 20, 26) } else { (128 << 10, 64) };
+        let is_small = used.end - used.start <= WHOLE_BYTES_MAX;
+        let (window_bytes, windows_max) = if is_small { (1 << 20, 26) } else { (128 << 10, 64) };
         Self { kept: BTreeMap::new(), uses: 0, front: used.start, window_bytes, windows_max }
     }
 

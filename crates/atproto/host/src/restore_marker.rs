@@ -2,7 +2,7 @@
 
 use crate::error::OpenError;
 use crate::files;
-use crate::layout::{Paths, damaged, decode_layout};
+use crate::layout::{Paths, corrupt, decode_layout};
 use highwater_disk::{Disk, create_directory_durably};
 use highwater_pds::restore::Marker;
 use highwater_repo::Tid;
@@ -48,7 +48,7 @@ pub fn mark_restored(
     let Some(bytes) = files::read(disk, &layout).map_err(OpenError::io(&layout))? else {
         return Err(MarkError::Nothing(directory.display().to_string()));
     };
-    decode_layout(&bytes).map_err(damaged(layout))?;
+    decode_layout(&bytes).map_err(corrupt(layout))?;
     write(disk, &paths, Marker { id: Some(id), rev_min, seq_min })
 }
 

@@ -98,7 +98,7 @@ impl Ring {
     }
 
     /// Reads frames from ordinal `next`. The last frame may exceed `bytes_max`.
-    pub fn behind(&self, next: u64, bytes_max: usize) -> Found {
+    pub fn read_from(&self, next: u64, bytes_max: usize) -> Found {
         let inner = lock(&self.0);
         if next < inner.first {
             return Found::Before;

@@ -140,8 +140,8 @@ impl Shared {
 
     /// What an ordinary write must leave of a nearly full WAL: one lock per account, up to a quarter of a segment.
     pub fn ordinary_space(&self) -> Space {
-        let most = (self.options.log.segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
-        Space::Leaving(((self.state().accounts.len() as u64 + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(most))
+        let reserve_max = (self.options.log.segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
+        Space::Leaving(((self.state().accounts.len() as u64 + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(reserve_max))
     }
 
     /// Commits entries. If the session cannot go on, the host ends and nothing more becomes visible.
@@ -200,7 +200,7 @@ impl Shared {
 
     /// Reads and verifies a complete range of an object.
     pub fn read(&self, object: u64, range: Range<u64>) -> Result<Bytes, Fault> {
-        let mut whole: Option<BytesMut> = None;
+        let mut joined: Option<BytesMut> = None;
         let mut at = range.start;
         loop {
             let part = self.read_some(object, at, range.end - at)?;
@@ -208,13 +208,13 @@ impl Shared {
                 return Err(Fault::Gone);
             }
             at += part.len() as u64;
-            match &mut whole {
+            match &mut joined {
                 None if at >= range.end => return Ok(part),
-                None => whole = Some(BytesMut::from(&part[..])),
-                Some(whole) => whole.extend_from_slice(&part),
+                None => joined = Some(BytesMut::from(&part[..])),
+                Some(joined) => joined.extend_from_slice(&part),
             }
             if at >= range.end {
-                return Ok(whole.map(BytesMut::freeze).unwrap_or_default());
+                return Ok(joined.map(BytesMut::freeze).unwrap_or_default());
             }
         }
     }

@@ -182,14 +182,16 @@ impl Slots {
                 continue;
             };
             let settled = slot.settled.load(Ordering::Acquire);
-            let handed_over = working.ahead.as_mut().map_or(0, |ahead| {
+            let pending_bytes = working.ahead.as_mut().map_or(0, |ahead| {
                 ahead.settle(settled);
                 ahead.bytes()
             });
             let trees = u64::from(tree.is_some()) + u64::from(working.ahead.is_some());
-            let bytes = index.as_ref().map_or(0, Index::bytes) + trees * TREE_BYTES + handed_over;
+            let bytes = index.as_ref().map_or(0, Index::bytes) + trees * TREE_BYTES + pending_bytes;
             if total + bytes > bytes_max && slot.is_settled() && slot.exports.load(Ordering::Relaxed) == 0 {
-                (*index, *tree, working.ahead) = (None, None, None);
+                *index = None;
+                *tree = None;
+                working.ahead = None;
             } else {
                 total += bytes;
             }

@@ -141,9 +141,12 @@ impl Host {
             .map(|(id, reached, behind)| Subscriber { id, at: reached.seq, behind, live: reached.live })
             .collect();
         let stats = lock(&shared.stats).clone();
-        (status.compactions, status.blobs_expired) = (stats.compactions, stats.blobs_expired);
-        (status.turns_refused, status.memory_bytes) = (stats.turns_refused, stats.memory_bytes);
-        (status.witness, status.witness_error) = (shared.options.witness_path.clone(), shared.witnesses.failed());
+        status.compactions = stats.compactions;
+        status.blobs_expired = stats.blobs_expired;
+        status.turns_refused = stats.turns_refused;
+        status.memory_bytes = stats.memory_bytes;
+        status.witness = shared.options.witness_path.clone();
+        status.witness_error = shared.witnesses.failed();
         status.ended = shared.queue.ended();
         status.disk_free_bytes = shared.disk.free_bytes(&shared.paths.directory).ok();
         status

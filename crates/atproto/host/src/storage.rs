@@ -67,15 +67,15 @@ impl Storage {
         }
     }
 
-    /// Calls `look` with the replica. `None` once the session is over, because its store may have been replaced.
-    pub fn inspect<R>(&self, look: impl FnOnce(&PdsState, &Store) -> R) -> Option<R> {
+    /// Calls `read` with the replica. `None` once the session is over, because its store may have been replaced.
+    pub fn inspect<R>(&self, read: impl FnOnce(&PdsState, &Store) -> R) -> Option<R> {
         match self {
             Self::Attached(link, session) => link
-                .inspect(|replica| (replica.session == Some(*session)).then(|| look(replica.machine, replica.store)))
+                .inspect(|replica| (replica.session == Some(*session)).then(|| read(replica.machine, replica.store)))
                 .flatten(),
             Self::Stopped(stopped) => {
                 let (machine, store) = &*lock(stopped);
-                Some(look(machine, store))
+                Some(read(machine, store))
             }
         }
     }

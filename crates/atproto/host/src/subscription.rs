@@ -46,11 +46,11 @@ pub struct Subscription {
     /// The next event's offset in the events object, during replay.
     offset: Option<u64>,
     /// Events up to this sequence number are skipped.
-    behind: u64,
+    after_seq: u64,
     /// The sequence number of the last event delivered or skipped.
     seq: u64,
     /// The event count when the subscription began. Among earlier events, some of erased accounts are omitted.
-    came: u64,
+    count_at_start: u64,
     /// Accounts with omitted events. Their later commits are omitted too, because the subscriber lacks their
     /// predecessors.
     omitted: BTreeSet<AccountId>,
@@ -69,7 +69,7 @@ impl Subscription {
         }
         let state = shared.state();
         let (count, newest) = (state.events.count, state.events.newest.map_or(0, |seq| seq.0));
-        let (behind, outdated) = match cursor::start(cursor, &state.events, &state.sequence) {
+        let (after_seq, outdated) = match cursor::start(cursor, &state.events, &state.sequence) {
             Start::Live => (None, false),
             Start::Behind { seq, outdated } => (Some(seq), outdated),
             Start::Future { ceiling } => {
@@ -84,22 +84,22 @@ impl Subscription {
                 return Err(CursorRefused::Future { cursor, ceiling });
             }
         };
-        let point = behind.and_then(|seq| state.events.start_behind(seq));
+        let point = after_seq.and_then(|seq| state.events.start_after(seq));
         drop(state);
         let (next, offset) = point.map_or((count, None), |point| (point.ordinal, Some(point.offset)));
         let first = outdated.then(|| {
             frame::outdated_cursor("events after this cursor are no longer retained; resuming from a later event")
         });
-        let seq = behind.unwrap_or(newest);
+        let seq = after_seq.unwrap_or(newest);
         let id = shared.ring.join(Progress { next, seq, live: point.is_none() });
         Ok(Self {
             shared,
             id,
             next,
             offset,
-            behind: behind.unwrap_or_default(),
+            after_seq: after_seq.unwrap_or_default(),
             seq,
-            came: count,
+            count_at_start: count,
             omitted: BTreeSet::new(),
             omitted_until: 0,
             live: None,
@@ -110,7 +110,7 @@ impl Subscription {
     /// Whether the next [`Self::take`] reads from disk, and so should run on a thread that may block.
     #[must_use]
     pub fn reads_disk(&self) -> bool {
-        self.first.is_none() && matches!(self.shared.ring.behind(self.next, 0), Found::Before)
+        self.first.is_none() && matches!(self.shared.ring.read_from(self.next, 0), Found::Before)
     }
 
     /// The ID shown in the status.
@@ -122,7 +122,7 @@ impl Subscription {
     /// The cursor with which another subscription continues this one.
     #[must_use]
     pub fn cursor(&self) -> u64 {
-        self.seq.max(self.behind)
+        self.seq.max(self.after_seq)
     }
 
     /// The number of live frames not yet taken.
@@ -144,7 +144,7 @@ impl Subscription {
             if self.lag() > RING_FRAMES_MAX {
                 return Some(Delivery::TooSlow);
             }
-            let frames = match self.shared.ring.behind(self.next, BATCH_BYTES) {
+            let frames = match self.shared.ring.read_from(self.next, BATCH_BYTES) {
                 Found::Nothing => return None,
                 Found::Ended(why) => return Some(Delivery::Ended(why)),
                 Found::Before => match self.replay() {
@@ -173,13 +173,13 @@ impl Subscription {
         let (at, next) = (self.next, self.next + sent.len() as u64);
         self.next = next;
         self.seq = sent.last().map_or(self.seq, |sent| sent.seq.0);
-        if at >= self.came && self.omitted.is_empty() {
+        if at >= self.count_at_start && self.omitted.is_empty() {
             return sent.into_iter().map(|sent| sent.frame).collect();
         }
         let shared = Arc::clone(&self.shared);
         let state = shared.state();
         let kept = (at..).zip(sent).filter(|(ordinal, sent)| {
-            let skipped = *ordinal < self.came && sent.seq.0 <= self.behind;
+            let skipped = *ordinal < self.count_at_start && sent.seq.0 <= self.after_seq;
             !skipped && !self.omits(&state, *ordinal, sent.account, sent.kind)
         });
         let kept = kept.map(|(_, sent)| sent.frame).collect();
@@ -192,10 +192,10 @@ impl Subscription {
 
     /// Whether to omit an event because its account is erased.
     fn omits(&mut self, state: &State, ordinal: u64, account: AccountId, kind: Kind) -> bool {
-        if ordinal >= self.came {
+        if ordinal >= self.count_at_start {
             return kind != Kind::Account && self.omitted.contains(&account);
         }
-        let omitted = cursor::is_left_out(state, account, kind);
+        let omitted = cursor::is_omitted(state, account, kind);
         if omitted {
             self.omitted.insert(account);
             self.omitted_until = state.events.count;
@@ -204,7 +204,7 @@ impl Subscription {
     }
 
     /// The ordinal and offset in the events object from which to read.
-    fn place(&mut self) -> Option<(u64, u64)> {
+    fn replay_position(&mut self) -> Option<(u64, u64)> {
         if let Some(offset) = self.offset {
             return Some((self.next, offset));
         }
@@ -214,7 +214,7 @@ impl Subscription {
 
     /// Reads events from disk. An empty result does not mean that the replay is complete.
     fn replay(&mut self) -> Result<Vec<Bytes>, String> {
-        let Some((mut ordinal, mut offset)) = self.place() else {
+        let Some((mut ordinal, mut offset)) = self.replay_position() else {
             return Err("events expired during the replay".into());
         };
         let mut bytes_max = REPLAY_BYTES;
@@ -235,16 +235,18 @@ impl Subscription {
                 let before = input.remaining();
                 let (seq, _, account, kind, frame) = decode_event(&mut input).map_err(|error| error.to_string())?;
                 debug_assert_eq!(before - input.remaining(), length);
-                let skipped = ordinal < self.next || seq.0 <= self.behind;
+                let skipped = ordinal < self.next || seq.0 <= self.after_seq;
                 if !skipped && !self.omits(&state, ordinal, account, kind) {
                     frames.push(frame);
                 }
                 self.seq = self.seq.max(seq.0);
-                (ordinal, offset) = (ordinal + 1, offset + length as u64);
+                ordinal = ordinal + 1;
+                offset = offset + length as u64;
             }
             drop(state);
             if ordinal > self.next {
-                (self.next, self.offset) = (ordinal, Some(offset));
+                self.next = ordinal;
+                self.offset = Some(offset);
                 return Ok(frames);
             }
             // Either the read ended before the subscriber's position, or one event is larger than the read.

@@ -39,14 +39,14 @@ pub(crate) struct Submission {
 pub(crate) struct Built<T> {
     /// An empty draft changes nothing.
     pub draft: Draft,
-    pub handed: Submission,
+    pub submission: Submission,
     pub answer: T,
 }
 
 impl<T> Built<T> {
     /// A transaction that changes nothing.
     pub fn nothing(open_transaction: &Transaction<'_>, answer: T) -> Self {
-        Self { draft: Draft::new(open_transaction.at), handed: Submission::default(), answer }
+        Self { draft: Draft::new(open_transaction.at), submission: Submission::default(), answer }
     }
 }
 
@@ -170,11 +170,11 @@ impl<'a> Transaction<'a> {
     }
 
     fn ahead(&self) -> &PendingState {
-        self.working.ahead.as_ref().expect("a turn that began has it")
+        self.working.ahead.as_ref().expect("set when the transaction began")
     }
 
     fn ahead_mut(&mut self) -> &mut PendingState {
-        self.working.ahead.as_mut().expect("a turn that began has it")
+        self.working.ahead.as_mut().expect("set when the transaction began")
     }
 
     /// The account's row, including pending transactions.
@@ -264,8 +264,8 @@ impl<'a> Transaction<'a> {
         T: Send + 'static,
         E: From<CommitError> + Send + 'static,
     {
-        let (draft, handed, answer) = match built {
-            Ok(Built { draft, handed, answer }) => (draft, handed, Ok(answer)),
+        let (draft, submission, answer) = match built {
+            Ok(Built { draft, submission, answer }) => (draft, submission, Ok(answer)),
             Err(refused) => (Draft::new(self.at), Submission::default(), Err(refused)),
         };
         if draft.parts.is_empty() && (!self.is_ahead() || active(Bug::AnswerEarly)) {
@@ -273,12 +273,12 @@ impl<'a> Transaction<'a> {
             return reply(answer);
         }
         let done = Box::new(move |settled: Result<(), CommitError>| reply(settled.map_err(E::from).and(answer)));
-        self.submit(draft, handed, done);
+        self.submit(draft, submission, done);
     }
 
     /// Queues the transaction. `done` receives its outcome.
-    fn submit(mut self, draft: Draft, handed: Submission, done: CommitCallback) {
-        let Submission { fallback, urgent, mut tree, blocks } = handed;
+    fn submit(mut self, draft: Draft, submission: Submission, done: CommitCallback) {
+        let Submission { fallback, urgent, mut tree, blocks } = submission;
         if let Some(tree) = &mut tree {
             tree.keep_layers(crate::slot::TREE_LAYERS);
         }
@@ -329,10 +329,10 @@ pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<
 }
 
 fn decrypt_key(shared: &Shared, row: &Account) -> Result<SigningKey, ReadError> {
-    let damaged = |what: &str| ReadError::Damaged(format!("the key of {}: {what}", row.did));
-    let secret = shared.unseal(row.key.sealed, &row.key.secret).ok_or_else(|| damaged("it cannot be decrypted"))?;
-    let secret: [u8; 32] = secret.try_into().map_err(|_| damaged("it is not 32 bytes long"))?;
-    SigningKey::from_secret(row.key.curve, &secret).map_err(|error| damaged(&error.to_string()))
+    let corrupt = |what: &str| ReadError::Damaged(format!("the key of {}: {what}", row.did));
+    let secret = shared.unseal(row.key.sealed, &row.key.secret).ok_or_else(|| corrupt("it cannot be decrypted"))?;
+    let secret: [u8; 32] = secret.try_into().map_err(|_| corrupt("it is not 32 bytes long"))?;
+    SigningKey::from_secret(row.key.curve, &secret).map_err(|error| corrupt(&error.to_string()))
 }
 
 /// Queues a draft that belongs to no account.

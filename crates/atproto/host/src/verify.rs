@@ -3,7 +3,7 @@
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{OpenError, ReadError};
 use crate::files;
-use crate::layout::{Paths, check_key, damaged, decode_layout, read_floor};
+use crate::layout::{Paths, check_key, corrupt, decode_layout, read_floor};
 use crate::open::build_shared;
 use crate::options::{Dependencies, Options};
 use crate::read_cache::ReadCache;
@@ -70,7 +70,7 @@ pub fn verify(options: Options, dependencies: Dependencies) -> Result<Verified, 
     let Some(bytes) = files::read(&*disk, &layout).map_err(OpenError::io(&layout))? else {
         return Err(OpenError::NoLayout { path: paths.directory, name: "nothing".into() });
     };
-    let bound = decode_layout(&bytes).map_err(damaged(layout))?;
+    let bound = decode_layout(&bytes).map_err(corrupt(layout))?;
     let key = dependencies.sealer.as_ref().map(|sealer| sealer.id());
     if key.is_some() {
         check_key(bound, key)?;

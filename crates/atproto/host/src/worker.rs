@@ -57,7 +57,7 @@ struct Committed {
 /// The outcome of each transaction in the batch being committed.
 #[derive(Default)]
 struct BatchOutcome {
-    placed: Vec<Committed>,
+    committed: Vec<Committed>,
     /// Barriers, which only wait for the others.
     waiting: Vec<QueuedTransaction>,
     refused: Vec<(QueuedTransaction, CommitError)>,
@@ -126,11 +126,11 @@ impl Worker {
         }
         self.shared.committing.fetch_add(1, Ordering::AcqRel);
         self.commit_writes(writes, &mut outcome);
-        let applied = outcome.placed.iter().try_for_each(|committed| self.apply(committed));
+        let applied = outcome.committed.iter().try_for_each(|committed| self.apply(committed));
         self.shared.committing.fetch_add(1, Ordering::AcqRel);
         if let Err(why) = applied {
             self.shared.fail(&why);
-            for Committed { transaction, .. } in std::mem::take(&mut outcome.placed) {
+            for Committed { transaction, .. } in std::mem::take(&mut outcome.committed) {
                 outcome.reject(transaction, CommitError::Stopped(why.clone()));
             }
         }
@@ -144,7 +144,7 @@ impl Worker {
             match self.commit_drafts(&drafts, false) {
                 Ok(payloads) => {
                     for (transaction, payload) in writes.into_iter().zip(payloads) {
-                        outcome.placed.push(Committed { transaction, payload, fell_back: false });
+                        outcome.committed.push(Committed { transaction, payload, fell_back: false });
                     }
                     return;
                 }
@@ -177,7 +177,7 @@ impl Worker {
                 if fell_back {
                     reject_dependents(&transaction);
                 }
-                outcome.placed.push(Committed { transaction, payload: payloads.swap_remove(0), fell_back });
+                outcome.committed.push(Committed { transaction, payload: payloads.swap_remove(0), fell_back });
             }
             Err(why) => outcome.reject(transaction, why),
         }
@@ -214,7 +214,7 @@ impl Worker {
         if self.shared.witnesses.is_new() && !self.shared.state().accounts.is_empty() {
             self.shared.write_witnesses();
         }
-        for Committed { transaction, fell_back, .. } in outcome.placed {
+        for Committed { transaction, fell_back, .. } in outcome.committed {
             if fell_back {
                 raised.extend(slot_of(&transaction));
             }

@@ -72,8 +72,8 @@ impl Host {
         let commit = Some((prepared.cid, rev));
         let mut made: std::collections::BTreeMap<_, _> = prepared.made.into_iter().collect();
         made.insert(prepared.cid, prepared.block);
-        let handed = Submission { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: made };
-        Ok(Built { draft, handed, answer: Written { commit, results } })
+        let submission = Submission { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: made };
+        Ok(Built { draft, submission, answer: Written { commit, results } })
     }
 
     /// Validates each write against the current tree.
@@ -172,7 +172,7 @@ fn blob_changes(
         return Ok(Vec::new());
     }
     let invalid = |error: data::DataError| WriteRefused::Invalid(error.to_string());
-    let damaged = |error: data::DataError| ReadError::Damaged(format!("invalid record: {error}"));
+    let corrupt = |error: data::DataError| ReadError::Damaged(format!("invalid record: {error}"));
     let mut values: Vec<(Option<Value>, Option<Value>)> = Vec::with_capacity(writes.len());
     for (write, operation) in writes.iter().zip(&prepared.operations) {
         let after = record(write).filter(|record| may_refer(record)).map(data::decode).transpose().map_err(invalid)?;
@@ -180,7 +180,7 @@ fn blob_changes(
             None => None,
             Some(cid) => match blocks.block(&cid) {
                 Some(bytes) => {
-                    Some(bytes).filter(|bytes| may_refer(bytes)).map(data::decode).transpose().map_err(damaged)?
+                    Some(bytes).filter(|bytes| may_refer(bytes)).map(data::decode).transpose().map_err(corrupt)?
                 }
                 None => return Err(blocks.explain(highwater_repo::mst::TreeError::Missing(cid)).into()),
             },

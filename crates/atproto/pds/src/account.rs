@@ -126,12 +126,12 @@ impl StatusFlags {
         if !self.activated || self.until_first_write {
             return None;
         }
-        Some(self.shown())
+        Some(self.position_from_flags())
     }
 
     /// The status, regardless of whether the account may be announced.
     #[must_use]
-    pub(crate) fn shown(self) -> Position {
+    pub(crate) fn position_from_flags(self) -> Position {
         match self {
             Self { erased: true, .. } => Position::Inactive(Status::Deleted),
             Self { taken_down: true, .. } => Position::Inactive(Status::TakenDown),
@@ -166,9 +166,9 @@ impl StatusFlags {
     pub(crate) fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let bits = input.u8()?;
         if bits >> 7 != 0 {
-            return Err(DecodeError::Invalid("standing"));
+            return Err(DecodeError::Invalid("status flags"));
         }
-        let flag = |place: u8| bits >> place & 1 == 1;
+        let flag = |bit: u8| bits >> bit & 1 == 1;
         Ok(Self {
             activated: flag(0),
             until_first_write: flag(1),
@@ -267,8 +267,8 @@ impl Extent {
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let extent = Self { front: input.u64()?, end: input.u64()?, compacted_bytes: input.u64()? };
-        let sound = extent.front <= extent.end && extent.compacted_bytes <= extent.end - extent.front;
-        if sound { Ok(extent) } else { Err(DecodeError::Invalid("extent of blocks")) }
+        let is_valid = extent.front <= extent.end && extent.compacted_bytes <= extent.end - extent.front;
+        if is_valid { Ok(extent) } else { Err(DecodeError::Invalid("extent of blocks")) }
     }
 }
 
@@ -340,7 +340,7 @@ impl Account {
     /// `docs/pds/accounts.md`.
     #[must_use]
     pub fn owner_reads(&self) -> bool {
-        let deactivated = self.standing.shown() == Position::Inactive(Status::Deactivated);
+        let deactivated = self.standing.position_from_flags() == Position::Inactive(Status::Deactivated);
         let exists = self.position().is_some() || self.is_plc();
         deactivated && exists && !self.standing.decommissioned
     }
@@ -358,9 +358,9 @@ impl Account {
     }
 
     /// Sets the status flags. An erased account keeps its names but loses its blocks and credentials.
-    pub(crate) fn set_flags(&mut self, standing: StatusFlags) {
-        self.standing = standing;
-        if standing.erased {
+    pub(crate) fn set_flags(&mut self, flags: StatusFlags) {
+        self.standing = flags;
+        if flags.erased {
             self.blocks.release(self.blocks.end);
             self.credentials = Credentials::default();
         }

@@ -75,16 +75,16 @@ impl Account {
     /// # Errors
     /// The status that prevents it.
     pub fn may_have_sessions(&self) -> Result<(), AccessError> {
-        let standing = self.standing;
-        Err(if standing.erased {
+        let flags = self.standing;
+        Err(if flags.erased {
             AccessError::Erased
-        } else if standing.taken_down {
+        } else if flags.taken_down {
             AccessError::TakenDown
-        } else if standing.suspended {
+        } else if flags.suspended {
             AccessError::Locked
-        } else if standing.decommissioned {
+        } else if flags.decommissioned {
             AccessError::Decommissioned
-        } else if !standing.activated {
+        } else if !flags.activated {
             AccessError::NotActivated
         } else {
             return Ok(());

@@ -160,7 +160,11 @@ pub fn referenced(record: &Value) -> BTreeSet<Cid> {
             Value::List(values) => open.extend(values),
             Value::Map(map) => match (map.len(), map.get("cid"), map.get("mimeType")) {
                 (2, Some(Value::Text(cid)), Some(Value::Text(_))) => {
-                    found.extend(cid.parse::<Cid>().ok().filter(|cid| cid.codec() == Codec::Raw));
+                    if let Ok(cid) = cid.parse::<Cid>()
+                        && cid.codec() == Codec::Raw
+                    {
+                        found.insert(cid);
+                    }
                 }
                 _ => open.extend(map.iter().map(|(_, value)| value)),
             },
@@ -234,14 +238,19 @@ impl Blob {
     }
 
     fn check(&self, path: &str, cid: Cid, reference: &Reference) -> Result<(), ReferenceError> {
-        let unlike = |said: String, found: String| ReferenceError::Unlike { path: path.to_owned(), cid, said, found };
-        if reference.bytes.is_some_and(|said| u64::try_from(said) != Ok(self.bytes)) {
-            let said = reference.bytes.unwrap_or_default();
-            return Err(unlike(format!("it has {said} bytes"), format!("it has {}", self.bytes)));
+        let mismatch = |declared: String, found: String| ReferenceError::Unlike {
+            path: path.to_owned(),
+            cid,
+            said: declared,
+            found,
+        };
+        if reference.bytes.is_some_and(|declared| u64::try_from(declared) != Ok(self.bytes)) {
+            let declared = reference.bytes.unwrap_or_default();
+            return Err(mismatch(format!("it has {declared} bytes"), format!("it has {}", self.bytes)));
         }
         match &reference.media_type {
-            Some(said) if *said != self.media_type => {
-                Err(unlike(format!("{TYPE_IS} {said:?}"), format!("it is {:?}", self.media_type)))
+            Some(declared) if *declared != self.media_type => {
+                Err(mismatch(format!("{TYPE_IS} {declared:?}"), format!("it is {:?}", self.media_type)))
             }
             _ => Ok(()),
         }
@@ -296,14 +305,17 @@ impl Blobs {
         for write in writes {
             let before = write.before.map(references).unwrap_or_default();
             let after = write.after.map(references).unwrap_or_default();
-            for (cid, said) in &after {
-                let said_before = before.get(cid);
-                let mut said = said.iter().filter(|said| said_before.is_none_or(|before| !before.contains(said)));
-                let Some(first) = said.next() else { continue };
+            for (cid, declared) in &after {
+                let declared_before = before.get(cid);
+                let mut declared =
+                    declared.iter().filter(|declared| declared_before.is_none_or(|before| !before.contains(declared)));
+                let Some(first) = declared.next() else { continue };
                 let blob = self.0.get(cid).filter(|blob| !blob.is_awaited());
                 let blob = blob.ok_or_else(|| ReferenceError::Absent { path: write.path.to_owned(), cid: *cid })?;
-                std::iter::once(first).chain(said).try_for_each(|said| blob.check(write.path, *cid, said))?;
-                if said_before.is_some() {
+                std::iter::once(first)
+                    .chain(declared)
+                    .try_for_each(|declared| blob.check(write.path, *cid, declared))?;
+                if declared_before.is_some() {
                     continue;
                 }
                 added += 1;
@@ -477,7 +489,7 @@ impl ReferenceError {
     /// Whether the record states the wrong media type.
     #[must_use]
     pub fn is_media_type(&self) -> bool {
-        matches!(self, Self::Unlike { said, .. } if said.starts_with(TYPE_IS))
+        matches!(self, Self::Unlike { said: declared, .. } if declared.starts_with(TYPE_IS))
     }
 }
 

@@ -103,9 +103,9 @@ impl fmt::Display for Warning {
 #[must_use]
 pub fn warnings(state: &State, witnesses: impl IntoIterator<Item = Witness>, now: Micros) -> Vec<Warning> {
     let mut found = Vec::new();
-    let behind = state.newest.seconds_since(now);
-    if state.newest > now && behind > 0 {
-        found.push(Warning::ClockBehind(behind));
+    let lag_seconds = state.newest.seconds_since(now);
+    if state.newest > now && lag_seconds > 0 {
+        found.push(Warning::ClockBehind(lag_seconds));
     }
     if witnesses.into_iter().any(|witness| !witness.knows(state)) {
         found.push(Warning::WitnessDiffers);

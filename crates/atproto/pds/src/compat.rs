@@ -6,6 +6,7 @@ use crate::account::Account;
 pub use crate::account::Standing;
 use crate::authority::{AccessError, Authority};
 pub use crate::authority::{Asker, Withdrawn};
+use crate::events::{Events, Point};
 use crate::record::Fact;
 pub use crate::transaction as turn;
 
@@ -20,6 +21,13 @@ impl Account {
 impl Authority {
     pub fn judge(&self, account: &Account) -> Result<(), AccessError> {
         self.check(account)
+    }
+}
+
+#[doc(hidden)]
+impl Events {
+    pub fn start_behind(&self, seq: u64) -> Option<Point> {
+        self.start_after(seq)
     }
 }
 

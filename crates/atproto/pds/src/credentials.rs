@@ -107,7 +107,7 @@ impl Credentials {
             Change::SessionOpened { id, grant, at } => {
                 self.purge(*at);
                 if self.sessions.len() >= SESSIONS_MAX {
-                    self.drop_stalest();
+                    self.evict_least_recently_refreshed();
                 }
                 self.sessions.insert(*id, Session::opened(grant.clone(), *at));
             }
@@ -141,9 +141,9 @@ impl Credentials {
         self.sessions.retain(|_, session| !session.expired(now));
     }
 
-    fn drop_stalest(&mut self) {
-        let stalest = self.sessions.iter().min_by_key(|(_, session)| session.newest().at).map(|(id, _)| *id);
-        if let Some(id) = stalest {
+    fn evict_least_recently_refreshed(&mut self) {
+        let least_recent = self.sessions.iter().min_by_key(|(_, session)| session.newest().at).map(|(id, _)| *id);
+        if let Some(id) = least_recent {
             self.sessions.remove(&id);
         }
     }

@@ -56,7 +56,7 @@ pub fn start(cursor: Option<u64>, events: &Events, sequence: &Sequence) -> Start
     if cursor > ceiling {
         return Start::Future { ceiling };
     }
-    let whole = Start::Behind { seq: 0, outdated: true };
+    let from_oldest = Start::Behind { seq: 0, outdated: true };
     if let Some(end) = sequence.gap(cursor) {
         return Start::Behind { seq: end, outdated: true };
     }
@@ -65,12 +65,15 @@ pub fn start(cursor: Option<u64>, events: &Events, sequence: &Sequence) -> Start
         0 => Start::Behind { seq: 0, outdated: false },
         _ if cursor >= newest.0 => Start::Live,
         _ if cursor + 1 >= oldest.seq.0 => Start::Behind { seq: cursor, outdated: false },
-        _ => whole,
+        _ => from_oldest,
     }
 }
 
 /// Whether a replay omits this event. For an erased account, only `#account` events are sent.
 #[must_use]
-pub fn is_left_out(state: &State, account: AccountId, kind: Kind) -> bool {
+pub fn is_omitted(state: &State, account: AccountId, kind: Kind) -> bool {
     kind != Kind::Account && state.accounts.get(&account).is_some_and(|account| account.standing.erased)
 }
+
+#[doc(hidden)]
+pub use self::is_omitted as is_left_out;

@@ -176,7 +176,7 @@ impl Account {
     fn advance_fact(&mut self, fact: &Fact) {
         match fact {
             Fact::Created(account) if account.id == self.id => self.clone_from(account),
-            Fact::Standing(id, standing) if *id == self.id => self.set_flags(*standing),
+            Fact::Standing(id, flags) if *id == self.id => self.set_flags(*flags),
             Fact::Announced(id, position) if *id == self.id => self.announced = Some(*position),
             Fact::Handle(id, handle) if *id == self.id => self.handle = handle.clone(),
             Fact::Key(id, key) if *id == self.id => self.key = key.clone(),

@@ -65,16 +65,16 @@ impl Events {
 
     /// Returns a point from which a scan finds every retained event after `seq`.
     #[must_use]
-    pub fn start_behind(&self, seq: u64) -> Option<Point> {
-        let behind = self.points.partition_point(|point| point.seq.0 <= seq);
-        self.points.get(behind.saturating_sub(1)).copied()
+    pub fn start_after(&self, seq: u64) -> Option<Point> {
+        let next = self.points.partition_point(|point| point.seq.0 <= seq);
+        self.points.get(next.saturating_sub(1)).copied()
     }
 
     /// Returns the last point at or before `ordinal`, or `None` if that event has expired.
     #[must_use]
     pub fn start_at(&self, ordinal: u64) -> Option<Point> {
-        let behind = self.points.partition_point(|point| point.ordinal <= ordinal);
-        self.points.get(behind.checked_sub(1)?).copied()
+        let next = self.points.partition_point(|point| point.ordinal <= ordinal);
+        self.points.get(next.checked_sub(1)?).copied()
     }
 
     /// Expires events, one index point at a time, that are older than `before` or exceed `bytes_max`. Events from
@@ -109,10 +109,10 @@ impl Events {
         for _ in 0..input.u32()? {
             let (seq, at) = (Seq(input.u64()?), Micros(input.u64()?));
             let point = Point { seq, at, offset: input.u64()?, ordinal: input.u64()? };
-            let behind = points
+            let is_ordered = points
                 .back()
                 .is_none_or(|last| last.seq < point.seq && last.offset < point.offset && last.ordinal < point.ordinal);
-            if !behind || Some(point.seq) > newest || point.offset >= end || point.ordinal >= count {
+            if !is_ordered || Some(point.seq) > newest || point.offset >= end || point.ordinal >= count {
                 return Err(DecodeError::Invalid("point of the events"));
             }
             points.push_back(point);

@@ -31,8 +31,8 @@ pub struct Update {
     pub private: Vec<(String, Bytes)>,
 }
 
-fn silent(standing: StatusFlags) -> StatusFlags {
-    StatusFlags { activated: true, until_first_write: true, deactivated: true, ..standing }
+fn silent(flags: StatusFlags) -> StatusFlags {
+    StatusFlags { activated: true, until_first_write: true, deactivated: true, ..flags }
 }
 
 /// Creates a silent account. Its empty repository has the lowest revision, so that any imported one is newer.
@@ -74,14 +74,14 @@ pub fn update(account: &Account, update: Update, signer: &Signer, at: Micros) ->
         return Err(Refused::Decommissioned);
     }
     let (id, mut draft) = (account.id, Draft::new(at));
-    let mut standing = account.standing;
+    let mut flags = account.standing;
     if let Some(deactivated) = update.deactivated {
-        standing = StatusFlags { deactivated, until_first_write: false, ..standing };
+        flags = StatusFlags { deactivated, until_first_write: false, ..flags };
     }
-    let (status_changes, key_changes) = (standing != account.standing, update.key.is_some());
-    let becomes_active = status_changes && standing.position() == Some(Position::Active);
+    let (status_changes, key_changes) = (flags != account.standing, update.key.is_some());
+    let becomes_active = status_changes && flags.position() == Some(Position::Active);
     if status_changes {
-        draft = draft.fact(Fact::Standing(id, standing));
+        draft = draft.fact(Fact::Standing(id, flags));
     }
     if let Some(handle) = update.handle.as_ref().filter(|handle| **handle != account.handle) {
         draft = draft.fact(Fact::Handle(id, handle.clone()));
@@ -92,7 +92,7 @@ pub fn update(account: &Account, update: Update, signer: &Signer, at: Micros) ->
     for (name, value) in update.private {
         draft = draft.fact(Fact::Private(id, name, value));
     }
-    if let Some(position) = standing.position() {
+    if let Some(position) = flags.position() {
         if update.handle.is_some() || key_changes || becomes_active {
             let handle = update.handle.as_ref().unwrap_or(&account.handle);
             draft = draft.frame(id, frame::identity(&account.did, handle, at));
@@ -105,7 +105,7 @@ pub fn update(account: &Account, update: Update, signer: &Signer, at: Micros) ->
         return Ok(draft);
     }
     Ok(match signer.fresh(account, at) {
-        Some(fresh) if standing.position() == Some(Position::Active) => announce_fresh(draft, account, &fresh),
+        Some(fresh) if flags.position() == Some(Position::Active) => announce_fresh(draft, account, &fresh),
         Some(fresh) => draft.part(unannounced(account, &fresh)),
         None => draft,
     })

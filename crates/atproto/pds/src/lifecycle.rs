@@ -61,17 +61,17 @@ pub struct Transition {
 /// # Errors
 /// [`Refused`] if the account's status does not allow the change.
 pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) -> Result<Option<Transition>, Refused> {
-    let standing = standing_after(account.standing, change)?;
-    let changed = standing != account.standing;
-    let position = standing.position();
+    let flags = flags_after(account.standing, change)?;
+    let changed = flags != account.standing;
+    let position = flags.position();
     let active = position == Some(Position::Active);
     let missed = position.is_some() && position != account.announced || active && account.unannounced_head().is_some();
     if !changed && !missed {
         return Ok(None);
     }
-    let row = if changed { Draft::new(at).fact(Fact::Standing(account.id, standing)) } else { Draft::new(at) };
+    let row = if changed { Draft::new(at).fact(Fact::Standing(account.id, flags)) } else { Draft::new(at) };
     let (mut draft, mut fallback) = (row.clone(), row);
-    let begins = standing.activated && !account.standing.activated;
+    let begins = flags.activated && !account.standing.activated;
     if begins && position.is_some() {
         draft = draft.frame(account.id, frame::identity(&account.did, &account.handle, at));
     }
@@ -110,9 +110,9 @@ pub fn create(
         None => None,
     };
     let created = |draft: Draft| {
-        let mut whole = Draft::new(at).fact(Fact::Created(Box::new(account.clone())));
-        whole.parts.extend(draft.parts);
-        whole
+        let mut combined = Draft::new(at).fact(Fact::Created(Box::new(account.clone())));
+        combined.parts.extend(draft.parts);
+        combined
     };
     Ok(match transition {
         None => Transition { draft: created(Draft::new(at)), fallback: None },
@@ -121,7 +121,7 @@ pub fn create(
 }
 
 /// Computes the status flags after a change.
-fn standing_after(before: StatusFlags, change: Change) -> Result<StatusFlags, Refused> {
+fn flags_after(before: StatusFlags, change: Change) -> Result<StatusFlags, Refused> {
     let mut after = before;
     match change {
         Change::Erase => after.erased = true,

@@ -93,12 +93,12 @@ impl FromStr for Zone {
             None => (text, None),
         };
         // Leave room for an account's label: 63 bytes and a dot.
-        let sound = host.len() < 253 - LABEL_BYTES_MAX && host.split('.').all(is_label);
+        let is_valid = host.len() < 253 - LABEL_BYTES_MAX && host.split('.').all(is_label);
         let last = host.rsplit('.').next().unwrap_or_default();
         let letter = last.starts_with(|first: char| first.is_ascii_alphabetic());
         let local = host == "localhost";
         // The protocol allows a port only for localhost.
-        if !sound || !letter || local != port.is_some() || !local && !host.contains('.') || port == Some(0) {
+        if !is_valid || !letter || local != port.is_some() || !local && !host.contains('.') || port == Some(0) {
             return Err(bad());
         }
         Ok(Self { host: host.to_owned(), port })
@@ -268,9 +268,9 @@ fn without_port(host: &str) -> &str {
 }
 
 fn random_words(count: usize, random: &mut impl FnMut() -> u64) -> String {
-    let word = |place: usize, random: u64| {
-        let list: &[&str] = if place + 1 == count { words::NOUNS } else { words::ADJECTIVES };
+    let word = |index: usize, random: u64| {
+        let list: &[&str] = if index + 1 == count { words::NOUNS } else { words::ADJECTIVES };
         list[(random % list.len() as u64) as usize]
     };
-    (0..count).map(|place| word(place, random())).collect::<Vec<_>>().join("-")
+    (0..count).map(|index| word(index, random())).collect::<Vec<_>>().join("-")
 }

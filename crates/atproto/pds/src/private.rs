@@ -37,7 +37,10 @@ impl PrivateValues {
     }
 
     pub(crate) fn erase(&mut self, account: AccountId) {
-        self.changed.extend(self.values.remove(&account).map(|_| account));
+        let removed = self.values.remove(&account);
+        if removed.is_some() {
+            self.changed.insert(account);
+        }
     }
 
     /// The encoded values of each account that changed since the last call; `None` for an erased account.

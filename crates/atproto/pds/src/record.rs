@@ -165,7 +165,7 @@ pub(crate) fn encode_fact(fact: &Fact, out: &mut Writer) {
     out.u8(FACT);
     match fact {
         Fact::Created(account) => account.encode(out.u8(1)),
-        Fact::Standing(account, standing) => standing.encode(out.u8(2).u64(account.0)),
+        Fact::Standing(account, flags) => flags.encode(out.u8(2).u64(account.0)),
         Fact::Announced(account, position) => Position::encode_option(Some(*position), out.u8(3).u64(account.0)),
         Fact::Credentials(account, change) => change.encode(out.u8(4).u64(account.0)),
         Fact::HeadSent(account, rev) => {
@@ -253,10 +253,10 @@ pub(crate) fn encode_event(
     out.len() - frame.len()
 }
 
-/// Writes a head whose blocks are at `place` in the record, inside an earlier event.
-pub(crate) fn encode_sent(account: AccountId, head: &Head, place: &Range<usize>, out: &mut Writer) {
+/// Writes a head whose blocks are at `range` in the record, inside an earlier event.
+pub(crate) fn encode_sent(account: AccountId, head: &Head, range: &Range<usize>, out: &mut Writer) {
     head.encode(out.u8(COMMITTED_SENT).u64(account.0));
-    out.u32(place.start as u32).u32(place.end as u32);
+    out.u32(range.start as u32).u32(range.end as u32);
 }
 
 /// Writes a head with its blocks.
@@ -329,17 +329,17 @@ impl Parts {
             }
             COMMITTED_SENT => {
                 let (account, head) = (AccountId(self.input.u64()?), Head::decode(&mut self.input)?);
-                let place = self.input.u32()?..self.input.u32()?;
-                let inside = self.archive.as_ref().is_some_and(|(whose, message)| {
-                    *whose == account
-                        && message.start <= place.start
-                        && place.start <= place.end
-                        && place.end <= message.end
+                let range = self.input.u32()?..self.input.u32()?;
+                let inside = self.archive.as_ref().is_some_and(|(owner, message)| {
+                    *owner == account
+                        && message.start <= range.start
+                        && range.start <= range.end
+                        && range.end <= message.end
                 });
                 if !inside {
-                    return Err(DecodeError::Invalid("place of blocks"));
+                    return Err(DecodeError::Invalid("block range"));
                 }
-                Entry::Committed(Committed { account, head, place })
+                Entry::Committed(Committed { account, head, place: range })
             }
             COMMITTED_ALONE => {
                 let (account, head) = (AccountId(self.input.u64()?), Head::decode(&mut self.input)?);

@@ -157,11 +157,14 @@ impl Monitor {
     }
 
     fn cover(&mut self, seq: u64) {
-        (self.covered, self.written_at, self.booting) = (seq, None, false);
+        self.covered = seq;
+        self.written_at = None;
+        self.booting = false;
     }
 
     fn rest(&mut self, until: u64) {
-        (self.failures, self.recheck_at) = (0, Some(until));
+        self.failures = 0;
+        self.recheck_at = Some(until);
     }
 
     fn back_off(&mut self, now: u64) {

@@ -268,8 +268,8 @@ pub fn account(account: &Account, id: u64, signer: &Signer, at: Micros) -> Resul
         return Ok(Some(crate::identity::hold(account, at).fact(progress)));
     }
     let mut draft = announce_status(Draft::new(at), account, position);
-    let told = position == Position::Active && !active(Bug::SkipFreshCommits);
-    if let Some(fresh) = signer.fresh(account, at).filter(|_| told) {
+    let needs_sync = position == Position::Active && !active(Bug::SkipFreshCommits);
+    if let Some(fresh) = signer.fresh(account, at).filter(|_| needs_sync) {
         check_rev(account, fresh.commit.rev, at)?;
         draft = announce_fresh(draft, account, &fresh);
     }
@@ -321,8 +321,8 @@ pub struct Announced {
 #[must_use]
 pub fn report(state: &State) -> Vec<Announced> {
     let Some(restore) = &state.restore else { return Vec::new() };
-    let told = state.by_did_order().filter(|account| restore.progress.contains(&account.id));
-    let rows = told.filter(|account| account.announced == Some(Position::Active)).filter_map(|account| {
+    let announced = state.by_did_order().filter(|account| restore.progress.contains(&account.id));
+    let rows = announced.filter(|account| account.announced == Some(Position::Active)).filter_map(|account| {
         let head = account.head?;
         Some(Announced {
             account: account.id,

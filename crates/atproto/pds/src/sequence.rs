@@ -41,7 +41,7 @@ pub struct Sequence {
     /// The highest durable number.
     pub durable: u64,
     /// The highest number assigned in this run. It may not be durable.
-    handed: u64,
+    assigned: u64,
     /// Unused ranges left by raising the floor, as exclusive start and inclusive end.
     gaps: BTreeMap<u64, u64>,
 }
@@ -55,17 +55,17 @@ impl Sequence {
         if next > SEQ_MAX {
             return Err(Exhausted(next));
         }
-        self.handed = next;
+        self.assigned = next;
         Ok(Seq(next))
     }
 
     /// Skips all numbers up to `seq`.
     pub(crate) fn pass(&mut self, seq: u64) {
-        self.handed = self.handed.max(seq);
+        self.assigned = self.assigned.max(seq);
     }
 
     fn newest(&self) -> u64 {
-        self.floor.max(self.durable).max(self.handed)
+        self.floor.max(self.durable).max(self.assigned)
     }
 
     /// The highest number that a subscriber could have seen.
@@ -141,6 +141,6 @@ impl Sequence {
             gaps.insert(below, end);
             last = end;
         }
-        Ok(Self { floor, durable, handed: 0, gaps })
+        Ok(Self { floor, durable, assigned: 0, gaps })
     }
 }

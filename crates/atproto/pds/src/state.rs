@@ -180,15 +180,15 @@ impl State {
     /// [`Contradiction`]. The state must then be discarded.
     pub fn apply(&mut self, record: &Record) -> Result<Vec<Effect>, Contradiction> {
         self.newest = self.newest.max(record.at);
-        let (mut effects, mut told) = (Vec::new(), None);
+        let (mut effects, mut last_event) = (Vec::new(), None);
         for entry in &record.entries {
             match entry {
                 Entry::Fact(fact) => {
-                    check_announcement(fact, told)?;
+                    check_announcement(fact, last_event)?;
                     self.apply_fact(fact, record.at, &mut effects)?;
                 }
                 Entry::Event(event) => {
-                    told = Some((event.kind, event.account));
+                    last_event = Some((event.kind, event.account));
                     self.event(event, &mut effects)?;
                 }
                 Entry::Committed(committed) => self.commit(committed, &mut effects)?,
@@ -214,10 +214,10 @@ impl State {
     fn apply_fact(&mut self, fact: &Fact, at: Micros, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         match fact {
             Fact::Created(account) => self.create(account)?,
-            Fact::Standing(id, standing) => {
+            Fact::Standing(id, flags) => {
                 let account = self.account(*id)?;
-                account.set_flags(*standing);
-                if standing.erased {
+                account.set_flags(*flags);
+                if flags.erased {
                     effects.push(Effect::BlocksReleased { account: *id, front: account.blocks.end });
                     self.erase_blobs(*id, effects);
                     self.private.erase(*id);
@@ -492,13 +492,13 @@ fn has_left(account: &Account) -> bool {
 }
 
 /// Checks that an announcement fact follows the event that it describes.
-fn check_announcement(fact: &Fact, told: Option<(Kind, AccountId)>) -> Result<(), Contradiction> {
+fn check_announcement(fact: &Fact, last_event: Option<(Kind, AccountId)>) -> Result<(), Contradiction> {
     let needed = match fact {
         Fact::Announced(account, _) => Some((Kind::Account, *account)),
         Fact::HeadSent(account, _) => Some((Kind::Sync, *account)),
         _ => None,
     };
-    if needed.is_some() && needed != told {
+    if needed.is_some() && needed != last_event {
         return Err(Contradiction(format!("{fact:?} has no matching event")));
     }
     Ok(())
@@ -519,7 +519,7 @@ fn decode_restoring(input: &mut Reader) -> Result<Restoring, DecodeError> {
 }
 
 /// Extends an account's block range, and returns the matching store operation.
-fn keep(account: AccountId, blocks: &mut Extent, place: &Range<u32>) -> Effect {
-    let offset = blocks.keep(u64::from(place.end - place.start));
-    Effect::BlocksKept { account, offset, place: place.clone() }
+fn keep(account: AccountId, blocks: &mut Extent, range: &Range<u32>) -> Effect {
+    let offset = blocks.keep(u64::from(range.end - range.start));
+    Effect::BlocksKept { account, offset, place: range.clone() }
 }

@@ -134,10 +134,10 @@ pub fn commit(
 /// The status that prevents it.
 pub fn may_write(account: &Account) -> Result<(), Refused> {
     match account.standing {
-        standing if standing.may_write() => Ok(()),
-        standing if standing.erased => Err(Refused::Erased),
-        standing if !standing.activated => Err(Refused::NotActivated),
-        standing => match standing.shown() {
+        flags if flags.may_write() => Ok(()),
+        flags if flags.erased => Err(Refused::Erased),
+        flags if !flags.activated => Err(Refused::NotActivated),
+        flags => match flags.position_from_flags() {
             Position::Inactive(status) => Err(Refused::Inactive(status)),
             Position::Active => Ok(()),
         },
@@ -149,9 +149,9 @@ fn announce_identity(draft: Draft, account: &Account) -> Draft {
     if !account.standing.until_first_write {
         return draft;
     }
-    let standing = crate::StatusFlags { until_first_write: false, ..account.standing };
+    let flags = crate::StatusFlags { until_first_write: false, ..account.standing };
     let identity = frame::identity(&account.did, &account.handle, draft.at);
-    draft.fact(Fact::Standing(account.id, standing)).frame(account.id, identity)
+    draft.fact(Fact::Standing(account.id, flags)).frame(account.id, identity)
 }
 
 /// Adds the events that relays have missed for an active account.

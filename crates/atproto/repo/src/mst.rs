@@ -67,9 +67,9 @@ pub enum TreeError {
 #[must_use]
 pub fn layer_of(key: &str) -> u32 {
     let digest: [u8; 32] = Sha256::digest(key.as_bytes()).into();
-    let whole = digest.iter().take_while(|byte| **byte == 0).count();
-    let rest = digest.get(whole).map_or(0, |byte| byte.leading_zeros() / 2);
-    whole as u32 * 4 + rest
+    let zero_bytes = digest.iter().take_while(|byte| **byte == 0).count();
+    let rest = digest.get(zero_bytes).map_or(0, |byte| byte.leading_zeros() / 2);
+    zero_bytes as u32 * 4 + rest
 }
 
 /// Whether `text` is a valid key of the form `collection/record-key`.

@@ -190,7 +190,9 @@ fn apply(
         (Change::Update(_) | Change::Delete, None) => return Err(WriteError::Absent(path.clone())),
         _ => {}
     }
-    made.extend(cid.zip(record.cloned()));
+    if let (Some(cid), Some(record)) = (cid, record) {
+        made.push((cid, record.clone()));
+    }
     Ok(Operation { path: path.clone(), cid, previous })
 }
 

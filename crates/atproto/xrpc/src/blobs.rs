@@ -39,7 +39,7 @@ impl From<BlobError> for Error {
             BlobError::Empty => Self::invalid(error.to_string()),
             BlobError::Full => response::busy(error.to_string()),
             BlobError::Missing => Self::new(Name::BlobNotFound, error.to_string()),
-            BlobError::Damaged(_) | BlobError::Lost(_) => response::damaged(&error),
+            BlobError::Damaged(_) | BlobError::Lost(_) => response::corrupt(&error),
             BlobError::Io(_) => response::internal(&error),
         }
     }
@@ -77,7 +77,7 @@ pub async fn upload_blob(mut call: Call) -> Result {
     if declared.is_some_and(|declared| declared > quota.max(used)) {
         return Err(KeepError::Quota(quota).into());
     }
-    let _place = context.uploads.take(Party::Account(access.account), 1)?;
+    let _permit = context.uploads.take(Party::Account(access.account), 1)?;
     let (host, account) = (context.host.clone(), access.account);
     let upload =
         call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(bytes_max).max(1))).await??;
@@ -86,9 +86,9 @@ pub async fn upload_blob(mut call: Call) -> Result {
     if upload.cid().is_ok_and(|cid| takedown::hides_blob(&context, account, &cid)) {
         return Err(Error::invalid("Blob has been takendown, cannot re-upload"));
     }
-    let said = call.media_type();
+    let declared_type = call.media_type();
     let host = context.host.clone();
-    let kept = call::blocking(move || host.keep_blob_within(upload, said.as_deref(), quota)).await??;
+    let kept = call::blocking(move || host.keep_blob_within(upload, declared_type.as_deref(), quota)).await??;
     let reference = json!({ "$type": "blob", "ref": { "$link": kept.cid.to_string() }, "mimeType": kept.media_type, "size": kept.bytes });
     response::json(&json!({ "blob": reference }))
 }
@@ -150,11 +150,11 @@ pub async fn list_blobs(call: Call) -> Result {
         let blobs = state.blobs.get(&row.id);
         blobs.map_or_else(Vec::new, |blobs| blobs.list(after, since).take(limit).map(Cid::to_string).collect())
     });
-    let mut told = json!({ "cids": cids });
+    let mut body = json!({ "cids": cids });
     if let Some(last) = cids.last().filter(|_| cids.len() == limit) {
-        told["cursor"] = last.as_str().into();
+        body["cursor"] = last.as_str().into();
     }
-    response::json(&told)
+    response::json(&body)
 }
 
 /// `com.atproto.repo.listMissingBlobs`. Lists referenced blobs whose files are missing.
@@ -167,11 +167,11 @@ pub async fn list_missing_blobs(call: Call) -> Result {
     let blobs = missing
         .iter()
         .map(|(cid, record)| json!({ "cid": cid.to_string(), "recordUri": format!("at://{}/{record}", row.did) }));
-    let mut told = json!({ "blobs": blobs.collect::<Vec<_>>() });
+    let mut body = json!({ "blobs": blobs.collect::<Vec<_>>() });
     if let Some((last, _)) = missing.last().filter(|_| missing.len() == limit) {
-        told["cursor"] = last.to_string().into();
+        body["cursor"] = last.to_string().into();
     }
-    response::json(&told)
+    response::json(&body)
 }
 
 /// Periodically deletes expired temporary blobs until the server stops.

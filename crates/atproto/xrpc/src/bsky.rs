@@ -32,7 +32,7 @@ fn stored_preferences(call: &Call, account: AccountId, store: &str) -> Result<Ve
     if stored.is_empty() {
         return Ok(Vec::new());
     }
-    serde_json::from_slice(&stored).map_err(|error| response::damaged(&error))
+    serde_json::from_slice(&stored).map_err(|error| response::corrupt(&error))
 }
 
 /// Authenticates a method for which OAuth clients hold the same scope as if the AppView served it.
@@ -97,7 +97,7 @@ pub async fn get_profile(call: Call) -> Result {
     let record =
         record.filter(|_| !crate::takedown::hides_record(&call.context.host, id, "app.bsky.actor.profile/self"));
     let record =
-        serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| response::damaged(&error))?;
+        serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| response::corrupt(&error))?;
     let mut profile =
         json!({ "did": row.did.as_str(), "handle": row.handle.as_str(), "createdAt": row.created.to_string() });
     for field in ["displayName", "description", "pronouns", "website", "pinnedPost"] {

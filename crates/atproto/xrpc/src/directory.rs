@@ -62,7 +62,7 @@ async fn store_next_key(context: &Context, id: AccountId) -> Result<()> {
 
 fn next_key(context: &Context, id: AccountId) -> Result<Option<StoredKey>> {
     let Some(text) = context.private_text(id, NEXT_KEY) else { return Ok(None) };
-    let key: PendingKey = serde_json::from_str(&text).map_err(|error| response::damaged(&error))?;
+    let key: PendingKey = serde_json::from_str(&text).map_err(|error| response::corrupt(&error))?;
     Ok(Some(key.into()))
 }
 
@@ -86,7 +86,7 @@ async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
     if let Some(genesis) = &genesis
         && plc::find(services, did).await?.is_none()
     {
-        plc::submit(services, did, &serde_json::from_str(genesis).map_err(|error| response::damaged(&error))?).await?;
+        plc::submit(services, did, &serde_json::from_str(genesis).map_err(|error| response::corrupt(&error))?).await?;
     }
     let current = plc::current(services, did).await?;
     let mut update = Update { private: cleared(&PENDING), ..Update::default() };

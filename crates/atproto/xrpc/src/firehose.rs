@@ -40,14 +40,14 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let cursor = cursor.map_err(|error| Error::invalid(error.to_string()))?;
     let (upgrade, answer) = handshake::accept(&mut call.head)?;
     let (context, peer) = (call.context, call.peer);
-    let Subscriber { frames, place, follower } = Subscriber::begin(&context, peer, cursor)?;
+    let Subscriber { frames, permit, follower } = Subscriber::begin(&context, peer, cursor)?;
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         tracing::info!(event = "subscriber_joined", %peer, ?cursor, "firehose subscriber connected");
         let stop = async {
             tokio::select! {
                 () = context.closing() => "the server is shutting down",
-                () = place.lost() => "evicted to admit another subscriber",
+                () = permit.lost() => "evicted to admit another subscriber",
             }
         };
         let ended = socket::serve(TokioIo::new(io), frames, &context.options.stream, stop).await;
@@ -60,7 +60,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
                 tracing::warn!(event = "subscriber_closed", %peer, reason, "firehose connection closed");
             }
         }
-        drop((place, follower));
+        drop((permit, follower));
     });
     Ok(answer.into_response())
 }
@@ -68,13 +68,13 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
 /// A subscription, with what counts it against the limits.
 pub(crate) struct Subscriber {
     frames: SubscriptionFrames,
-    place: Permit,
+    permit: Permit,
     follower: Option<AddressGuard>,
 }
 
 impl Subscriber {
     pub fn begin(context: &Context, peer: IpAddr, cursor: Option<u64>) -> Result<Self> {
-        let place = context.permits.take(peer).map_err(|full| {
+        let permit = context.permits.take(peer).map_err(|full| {
             let error = match full {
                 Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
                 Full::All => Error::new(Name::NotEnoughResources, "the firehose has reached its subscriber limit"),
@@ -83,7 +83,7 @@ impl Subscriber {
         })?;
         let frames = SubscriptionFrames::begin(&context.host, cursor)?;
         let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
-        Ok(Self { frames, place, follower })
+        Ok(Self { frames, permit, follower })
     }
 
     /// The cursor that continues after what [`Self::next`] has returned. `None` during a read and after the end.
@@ -95,7 +95,7 @@ impl Subscriber {
     pub async fn next(&mut self) -> Next {
         tokio::select! {
             next = self.frames.next() => next,
-            () = self.place.lost() => Next::End(None, POLICY, "evicted to admit another subscriber"),
+            () = self.permit.lost() => Next::End(None, POLICY, "evicted to admit another subscriber"),
         }
     }
 }
@@ -130,7 +130,7 @@ impl SubscriptionFrames {
     }
 
     /// Takes the available frames, reading from disk if necessary.
-    async fn taken(&mut self) -> Option<Delivery> {
+    async fn next_delivery(&mut self) -> Option<Delivery> {
         loop {
             match self {
                 Self::Over(..) => return None,
@@ -170,7 +170,7 @@ impl SubscriptionFrames {
 
 impl Frames for SubscriptionFrames {
     async fn next(&mut self) -> Next {
-        match self.taken().await {
+        match self.next_delivery().await {
             Some(Delivery::Frames(frames)) => Next::Frames(frames),
             Some(Delivery::TooSlow) => {
                 let message = "you are too far behind the firehose; reconnect with your cursor";

@@ -9,21 +9,24 @@ use crate::scope::Permission;
 ///
 /// # Panics
 /// If a parser is inconsistent: an accepted input does not round-trip, or the result depends on how the input is split.
-pub fn request_anything(data: &[u8]) -> bool {
+pub fn fuzz_request(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 3 {
         0 => std::str::from_utf8(data)
             .is_ok_and(|text| Permission::parse(text).is_some() | Query::parse(Some(text)).is_ok()),
-        1 => repo::write_anything(data),
+        1 => repo::fuzz_write(data),
         _ => {
             let read = |chunk: usize| {
-                let (mut incoming, mut asked) = (Incoming::default(), Vec::new());
-                let sound = data.chunks(chunk).try_for_each(|chunk| incoming.take(chunk, &mut asked)).is_ok();
-                (sound, asked)
+                let (mut incoming, mut controls) = (Incoming::default(), Vec::new());
+                let is_valid = data.chunks(chunk).try_for_each(|chunk| incoming.take(chunk, &mut controls)).is_ok();
+                (is_valid, controls)
             };
-            let whole = read(data.len().max(1));
-            assert_eq!(whole, read(1), "messages mean the same however they are cut");
-            whole.0
+            let unsplit = read(data.len().max(1));
+            assert_eq!(unsplit, read(1), "messages mean the same however they are cut");
+            unsplit.0
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::fuzz_request as request_anything;

@@ -68,10 +68,13 @@ pub(crate) fn digest(text: &str) -> String {
 
 /// The fuzzing entry point. Returns whether the bytes parse as any kind of token.
 #[must_use]
-pub fn token_anything(bytes: &[u8]) -> bool {
+pub fn fuzz_token(bytes: &[u8]) -> bool {
     let Ok(token) = std::str::from_utf8(bytes) else { return false };
     let key = SessionKey::new([7; 32]);
     key.verify(token, "did:web:pds.example", 0).is_ok()
         || parse_service(token).is_ok()
         || ClientToken::parse(token).is_some_and(|proof| proof.verify(&proof.header["jwk"]).is_some())
 }
+
+#[doc(hidden)]
+pub use self::fuzz_token as token_anything;

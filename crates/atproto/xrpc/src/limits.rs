@@ -174,20 +174,29 @@ impl Limits {
         }
         let cost = writes.into_iter().map(|points| points as u64).sum();
         let hour = self.hour.spend(account, cost, now)?;
-        let day = self.day.spend(account, cost, now).inspect_err(|_| self.hour.refund(account, cost, now))?;
+        let day = match self.day.spend(account, cost, now) {
+            Ok(day) => day,
+            Err(error) => {
+                self.hour.refund(account, cost, now);
+                return Err(error);
+            }
+        };
         Ok(Some(if day.remaining < hour.remaining { day } else { hour }))
     }
 
     /// Counts a login attempt.
     /// # Errors
     /// `RateLimitExceeded`.
-    pub fn session(&self, address: IpAddr, whom: Requester, now: Millis) -> Result<Option<Rate>> {
+    pub fn session(&self, address: IpAddr, requester: Requester, now: Millis) -> Result<Option<Rate>> {
         if !self.enabled {
             return Ok(None);
         }
-        let key = (network(address), whom);
+        let key = (network(address), requester);
         let rate = self.sessions.spend(key.clone(), 1, now)?;
-        self.logins.spend(key.0, 1, now).inspect_err(|_| self.sessions.refund(key, 1, now))?;
+        if let Err(error) = self.logins.spend(key.0, 1, now) {
+            self.sessions.refund(key, 1, now);
+            return Err(error);
+        }
         Ok(Some(rate))
     }
 
@@ -246,13 +255,16 @@ mod tests {
     #[test]
     fn address_is_limited_until_its_window_ends() {
         let (limits, address) = (limits(), IpAddr::from([192, 0, 2, 1]));
-        let asked =
+        let remaining_at =
             |at| limits.request(Party::Address(address), Millis(at)).map(|rate| rate.expect("enabled").remaining).ok();
-        assert_eq!([asked(1_000), asked(2_000), asked(3_000), asked(4_000)], [Some(2), Some(1), Some(0), None]);
-        assert_eq!(asked(1_000 + FIVE_MINUTES_MS - 1), None);
-        assert_eq!(asked(1_000 + FIVE_MINUTES_MS), Some(2));
+        assert_eq!(
+            [remaining_at(1_000), remaining_at(2_000), remaining_at(3_000), remaining_at(4_000)],
+            [Some(2), Some(1), Some(0), None]
+        );
+        assert_eq!(remaining_at(1_000 + FIVE_MINUTES_MS - 1), None);
+        assert_eq!(remaining_at(1_000 + FIVE_MINUTES_MS), Some(2));
         assert!(limits.request(Party::Address(IpAddr::from([192, 0, 2, 2])), Millis(4_000)).is_ok(), "another address");
-        assert_eq!(asked(0), Some(2), "a clock that was set back");
+        assert_eq!(remaining_at(0), Some(2), "a clock that was set back");
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Verb {
 }
 
 /// The future returned by a handler.
-pub type Answering = Pin<Box<dyn Future<Output = Result<Response>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response>> + Send>>;
 
 /// A row of the table.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Method {
     /// What it does.
     pub about: &'static str,
     /// The handler.
-    pub answer: fn(Call) -> Answering,
+    pub answer: fn(Call) -> ResponseFuture,
 }
 
 /// The `who` of operator methods.
@@ -215,3 +215,6 @@ pub static LEFT_OUT: &[(&str, &str)] = &[
 pub fn find(nsid: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.nsid == nsid)
 }
+
+#[doc(hidden)]
+pub use self::ResponseFuture as Answering;

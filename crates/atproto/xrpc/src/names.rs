@@ -60,12 +60,12 @@ fn service(options: &Options) -> Json {
 /// account status, because relays resolve the DID before accepting an event, and erased accounts' events are still
 /// replayed.
 pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> Result {
-    let asked = host(&head).unwrap_or_default();
+    let requested_host = host(&head).unwrap_or_default();
     let zone = context.host.zone();
-    let account = context.host.state(|state| zone.account_at(state, asked).cloned());
+    let account = context.host.state(|state| zone.account_at(state, requested_host).cloned());
     let document = match account {
         Some(account) => document(&account, &context.options),
-        None if is_zone(zone, asked) => {
+        None if is_zone(zone, requested_host) => {
             let did = server_did(zone);
             json!({ "@context": ["https://www.w3.org/ns/did/v1"], "id": did, "service": [service(&context.options)] })
         }
@@ -76,9 +76,10 @@ pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> R
     Ok(response)
 }
 
-fn is_zone(zone: &Zone, asked: &str) -> bool {
-    let asked = asked.to_ascii_lowercase();
-    asked == zone.to_string() || asked.rsplit_once(':').map_or(asked.as_str(), |(host, _)| host) == zone.host()
+fn is_zone(zone: &Zone, requested_host: &str) -> bool {
+    let requested_host = requested_host.to_ascii_lowercase();
+    requested_host == zone.to_string()
+        || requested_host.rsplit_once(':').map_or(requested_host.as_str(), |(host, _)| host) == zone.host()
 }
 
 /// `/.well-known/atproto-did`: the DID for the requested handle, unless the account is erased.
@@ -137,7 +138,7 @@ pub async fn recommended_did_credentials(call: Call) -> Result {
 /// `com.atproto.server.describeServer`. It needs no session, because relays call it before crawling.
 pub async fn describe_server(call: Call) -> Result {
     let options = &call.context.options;
-    let mut told = json!({
+    let mut body = json!({
         "did": server_did(call.context.host.zone()),
         "availableUserDomains": [format!(".{}", call.context.host.zone().host())],
         "blobUploadLimit": options.blob_bytes_max,
@@ -146,9 +147,9 @@ pub async fn describe_server(call: Call) -> Result {
         "links": {},
     });
     if let Some(email) = &options.contact {
-        told["contact"] = json!({ "email": email });
+        body["contact"] = json!({ "email": email });
     }
-    response::json(&told)
+    response::json(&body)
 }
 
 /// `/`: a short description for browsers.

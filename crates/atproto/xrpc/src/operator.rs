@@ -28,7 +28,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The outcome of a crawl request to one relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct CrawlOutcome {
     /// The relay.
     pub url: String,
     /// `asked`, `recent` (skipped because it was just asked), `refused` or `failed`.
@@ -41,7 +41,7 @@ pub struct Asked {
 pub trait Announcer: Send + Sync + 'static {
     /// Asks each relay to crawl this server and waits for the responses. `force` includes relays that were asked
     /// recently.
-    fn announce(&self, host: &Host, force: bool) -> Vec<Asked>;
+    fn announce(&self, host: &Host, force: bool) -> Vec<CrawlOutcome>;
 
     /// A JSON list describing the relays, for the status.
     fn relays(&self) -> Value;
@@ -143,7 +143,7 @@ impl From<CommitError> for Failure {
 }
 
 /// Unlike XRPC clients, the operator gets the details of the corruption.
-fn damaged(message: String) -> Failure {
+fn corrupt(message: String) -> Failure {
     tracing::error!(
         event = "stored_bytes_damaged",
         message,
@@ -158,7 +158,7 @@ impl From<Refused> for Failure {
         match refused {
             Refused::NoAccount => Self::new("ACCOUNT_NOT_FOUND", message),
             Refused::Invalid(_) => Self::new("INVALID_REQUEST", message),
-            Refused::Turn(highwater_pds::Refused::HeadBlock(_)) | Refused::Read(_) => damaged(message),
+            Refused::Turn(highwater_pds::Refused::HeadBlock(_)) | Refused::Read(_) => corrupt(message),
             Refused::Turn(highwater_pds::Refused::Stale(_)) => Self::new("PDS_BUSY", message),
             Refused::Turn(_) | Refused::Withdrawn(_) => Self::new("ACCOUNT_STATE", message),
             Refused::Undrawn(_) => Self::new("INTERNAL", message),
@@ -202,7 +202,10 @@ pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
     let bytes = to_bytes(body, BODY_BYTES_MAX).await;
     let bytes =
         bytes.map_err(|error| Failure::new("INVALID_REQUEST", format!("cannot read the request body: {error}")))?;
-    let whole: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
-    serde_json::from_slice(whole)
+    let json: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
+    serde_json::from_slice(json)
         .map_err(|error| Failure::new("INVALID_REQUEST", format!("invalid request body: {error}")))
 }
+
+#[doc(hidden)]
+pub use self::CrawlOutcome as Asked;

@@ -119,9 +119,9 @@ impl Passwords {
         }
         let (password, cost) = (password.to_owned(), self.cost);
         self.run(who, move |memory| {
-            let there = kept.is_some();
-            let hash = kept.unwrap_or_else(|| Hash::nobodys(cost));
-            hash.fits(password.as_bytes(), memory) && there
+            let has_hash = kept.is_some();
+            let hash = kept.unwrap_or_else(|| Hash::dummy(cost));
+            hash.matches(password.as_bytes(), memory) && has_hash
         })
         .await
     }
@@ -148,8 +148,8 @@ pub fn app_password(draw: [u64; 2]) -> String {
 /// Whether `text` has the form of an app password.
 #[must_use]
 pub fn is_app_password(text: &str) -> bool {
-    let fits = |(at, byte): (usize, u8)| if at % 5 == 4 { byte == b'-' } else { ALPHABET.contains(&byte) };
-    text.len() == 19 && text.bytes().enumerate().all(fits)
+    let is_allowed = |(at, byte): (usize, u8)| if at % 5 == 4 { byte == b'-' } else { ALPHABET.contains(&byte) };
+    text.len() == 19 && text.bytes().enumerate().all(is_allowed)
 }
 
 fn app_digest(password: &str, salt: &[u8; 16]) -> [u8; 32] {
@@ -167,6 +167,9 @@ pub fn keep_app_password(password: &str, salt: [u8; 16], privileged: bool, creat
 
 /// Checks an app password against its stored digest.
 #[must_use]
-pub fn fits_app_password(password: &str, kept: &AppPassword) -> bool {
+pub fn verify_app_password(password: &str, kept: &AppPassword) -> bool {
     app_digest(password, &kept.salt).ct_eq(&kept.digest).into()
 }
+
+#[doc(hidden)]
+pub use self::verify_app_password as fits_app_password;

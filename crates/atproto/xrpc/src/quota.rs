@@ -46,7 +46,7 @@ impl Pool {
         self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn refusal(&self, full: Full) -> Error {
+    fn rejection(&self, full: Full) -> Error {
         let what = self.what;
         let error = match full {
             Full::Own => {
@@ -64,7 +64,7 @@ impl Pool {
     /// # Errors
     /// `RateLimitExceeded` if the client has reached its share; `NotEnoughResources` if the pool is exhausted.
     pub fn take(&self, who: Party, amount: usize) -> Result<Reservation, Error> {
-        self.lock().take(who, amount).map_err(|full| self.refusal(full))?;
+        self.lock().take(who, amount).map_err(|full| self.rejection(full))?;
         Ok(Reservation { pool: self.clone(), who, amount })
     }
 }
@@ -75,7 +75,7 @@ impl Reservation {
     /// As [`Pool::take`]. The reservation is unchanged.
     pub fn grow(&mut self, amount: usize) -> Result<(), Error> {
         let more = amount.saturating_sub(self.amount);
-        self.pool.lock().take(self.who, more).map_err(|full| self.pool.refusal(full))?;
+        self.pool.lock().take(self.who, more).map_err(|full| self.pool.rejection(full))?;
         self.amount += more;
         Ok(())
     }
@@ -83,6 +83,6 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.pool.lock().give(&self.who, self.amount);
+        self.pool.lock().release(&self.who, self.amount);
     }
 }

@@ -4,6 +4,6 @@ mod input;
 mod read;
 mod write;
 
-pub use input::write_anything;
+pub use input::fuzz_write;
 pub use read::{describe_repo, get_record, list_records};
 pub use write::{apply_writes, create_record, delete_record, put_record};

@@ -54,7 +54,7 @@ pub fn internal(error: &dyn std::fmt::Display) -> Error {
 }
 
 /// Logs data corruption and returns an error without details.
-pub fn damaged(error: &dyn std::fmt::Display) -> Error {
+pub fn corrupt(error: &dyn std::fmt::Display) -> Error {
     tracing::error!(event = "stored_bytes_damaged", %error, "a request read corrupt PDS data; restore a backup");
     Error::new(
         Name::InternalServerError,
@@ -97,7 +97,7 @@ impl From<ReadError> for Error {
                 Self::new(Name::BlockNotFound, format!("block {cid} is not part of the repository"))
             }
             ReadError::Busy => busy(error.to_string()),
-            ReadError::Damaged(_) | ReadError::Tree(_) => damaged(&error),
+            ReadError::Damaged(_) | ReadError::Tree(_) => corrupt(&error),
         }
     }
 }
@@ -122,7 +122,7 @@ impl From<Refused> for Error {
             Refused::Inactive(status) => Unserved::Inactive(status).into(),
             Refused::Decommissioned => Self::new(Name::RepoDeactivated, refused.to_string()),
             Refused::Stale(_) => busy(refused.to_string()),
-            Refused::HeadBlock(_) => damaged(&refused),
+            Refused::HeadBlock(_) => corrupt(&refused),
             Refused::FrameTooLarge(_) => Self::new(Name::PayloadTooLarge, refused.to_string()),
         }
     }
@@ -160,7 +160,7 @@ impl From<WriteRefused> for Error {
             WriteRefused::Write(WriteError::CommitTooLarge { .. }) => {
                 Self::new(Name::PayloadTooLarge, refused.to_string())
             }
-            WriteRefused::Write(WriteError::Tree(error)) => damaged(&error),
+            WriteRefused::Write(WriteError::Tree(error)) => corrupt(&error),
             WriteRefused::Turn(refused) => refused.into(),
             // The lexicons define this name only for blob reads. It is reused for writes that refer to a missing blob.
             WriteRefused::Blob(ReferenceError::Absent { .. }) => Self::new(Name::BlobNotFound, refused.to_string()),

@@ -36,11 +36,11 @@ pub(crate) fn body<S: Source>(source: S, what: &'static str) -> Body {
 async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<Chunk<S::Error>>) {
     loop {
         // Reserve channel capacity first, so that nothing is read for a client that has gone.
-        let Ok(room) = timeout(CHUNK_TIMEOUT, send.reserve()).await else {
+        let Ok(permit) = timeout(CHUNK_TIMEOUT, send.reserve()).await else {
             tracing::warn!(event = "answer_cut", what, "response aborted: the client stopped reading");
             return;
         };
-        let Ok(room) = room else { return };
+        let Ok(permit) = permit else { return };
         let read = call::blocking(move || {
             let chunk = source.chunk();
             (source, chunk)
@@ -48,11 +48,11 @@ async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<C
         let Ok((rest, chunk)) = read.await else { return };
         source = rest;
         match chunk {
-            Ok(Some(chunk)) => room.send(Chunk::Bytes(chunk)),
-            Ok(None) => return room.send(Chunk::End),
+            Ok(Some(chunk)) => permit.send(Chunk::Bytes(chunk)),
+            Ok(None) => return permit.send(Chunk::End),
             Err(error) => {
                 tracing::error!(event = "answer_broke_off", what, %error, "response aborted: cannot read the remaining data");
-                return room.send(Chunk::BodyAborted(error));
+                return permit.send(Chunk::BodyAborted(error));
             }
         }
     }
@@ -116,33 +116,33 @@ mod tests {
         fn chunk(&mut self) -> Result<Option<Bytes>, Infallible> {
             let left = self.0.checked_sub(1);
             self.0 = left.unwrap_or_default();
-            Ok(left.map(|_| Bytes::from_static(b"piece")))
+            Ok(left.map(|_| Bytes::from_static(b"chunk")))
         }
     }
 
     impl Drop for Counted {
         fn drop(&mut self) {
-            let _told = self.1.take().map(|told| told.send(()));
+            let _sent = self.1.take().map(|sender| sender.send(()));
         }
     }
 
     /// An HTTP/2 client can request a repository and never open its flow-control window.
     #[tokio::test(start_paused = true)]
     async fn stalled_client_is_aborted_and_releases_the_source() {
-        let (told, gone) = tokio::sync::oneshot::channel();
+        let (sender, gone) = tokio::sync::oneshot::channel();
         let begun = tokio::time::Instant::now();
-        let mut body = body(Counted(5, Some(told)), "a test");
+        let mut body = body(Counted(5, Some(sender)), "a test");
         gone.await.expect("it is dropped although nobody reads");
         assert_eq!(begun.elapsed(), CHUNK_TIMEOUT);
         let first = body.frame().await.expect("what was at hand").expect("a piece");
-        assert_eq!(first.into_data().expect("bytes"), Bytes::from_static(b"piece"));
+        assert_eq!(first.into_data().expect("bytes"), Bytes::from_static(b"chunk"));
         body.frame().await.expect("more than an end").expect_err("it is not whole");
         assert!(body.frame().await.is_none());
     }
 
     #[tokio::test]
     async fn reading_client_gets_the_whole_body() {
-        let whole = body(Counted(5, None), "a test").collect().await.expect("whole").to_bytes();
-        assert_eq!(whole, b"piece".repeat(5));
+        let collected = body(Counted(5, None), "a test").collect().await.expect("whole").to_bytes();
+        assert_eq!(collected, b"chunk".repeat(5));
     }
 }

@@ -36,8 +36,8 @@ pub fn backup(to: &Path, target: &Target) -> Result<()> {
 /// Copies a backup into a data directory and marks it as restored. The data is verified both before and after copying.
 pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<&Path>, json: bool) -> Result<()> {
     if !Paths::new(backup).layout().is_file() {
-        let words = format!("{} is not a PDS backup: pds.layout is missing", backup.display());
-        return Err(exit::with(Status::NotFound, words));
+        let message = format!("{} is not a PDS backup: pds.layout is missing", backup.display());
+        return Err(exit::with(Status::NotFound, message));
     }
     let directory = data.join("pds");
     restored::refuse_in_use(&directory)?;
@@ -45,11 +45,11 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let marker = std::fs::read(Paths::new(&directory).marker());
     let unstarted = marker.is_ok_and(|bytes| Marker::parse(&bytes).is_ok_and(|marker| marker.id.is_none()));
     if !unstarted && !restored::is_empty(&directory)? {
-        let words = format!(
+        let message = format!(
             "{} is not empty: move it away first, and keep it until you have checked the restore",
             directory.display()
         );
-        return Err(exit::with(Status::Failed, words));
+        return Err(exit::with(Status::Failed, message));
     }
     let found = check(backup, encryption_file).and_then(|found| check_faults(backup, &found).map(|()| found));
     let found = found.context("nothing was restored, and nothing was changed")?;
@@ -71,12 +71,12 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         // Remove the layout file, so that no server starts on the bad copy.
         disk.remove(&Paths::new(&directory).layout())?;
         disk.sync_directory(&directory)?;
-        let words = format!(
+        let message = format!(
             "{error:#}\nThe backup is intact, but the restored files failed verification. Check the disk of {}, \
              delete the partial files and retry",
             directory.display()
         );
-        return Err(exit::with(Status::Differs, words));
+        return Err(exit::with(Status::Differs, message));
     }
     restored::replace_in_cluster(data, "this PDS replaces the cluster's on every node")?;
     let id = format!("{id:016x}");
@@ -154,8 +154,8 @@ pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verifie
     highwater_host::verify(options, dependencies).map_err(|error| {
         let status = match &error {
             error if error.is_in_use() => {
-                let words = format!("{} is in use by a running server; stop it first", directory.display());
-                return exit::with(Status::Later, words);
+                let message = format!("{} is in use by a running server; stop it first", directory.display());
+                return exit::with(Status::Later, message);
             }
             OpenError::Key(_) => Status::Wrong,
             error if error.is_later_version() => Status::Failed,
@@ -171,8 +171,8 @@ fn check_faults(directory: &Path, found: &Verified) -> Result<()> {
         return Ok(());
     }
     let list: String = found.faults.iter().map(|fault| format!("\n  {fault}")).collect();
-    let words = format!("{} is corrupt in {} places:{list}", directory.display(), found.faults.len());
-    Err(exit::with(Status::Differs, words))
+    let message = format!("{} is corrupt in {} places:{list}", directory.display(), found.faults.len());
+    Err(exit::with(Status::Differs, message))
 }
 
 fn secrets_of(found: &Verified) -> String {

@@ -180,7 +180,7 @@ impl Session<'_> {
             if let Output::Refused(error) = &found
                 && error.error == "FutureCursor"
             {
-                refused = Some(format!("the server closed the firehose: {}", output::refusal(error)));
+                refused = Some(format!("the server closed the firehose: {}", output::describe_error(error)));
             }
             output::print_result(&found, self.arguments.json)?;
         }

@@ -197,14 +197,14 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
             eprintln!("highwater: cannot announce {}: {}", text(&failed["did"]), text(&failed["message"]));
         }
     }
-    let untold = response["failed"].as_u64().unwrap_or(0);
+    let unannounced = response["failed"].as_u64().unwrap_or(0);
     if relays.is_empty() {
         const NO_RELAYS: &str = "no crawl was requested because pds.relays is empty";
         let status = server.get("/v1/pds/status")?;
         // No relay can reach a localhost PDS.
         if text(&status["zone"]).starts_with("localhost") {
             eprintln!("highwater: {NO_RELAYS}");
-            return check_all_announced(untold);
+            return check_all_announced(unannounced);
         }
         return Err(exit::with(Status::Wrong, NO_RELAYS));
     }
@@ -219,13 +219,13 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     if is("failed") {
         return Err(exit::with(Status::Later, "a relay did not respond correctly; announce again later"));
     }
-    check_all_announced(untold)
+    check_all_announced(unannounced)
 }
 
 /// Fails if any account could not be announced.
-fn check_all_announced(untold: u64) -> Result<()> {
-    if untold == 0 {
+fn check_all_announced(unannounced: u64) -> Result<()> {
+    if unannounced == 0 {
         return Ok(());
     }
-    Err(exit::with(Status::Partly, format!("{untold} accounts were not announced; see the server log")))
+    Err(exit::with(Status::Partly, format!("{unannounced} accounts were not announced; see the server log")))
 }

@@ -195,7 +195,8 @@ impl Account {
         self.position = Some(position);
         if position.status() == Some(Status::Deleted) {
             // Keep the revision, so that older commits are still rejected.
-            (self.records, self.lost) = (None, None);
+            self.records = None;
+            self.lost = None;
         }
         out.push(Output::Account { sequence, did: context.did.clone(), position });
     }
@@ -297,7 +298,8 @@ impl Account {
     }
 
     fn advance(&mut self, head: Head) {
-        (self.head, self.gap) = (Some(head), false);
+        self.head = Some(head);
+        self.gap = false;
     }
 
     fn sync(&mut self, context: &Context<'_>, frame: &SyncFrame, out: &mut Vec<Output>) {

@@ -163,7 +163,8 @@ impl Held {
             Frame::Commit(frame) => self.follows(frame)?,
             _ => Verdict::Forwarded,
         };
-        (self.rev, self.data) = (Some(rev), Some(commit.data));
+        self.rev = Some(rev);
+        self.data = Some(commit.data);
         Ok(verdict)
     }
 

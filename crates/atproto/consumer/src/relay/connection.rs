@@ -36,7 +36,7 @@ pub(super) struct Connection {
     last: u64,
     workers: Workers,
     /// Whether reading has ended. The socket closes once the workers are done.
-    over: bool,
+    has_ended: bool,
     /// Whether the host sent `FutureCursor`.
     cancelled: bool,
 }
@@ -50,7 +50,7 @@ impl Connection {
             ping_at: now + PING_MS,
             last: 0,
             workers: Workers::new(),
-            over: false,
+            has_ended: false,
             cancelled: false,
         }
     }
@@ -60,7 +60,7 @@ impl Connection {
     }
 
     pub fn reads(&self) -> bool {
-        !self.over && self.blocked.is_none()
+        !self.has_ended && self.blocked.is_none()
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -78,12 +78,12 @@ impl Connection {
             _ if !self.inbox.is_empty() => now,
             deadline => deadline.unwrap_or(u64::MAX),
         };
-        let end = if self.over && self.workers.is_idle() { now } else { u64::MAX };
+        let end = if self.has_ended && self.workers.is_idle() { now } else { u64::MAX };
         self.workers.due().unwrap_or(u64::MAX).min(reader).min(end).min(self.ping_at)
     }
 
     /// Performs the actions that are due, and returns whether the connection ended.
-    pub fn turn(&mut self, now: u64, limits: &mut Limits, accounts: &mut Accounts, out: &mut Vec<Output>) -> bool {
+    pub fn advance(&mut self, now: u64, limits: &mut Limits, accounts: &mut Accounts, out: &mut Vec<Output>) -> bool {
         if self.ping_at <= now {
             self.ping_at = now + PING_MS;
             out.push(Output::Ping);
@@ -94,21 +94,21 @@ impl Connection {
         if self.reads() && (!self.inbox.is_empty() || self.deadline.is_some_and(|deadline| deadline <= now)) {
             self.read(now);
         }
-        self.over && self.workers.is_idle()
+        self.has_ended && self.workers.is_idle()
     }
 
     fn read(&mut self, now: u64) {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.over = true;
+            self.has_ended = true;
             return;
         }
         match self.inbox.pop_front() {
             Some(Incoming::Message(message)) => match Frame::decode(message) {
                 Ok(frame) => self.take(now, frame),
-                Err(_) => self.over = true,
+                Err(_) => self.has_ended = true,
             },
             Some(Incoming::Pong) => self.deadline = Some(now + DEADLINE_MS),
-            Some(Incoming::End) => self.over = true,
+            Some(Incoming::End) => self.has_ended = true,
             None => {}
         }
     }
@@ -139,7 +139,8 @@ impl Connection {
                     out.push(Output::Processed { sequence, did, verdict });
                 }
                 if verdict == Verdict::Cancelled {
-                    (self.cancelled, self.over) = (true, true);
+                    self.cancelled = true;
+                    self.has_ended = true;
                 }
             }
         }
@@ -155,7 +156,7 @@ impl Connection {
         accounts: &mut Accounts,
         out: &mut Vec<Output>,
     ) {
-        if let Some(slot) = self.workers.asking(did) {
+        if let Some(slot) = self.workers.awaiting_status(did) {
             self.process(now, slot, Some(position), accounts, out);
         }
     }

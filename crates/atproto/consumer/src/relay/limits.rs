@@ -7,7 +7,7 @@ const WINDOWS_MS: [u64; 3] = [1_000, 3_600_000, 86_400_000];
 #[derive(Debug, Clone, Copy)]
 struct Window {
     span_ms: u64,
-    most: u64,
+    limit: u64,
     /// The start of the current window, a multiple of its length.
     began: u64,
     before: u64,
@@ -20,11 +20,12 @@ impl Window {
         let began = now / self.span_ms * self.span_ms;
         if began > self.began {
             self.before = if began - self.began == self.span_ms { self.count } else { 0 };
-            (self.began, self.count) = (began, 0);
+            self.began = began;
+            self.count = 0;
         }
         // The relay truncates a floating-point result. At these magnitudes integer arithmetic gives the same.
         let overlap = self.before * (self.span_ms - (now - self.began)) / self.span_ms;
-        let allowed = overlap + self.count < self.most;
+        let allowed = overlap + self.count < self.limit;
         self.count += u64::from(allowed);
         allowed
     }
@@ -41,7 +42,7 @@ impl Limits {
     /// Creates the limits for a given account limit.
     #[must_use]
     pub fn new(account_limit: u64) -> Self {
-        let window = |span_ms| Window { span_ms, most: 0, began: 0, before: 0, count: 0 };
+        let window = |span_ms| Window { span_ms, limit: 0, began: 0, before: 0, count: 0 };
         let mut limits = Self(WINDOWS_MS.map(window));
         limits.set(account_limit);
         limits
@@ -49,13 +50,15 @@ impl Limits {
 
     /// Changes the limits and keeps the counts.
     pub fn set(&mut self, account_limit: u64) {
-        let most = Self::most(account_limit);
-        self.0.iter_mut().zip(most).for_each(|(window, most)| window.most = most);
+        let limits = Self::per_window(account_limit);
+        for (window, limit) in self.0.iter_mut().zip(limits) {
+            window.limit = limit;
+        }
     }
 
     /// Events per second, per hour and per day.
     #[must_use]
-    pub fn most(account_limit: u64) -> [u64; 3] {
+    pub fn per_window(account_limit: u64) -> [u64; 3] {
         [50 + account_limit / 1_000, 2_500 + account_limit, 20_000 + 10 * account_limit]
     }
 
@@ -68,14 +71,21 @@ impl Limits {
     }
 }
 
+#[doc(hidden)]
+impl Limits {
+    pub fn most(account_limit: u64) -> [u64; 3] {
+        Self::per_window(account_limit)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn limits_grow_with_the_account_limit() {
-        assert_eq!(Limits::most(100), [50, 2_600, 21_000]);
-        assert_eq!(Limits::most(1_000), [51, 3_500, 30_000]);
+        assert_eq!(Limits::per_window(100), [50, 2_600, 21_000]);
+        assert_eq!(Limits::per_window(1_000), [51, 3_500, 30_000]);
     }
 
     #[test]

@@ -106,7 +106,7 @@ impl Workers {
     }
 
     /// The worker that is waiting for this account's status.
-    pub fn asking(&self, did: &Did) -> Option<usize> {
+    pub fn awaiting_status(&self, did: &Did) -> Option<usize> {
         let waits = |work: &Work| work.waits_at == Limits::COUNT && work.frame.did() == Some(did);
         self.slots.iter().position(|slot| slot.as_ref().is_some_and(waits))
     }

@@ -180,7 +180,7 @@ impl Machine {
             Start::Future { .. } => return vec![frame::error("FutureCursor", "ahead of the stream")],
         };
         let kept = self.sent.iter().filter(|(sequence, account, kind, _)| {
-            *sequence > from && !cursor::is_left_out(&self.state, *account, *kind)
+            *sequence > from && !cursor::is_omitted(&self.state, *account, *kind)
         });
         let info = outdated.then(|| frame::outdated_cursor("what is missing was lost"));
         info.into_iter().chain(kept.map(|(.., message)| message.clone())).collect()

@@ -82,7 +82,8 @@ impl Network {
             socket.live = socket.live.map(|live| live + 1);
             if socket.live.is_some_and(|live| live > LIVE_MAX) {
                 self.too_slow += 1;
-                (socket.written, socket.live) = (None, None);
+                socket.written = None;
+                socket.live = None;
                 socket.way.extend([Item::Message(error("ConsumerTooSlow")), Item::End]);
             }
         }

@@ -270,7 +270,8 @@ fn relay_drops_bad_revisions_and_warns_of_broken_chains() {
         server.prepare("one", &[update(1, 4)]),
     ];
     let mut first_again = event[3].clone();
-    (first_again.since, first_again.previous_data) = (None, None);
+    first_again.since = None;
+    first_again.previous_data = None;
     server.now = BEGIN.plus(10 * MINUTE);
     let future = server.prepare("one", &[update(1, 5)]);
     for (event, verdict) in [

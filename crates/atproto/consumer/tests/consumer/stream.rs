@@ -64,7 +64,9 @@ impl CommitEvent {
     /// Replaces the commit in every field.
     pub fn replace_commit(&mut self, commit: Commit) {
         let (cid, block) = commit.block();
-        (self.root, self.blocks[0], self.commit) = (cid, (cid, block), commit);
+        self.root = cid;
+        self.blocks[0] = (cid, block);
+        self.commit = commit;
     }
 
     fn encode(&self, sequence: u64) -> Bytes {
@@ -246,7 +248,8 @@ impl Server {
         let bot = self.bot(name);
         let data = bot.tree.name().expect("sealed");
         let commit = Commit::sign(did(name), rev, data, &bot.key);
-        (bot.head, bot.commit) = (Some((rev, data)), Some(commit.clone()));
+        bot.head = Some((rev, data));
+        bot.commit = Some(commit.clone());
         commit
     }
 

@@ -162,7 +162,8 @@ fn high_s_signature_is_detected() {
             let mut borrow = 0;
             for index in (0..32).rev() {
                 let difference = i16::from(ORDER[index]) - i16::from(signature[32 + index]) - borrow;
-                (signature[32 + index], borrow) = (difference.rem_euclid(256) as u8, i16::from(difference < 0));
+                signature[32 + index] = difference.rem_euclid(256) as u8;
+                borrow = i16::from(difference < 0);
             }
             let commit = Commit { signature: signature.into(), ..event.commit.clone() };
             event.replace_commit(commit);

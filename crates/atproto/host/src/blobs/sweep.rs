@@ -30,7 +30,11 @@ impl BlobFiles {
         let nothing = Blobs::default();
         let mut accounts: BTreeSet<AccountId> = rows.keys().copied().collect();
         for name in self.names(&self.directory)? {
-            accounts.extend(name.parse().ok().filter(|number: &u64| number.to_string() == name).map(AccountId));
+            if let Ok(number) = name.parse::<u64>()
+                && number.to_string() == name
+            {
+                accounts.insert(AccountId(number));
+            }
         }
         for account in accounts {
             self.sweep_account(account, rows.get(&account).unwrap_or(&nothing), &mut swept)?;

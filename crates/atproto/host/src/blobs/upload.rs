@@ -47,7 +47,7 @@ pub struct Upload {
     head: Vec<u8>,
     bytes: u64,
     bytes_max: u64,
-    room: SpaceReservation,
+    reservation: SpaceReservation,
     renamed: bool,
 }
 
@@ -78,12 +78,24 @@ impl Upload {
         disk: Arc<dyn Disk>,
         account: AccountId,
         path: PathBuf,
-        room: SpaceReservation,
+        reservation: SpaceReservation,
     ) -> Result<Self, BlobError> {
         let file = disk.open(&path, OpenMode::Create)?;
         file.set_length(0)?;
-        let (authority, hasher, head, bytes_max) = (Authority::Server, Sha256::new(), Vec::new(), room.left);
-        Ok(Self { disk, account, authority, path, file, hasher, head, bytes: 0, bytes_max, room, renamed: false })
+        let (authority, hasher, head, bytes_max) = (Authority::Server, Sha256::new(), Vec::new(), reservation.left);
+        Ok(Self {
+            disk,
+            account,
+            authority,
+            path,
+            file,
+            hasher,
+            head,
+            bytes: 0,
+            bytes_max,
+            reservation,
+            renamed: false,
+        })
     }
 
     /// Appends bytes.
@@ -95,14 +107,14 @@ impl Upload {
         }
         self.file.write_at(bytes, self.bytes)?;
         self.bytes += bytes.len() as u64;
-        self.room.wrote(bytes.len() as u64);
+        self.reservation.wrote(bytes.len() as u64);
         self.hasher.update(bytes);
-        let room = HEAD_BYTES - self.head.len();
-        self.head.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        let head_left = HEAD_BYTES - self.head.len();
+        self.head.extend_from_slice(&bytes[..bytes.len().min(head_left)]);
         Ok(())
     }
 
-    pub(crate) fn asked_by(mut self, authority: Authority) -> Self {
+    pub(crate) fn with_authority(mut self, authority: Authority) -> Self {
         self.authority = authority;
         self
     }

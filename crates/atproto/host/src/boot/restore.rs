@@ -114,8 +114,8 @@ fn write_report(shared: &Shared, id: u64, boot: &mut Boot) -> Result<PathBuf, Op
     let row = |Announced { did, handle, commit, rev, .. }: &Announced| {
         format!(r#"    {{"did": "{did}", "handle": "{handle}", "commit": "{commit}", "rev": "{rev}"}}"#)
     };
-    let told = restore::report(&shared.state());
-    let rows: Vec<String> = told.iter().map(row).collect();
+    let announced = restore::report(&shared.state());
+    let rows: Vec<String> = announced.iter().map(row).collect();
     let at = shared.now();
     let text = format!(
         "{{\n  \"restore\": \"{id:016x}\",\n  \"at\": \"{at}\",\n  \"active\": [\n{}\n  ]\n}}\n",
@@ -123,7 +123,7 @@ fn write_report(shared: &Shared, id: u64, boot: &mut Boot) -> Result<PathBuf, Op
     );
     match files::replace(&*shared.disk, &path, text.as_bytes()) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            for Announced { did, handle, rev, .. } in told {
+            for Announced { did, handle, rev, .. } in announced {
                 tracing::warn!(event = "restored_active", did, handle, %rev, "the restore announced this account as active");
             }
             boot.warnings.push(format!(

@@ -52,10 +52,10 @@ fn marker() -> std::path::PathBuf {
     Paths::new(Path::new(DATA)).marker()
 }
 
-/// Groups the messages after sequence number `behind` by account.
-fn by_account(frames: &[Bytes], behind: u64) -> BTreeMap<String, Vec<Message>> {
+/// Groups the messages after sequence number `after_seq` by account.
+fn by_account(frames: &[Bytes], after_seq: u64) -> BTreeMap<String, Vec<Message>> {
     let mut all: BTreeMap<String, Vec<Message>> = BTreeMap::new();
-    for message in frames.iter().map(Message::of).filter(|message| message.seq() > behind) {
+    for message in frames.iter().map(Message::of).filter(|message| message.seq() > after_seq) {
         all.entry(message.did()).or_default().push(message);
     }
     all

@@ -3,7 +3,7 @@
 use crate::support::{self, DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
-use highwater_host::export::Wanted;
+use highwater_host::export::ExportRequest;
 use highwater_host::layout::Paths;
 use highwater_host::{
     Action, Change, CommitError, Dependencies, Export, Host, OpenError, ReadError, WriteRefused, verify,
@@ -356,12 +356,13 @@ fn stalled_export_reader_pins_no_memory_and_can_resume() {
 #[test]
 fn export_permits_are_shared_fairly() {
     let mut few = options();
-    (few.exports_max, few.export_wait_ms_max) = (4, 0);
+    few.exports_max = 4;
+    few.export_wait_ms_max = 0;
     let mut server = Server::with(&SimDisk::new(8), &SetClock::new(), few);
     let accounts: Vec<_> = (0..6).map(|_| server.account()).collect();
     let begin = |account: usize, address: u8| {
-        let wanted = Wanted { since: None, whose: std::net::Ipv4Addr::new(192, 0, 2, address).into() };
-        server.host.export_wanted(accounts[account], wanted)
+        let wanted = ExportRequest { since: None, whose: std::net::Ipv4Addr::new(192, 0, 2, address).into() };
+        server.host.export_with(accounts[account], wanted)
     };
     let mut greedy: Vec<_> = (0..6).map(|account| begin(account, 1)).collect();
     let busy = |export: &Result<Export, ReadError>| matches!(export, Err(ReadError::Busy));

@@ -7,7 +7,7 @@ use crate::time::Micros;
 use bytes::Bytes;
 use highwater_repo::key::Curve;
 
-type Judged = Result<(), AccessError>;
+type Decision = Result<(), AccessError>;
 
 const SESSION: SessionId = SessionId([1; 16]);
 
@@ -56,7 +56,7 @@ fn authorities() -> [Authority; 5] {
 fn revocation_invalidates_the_matching_credentials() {
     let (ended, password) = (Err(AccessError::Ended), Err(AccessError::Password));
     let nothing = [Ok(()); 5];
-    let cases: [(&str, &[Change], [Judged; 5]); 6] = [
+    let cases: [(&str, &[Change], [Decision; 5]); 6] = [
         ("nothing", &[], nothing),
         ("a logout", &[Change::SessionClosed(SESSION)], [Ok(()), ended, Ok(()), Ok(()), Ok(())]),
         ("another password", &[Change::Password("new".into())], [Ok(()), ended, Ok(()), password, Ok(())]),
@@ -84,9 +84,9 @@ fn revocation_invalidates_the_matching_credentials() {
 }
 
 /// Each status, with whether it may have sessions and whether it may act.
-fn standings() -> [(StatusFlags, Judged, Judged); 8] {
+fn flag_cases() -> [(StatusFlags, Decision, Decision); 8] {
     let active = StatusFlags { activated: true, ..StatusFlags::default() };
-    let stopped = |standing, why| (standing, Err(why), Err(why));
+    let stopped = |flags, why| (flags, Err(why), Err(why));
     [
         (active, Ok(()), Ok(())),
         (StatusFlags { until_first_write: true, ..active }, Ok(()), Ok(())),
@@ -101,12 +101,12 @@ fn standings() -> [(StatusFlags, Judged, Judged); 8] {
 
 #[test]
 fn lock_rejects_everyone_but_the_operator() {
-    for (standing, sessions, acts) in standings() {
-        let account = Account { standing, ..logged_in() };
-        assert_eq!((account.may_have_sessions(), account.may_act()), (sessions, acts), "{standing:?}");
+    for (flags, sessions, acts) in flag_cases() {
+        let account = Account { standing: flags, ..logged_in() };
+        assert_eq!((account.may_have_sessions(), account.may_act()), (sessions, acts), "{flags:?}");
         for authority in authorities() {
             let expected = if authority == Authority::Server { Ok(()) } else { sessions };
-            assert_eq!(authority.check(&account), expected, "{authority:?} at {standing:?}");
+            assert_eq!(authority.check(&account), expected, "{authority:?} at {flags:?}");
         }
     }
 }
@@ -116,8 +116,8 @@ fn status_restricts_new_facts_but_not_revocations() {
     let id = AccountId(1);
     let cid = highwater_repo::Cid::of(highwater_repo::Codec::Raw, b"blob");
     let uploaded = blob::Change::Uploaded { cid, bytes: 4, media_type: "text/plain".into(), at: Micros(3) };
-    for (standing, sessions, acts) in standings() {
-        let account = Account { standing, ..logged_in() };
+    for (flags, sessions, acts) in flag_cases() {
+        let account = Account { standing: flags, ..logged_in() };
         for (change, expected) in [
             (Change::SessionOpened { id: SESSION, grant: Grant::Full, at: Micros(3) }, sessions),
             (Change::SessionRotated { id: SESSION, from: 1, at: Micros(3) }, sessions),
@@ -126,9 +126,9 @@ fn status_restricts_new_facts_but_not_revocations() {
             (Change::SessionClosed(SESSION), Ok(())),
             (Change::Password("new".into()), Ok(())),
         ] {
-            assert_eq!(Fact::Credentials(id, change.clone()).check(&account), expected, "{change:?} at {standing:?}");
+            assert_eq!(Fact::Credentials(id, change.clone()).check(&account), expected, "{change:?} at {flags:?}");
         }
-        assert_eq!(Fact::Blob(id, uploaded.clone()).check(&account), acts, "{standing:?}");
-        assert_eq!(Fact::Blob(id, blob::Change::Removed(cid)).check(&account), Ok(()), "{standing:?}");
+        assert_eq!(Fact::Blob(id, uploaded.clone()).check(&account), acts, "{flags:?}");
+        assert_eq!(Fact::Blob(id, blob::Change::Removed(cid)).check(&account), Ok(()), "{flags:?}");
     }
 }

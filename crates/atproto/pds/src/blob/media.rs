@@ -61,30 +61,30 @@ fn refinements(detected: &str) -> &'static [&'static str] {
     }
 }
 
-/// The media type of a blob that starts with `head`: the declared type `said`, unless the content contradicts it.
+/// The media type of a blob that starts with `head`: the declared type `declared`, unless the content contradicts it.
 #[must_use]
-pub fn media_type(head: &[u8], said: Option<&str>) -> String {
+pub fn media_type(head: &[u8], declared: Option<&str>) -> String {
     let carries = |(at, mark): &Signature| head.get(*at..).is_some_and(|rest| rest.starts_with(mark));
     let detected = TYPES.iter().find(|(marks, _)| marks.iter().all(carries)).map(|(_, kind)| *kind);
-    let consistent = |said: &String| match detected {
+    let consistent = |declared: &String| match detected {
         // The second is what curl sends when no type is given.
-        Some(_) if [UNKNOWN, "application/x-www-form-urlencoded"].contains(&said.as_str()) => false,
-        Some(detected) => refinements(detected).iter().any(|prefix| said.starts_with(prefix)),
-        None => !ALWAYS_SIGNED.contains(&said.as_str()),
+        Some(_) if [UNKNOWN, "application/x-www-form-urlencoded"].contains(&declared.as_str()) => false,
+        Some(detected) => refinements(detected).iter().any(|prefix| declared.starts_with(prefix)),
+        None => !ALWAYS_SIGNED.contains(&declared.as_str()),
     };
-    said.and_then(normal).filter(consistent).unwrap_or_else(|| detected.unwrap_or(UNKNOWN).to_owned())
+    declared.and_then(normalize).filter(consistent).unwrap_or_else(|| detected.unwrap_or(UNKNOWN).to_owned())
 }
 
 /// Lowercases a media type and drops its parameters. Returns `None` if it is malformed.
-fn normal(said: &str) -> Option<String> {
-    let said = said.split(';').next()?.trim().to_ascii_lowercase();
-    let (kind, rest) = said.split_once('/')?;
+fn normalize(declared: &str) -> Option<String> {
+    let declared = declared.split(';').next()?.trim().to_ascii_lowercase();
+    let (kind, rest) = declared.split_once('/')?;
     let plain = |part: &str| {
         let symbols = b"!#$&-^_.+";
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || symbols.contains(&byte);
-        (1..=127).contains(&part.len()) && part.bytes().all(fits)
+        let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || symbols.contains(&byte);
+        (1..=127).contains(&part.len()) && part.bytes().all(is_token_byte)
     };
-    (plain(kind) && plain(rest)).then_some(said)
+    (plain(kind) && plain(rest)).then_some(declared)
 }
 
 #[cfg(test)]
@@ -110,8 +110,8 @@ mod tests {
     #[test]
     fn signature_overrides_the_declared_type() {
         let png = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR";
-        for said in [None, Some("text/html"), Some("image/jpeg"), Some("image/png; charset=utf-8")] {
-            assert_eq!(media_type(png, said), "image/png");
+        for declared in [None, Some("text/html"), Some("image/jpeg"), Some("image/png; charset=utf-8")] {
+            assert_eq!(media_type(png, declared), "image/png");
         }
         assert_eq!(media_type(b"RIFF\x24\0\0\0WEBPVP8 ", None), "image/webp");
         assert_eq!(media_type(b"\0\0\0\x1cftypisom\0\0\x02\0", Some("image/png")), "video/mp4");
@@ -122,8 +122,8 @@ mod tests {
     fn declared_text_is_kept_and_unsigned_image_is_unknown() {
         assert_eq!(media_type(b"hello", Some("Text/Plain; charset=utf-8")), "text/plain");
         assert_eq!(media_type(b"<svg/>", Some("image/svg+xml")), "image/svg+xml");
-        for said in ["image/png", "*/*", "", "text", "text/", "text/a b", "text/plain\r\nx: y", "/"] {
-            assert_eq!(media_type(b"hello", Some(said)), UNKNOWN, "{said:?}");
+        for declared in ["image/png", "*/*", "", "text", "text/", "text/a b", "text/plain\r\nx: y", "/"] {
+            assert_eq!(media_type(b"hello", Some(declared)), UNKNOWN, "{declared:?}");
         }
         assert_eq!(media_type(b"", None), UNKNOWN);
     }

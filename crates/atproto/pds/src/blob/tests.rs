@@ -257,7 +257,7 @@ proptest! {
 fn excerpts_and_totals_match_the_full_list() {
     use highwater_base::Random as _;
     let mut random = highwater_base::random::SplitMix::new(17);
-    let (mut whole, mut durable, mut usage) = (Blobs::default(), Blobs::default(), Usage::default());
+    let (mut full, mut durable, mut usage) = (Blobs::default(), Blobs::default(), Usage::default());
     let (mut pending, mut records) = (Vec::<Change>::new(), BTreeMap::<String, Value>::new());
     for step in 1..3_000 {
         let (cid, path) =
@@ -267,7 +267,7 @@ fn excerpts_and_totals_match_the_full_list() {
             if random.next_u64().is_multiple_of(3) { Value::Null } else { Value::Map(fields.into_iter().collect()) };
         let (writes, rev) =
             ([Written { path: &path, before: records.get(&path), after: Some(&after) }], Tid::new(step, 0));
-        let expected = whole.written(&writes, rev);
+        let expected = full.written(&writes, rev);
         assert_eq!(durable.written_after(usage, &Vec::from_iter(&pending), &writes, rev), expected, "step {step}");
         let changes = match expected {
             Ok(changes) if step % 7 != 0 => {
@@ -276,11 +276,11 @@ fn excerpts_and_totals_match_the_full_list() {
             }
             _ => vec![Change::Uploaded { cid, bytes: 5, media_type: "a/b".into(), at: Micros(step) }],
         };
-        changes.iter().for_each(|change| whole.apply(change));
+        changes.iter().for_each(|change| full.apply(change));
         pending.extend(changes);
         if random.next_u64().is_multiple_of(4) {
             pending.drain(..).for_each(|change| usage.apply(&mut durable, &change));
-            assert_eq!(usage, Usage::of(&whole));
+            assert_eq!(usage, Usage::of(&full));
         }
     }
 }

@@ -19,7 +19,7 @@ fn crawls(writes: u64, subscribed: bool, result: Crawl, report: impl Fn(u64) -> 
     crawls
 }
 
-fn says(status: Option<&str>, seq: Option<u64>) -> Option<Report> {
+fn report(status: Option<&str>, seq: Option<u64>) -> Option<Report> {
     Some(Report { status: status.map(str::to_owned), seq, accounts: None })
 }
 
@@ -27,12 +27,12 @@ fn says(status: Option<&str>, seq: Option<u64>) -> Option<Report> {
 fn stopped_relay_is_asked_to_crawl_every_20_minutes() {
     for status in [Some("offline"), Some("idle"), Some("new-word"), None] {
         for result in [Crawl::Accepted, Crawl::Rejected] {
-            assert_eq!(crawls(u64::MAX, true, result, |_| says(status, None)), [6, 1_206, 2_406]);
+            assert_eq!(crawls(u64::MAX, true, result, |_| report(status, None)), [6, 1_206, 2_406]);
         }
     }
-    assert_eq!(crawls(0, false, Crawl::Accepted, |_| says(Some("offline"), None)), [0; 0]);
+    assert_eq!(crawls(0, false, Crawl::Accepted, |_| report(Some("offline"), None)), [0; 0]);
     assert_eq!(
-        crawls(9, false, Crawl::Accepted, |_| says(Some("offline"), None)),
+        crawls(9, false, Crawl::Accepted, |_| report(Some("offline"), None)),
         [6, 1_206],
         "a write during the pause"
     );
@@ -41,20 +41,20 @@ fn stopped_relay_is_asked_to_crawl_every_20_minutes() {
 #[test]
 fn reading_or_banning_relay_is_not_asked_to_crawl() {
     for status in [Some("active"), Some("throttled"), None] {
-        assert_eq!(crawls(u64::MAX, true, Crawl::Accepted, |seq| says(status, Some(seq - 1))), [0; 0]);
+        assert_eq!(crawls(u64::MAX, true, Crawl::Accepted, |seq| report(status, Some(seq - 1))), [0; 0]);
     }
-    assert_eq!(crawls(u64::MAX, false, Crawl::Accepted, |_| says(Some("banned"), None)), [0; 0]);
+    assert_eq!(crawls(u64::MAX, false, Crawl::Accepted, |_| report(Some("banned"), None)), [0; 0]);
 }
 
 #[test]
 fn active_is_not_trusted_without_a_subscriber_or_with_a_stuck_cursor() {
-    assert_eq!(crawls(3, false, Crawl::Accepted, |_| says(Some("active"), None)), [6]);
-    assert_eq!(crawls(3, true, Crawl::Accepted, |_| says(Some("active"), Some(1))), [66]);
+    assert_eq!(crawls(3, false, Crawl::Accepted, |_| report(Some("active"), None)), [6]);
+    assert_eq!(crawls(3, true, Crawl::Accepted, |_| report(Some("active"), Some(1))), [66]);
 }
 
 #[test]
 fn transient_failures_back_off() {
-    assert_eq!(crawls(1, false, Crawl::Failed, |_| says(None, None))[..5], [6, 8, 12, 20, 36]);
+    assert_eq!(crawls(1, false, Crawl::Failed, |_| report(None, None))[..5], [6, 8, 12, 20, 36]);
     assert_eq!(crawls(1, false, Crawl::Accepted, |_| None), [6], "a broken getHostStatus does not prevent it");
     for (status, error) in [(400, "HostNotFound"), (408, ""), (429, ""), (500, ""), (503, "")] {
         assert_eq!(Crawl::of(status, Some(error)), Crawl::Failed);

@@ -53,7 +53,7 @@ fn only_cursors_before_the_window_are_outdated() {
     // A reader finds the start of the retained events.
     let (_, frames) = server.subscribe(Some(1));
     assert_eq!(frames.len() as u64, newest - oldest + 1);
-    let point = server.state.events.start_behind(oldest - 1).expect("a point");
+    let point = server.state.events.start_after(oldest - 1).expect("a point");
     assert_eq!(point.seq.0, oldest);
 }
 

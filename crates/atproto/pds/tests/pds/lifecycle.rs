@@ -65,7 +65,8 @@ fn account(
     let mut account = row(AccountId(1), "bot");
     let (data, _) = Tree::new().seal();
     let commit = fresh(account.did.clone(), Tid::new(BEGIN.0, CLOCK_ID), data, signing);
-    (account.standing, account.announced) = (standing, announced);
+    account.standing = standing;
+    account.announced = announced;
     let head = Head { commit: commit.cid, rev: commit.commit.rev, data, sent };
     account.head = standing.activated.then_some(head);
     (account, commit.block)

@@ -15,9 +15,9 @@ mod account_announce_restart {
         server
     }
 
-    /// The handle and type of each event after sequence number `behind`.
-    fn sent(server: &Server, behind: u64) -> Vec<(String, Kind)> {
-        let events = server.directory.events.iter().filter(|sent| sent.seq > behind);
+    /// The handle and type of each event after sequence number `after_seq`.
+    fn sent(server: &Server, after_seq: u64) -> Vec<(String, Kind)> {
+        let events = server.directory.events.iter().filter(|sent| sent.seq > after_seq);
         events.map(|sent| (server.state.accounts[&sent.account].handle.to_string(), sent.kind)).collect()
     }
 

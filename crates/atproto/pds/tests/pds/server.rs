@@ -359,7 +359,7 @@ impl Server {
         };
         let oldest = self.state.events.oldest().map_or(0, |point| point.seq.0);
         let kept = self.directory.events.iter().filter(|sent| sent.seq > behind && sent.seq >= oldest);
-        let kept = kept.filter(|sent| !cursor::is_left_out(&self.state, sent.account, sent.kind));
+        let kept = kept.filter(|sent| !cursor::is_omitted(&self.state, sent.account, sent.kind));
         (start, kept.map(|sent| sent.frame.clone()).collect())
     }
 

@@ -58,7 +58,7 @@ fn invalid_json_values_are_rejected_with_a_reason() {
     assert_eq!(parse("9007199254740991"), Ok(Value::Integer(INTEGER_MAX)));
     assert_eq!(parse("123.0"), Ok(Value::Integer(123)));
     assert_eq!(parse(r#"{"$bytes":"aGk"}"#), parse(r#"{"$bytes":"aGk="}"#));
-    for (text, says) in [
+    for (text, expected) in [
         ("9007199254740992", "2^53"),
         ("18446744073709551615", "2^53"),
         ("1.5", "floats"),
@@ -68,7 +68,7 @@ fn invalid_json_values_are_rejected_with_a_reason() {
         (r#"{"$bytes":"*"}"#, "symbol"),
     ] {
         let error = parse(text).expect_err(text);
-        assert!(error.contains(says), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 

@@ -27,11 +27,11 @@ fn cover(
 ) -> Result<(), TreeError> {
     let node = subtree.load(layer, blocks)?;
     proof.entry(subtree.name()).or_insert_with(|| node.encode(Subtree::name).into());
-    let (before, behind) = match node.search(key) {
+    let (before, after) = match node.search(key) {
         Ok(at) => (node.gap(at), node.gap(at + 1)),
         Err(at) => (node.gap(at), None),
     };
-    for child in before.into_iter().chain(behind) {
+    for child in before.into_iter().chain(after) {
         cover(child, layer - 1, key, blocks, proof)?;
     }
     Ok(())

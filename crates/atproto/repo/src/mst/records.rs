@@ -125,15 +125,15 @@ impl Records {
         let start = self.pending.len();
         for at in 0..=node.leaves.len() {
             let before = at.checked_sub(1).map(|before| &*node.leaves[before].key);
-            let behind = node.leaves.get(at);
-            let reached = behind.is_none_or(|leaf| self.low_reached(&leaf.key));
+            let next_leaf = node.leaves.get(at);
+            let reached = next_leaf.is_none_or(|leaf| self.low_reached(&leaf.key));
             if let Some(child) = node.gap(at)
                 && reached
                 && before.is_none_or(|key| !self.high_passed(key))
             {
                 self.pending.push(Pending::Subtree(child.clone(), below));
             }
-            if let Some(leaf) = behind
+            if let Some(leaf) = next_leaf
                 && reached
                 && !self.high_passed(&leaf.key)
             {

@@ -53,10 +53,10 @@ fn non_canonical_nodes_are_rejected() {
 fn subtree_at_wrong_layer_is_rejected_on_load() {
     // "blue" is at layer 1, so its left child must be at layer 0.
     assert_eq!(layer_of("blue"), 1);
-    let sound = block(&[(0, "asdf")], None);
+    let valid = block(&[(0, "asdf")], None);
     let same = block(&[(0, "2653ae71")], None);
-    for (child, taken) in [
-        (sound, true),
+    for (child, accepted) in [
+        (valid, true),
         (same, layer_of("2653ae71") == 0),
         (block(&[(0, "88bfafc7")], None), false),
         (block(&[], None), false),
@@ -66,8 +66,8 @@ fn subtree_at_wrong_layer_is_rejected_on_load() {
         let blocks = BTreeMap::from([(name, child), (Cid::of(Codec::DagCbor, &root), root.clone())]);
         let tree = Tree::open(Cid::of(Codec::DagCbor, &root), &blocks).expect("the root is sound");
         let mut walk = Walk::new(&tree);
-        let whole = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
-        assert_eq!(whole, taken);
+        let walk_succeeds = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
+        assert_eq!(walk_succeeds, accepted);
     }
 }
 
@@ -76,7 +76,7 @@ fn empty_node_chain_matches_the_layers() {
     let high = "app.bsky.feed.post/9adeb165882c";
     let low = (0u64..).map(|n| format!("{n:04}")).find(|key| layer_of(key) == 0).expect("three in four");
     assert_eq!((layer_of(high), layer_of(&low)), (8, 0));
-    for (length, sound) in [(7, true), (6, false), (8, false), (0, false), (300, false)] {
+    for (length, valid) in [(7, true), (6, false), (8, false), (0, false), (300, false)] {
         let mut blocks = BTreeMap::new();
         let mut keep = |block: Bytes| {
             let name = Cid::of(Codec::DagCbor, &block);
@@ -90,11 +90,11 @@ fn empty_node_chain_matches_the_layers() {
         let root = keep(block(&[(0, high)], Some(child)));
         let tree = Tree::open(root, &blocks).expect("the root is sound");
         let mut walk = Walk::new(&tree);
-        let whole = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
-        assert_eq!(whole, sound, "{length}");
-        assert_eq!(tree.get(&low, &blocks).is_ok(), sound, "{length}");
+        let walk_succeeds = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
+        assert_eq!(walk_succeeds, valid, "{length}");
+        assert_eq!(tree.get(&low, &blocks).is_ok(), valid, "{length}");
         let mut edited = tree.clone();
-        assert_eq!(edited.remove(high, &blocks).is_ok(), sound, "{length}");
+        assert_eq!(edited.remove(high, &blocks).is_ok(), valid, "{length}");
     }
 }
 

@@ -52,17 +52,17 @@ impl Subtree {
     }
 
     /// Computes the CIDs of edited nodes, children first, and collects their blocks.
-    fn seal(&mut self, made: &mut Vec<(Cid, Bytes)>) -> Cid {
+    fn seal(&mut self, new_blocks: &mut Vec<(Cid, Bytes)>) -> Cid {
         if let Some(name) = self.name {
             return name;
         }
         let node = Arc::make_mut(self.node.as_mut().expect("what has no name is in memory"));
         for child in node.left.iter_mut().chain(node.leaves.iter_mut().filter_map(|leaf| leaf.right.as_mut())) {
-            child.seal(made);
+            child.seal(new_blocks);
         }
         let block = Bytes::from(node.encode(Subtree::name));
         let name = Cid::of(Codec::DagCbor, &block);
-        made.push((name, block));
+        new_blocks.push((name, block));
         self.name = Some(name);
         name
     }
@@ -147,8 +147,8 @@ impl Tree {
         let (node, _) = fetch_any_layer(root, blocks)?;
         let layer = node.leaves.first().map_or(0, |leaf| layer_of(&leaf.key));
         if !node.is_empty() {
-            let sound = if node.leaves.is_empty() { Err(NodeError::Layer) } else { node.check(layer) };
-            sound.map_err(|error| TreeError::Node(root, error))?;
+            let checked = if node.leaves.is_empty() { Err(NodeError::Layer) } else { node.check(layer) };
+            checked.map_err(|error| TreeError::Node(root, error))?;
         }
         Ok(Self { root: Subtree { name: Some(root), node: Some(Arc::new(node)) }, layer })
     }
@@ -188,7 +188,8 @@ impl Tree {
             };
             // Continue below the key's own layer, because not every verifier knows that it cannot be there.
             let Some(child) = node.gap(at) else { return Ok(proof) };
-            (subtree, layer) = (child.clone(), layer.saturating_sub(1));
+            subtree = child.clone();
+            layer = layer.saturating_sub(1);
         }
     }
 
@@ -201,9 +202,9 @@ impl Tree {
     /// Computes the CIDs of all nodes edited since the last call. Returns the root CID and the new blocks, children
     /// first.
     pub fn seal(&mut self) -> (Cid, Vec<(Cid, Bytes)>) {
-        let mut made = Vec::new();
-        let name = self.root.seal(&mut made);
-        (name, made)
+        let mut new_blocks = Vec::new();
+        let name = self.root.seal(&mut new_blocks);
+        (name, new_blocks)
     }
 
     /// The root CID, or `None` if the tree has unsealed edits.

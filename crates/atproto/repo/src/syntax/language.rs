@@ -59,8 +59,8 @@ fn parse(text: &str) -> Option<Tag<'_>> {
         return Some(Tag::default());
     }
     let tags: Vec<&str> = text.split('-').collect();
-    let sound = |tag: &&str| (1..=8).contains(&tag.len()) && tag.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if !tags.iter().all(sound) {
+    let is_subtag = |tag: &&str| (1..=8).contains(&tag.len()) && tag.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if !tags.iter().all(is_subtag) {
         return None;
     }
     if is_private(&tags) {
@@ -81,12 +81,12 @@ fn parse(text: &str) -> Option<Tag<'_>> {
         if is_private(rest) {
             return Some(tag);
         }
-        let behind = skip(following, usize::MAX, |tag| tag.len() >= 2);
-        if singleton.len() != 1 || behind.len() == following.len() {
+        let after_extension = skip(following, usize::MAX, |tag| tag.len() >= 2);
+        if singleton.len() != 1 || after_extension.len() == following.len() {
             return None;
         }
         tag.singletons.push(singleton);
-        rest = behind;
+        rest = after_extension;
     }
     Some(tag)
 }

@@ -31,8 +31,8 @@ pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
         return Err(Error::invalid("Sec-WebSocket-Version must be 13").with(header::SEC_WEBSOCKET_VERSION, version));
     }
     let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
-    let sound = |key: &&[u8]| BASE64_STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16);
-    let key = key.filter(sound).ok_or_else(|| Error::invalid("Sec-WebSocket-Key must hold 16 bytes in base64"))?;
+    let is_valid = |key: &&[u8]| BASE64_STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16);
+    let key = key.filter(is_valid).ok_or_else(|| Error::invalid("Sec-WebSocket-Key must hold 16 bytes in base64"))?;
     let accepted = tungstenite::handshake::derive_accept_key(key);
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let upgrade =

@@ -14,7 +14,7 @@ const TOGETHER_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 struct Chunk {
     bytes: Bytes,
-    whole: bool,
+    ends_message: bool,
 }
 
 /// The write queue. Pings and pongs go ahead of messages that have not started.
@@ -24,7 +24,7 @@ pub struct Outgoing {
     /// Messages not yet turned into chunks. Their buffers are shared with other subscribers.
     frames: VecDeque<Bytes>,
     /// Whether a message is partly written.
-    within: bool,
+    is_mid_message: bool,
     pong: Option<Bytes>,
     ping: bool,
 }
@@ -67,9 +67,9 @@ impl Outgoing {
         self.push(together.freeze(), true);
     }
 
-    fn push(&mut self, bytes: Bytes, whole: bool) {
+    fn push(&mut self, bytes: Bytes, ends_message: bool) {
         if !bytes.is_empty() {
-            self.chunks.push_back(Chunk { bytes, whole });
+            self.chunks.push_back(Chunk { bytes, ends_message });
         }
     }
 
@@ -85,11 +85,15 @@ impl Outgoing {
 
     /// Drops the messages that have not started, then queues `last` and a close frame.
     pub fn close(&mut self, last: Option<Bytes>, code: u16, reason: &str) {
-        let begun =
-            if self.within { self.chunks.iter().position(|chunk| chunk.whole).map_or(0, |end| end + 1) } else { 0 };
+        let begun = if self.is_mid_message {
+            self.chunks.iter().position(|chunk| chunk.ends_message).map_or(0, |end| end + 1)
+        } else {
+            0
+        };
         self.chunks.truncate(begun);
         self.frames.clear();
-        (self.pong, self.ping) = (None, false);
+        self.pong = None;
+        self.ping = false;
         self.messages(last);
         self.prepare();
         self.push(message::close(code, reason), true);
@@ -100,12 +104,12 @@ impl Outgoing {
         if self.chunks.is_empty() {
             self.prepare();
         }
-        if !self.within {
+        if !self.is_mid_message {
             if std::mem::take(&mut self.ping) {
-                self.chunks.push_front(Chunk { bytes: message::short(Kind::Ping, b""), whole: true });
+                self.chunks.push_front(Chunk { bytes: message::short(Kind::Ping, b""), ends_message: true });
             }
             if let Some(bytes) = self.pong.take() {
-                self.chunks.push_front(Chunk { bytes, whole: true });
+                self.chunks.push_front(Chunk { bytes, ends_message: true });
             }
         }
         self.chunks.front().map(|chunk| chunk.bytes.as_ref())
@@ -117,7 +121,7 @@ impl Outgoing {
         let bytes = bytes.min(front.bytes.len());
         drop(front.bytes.split_to(bytes));
         let done = front.bytes.is_empty();
-        self.within = !(done && front.whole);
+        self.is_mid_message = !(done && front.ends_message);
         if done {
             self.chunks.pop_front();
         }
@@ -139,7 +143,7 @@ mod tests {
         out
     }
 
-    fn whole(frames: &[Bytes]) -> Vec<u8> {
+    fn encoded(frames: &[Bytes]) -> Vec<u8> {
         frames.iter().flat_map(|frame| [message::header(Kind::Binary, frame.len()), frame.to_vec()].concat()).collect()
     }
 
@@ -150,7 +154,7 @@ mod tests {
         for step in [1, 10, 1_000, usize::MAX] {
             let mut outgoing = Outgoing::default();
             outgoing.messages(frames.clone());
-            assert_eq!(written(&mut outgoing, step), whole(&frames), "steps of {step}");
+            assert_eq!(written(&mut outgoing, step), encoded(&frames), "steps of {step}");
             assert!(outgoing.is_empty());
         }
         let mut outgoing = Outgoing::default();
@@ -187,7 +191,7 @@ mod tests {
         out.extend(written(&mut outgoing, 4_096));
         let pong = message::short(Kind::Pong, b"there");
         let ping = message::short(Kind::Ping, b"");
-        let expected = [whole(std::slice::from_ref(&large)).as_slice(), &pong, &ping, &whole(&[large])].concat();
+        let expected = [encoded(std::slice::from_ref(&large)).as_slice(), &pong, &ping, &encoded(&[large])].concat();
         assert!(out == expected);
     }
 
@@ -201,7 +205,7 @@ mod tests {
         outgoing.ping();
         outgoing.close(Some(Bytes::from_static(b"why")), 1008, "slow");
         out.extend(written(&mut outgoing, 1_000));
-        let expected = [whole(&[large, Bytes::from_static(b"why")]), message::close(1008, "slow").to_vec()].concat();
+        let expected = [encoded(&[large, Bytes::from_static(b"why")]), message::close(1008, "slow").to_vec()].concat();
         assert!(out == expected);
         let mut fresh = Outgoing::default();
         fresh.messages([Bytes::from_static(b"never")]);

@@ -78,8 +78,9 @@ impl Permits {
             return Err(Full::Address);
         }
         if taken.all >= self.0.all_max {
-            let most = taken.addresses.values_mut().max_by_key(|held| held.len()).filter(|held| held.len() >= own + 2);
-            let (_, lost) = most.and_then(Vec::pop).ok_or(Full::All)?;
+            let largest =
+                taken.addresses.values_mut().max_by_key(|held| held.len()).filter(|held| held.len() >= own + 2);
+            let (_, lost) = largest.and_then(Vec::pop).ok_or(Full::All)?;
             lost.notify_one();
         } else {
             taken.all += 1;

@@ -73,7 +73,7 @@ where
     let ping = Duration::from_millis(options.ping_ms);
     let mut pings = interval_at(Instant::now() + ping, ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let patience = Duration::from_millis(options.write_idle_ms_max);
+    let write_timeout = Duration::from_millis(options.write_idle_ms_max);
     // When the pending output last made progress.
     let mut waiting: Option<Instant> = None;
     let mut unflushed = false;
@@ -114,7 +114,7 @@ where
                 Next::Break(reason) => return Ended::Closed(reason),
             },
             _ = pings.tick() => outgoing.ping(),
-            () = sleep_until(since + patience), if waits => return Ended::Stalled,
+            () = sleep_until(since + write_timeout), if waits => return Ended::Stalled,
         }
     };
     let last = (last, code, reason);
@@ -170,14 +170,14 @@ where
                     if bytes == 0 {
                         return Ok(());
                     }
-                    let sound = incoming.as_mut().is_none_or(|incoming| incoming.take(&buffer[..bytes], &mut controls).is_ok());
-                    if !sound || controls.drain(..).any(|controls| matches!(controls, Control::Close(_))) {
+                    let is_valid = incoming.as_mut().is_none_or(|incoming| incoming.take(&buffer[..bytes], &mut controls).is_ok());
+                    if !is_valid || controls.drain(..).any(|controls| matches!(controls, Control::Close(_))) {
                         incoming = None;
                     }
                 }
             }
         }
     };
-    let patience = Duration::from_millis(options.close_ms_max);
-    timeout_at(Instant::now() + patience, closing).await?
+    let close_timeout = Duration::from_millis(options.close_ms_max);
+    timeout_at(Instant::now() + close_timeout, closing).await?
 }

@@ -242,9 +242,9 @@ fn token_kinds_are_not_interchangeable() {
     let service = mint_service(&service(Curve::K256), &service_claims());
     assert_eq!(key().verify(&service, US, NOW), Err(TokenError::Form));
     for bytes in [&b""[..], b"..", b"a.b.c", &[0xff; 9000], session.as_bytes()] {
-        assert!(!token_anything(bytes));
+        assert!(!fuzz_token(bytes));
     }
-    assert!(token_anything(service.as_bytes()), "it reads, and nobody judged it");
+    assert!(fuzz_token(service.as_bytes()), "it reads, and nobody judged it");
 }
 
 proptest! {

@@ -59,7 +59,9 @@ async fn form(call: &Received, uri: &str, request: &Pushed, attempt: Option<(&st
     let mut response = page::render(if attempt.is_some() { StatusCode::FORBIDDEN } else { StatusCode::OK }, &values);
     let secure = if call.context.options.public_url.starts_with("https:") { "; Secure" } else { "" };
     let cookie = HeaderValue::try_from(format!("{COOKIE}={secret}; Path=/oauth; HttpOnly; SameSite=Lax{secure}"));
-    response.headers_mut().extend(cookie.ok().map(|cookie| (header::SET_COOKIE, cookie)));
+    if let Ok(cookie) = cookie {
+        response.headers_mut().insert(header::SET_COOKIE, cookie);
+    }
     Ok(response)
 }
 

@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// A one-word summary of an account's status flags.
-fn state(standing: StatusFlags) -> &'static str {
-    match standing {
+fn state(flags: StatusFlags) -> &'static str {
+    match flags {
         StatusFlags { erased: true, .. } => "erased",
         StatusFlags { activated: false, .. } => "provisioned",
         StatusFlags { taken_down: true, .. } => "taken down",
@@ -75,8 +75,8 @@ pub(super) async fn list(State(operator): State<Operator>) -> Response {
 
 /// Finds an account by its DID, its handle or the first label of its handle.
 pub(super) fn find(host: &Host, name: &str) -> Outcome<AccountId> {
-    let whole = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
-    let found = host.state(|state| state.named(&whole).map(|account| account.id));
+    let full_name = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
+    let found = host.state(|state| state.named(&full_name).map(|account| account.id));
     found.ok_or_else(|| {
         Failure::new("ACCOUNT_NOT_FOUND", format!("there is no account {name}; see `highwater pds account list`"))
     })
@@ -155,21 +155,21 @@ fn yes() -> bool {
 /// Parses a full handle, or completes its first label.
 pub(super) fn handle(host: &Host, text: &str) -> Outcome<Handle> {
     let text = text.trim().trim_start_matches('@').trim_end_matches('.').to_ascii_lowercase();
-    let whole = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
+    let full_name = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
     let zone = host.zone();
-    if zone.is_reserved(&whole) {
-        return Err(Failure::new("INVALID_REQUEST", format!("the handle {whole} is reserved; choose another")));
+    if zone.is_reserved(&full_name) {
+        return Err(Failure::new("INVALID_REQUEST", format!("the handle {full_name} is reserved; choose another")));
     }
-    zone.custom_handle(&whole)
-        .map_or_else(|| zone.handle(&whole), Ok)
+    zone.custom_handle(&full_name)
+        .map_or_else(|| zone.handle(&full_name), Ok)
         .map_err(|error| Failure::new("INVALID_REQUEST", error.to_string()))
 }
 
 /// A password of twenty letters and digits, in four groups: 100 random bits.
 fn generate_password(host: &Host) -> String {
     let drawn = u128::from(host.random_u64()) << 64 | u128::from(host.random_u64());
-    let letter = |place: usize| char::from(LETTERS[(drawn >> (5 * place)) as usize % LETTERS.len()]);
-    let groups = (0..4).map(|group| (0..5).map(|place| letter(group * 5 + place)).collect::<String>());
+    let letter = |index: usize| char::from(LETTERS[(drawn >> (5 * index)) as usize % LETTERS.len()]);
+    let groups = (0..4).map(|group| (0..5).map(|index| letter(group * 5 + index)).collect::<String>());
     groups.collect::<Vec<_>>().join("-")
 }
 

@@ -1,12 +1,12 @@
 //! Management routes for the status, relay announcements and backups.
 
-use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, json_response, read};
+use super::{Announcer, CrawlOutcome, Failure, Operator, Outcome, accounts, blocking, json_response, read};
 use crate::context::Context;
 use crate::{directory, handles};
 use axum::body::Body;
 use axum::extract::State;
 use highwater_host::{Host, Refused, Subscriber};
-use highwater_pds::{AccountId, Refused as Stands, boot};
+use highwater_pds::{AccountId, Refused as StatusError, boot};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -143,10 +143,10 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         let (frames, failed) = (report.frames, report.failed);
         tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
     }
-    let asked = blocking(move || operator.announcer.announce(&host, force)).await?;
-    let relays: Vec<Value> = asked
+    let outcomes = blocking(move || operator.announcer.announce(&host, force)).await?;
+    let relays: Vec<Value> = outcomes
         .into_iter()
-        .map(|Asked { url, outcome, message }| json!({ "url": url, "outcome": outcome, "message": message }))
+        .map(|CrawlOutcome { url, outcome, message }| json!({ "url": url, "outcome": outcome, "message": message }))
         .collect();
     let listed: Vec<Value> =
         report.failed_listed.into_iter().map(|(did, message)| json!({ "did": did, "message": message })).collect();
@@ -181,7 +181,10 @@ fn resync_all(host: &Host) -> ResyncReport {
                 Ok(()) => report.frames += FRAMES_EACH,
                 // The account became inactive in the meantime and needs no resync.
                 Err(Refused::Turn(
-                    Stands::Inactive(_) | Stands::Erased | Stands::Decommissioned | Stands::NotActivated,
+                    StatusError::Inactive(_)
+                    | StatusError::Erased
+                    | StatusError::Decommissioned
+                    | StatusError::NotActivated,
                 )) => {}
                 Err(refused) => {
                     tracing::warn!(event = "resync_failed", did, %refused, "cannot announce this account again");
@@ -213,7 +216,9 @@ pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outc
     }
     let host = operator.context.host.clone();
     let folder = to.clone();
-    let made = blocking(move || host.backup(&folder)).await??;
-    tracing::info!(event = "pds_backup", to = %to.display(), files = made.files, bytes = made.bytes, "PDS backup complete");
-    Ok(json_response(&json!({ "backup": to, "applied": made.applied, "files": made.files, "bytes": made.bytes })))
+    let summary = blocking(move || host.backup(&folder)).await??;
+    tracing::info!(event = "pds_backup", to = %to.display(), files = summary.files, bytes = summary.bytes, "PDS backup complete");
+    Ok(json_response(
+        &json!({ "backup": to, "applied": summary.applied, "files": summary.files, "bytes": summary.bytes }),
+    ))
 }

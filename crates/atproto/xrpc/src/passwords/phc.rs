@@ -54,14 +54,14 @@ impl Hash {
     /// Hashes a password.
     #[must_use]
     pub fn of(password: &[u8], salt: [u8; SALT_BYTES], cost: Cost, memory: &mut Memory) -> Self {
-        let mut made = Self { cost, salt, hash: [0; HASH_BYTES] };
-        made.hash = made.compute(password, memory).unwrap_or_default();
-        made
+        let mut result = Self { cost, salt, hash: [0; HASH_BYTES] };
+        result.hash = result.compute(password, memory).unwrap_or_default();
+        result
     }
 
     /// A dummy hash that matches no password.
     #[must_use]
-    pub fn nobodys(cost: Cost) -> Self {
+    pub fn dummy(cost: Cost) -> Self {
         Self { cost, salt: [0; SALT_BYTES], hash: [0; HASH_BYTES] }
     }
 
@@ -81,7 +81,7 @@ impl Hash {
 
     /// Checks a password, comparing in constant time.
     #[must_use]
-    pub fn fits(&self, password: &[u8], memory: &mut Memory) -> bool {
+    pub fn matches(&self, password: &[u8], memory: &mut Memory) -> bool {
         self.compute(password, memory).is_some_and(|hash| hash.ct_eq(&self.hash).into())
     }
 

@@ -27,9 +27,10 @@ fn hash_matches_reference_vector() {
 #[test]
 fn excessive_cost_parameters_are_rejected() {
     let good = Hash::of(b"password", [1; 16], CHEAP, &mut Memory::default()).to_string();
-    assert!(Hash::parse(&good).is_some_and(
-        |hash| hash.fits(b"password", &mut Memory::default()) && !hash.fits(b"passwore", &mut Memory::default())
-    ));
+    assert!(
+        Hash::parse(&good).is_some_and(|hash| hash.matches(b"password", &mut Memory::default())
+            && !hash.matches(b"passwore", &mut Memory::default()))
+    );
     for (from, to) in [
         ("m=8", "m=4294967295"),
         ("m=8", "m=65537"),
@@ -74,9 +75,9 @@ async fn password_matches_only_its_own_hash() {
 #[test]
 fn unknown_account_costs_the_same_work() {
     let kept = Hash::of(b"password", [1; 16], CHEAP, &mut Memory::default());
-    assert_eq!(Hash::nobodys(CHEAP).cost(), kept.cost());
-    assert_ne!(Hash::nobodys(CHEAP).cost(), Cost::default(), "the cost is the one that new hashes have");
-    assert!(!Hash::nobodys(CHEAP).fits(b"", &mut Memory::default()));
+    assert_eq!(Hash::dummy(CHEAP).cost(), kept.cost());
+    assert_ne!(Hash::dummy(CHEAP).cost(), Cost::default(), "the cost is the one that new hashes have");
+    assert!(!Hash::dummy(CHEAP).matches(b"", &mut Memory::default()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,7 +125,9 @@ async fn one_address_cannot_fill_the_queue() {
     assert!(slow(other).await.is_ok() && slow(Party::Operator).await.is_ok());
     let mut refused = Vec::new();
     for login in flood {
-        refused.extend(login.await.expect("no panic").err().map(|error| error.name()));
+        if let Err(error) = login.await.expect("no panic") {
+            refused.push(error.name());
+        }
     }
     assert!(refused.len() > WAITING_MAX / 4, "{}", refused.len());
     assert!(refused.iter().all(|name| *name == Name::RateLimitExceeded));
@@ -152,8 +155,8 @@ fn app_password_has_80_bits_in_four_groups() {
 #[test]
 fn app_password_digest_is_salted_and_verifies() {
     let keep = |salt| keep_app_password("abcd-efgh-2345-67zz", [salt; 16], true, Micros(7));
-    assert!(fits_app_password("abcd-efgh-2345-67zz", &keep(1)));
-    assert!(!fits_app_password("abcd-efgh-2345-67zy", &keep(1)));
+    assert!(verify_app_password("abcd-efgh-2345-67zz", &keep(1)));
+    assert!(!verify_app_password("abcd-efgh-2345-67zy", &keep(1)));
     assert_ne!(keep(1).digest, keep(2).digest);
     assert!(keep(1).privileged && keep(1).created == Micros(7));
 }

@@ -309,17 +309,19 @@ impl<'a> Validator<'a> {
 }
 
 /// Fuzzes the input of every write method. Returns whether any accepted the bytes.
-pub fn write_anything(data: &[u8]) -> bool {
+pub fn fuzz_write(data: &[u8]) -> bool {
     let lexicons = crate::lexicons::built_in();
-    let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.into_request(&lexicons)));
-    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| taken(input.into_request(&lexicons)));
-    let delete = serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| taken(input.into_request(&lexicons)));
-    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| taken(input.into_request(&lexicons)));
+    let create =
+        serde_json::from_slice(data).is_ok_and(|input: CreateRecord| is_accepted(input.into_request(&lexicons)));
+    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| is_accepted(input.into_request(&lexicons)));
+    let delete =
+        serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| is_accepted(input.into_request(&lexicons)));
+    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| is_accepted(input.into_request(&lexicons)));
     create || put || delete || apply
 }
 
 /// Returns whether the request was accepted, and asserts that its records round-trip.
-fn taken(request: Result<WriteRequest>) -> bool {
+fn is_accepted(request: Result<WriteRequest>) -> bool {
     let Ok(request) = request else { return false };
     for write in &request.writes {
         let Some(record) = &write.record else { continue };

@@ -134,12 +134,12 @@ pub async fn describe_repo(call: Call) -> Result {
         || names::resolve_remote(&call.context, call.party(), handle)
             .await?
             .is_ok_and(|did| did == account.did.as_str());
-    let told = json!({
+    let body = json!({
         "handle": account.handle.as_str(),
         "did": account.did.as_str(),
         "didDoc": names::document(&account, &call.context.options),
         "collections": collections,
         "handleIsCorrect": correct,
     });
-    response_budget::answer(&call, JSON, to_json(&told)?)
+    response_budget::answer(&call, JSON, to_json(&body)?)
 }

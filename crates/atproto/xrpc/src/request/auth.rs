@@ -52,9 +52,9 @@ pub trait Authenticator: Send + Sync + fmt::Debug + 'static {
 
 /// Rejects every request.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Nobody;
+pub struct RejectAll;
 
-impl Authenticator for Nobody {
+impl Authenticator for RejectAll {
     fn access(&self, _: &Context, _: &Parts) -> Result<Access, Error> {
         Err(Error::new(Name::AuthMissing, "this server does not support sessions"))
     }
@@ -62,3 +62,6 @@ impl Authenticator for Nobody {
 
 #[doc(hidden)]
 pub use self::Authenticator as Gatekeeper;
+
+#[doc(hidden)]
+pub use self::RejectAll as Nobody;

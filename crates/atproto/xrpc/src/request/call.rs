@@ -180,10 +180,10 @@ impl Call {
             return work();
         }
         // Parsed values are many times larger than their text, so only a few bodies are parsed at once.
-        let turn = Arc::clone(&self.context.parsing).acquire_owned().await;
-        let turn = turn.map_err(|error| crate::response::internal(&error))?;
+        let permit = Arc::clone(&self.context.parsing).acquire_owned().await;
+        let permit = permit.map_err(|error| crate::response::internal(&error))?;
         let parsed = blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         });
         parsed.await?
@@ -251,8 +251,8 @@ pub(crate) struct Read<T> {
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         // Truncate the error, which may quote the body.
-        let told: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
-        Error::invalid(format!("invalid request body: {told}"))
+        let excerpt: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
+        Error::invalid(format!("invalid request body: {excerpt}"))
     })
 }
 
@@ -271,11 +271,12 @@ pub(crate) async fn reading<T: Send + 'static>(
     read: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let wait = Duration::from_millis(context.options.read_wait_ms_max);
-    let turn = timeout(wait, Arc::clone(&context.reads).acquire_owned()).await;
-    let turn = turn.map_err(|_| crate::response::busy("too many reads at once; try again in a moment".to_owned()))?;
-    let turn = turn.map_err(|error| crate::response::internal(&error))?;
+    let permit = timeout(wait, Arc::clone(&context.reads).acquire_owned()).await;
+    let permit =
+        permit.map_err(|_| crate::response::busy("too many reads at once; try again in a moment".to_owned()))?;
+    let permit = permit.map_err(|error| crate::response::internal(&error))?;
     let work = blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         read()
     });
     work.await?
@@ -283,7 +284,7 @@ pub(crate) async fn reading<T: Send + 'static>(
 
 /// The client's address.
 pub(crate) fn peer(head: &Parts) -> IpAddr {
-    let told = head.extensions.get::<Peer>().map(|peer| peer.0);
+    let forwarded = head.extensions.get::<Peer>().map(|peer| peer.0);
     let socket = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0.ip());
-    told.or_else(socket).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)).to_canonical()
+    forwarded.or_else(socket).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)).to_canonical()
 }

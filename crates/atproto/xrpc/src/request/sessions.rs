@@ -299,8 +299,8 @@ impl Received {
     /// `AuthenticationRequired`, `RateLimitExceeded`, or the error for the account's status.
     pub(crate) async fn verify_password(&self, identifier: &str, password: &str) -> Result<Caller> {
         let row = self.context.identified(identifier);
-        let whom = Requester::named(identifier, row.as_ref().map(|row| row.id));
-        self.context.limits.session(self.peer, whom, self.context.clock.wall())?;
+        let requester = Requester::named(identifier, row.as_ref().map(|row| row.id));
+        self.context.limits.session(self.peer, requester, self.context.clock.wall())?;
         let hash = row.as_ref().and_then(|row| row.credentials.password.clone());
         let fits = self.context.auth()?.passwords.verify(self.party, password, hash.as_deref()).await?;
         let (row, hash) =

@@ -50,10 +50,10 @@ pub async fn create_app_password(mut call: Call) -> Result {
 /// `com.atproto.server.listAppPasswords`
 pub async fn list_app_passwords(call: Call) -> Result {
     let row = call.row(&call.owner()?)?;
-    let told = row.credentials.app_passwords.iter().map(
+    let passwords = row.credentials.app_passwords.iter().map(
         |(name, kept)| json!({ "name": name, "createdAt": kept.created.to_string(), "privileged": kept.privileged }),
     );
-    response::json(&json!({ "passwords": told.collect::<Vec<_>>() }))
+    response::json(&json!({ "passwords": passwords.collect::<Vec<_>>() }))
 }
 
 #[derive(Deserialize)]
@@ -65,7 +65,7 @@ struct Named {
 pub async fn revoke_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let Named { name } = call.json().await?;
-    let there = call.row(&access)?.credentials.app_passwords.contains_key(&name);
-    call.context.keep(access.caller(), there.then_some(Change::AppPasswordRevoked(name))).await?;
+    let exists = call.row(&access)?.credentials.app_passwords.contains_key(&name);
+    call.context.keep(access.caller(), exists.then_some(Change::AppPasswordRevoked(name))).await?;
     Ok(super::nothing())
 }

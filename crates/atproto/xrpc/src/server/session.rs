@@ -5,7 +5,7 @@ use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::limits::Requester;
 use crate::names;
-use crate::passwords::{fits_app_password, is_app_password};
+use crate::passwords::{is_app_password, verify_app_password};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response;
 use crate::scope::Need;
@@ -77,11 +77,12 @@ fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
 pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
     let kept = stored_credentials(&call, &login.identifier);
-    let whom = Requester::named(&login.identifier, kept.id);
-    call.context.limits.session(call.peer, whom, call.context.clock.wall())?;
+    let requester = Requester::named(&login.identifier, kept.id);
+    call.context.limits.session(call.peer, requester, call.context.clock.wall())?;
     let looked_like = is_app_password(&login.password);
     let app_password = kept.app_passwords.iter().filter(|_| looked_like);
-    let (grant, authority) = match app_password.into_iter().find(|(_, kept)| fits_app_password(&login.password, kept)) {
+    let (grant, authority) = match app_password.into_iter().find(|(_, kept)| verify_app_password(&login.password, kept))
+    {
         Some((name, kept)) => (
             Grant::AppPassword { name: name.clone(), privileged: kept.privileged },
             Authority::AppPassword(name.clone(), kept.clone()),
@@ -104,14 +105,14 @@ pub async fn create_session(mut call: Call) -> Result {
 pub async fn refresh_session(call: Call) -> Result {
     let (auth, host) = (call.auth()?, &call.context.host);
     let claims = auth.refresh_claims(&call.context, &call.head)?;
-    let over =
+    let session_ended =
         || Error::new(Name::ExpiredToken, "the session has ended, or the token is no longer valid: log in again");
-    let row = || host.state(|state| state.by_did(&claims.subject).cloned()).ok_or_else(over);
+    let row = || host.state(|state| state.by_did(&claims.subject).cloned()).ok_or_else(session_ended);
     let mut account = row()?;
     account.may_have_sessions()?;
     let now = host.now();
     let (id, from) = (claims.session, claims.generation);
-    let issued = match account.credentials.refresh(id, from, now).map_err(|_| over())? {
+    let issued = match account.credentials.refresh(id, from, now).map_err(|_| session_ended())? {
         Refresh::Gave(issued) => issued,
         Refresh::Rotates => {
             let change = Change::SessionRotated { id, from, at: now };
@@ -119,8 +120,8 @@ pub async fn refresh_session(call: Call) -> Result {
             call.context.keep(Caller { account: account.id, authority }, [change]).await?;
             // A concurrent request may have rotated or ended the session.
             account = row()?;
-            let session = account.credentials.sessions.get(&id).ok_or_else(over)?;
-            session.after(from).ok_or_else(over)?
+            let session = account.credentials.sessions.get(&id).ok_or_else(session_ended)?;
+            session.after(from).ok_or_else(session_ended)?
         }
     };
     let tokens = auth.tokens(&call.context, &account, id, issued)?;

@@ -11,7 +11,7 @@ use crate::streaming::{self, Source};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use highwater_host::export::Wanted;
+use highwater_host::export::ExportRequest;
 use highwater_host::{Export, ReadError};
 use highwater_repo::syntax::{is_nsid, is_record_key};
 use highwater_repo::{Cid, Tid, car};
@@ -39,11 +39,11 @@ async fn export(call: Call, since: Option<Tid>) -> Result {
     let account = account(&call)?;
     let (host, id) = (call.reads(&account)?, account.id);
     let begun = call.context.exports.take(Party::Address(network(call.peer)), 1)?;
-    let wanted = Wanted { since, whose: network(call.peer) };
+    let request = ExportRequest { since, whose: network(call.peer) };
     let export = call::blocking(move || {
         // The thread holds the permit, so a client that disconnects does not release it early.
         let _begun = begun;
-        host.export_wanted(id, wanted)
+        host.export_with(id, request)
     });
     let export = export.await??;
     let tag = format!("\"{}\"", export.head().commit);

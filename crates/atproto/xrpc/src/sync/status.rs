@@ -67,13 +67,13 @@ pub async fn get_repo_status(call: Call) -> Result {
 /// Accounts are listed in creation order, so a new account never changes an earlier page.
 pub async fn list_repos(call: Call) -> Result {
     let limit = call.query.integer("limit", 1..=LIMIT_MAX, LIMIT)? as usize;
-    let behind = match call.query.optional("cursor")? {
+    let after = match call.query.optional("cursor")? {
         None => 0,
         Some(_) => call.query.integer("cursor", 0..=u64::MAX, 0)?,
     };
     let (rows, last) = call.context.host.state(|state| {
-        let behind = (Bound::Excluded(AccountId(behind)), Bound::Unbounded);
-        let listed = state.accounts.range(behind).filter_map(|(id, account)| {
+        let after = (Bound::Excluded(AccountId(after)), Bound::Unbounded);
+        let listed = state.accounts.range(after).filter_map(|(id, account)| {
             // A DID that was erased and has returned has two rows.
             state.by_did(account.did.as_str()).filter(|newest| newest.id == *id)?;
             let (position, head) = (account.position()?, account.head?);

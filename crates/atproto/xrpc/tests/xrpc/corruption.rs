@@ -5,7 +5,7 @@ use crate::server::{COLLECTION, Server};
 use crate::wire::{self, Response};
 use highwater_host::Host;
 use highwater_pds::Account;
-use highwater_xrpc::operator::{self, Announcer, Asked};
+use highwater_xrpc::operator::{self, Announcer, CrawlOutcome};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -91,7 +91,7 @@ fn write_to_corrupt_tree_is_a_server_error() {
 struct NoRelays;
 
 impl Announcer for NoRelays {
-    fn announce(&self, _: &Host, _: bool) -> Vec<Asked> {
+    fn announce(&self, _: &Host, _: bool) -> Vec<CrawlOutcome> {
         Vec::new()
     }
 

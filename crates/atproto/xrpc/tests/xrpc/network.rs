@@ -8,7 +8,7 @@ use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use highwater_host::Delivery;
 use highwater_repo::key::{Curve, SigningKey};
-use highwater_xrpc::operator::{self, Announcer, Asked};
+use highwater_xrpc::operator::{self, Announcer, CrawlOutcome};
 use highwater_xrpc::{AppView, Services};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -143,7 +143,7 @@ pub fn wait_until(what: &str, holds: impl Fn() -> bool) {
 struct NoRelays;
 
 impl Announcer for NoRelays {
-    fn announce(&self, _: &highwater_host::Host, _: bool) -> Vec<Asked> {
+    fn announce(&self, _: &highwater_host::Host, _: bool) -> Vec<CrawlOutcome> {
         Vec::new()
     }
 

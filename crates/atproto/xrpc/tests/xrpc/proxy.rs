@@ -99,7 +99,8 @@ impl Fixture {
         });
         let home = AuthServer::with_services(|services| {
             services.outbound = Outbound::with_resolver(allow.to_vec(), resolver).trusting(roots);
-            (services.proxy.timeout, services.proxy.response_bytes_max) = (timeout, 1_000);
+            services.proxy.timeout = timeout;
+            services.proxy.response_bytes_max = 1_000;
         });
         let (account, token) = home.logged_in();
         Self { home, account, token, heads }

@@ -111,7 +111,8 @@ fn data_model_violations_are_always_rejected() {
                 json!({ "$type": "com.atproto.repo.applyWrites#create", "collection": COLLECTION, "value": value });
             let mut apply = json!({ "repo": did, "writes": [write] });
             if let Some(validate) = validate {
-                (input["validate"], apply["validate"]) = (validate.into(), validate.into());
+                input["validate"] = validate.into();
+                apply["validate"] = validate.into();
             }
             for (method, input) in [("createRecord", &input), ("putRecord", &input), ("applyWrites", &apply)] {
                 let refused = server.write(&account, method, input).refused();

@@ -370,7 +370,8 @@ fn logins_are_limited_per_address_and_name() {
 #[test]
 fn login_limit_ignores_identifier_spelling() {
     let limited = |options: &mut highwater_xrpc::Options| {
-        (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 4);
+        options.rates.enabled = true;
+        options.rates.sessions_per_5_min = 4;
     };
     let home = AuthServer::with(limited, super::auth_server::CHEAP);
     let (account, other) = (home.account(), home.account());
@@ -392,7 +393,8 @@ fn login_limit_ignores_identifier_spelling() {
 #[test]
 fn logins_are_limited_per_address_overall() {
     let limited = |options: &mut highwater_xrpc::Options| {
-        (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 2);
+        options.rates.enabled = true;
+        options.rates.sessions_per_5_min = 2;
     };
     let home = AuthServer::with(limited, super::auth_server::CHEAP);
     let account = home.account();

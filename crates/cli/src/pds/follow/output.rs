@@ -138,7 +138,7 @@ fn describe(found: &Output) -> Value {
         Output::Outdated => set("event", "outdated".into()),
         Output::Refused(error) => {
             set("event", "refused".into());
-            set("reason", refusal(error).into());
+            set("reason", describe_error(error).into());
         }
         Output::Violation { sequence, did, violation } => {
             set("event", "violation".into());
@@ -153,7 +153,7 @@ fn describe(found: &Output) -> Value {
 }
 
 /// Formats an error frame as one line.
-pub fn refusal(error: &ErrorFrame) -> String {
+pub fn describe_error(error: &ErrorFrame) -> String {
     let message = error.message.as_deref().map(|message| format!(": {message}")).unwrap_or_default();
     format!("{}{message}", error.error)
 }

@@ -8,7 +8,7 @@ use highwater_host::Host;
 use highwater_pds::Fact;
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, is_transient};
 use highwater_xrpc::Context;
-use highwater_xrpc::operator::{Announcer, Asked};
+use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
 use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,7 +28,7 @@ struct Known {
     /// Why the last status check failed.
     unreachable: Option<String>,
     accepted_ms: Option<u64>,
-    outcome: Option<Asked>,
+    outcome: Option<CrawlOutcome>,
 }
 
 struct Relay {
@@ -130,7 +130,8 @@ impl Relays {
             }
         }
         let crawl = known.monitor.checked(local, report.as_ref().ok());
-        (known.unreachable, known.checked_ms) = (report.clone().err(), Some(self.clock.wall().0));
+        known.unreachable = report.clone().err();
+        known.checked_ms = Some(self.clock.wall().0);
         known.report = report.unwrap_or_default();
         if !crawl && local.subscribed && known.report.status.as_deref() == Some("active") {
             known.outcome.take_if(|last| last.outcome != "asked");
@@ -159,7 +160,7 @@ impl Relays {
         }
     }
 
-    fn request_crawl(&self, relay: &Relay, local: Local) -> Asked {
+    fn request_crawl(&self, relay: &Relay, local: Local) -> CrawlOutcome {
         let (result, message) =
             match self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string())) {
                 Ok((status, body)) => {
@@ -174,10 +175,11 @@ impl Relays {
             Crawl::Failed => ("failed", Some(message)),
         };
         tracing::info!(event = "relay_asked", relay = relay.url, outcome, message);
-        let asked = Asked { url: relay.url.clone(), outcome, message };
+        let crawl_outcome = CrawlOutcome { url: relay.url.clone(), outcome, message };
         let mut known = relay.known();
         known.monitor.crawled(Local { now: self.clock.monotonic(), ..local }, result);
-        (known.outcome, known.unreachable) = (Some(asked.clone()), None);
+        known.outcome = Some(crawl_outcome.clone());
+        known.unreachable = None;
         if result == Crawl::Accepted {
             known.accepted_ms = Some(self.clock.wall().0);
         }
@@ -188,7 +190,7 @@ impl Relays {
         {
             tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; it stays pending");
         }
-        asked
+        crawl_outcome
     }
 
     /// Relays whose last request failed, or that have banned this server.
@@ -203,14 +205,14 @@ impl Relays {
 }
 
 impl Announcer for Relays {
-    fn announce(&self, host: &Host, force: bool) -> Vec<Asked> {
+    fn announce(&self, host: &Host, force: bool) -> Vec<CrawlOutcome> {
         let announce = |relay: &Relay| {
             let ago = relay.known().accepted_ms.map(|at| self.clock.wall().0.saturating_sub(at));
             let Some(ago) = ago.filter(|ago| *ago < CRAWL_MS && !force) else {
                 return self.request_crawl(relay, self.local(!host.status().subscribers.is_empty()));
             };
             let message = Some(format!("crawl requested {} s ago; use --force to repeat", ago / 1_000));
-            Asked { url: relay.url.clone(), outcome: "recent", message }
+            CrawlOutcome { url: relay.url.clone(), outcome: "recent", message }
         };
         // All at once, so that silent relays do not add up.
         std::thread::scope(|scope| {

@@ -33,10 +33,10 @@ pub fn base(server: &Server) -> String {
 
 /// Runs `highwater pds …` against a server and gives its JSON.
 #[track_caller]
-pub fn operate(server: &Server, words: &[&str]) -> Value {
+pub fn operate(server: &Server, arguments: &[&str]) -> Value {
     let url = base(server);
-    let words = ["pds"].iter().chain(words).copied().chain(["--url", &url, "--json"]);
-    highwater(words).json()
+    let arguments = ["pds"].iter().chain(arguments).copied().chain(["--url", &url, "--json"]);
+    highwater(arguments).json()
 }
 
 /// Creates an account.
@@ -64,8 +64,8 @@ pub fn get(server: &Server, method: &str) -> (u16, Value) {
 
 impl Account {
     /// What `account create --json` printed.
-    pub fn of(made: &Value) -> Self {
-        let text = |name: &str| made[name].as_str().unwrap_or_default().to_owned();
+    pub fn of(created: &Value) -> Self {
+        let text = |name: &str| created[name].as_str().unwrap_or_default().to_owned();
         Self { did: text("did"), handle: text("handle"), access: text("accessJwt") }
     }
 

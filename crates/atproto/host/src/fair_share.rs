@@ -113,6 +113,6 @@ mod tests {
         shares.transfer(&'a', 'b', 1);
         assert_eq!((shares.taken(), shares.held(&'a'), shares.held(&'b')), (1, 0, 1));
         shares.release(&'b', 7);
-        assert_eq!((shares.taken(), shares.held.len()), (0, 0), "nobody gives back more than it has");
+        assert_eq!((shares.taken(), shares.held.len()), (0, 0), "a client cannot release more than it holds");
     }
 }

@@ -155,8 +155,8 @@ mod tests {
 
     fn create_key(seed: u64) -> (SimDisk, KeyFile) {
         let disk = SimDisk::new(1);
-        highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
-        let key = KeyFile::create(&disk, Path::new(PATH), &mut SplitMix::new(seed)).expect("made");
+        highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("created");
+        let key = KeyFile::create(&disk, Path::new(PATH), &mut SplitMix::new(seed)).expect("created");
         (disk, key)
     }
 
@@ -216,7 +216,7 @@ mod tests {
             files::replace(&disk, path, &changed).expect("written");
             assert!(matches!(KeyFile::read(&disk, path), Err(KeyFileError::Form(_))), "byte {at}");
         }
-        let file = disk.open(path, OpenMode::Write).expect("there");
+        let file = disk.open(path, OpenMode::Write).expect("exists");
         file.set_length(1 << 20).expect("grown");
         assert!(matches!(KeyFile::read(&disk, path), Err(KeyFileError::Form(_))));
         disk.remove(path).expect("removed");

@@ -302,14 +302,14 @@ mod tests {
         let disk = SimDisk::new(1);
         let paths = Paths::new(Path::new("/data/pds"));
         let enter = |disk: &SimDisk, key| enter(disk, &paths, key, || Ok(()));
-        assert!(enter(&disk, Some(7)).expect("made"));
+        assert!(enter(&disk, Some(7)).expect("created"));
         disk.power_loss();
         assert!(!enter(&disk, Some(7)).expect("known"));
         for key in [None, Some(8)] {
             assert!(matches!(enter(&disk, key), Err(OpenError::Key(_))));
         }
         disk.remove(&paths.layout()).expect("removed");
-        disk.create_directory(&paths.log()).expect("made");
+        disk.create_directory(&paths.log()).expect("created");
         assert!(matches!(enter(&disk, None), Err(OpenError::NoLayout { .. })));
     }
 }

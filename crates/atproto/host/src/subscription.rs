@@ -240,8 +240,8 @@ impl Subscription {
                     frames.push(frame);
                 }
                 self.seq = self.seq.max(seq.0);
-                ordinal = ordinal + 1;
-                offset = offset + length as u64;
+                ordinal += 1;
+                offset += length as u64;
             }
             drop(state);
             if ordinal > self.next {

@@ -50,7 +50,7 @@ impl Server {
     fn accounts(&mut self, count: usize) -> Vec<AccountId> {
         let pending: Vec<_> = (0..count).map(|_| self.host.create_account(new_account())).collect();
         self.worker.run_once();
-        pending.into_iter().map(|mut pending| pending.try_take().expect("an answer").expect("an account")).collect()
+        pending.into_iter().map(|mut pending| pending.try_take().expect("a response").expect("an account")).collect()
     }
 
     /// Commits once to each account, in one WAL batch.
@@ -58,7 +58,7 @@ impl Server {
         let pending: Vec<_> = accounts.iter().map(|account| self.host.write(*account, batch(writes()))).collect();
         self.worker.run_once();
         for mut pending in pending {
-            pending.try_take().expect("an answer").expect("written");
+            pending.try_take().expect("a response").expect("written");
         }
     }
 
@@ -80,7 +80,7 @@ fn records(keys: Range<usize>, bytes: usize) -> Vec<RecordWrite> {
 
 /// Regression: a commit's blocks, up to 2 MB, stayed in memory until the account's next commit, and no limit counted
 /// them.
-fn what_was_written_is_not_held_once_it_is_durable(folder: &Path) {
+fn durable_writes_are_not_held_in_memory(folder: &Path) {
     let mut server = Server::open(&folder.join("large"), 64 << 20);
     // Warm up the WAL buffers, which all accounts share.
     let (others, accounts) = (server.accounts(10), server.accounts(10));
@@ -95,22 +95,24 @@ fn what_was_written_is_not_held_once_it_is_durable(folder: &Path) {
     assert!(each <= LOADED_BYTES_MAX, "{each} B");
 }
 
-fn an_account_takes_little_under_load_and_nearly_nothing_at_rest(folder: &Path) {
+fn account_memory_is_limited_under_load_and_when_idle(folder: &Path) {
     let mut server = Server::open(&folder.join("many"), 64 << 20);
     let first = server.accounts(2);
     server.write(&first, || records(0..100, 150));
     server.rest();
     let before = server.held();
     let accounts = server.accounts(ACCOUNTS);
-    let made = (server.held() - before) / ACCOUNTS as i64;
+    let when_new = (server.held() - before) / ACCOUNTS as i64;
     server.write(&accounts, || records(0..100, 150));
     for key in 100..110 {
         server.write(&accounts, || records(key..key + 1, 150));
     }
     let loaded = (server.held() - before) / ACCOUNTS as i64;
     server.rest();
-    let told = server.host.status().memory_bytes / ACCOUNTS as u64;
-    println!("an account: {made} B when it is new, {loaded} B under load, of which the status tells {told} B");
+    let reported = server.host.status().memory_bytes / ACCOUNTS as u64;
+    println!(
+        "an account: {when_new} B when it is new, {loaded} B under load, of which the status reports {reported} B"
+    );
     assert!(loaded <= LOADED_BYTES_MAX, "{loaded} B");
     drop((server, accounts));
     // Repeat with a cache limit of zero.
@@ -130,6 +132,6 @@ fn an_account_takes_little_under_load_and_nearly_nothing_at_rest(folder: &Path) 
 #[test]
 fn an_account_takes_at_most_100_kb() {
     let folder = tempfile::tempdir().expect("a folder");
-    what_was_written_is_not_held_once_it_is_durable(folder.path());
-    an_account_takes_little_under_load_and_nearly_nothing_at_rest(folder.path());
+    durable_writes_are_not_held_in_memory(folder.path());
+    account_memory_is_limited_under_load_and_when_idle(folder.path());
 }

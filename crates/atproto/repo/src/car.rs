@@ -286,7 +286,7 @@ mod tests {
         let blocks = blocks();
         let archive = archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
         let sections = &archive[header(&blocks[0].0).len()..];
-        let found: Vec<_> = Sections::new(sections).map(|section| section.expect("sound")).collect();
+        let found: Vec<_> = Sections::new(sections).map(|section| section.expect("valid")).collect();
         let bytes = |(cid, range): &(Cid, Range<usize>)| (*cid, Bytes::copy_from_slice(&sections[range.clone()]));
         assert_eq!(found.iter().map(bytes).collect::<Vec<_>>(), blocks);
         let last = |bytes: &[u8]| Sections::new(bytes).last();

@@ -164,7 +164,7 @@ mod tests {
             back.rev = Tid::new(1_700_000_000_000_001, 3);
             assert_eq!(back.verify(&key(curve).public()), Err(SignatureError));
             for cut in 0..block.len() {
-                assert!(Commit::decode(block.slice(..cut)).is_err(), "whole at {cut}");
+                assert!(Commit::decode(block.slice(..cut)).is_err(), "decoded although cut at {cut}");
             }
         }
     }
@@ -176,7 +176,7 @@ mod tests {
         let fresh = fresh(did, Tid::new(5, 0), Cid::of(Codec::DagCbor, b"root"), &key);
         assert_eq!(fresh.commit.verify(&key.public()), Ok(()));
         let sections = &fresh.archive[fresh.stored.clone()];
-        let found: Vec<_> = car::Sections::new(sections).map(|section| section.expect("sound")).collect();
+        let found: Vec<_> = car::Sections::new(sections).map(|section| section.expect("valid")).collect();
         assert_eq!(found.len(), 1);
         let (cid, range) = found[0].clone();
         assert_eq!((cid, &sections[range]), (fresh.cid, &fresh.block[..]));

@@ -22,7 +22,7 @@ pub fn fuzz_request(data: &[u8]) -> bool {
                 (is_valid, controls)
             };
             let unsplit = read(data.len().max(1));
-            assert_eq!(unsplit, read(1), "messages mean the same however they are cut");
+            assert_eq!(unsplit, read(1), "the result must not depend on chunking");
             unsplit.0
         }
     }

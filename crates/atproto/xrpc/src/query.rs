@@ -108,11 +108,11 @@ mod tests {
     fn parameters_are_form_decoded() {
         let query =
             Query::parse(Some("did=did%3Aweb%3Aa.example&cids=a&cids=b&&text=a+b%C3%A9&flag=true")).expect("fine");
-        assert_eq!(query.required("did").expect("there"), "did:web:a.example");
+        assert_eq!(query.required("did").expect("exists"), "did:web:a.example");
         assert_eq!(query.all("cids").collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(query.optional("text").expect("once"), Some("a bé"));
         assert!(query.boolean("flag").expect("a boolean") && !query.boolean("other").expect("absent"));
-        assert!(query.optional("cids").is_err(), "it stands twice");
+        assert!(query.optional("cids").is_err(), "the parameter is repeated");
         assert!(query.required("other").is_err() && query.parsed::<Cid>("text").is_err());
         for bad in ["a=%", "a=%4", "a=%zz", "a=%ff"] {
             assert!(Query::parse(Some(bad)).is_err(), "{bad}");

@@ -132,17 +132,17 @@ mod tests {
         let (sender, gone) = tokio::sync::oneshot::channel();
         let begun = tokio::time::Instant::now();
         let mut body = body(Counted(5, Some(sender)), "a test");
-        gone.await.expect("it is dropped although nobody reads");
+        gone.await.expect("the source is dropped without a read");
         assert_eq!(begun.elapsed(), CHUNK_TIMEOUT);
-        let first = body.frame().await.expect("what was at hand").expect("a piece");
+        let first = body.frame().await.expect("a buffered chunk").expect("a chunk");
         assert_eq!(first.into_data().expect("bytes"), Bytes::from_static(b"chunk"));
-        body.frame().await.expect("more than an end").expect_err("it is not whole");
+        body.frame().await.expect("another frame").expect_err("the body is incomplete");
         assert!(body.frame().await.is_none());
     }
 
     #[tokio::test]
     async fn reading_client_gets_the_whole_body() {
-        let collected = body(Counted(5, None), "a test").collect().await.expect("whole").to_bytes();
+        let collected = body(Counted(5, None), "a test").collect().await.expect("intact").to_bytes();
         assert_eq!(collected, b"chunk".repeat(5));
     }
 }

@@ -26,7 +26,7 @@ pub fn read_all(follower: &mut Follower, server: &mut Server) -> Vec<Output> {
 }
 
 /// Asserts that the follower's records and revisions match the server's.
-pub fn agrees(follower: &Follower, server: &Server) {
+pub fn assert_matches(follower: &Follower, server: &Server) {
     for (did, bot) in &server.bots {
         let account = follower.account(did).expect("it is held");
         assert!(account.is_synchronized(), "{did}");
@@ -37,7 +37,7 @@ pub fn agrees(follower: &Follower, server: &Server) {
     }
 }
 
-fn sound(found: &[Output]) {
+fn assert_no_violation(found: &[Output]) {
     let bad = found.iter().find(|output| {
         matches!(output, Output::Violation { .. } | Output::Ignored { .. } | Output::Desynchronized { .. })
     });
@@ -57,8 +57,8 @@ fn follower_converges_on_a_live_stream() {
         }
     }
     let found = read_all(&mut follower, &mut server);
-    sound(&found);
-    agrees(&follower, &server);
+    assert_no_violation(&found);
+    assert_matches(&follower, &server);
     assert_eq!((found.len(), server.exports), (server.sent.len(), 0));
     let one = follower.account(&did("one")).expect("it is held");
     assert_eq!(one.position(), Some(Position::ACTIVE));
@@ -82,8 +82,8 @@ fn late_follower_fetches_each_repository_once() {
     let lost = Output::Desynchronized { sequence, did: did("one"), cause: Cause::Unknown };
     assert_eq!(found, [lost, Output::Resynchronized { did: did("one"), rev }]);
     (51..60).for_each(|key| drop(server.write("one", &[create(key, 1)])));
-    sound(&read_all(&mut follower, &mut server));
-    agrees(&follower, &server);
+    assert_no_violation(&read_all(&mut follower, &mut server));
+    assert_matches(&follower, &server);
     assert_eq!(server.exports, 1);
     assert!(follower.account(&did("one")).expect("held").records().expect("held").values().all(|r| r.bytes.is_none()));
 }
@@ -92,14 +92,14 @@ fn late_follower_fetches_each_repository_once() {
 fn sync_of_same_tree_only_advances_the_revision() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     server.write("one", &[create(1, 1)]);
-    sound(&read_all(&mut follower, &mut server));
+    assert_no_violation(&read_all(&mut follower, &mut server));
     let commit = server.recommit("one");
     let message = server.sync("one", &commit);
     let advanced = Output::Advanced { sequence: server.sequence, did: did("one"), rev: commit.rev };
     assert_eq!(read(&mut follower, &mut server, message), [advanced]);
     server.write("one", &[create(2, 2)]);
-    sound(&read_all(&mut follower, &mut server));
-    agrees(&follower, &server);
+    assert_no_violation(&read_all(&mut follower, &mut server));
+    assert_matches(&follower, &server);
     assert_eq!(server.exports, 0);
 }
 
@@ -110,8 +110,8 @@ fn sync_of_empty_repository_needs_no_fetch() {
     let commit = server.recommit("one");
     server.sync("one", &commit);
     server.write("one", &[create(1, 1)]);
-    sound(&read_all(&mut follower, &mut server));
-    agrees(&follower, &server);
+    assert_no_violation(&read_all(&mut follower, &mut server));
+    assert_matches(&follower, &server);
     assert_eq!(server.exports, 0);
 }
 
@@ -124,27 +124,27 @@ fn follower_of_lost_run_converges_after_restore() {
     let copy = server.clone();
     server.write("changed", &[create(3, 3), delete(1)]);
     server.write("changed", &[update(2, 9)]);
-    sound(&read_all(&mut follower, &mut server));
+    assert_no_violation(&read_all(&mut follower, &mut server));
     let lost = follower.account(&did("changed")).and_then(|account| account.head()).expect("held").rev;
 
     let mut restored = copy;
     restored.now = BEGIN.plus(60_000);
     restored.restore();
     let cursor = follower.cursor();
-    assert!(cursor < Some(restored.sent[0].0), "its cursor lies below everything that is sent now");
+    assert!(cursor < Some(restored.sent[0].0), "its cursor is below every new sequence number");
     follower.step(BEGIN, Input::Connected { cursor });
     let mut found = read(&mut follower, &mut restored, info());
     found.extend(read_all(&mut follower, &mut restored));
     let wrong = found.iter().find(|output| matches!(output, Output::Violation { .. } | Output::Ignored { .. }));
     assert_eq!((found.first(), wrong), (Some(&Output::Outdated), None));
-    agrees(&follower, &restored);
-    assert_eq!(restored.exports, 1, "one repository is another, and one is the same");
+    assert_matches(&follower, &restored);
+    assert_eq!(restored.exports, 1, "one repository changed, and one did not");
     assert!(follower.account(&did("changed")).and_then(|account| account.head()).expect("held").rev > lost);
 
     restored.write("changed", &[create(4, 4)]);
     restored.write("same", &[create(4, 4)]);
-    sound(&read_all(&mut follower, &mut restored));
-    agrees(&follower, &restored);
+    assert_no_violation(&read_all(&mut follower, &mut restored));
+    assert_matches(&follower, &restored);
 }
 
 /// Commits wait during a fetch, and those included in the fetched repository are not applied twice.
@@ -169,7 +169,7 @@ fn commits_wait_for_a_pending_fetch() {
     assert!(!follower.account(&did("one")).expect("held").is_synchronized());
     let found = follower.step(BEGIN, Input::Repo { did: did("one"), archive });
     assert!(matches!(found[..], [Output::Resynchronized { .. }, Output::Committed { sequence: 6, .. }]), "{found:?}");
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 /// An export may be ahead of the stream, so the next events are already applied.
@@ -182,10 +182,10 @@ fn events_older_than_a_fetch_are_ignored_as_expected() {
     let second = server.write("one", &[create(2, 2)]);
     let third = server.write("one", &[create(3, 3)]);
     read(&mut follower, &mut server, second);
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
     let found = read(&mut follower, &mut server, third);
     assert!(matches!(found[..], [Output::Ignored { fetched: true, .. }]), "{found:?}");
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 #[test]
@@ -201,13 +201,13 @@ fn sync_during_a_fetch_triggers_another() {
     let archive = server.export(&did("one"));
     let commit = server.recommit("one");
     let sync = server.sync("one", &commit);
-    assert_eq!(follower.step(BEGIN, Input::Message(sync)), [], "one question at a time");
+    assert_eq!(follower.step(BEGIN, Input::Message(sync)), [], "one request at a time");
     let found = follower.step(BEGIN, Input::Repo { did: did("one"), archive });
     assert_eq!(found, [Output::GetRepo { did: did("one") }], "the response is older than a later event");
     let archive = server.export(&did("one"));
     let found = follower.step(BEGIN, Input::Repo { did: did("one"), archive });
     assert_eq!(found, [Output::Resynchronized { did: did("one"), rev: commit.rev }]);
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 /// The next event retries a failed fetch.
@@ -229,7 +229,7 @@ fn failed_fetch_is_retried() {
     }
     server.write("one", &[create(4, 4)]);
     read_all(&mut follower, &mut server);
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 /// Regression: unverifiable events were skipped silently, so a follower that had verified nothing reported success.
@@ -248,7 +248,7 @@ fn unverified_events_are_reported_until_verified() {
         assert_eq!(event, [(one.clone(), Unverified { lacks: Lacks::Key, events: number })]);
     }
     let key = Some(server.bot("one").key.public());
-    sound(&follower.step(BEGIN, Input::Key { did: one.clone(), key }));
+    assert_no_violation(&follower.step(BEGIN, Input::Key { did: one.clone(), key }));
     let event: Vec<(_, Unverified)> = unverified(&follower);
     assert_eq!(event, []);
     // An unannounced commit breaks the chain.
@@ -273,11 +273,11 @@ fn late_key_causes_no_false_violation() {
     assert_eq!(follower.unverified().map(|(_, found)| found.events).collect::<Vec<_>>(), [1_010]);
     let message = server.write("one", &[create(2_000, 1)]);
     let found = read(&mut follower, &mut server, message);
-    let blame = found.iter().find(|output| matches!(output, Output::Violation { .. }));
-    assert_eq!(blame, None);
+    let violation = found.iter().find(|output| matches!(output, Output::Violation { .. }));
+    assert_eq!(violation, None);
     server.write("one", &[create(2_001, 1)]);
     read_all(&mut follower, &mut server);
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 #[test]
@@ -285,10 +285,10 @@ fn deletion_drops_records_and_keeps_the_revision() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     server.write("one", &[create(1, 1)]);
     server.account("one", Position::inactive(Status::Suspended));
-    sound(&read_all(&mut follower, &mut server));
+    assert_no_violation(&read_all(&mut follower, &mut server));
     assert_eq!(follower.account(&did("one")).expect("held").records().map(|records| records.len()), Some(1));
     server.account("one", Position::inactive(Status::Deleted));
-    sound(&read_all(&mut follower, &mut server));
+    assert_no_violation(&read_all(&mut follower, &mut server));
     let account = follower.account(&did("one")).expect("held");
     assert_eq!((account.records(), account.position()), (None, Some(Position::inactive(Status::Deleted))));
     // A restore brings the account back with the same tree, but its records must be fetched again.
@@ -296,7 +296,7 @@ fn deletion_drops_records_and_keeps_the_revision() {
     let commit = server.recommit("one");
     server.sync("one", &commit);
     read_all(&mut follower, &mut server);
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
     assert_eq!(server.exports, 1);
 }
 
@@ -305,13 +305,13 @@ fn deletion_drops_records_and_keeps_the_revision() {
 fn identity_event_refreshes_the_key() {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());
     server.write("one", &[create(1, 1)]);
-    sound(&read_all(&mut follower, &mut server));
+    assert_no_violation(&read_all(&mut follower, &mut server));
     let other = server.bot("two").key.clone();
     server.bot("one").key = other;
     server.identity("one", None);
     server.write("one", &[create(2, 2)]);
-    sound(&read_all(&mut follower, &mut server));
-    agrees(&follower, &server);
+    assert_no_violation(&read_all(&mut follower, &mut server));
+    assert_matches(&follower, &server);
     assert_eq!(follower.account(&did("one")).and_then(|one| one.handle()).map(|h| h.as_str()), Some("one.example"));
 }
 
@@ -326,6 +326,6 @@ fn follower_resumes_after_an_error_frame() {
     assert!(matches!(found[..], [Output::Violation { .. }]), "{found:?}");
     let cursor = follower.cursor();
     follower.step(Millis(0), Input::Connected { cursor });
-    sound(&read_all(&mut follower, &mut server));
-    agrees(&follower, &server);
+    assert_no_violation(&read_all(&mut follower, &mut server));
+    assert_matches(&follower, &server);
 }

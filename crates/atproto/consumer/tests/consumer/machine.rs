@@ -59,8 +59,8 @@ impl Machine {
     }
 
     /// Commits a transaction and sends its events.
-    pub fn turn(&mut self, draft: &Draft) {
-        let bytes = draft.number(&mut self.sequence).expect("there are numbers");
+    pub fn commit_draft(&mut self, draft: &Draft) {
+        let bytes = draft.number(&mut self.sequence).expect("sequence numbers remain");
         let record = Record::decode(bytes.clone()).expect("a record");
         self.state.apply(&record).expect("it fits what was there");
         for entry in record.entries {
@@ -69,8 +69,8 @@ impl Machine {
                 Entry::Committed(committed) => {
                     let kept = &bytes[committed.place.start as usize..committed.place.end as usize];
                     for section in Sections::new(kept) {
-                        let (cid, place) = section.expect("sections");
-                        self.blocks.insert(cid, Bytes::copy_from_slice(&kept[place]));
+                        let (cid, range) = section.expect("sections");
+                        self.blocks.insert(cid, Bytes::copy_from_slice(&kept[range]));
                     }
                 }
                 Entry::Fact(_) | Entry::Copied(_) => {}
@@ -81,9 +81,9 @@ impl Machine {
     /// Commits a status change, or its fallback if there is no space for events.
     fn transition(&mut self, transition: Transition, has_space: bool) {
         if has_space {
-            self.turn(&transition.draft);
+            self.commit_draft(&transition.draft);
         } else if let Some(fallback) = transition.fallback {
-            self.turn(&fallback);
+            self.commit_draft(&fallback);
         }
     }
 
@@ -119,13 +119,13 @@ impl Machine {
         transaction::may_write(&account)?;
         let key = key(id);
         let head = account.head.expect("it was activated");
-        let tree = Tree::open(head.data, &self.blocks).expect("whole");
+        let tree = Tree::open(head.data, &self.blocks).expect("intact");
         let staged = stage(&tree, writes, &self.blocks).expect("writes that fit");
         let rev = self.signer(&key).rev(&account, self.now);
         let prepared = staged.commit(account.did.clone(), rev, &key);
         let block = self.blocks.get(&head.commit).cloned();
         let draft = transaction::commit(&account, &prepared, Vec::new(), block.as_ref(), self.now)?;
-        self.turn(&draft);
+        self.commit_draft(&draft);
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Machine {
         for account in due {
             let block = account.unannounced_head().and_then(|cid| self.blocks.get(&cid).cloned());
             if let Some(draft) = boot::draft(&account, block.as_ref(), self.now).expect("its block is there") {
-                self.turn(&draft);
+                self.commit_draft(&draft);
             }
         }
         self.sent.len() - before
@@ -151,7 +151,7 @@ impl Machine {
     pub fn restore(&mut self, id: u64, accounts_max: usize) -> bool {
         self.sequence = self.state.sequence.clone();
         match Plan::new(&self.state, id, Lost::default(), self.now).expect("the clock is right") {
-            Plan::Begin { floor, rev_min } => self.turn(&restore::begin(id, floor, rev_min, self.now)),
+            Plan::Begin { floor, rev_min } => self.commit_draft(&restore::begin(id, floor, rev_min, self.now)),
             Plan::Resume => {}
             Plan::AlreadyDone => return true,
         }
@@ -164,11 +164,11 @@ impl Machine {
             if let Some(draft) =
                 restore::account(account, id, &self.signer(&key), self.now).expect("the clock is right")
             {
-                self.turn(&draft);
+                self.commit_draft(&draft);
             }
         }
         self.announce_due();
-        self.turn(&restore::done(id, self.now));
+        self.commit_draft(&restore::done(id, self.now));
         true
     }
 
@@ -189,8 +189,8 @@ impl Machine {
     /// The records of an account that has any.
     pub fn records(&self, account: &Account) -> Vec<(String, Cid)> {
         let Some(head) = account.head else { return Vec::new() };
-        let (mut walk, mut records) = (Walk::new(&Tree::open(head.data, &self.blocks).expect("whole")), Vec::new());
-        while let Some(step) = walk.next(&self.blocks).expect("whole") {
+        let (mut walk, mut records) = (Walk::new(&Tree::open(head.data, &self.blocks).expect("intact")), Vec::new());
+        while let Some(step) = walk.next(&self.blocks).expect("intact") {
             if let Step::Record(path, cid) = step {
                 records.push((path.to_string(), cid));
             }
@@ -209,8 +209,8 @@ impl Source for Machine {
         let account = self.state.by_did(did.as_str()).filter(|account| account.position() == Some(Position::Active))?;
         let head = account.head?;
         let mut blocks = vec![(head.commit, self.blocks[&head.commit].clone())];
-        let mut walk = Walk::new(&Tree::open(head.data, &self.blocks).expect("whole"));
-        while let Some(step) = walk.next(&self.blocks).expect("whole") {
+        let mut walk = Walk::new(&Tree::open(head.data, &self.blocks).expect("intact"));
+        while let Some(step) = walk.next(&self.blocks).expect("intact") {
             blocks.push(match step {
                 Step::Node(cid, block) => (cid, block),
                 Step::Record(_, cid) => (cid, self.blocks[&cid].clone()),

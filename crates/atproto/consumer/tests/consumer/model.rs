@@ -124,7 +124,7 @@ impl History {
     }
 
     /// Asserts that the follower's state matches the server's.
-    fn agree(&self) {
+    fn assert_converged(&self) {
         for account in self.machine.state.by_did_order().filter(|account| !self.unknown.contains(&account.id)) {
             let held = self.follower.account(&account.did);
             let Some(position) = account.announced else {
@@ -170,7 +170,7 @@ fn follower_converges_over_random_histories() {
         history.follow();
         assert_eq!(history.machine.boot(), 0, "nothing changed");
         history.assert_no_violation();
-        history.agree();
+        history.assert_converged();
         events += history.machine.sent.len();
     }
     assert!(events > 700, "{events} events");
@@ -199,11 +199,11 @@ fn follower_converges_after_interrupted_restores() {
         while !copy.restore(seed, history.random.below(4) as usize + 1) {
             copy.now.0 += 1_000_000;
         }
-        assert!(copy.restore(seed, 0), "a marker whose restore is done brings nothing");
+        assert!(copy.restore(seed, 0), "the marker of a finished restore has no effect");
         assert!(copy.sent[event..].iter().all(|(sequence, ..)| *sequence > lost));
         let accounts: Vec<_> = copy.sent[event..].iter().map(|(_, account, kind, _)| (*account, *kind)).collect();
         let once: BTreeSet<_> = accounts.iter().map(|(account, kind)| (account.0, format!("{kind:?}"))).collect();
-        assert_eq!(once.len(), accounts.len(), "no frame repeats, however often the start died");
+        assert_eq!(once.len(), accounts.len(), "no frame repeats, however often startup crashed");
         // The restore sends nothing for accounts that are unannounced or decommissioned in the backup.
         let unannounced = |account: &&Account| account.announced.is_none() || account.standing.decommissioned;
         history.unknown = copy.state.by_did_order().filter(unannounced).map(|account| account.id).collect();
@@ -212,7 +212,7 @@ fn follower_converges_after_interrupted_restores() {
         history.connect();
         assert_eq!(history.found.first(), Some(&Output::Outdated));
         history.assert_no_violation();
-        history.agree();
+        history.assert_converged();
         for _ in 0..80 {
             history.happen();
             history.follow();
@@ -220,6 +220,6 @@ fn follower_converges_after_interrupted_restores() {
         history.machine.boot();
         history.follow();
         history.assert_no_violation();
-        history.agree();
+        history.assert_converged();
     }
 }

@@ -30,7 +30,7 @@ fn restored(accounts: usize, limit: u64, begin: Millis) -> (Network, u64) {
         let done: BTreeSet<u64> = network.verdicts().into_iter().map(|(sequence, _)| sequence).collect();
         if network.relay.host().1 >= last {
             let missing = network.window.range(..=last).find(|(sequence, _)| !done.contains(sequence));
-            assert_eq!(missing.map(|(sequence, _)| sequence), None, "a message was passed over");
+            assert_eq!(missing.map(|(sequence, _)| sequence), None, "a message was skipped");
             let took = network.outputs.iter().rev().find_map(|(at, output)| match output {
                 Output::Processed { sequence, .. } if *sequence == last => Some(at - begin.0),
                 _ => None,
@@ -67,7 +67,7 @@ fn restore_of_3000_accounts_eventually_completes() {
     assert!(network.dials().len() > 1, "the reader came back later than the deadline allows");
     let mut cursors = network.dials();
     cursors.sort();
-    assert_eq!(cursors, network.dials(), "each dial begins where the one before got to");
+    assert_eq!(cursors, network.dials(), "each connection resumes from the previous cursor");
     assert_eq!(network.too_slow, 0);
     assert!(network.outputs.iter().all(|(_, output)| !matches!(output, Output::Host(_))), "it stays active");
 }

@@ -285,7 +285,7 @@ impl Server {
         let (cid, block) = bot.commit.as_ref()?.block();
         let mut blocks = vec![(cid, block)];
         let mut walk = Walk::new(&bot.tree);
-        while let Some(step) = walk.next(&bot.blocks).expect("whole") {
+        while let Some(step) = walk.next(&bot.blocks).expect("intact") {
             blocks.push(match step {
                 Step::Node(cid, block) => (cid, block),
                 Step::Record(_, cid) => (cid, bot.blocks[&cid].clone()),

@@ -1,6 +1,6 @@
 //! Streams with one violation each. The follower must name it and keep its state intact.
 
-use crate::follower::{agrees, follower, read, read_all};
+use crate::follower::{assert_matches, follower, read, read_all};
 use crate::stream::{BEGIN, CommitEvent, Server, create, delete, did, error, info, path, record, update};
 use bytes::Bytes;
 use highwater_consumer::follower::{Cause, Follower, Input, Output};
@@ -17,7 +17,7 @@ fn broken(found: &[Output]) -> Vec<String> {
     event.collect()
 }
 
-fn says(found: &[Output], expected: &str) {
+fn assert_violation(found: &[Output], expected: &str) {
     let broken = broken(found);
     assert!(matches!(&broken[..], [event] if event.contains(expected)), "{broken:?} does not say {expected:?}");
 }
@@ -41,11 +41,11 @@ fn changed(change: impl FnOnce(&mut CommitEvent, &Server)) -> Vec<Output> {
     let before = follower.account(&did("one")).and_then(|account| account.head());
     let found = read(&mut follower, &mut server, message);
     let committed = found.iter().any(|output| matches!(output, Output::Committed { .. }));
-    assert!(!committed, "a commit with a mistake was taken");
+    assert!(!committed, "an invalid commit was accepted");
     // After any violation, the local state is either unchanged or fully refetched.
     let head = follower.account(&did("one")).and_then(|account| account.head());
     if head != before {
-        agrees(&follower, &server);
+        assert_matches(&follower, &server);
     }
     found
 }
@@ -62,11 +62,11 @@ fn sign_again(event: &mut CommitEvent, key: &SigningKey, rev: Tid) {
 #[test]
 fn broken_chain_triggers_a_fetch() {
     let found = changed(|event, _| event.previous_data = Some(any_cid()));
-    says(&found, "inverting the operations gives");
+    assert_violation(&found, "inverting the operations gives");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Broken, .. }), "{found:?}");
     assert!(matches!(found[2], Output::Resynchronized { .. }), "{found:?}");
     let found = changed(|event, _| event.since = event.since.map(|since| Tid::new(since.micros() - 1, 7)));
-    says(&found, ", but the last rev was 3n3ij");
+    assert_violation(&found, ", but the last rev was 3n3ij");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
     let found = changed(|event, _| (event.since, event.previous_data) = (None, None));
     assert!(matches!(found[1], Output::Desynchronized { .. }), "{found:?}");
@@ -76,8 +76,8 @@ fn broken_chain_triggers_a_fetch() {
     let mut event = server.prepare("one", &[create(201, 1)]);
     event.since = hidden.since;
     let message = server.send_commit(&event);
-    says(&read(&mut follower, &mut server, message), "prevData is bafy");
-    agrees(&follower, &server);
+    assert_violation(&read(&mut follower, &mut server, message), "prevData is bafy");
+    assert_matches(&follower, &server);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn missing_or_extra_blocks_are_detected() {
         let drop_it = |event: &mut CommitEvent| event.blocks.retain(|(cid, _)| *cid != node);
         let missing = format!("the operations cannot be inverted: block {node} is missing");
         if event.made.contains(&node) {
-            says(&changed(|event, _| drop_it(event)), &missing);
+            assert_violation(&changed(|event, _| drop_it(event)), &missing);
             new += 1;
         } else {
             // Not every inversion order needs every neighbour.
@@ -107,39 +107,45 @@ fn missing_or_extra_blocks_are_detected() {
         let cid = records(event)[1];
         event.blocks.retain(|(other, _)| *other != cid);
     });
-    says(&found, &format!("at {} is missing among the blocks", path(7)));
-    says(&changed(|event, _| drop(event.blocks.remove(0))), "the block of commit");
+    assert_violation(&found, &format!("at {} is missing among the blocks", path(7)));
+    assert_violation(&changed(|event, _| drop(event.blocks.remove(0))), "the block of commit");
     let gone = record(50);
     let found = changed(|event, _| event.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
-    says(&found, &format!("is no longer at {}", path(50)));
-    says(&changed(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(&found, &format!("is no longer at {}", path(50)));
+    assert_violation(&changed(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
 }
 
 #[test]
 fn wrong_operations_are_detected() {
-    says(&changed(|event, _| drop(event.operations.pop())), "inverting the operations gives");
-    says(&changed(|event, _| event.operations[1].previous = Some(any_cid())), "inverting the operations gives");
+    assert_violation(&changed(|event, _| drop(event.operations.pop())), "inverting the operations gives");
+    assert_violation(
+        &changed(|event, _| event.operations[1].previous = Some(any_cid())),
+        "inverting the operations gives",
+    );
     let other = path(201);
-    says(&changed(|event, _| event.operations[0].path = other.clone()), "does not match the operation's result");
+    assert_violation(
+        &changed(|event, _| event.operations[0].path = other.clone()),
+        "does not match the operation's result",
+    );
 }
 
 #[test]
 fn commit_with_wrong_signature_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
     let found = changed(|event, _| sign_again(event, &stranger, event.commit.rev));
-    says(&found, "signature by the account's key");
+    assert_violation(&found, "signature by the account's key");
     assert_eq!(found.len(), 1, "nothing is fetched because of what a stranger sends");
-    says(
+    assert_violation(
         &changed(|event, server| {
             let key = server.bots[&did("one")].key.clone();
             sign_again(event, &key, Tid::new(event.rev.micros() + 1, 7));
         }),
         "but the event says",
     );
-    says(&changed(|event, _| event.did = did("two")), "another account, did:web:one.example");
-    says(&changed(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
-    says(&changed(|event, _| event.root = event.blocks[1].0), "invalid commit");
-    says(
+    assert_violation(&changed(|event, _| event.did = did("two")), "another account, did:web:one.example");
+    assert_violation(&changed(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(&changed(|event, _| event.root = event.blocks[1].0), "invalid commit");
+    assert_violation(
         &changed(|event, _| {
             let mut commit = event.commit.clone();
             commit.previous = Some(any_cid());
@@ -156,7 +162,7 @@ fn high_s_signature_is_detected() {
         0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfe, 0xba, 0xae,
         0xdc, 0xe6, 0xaf, 0x48, 0xa0, 0x3b, 0xbf, 0xd2, 0x5e, 0x8c, 0xd0, 0x36, 0x41, 0x41,
     ];
-    says(
+    assert_violation(
         &changed(|event, _| {
             let mut signature = event.commit.signature.to_vec();
             let mut borrow = 0;
@@ -192,7 +198,10 @@ fn invalid_records_are_detected() {
 /// cirrus#169: one commit without `prevData` made a strict relay freeze a repository for 106 days.
 #[test]
 fn missing_prev_data_is_detected() {
-    says(&changed(|event, _| event.previous_data = None), "field prevData: required except in the first commit");
+    assert_violation(
+        &changed(|event, _| event.previous_data = None),
+        "field prevData: required except in the first commit",
+    );
 }
 
 /// atproto#3580: commits A, B and C of one account were sent as A, C, B.
@@ -206,11 +215,11 @@ fn reordered_commits_are_detected() {
         server.send_commit(event);
     }
     let found = read_all(&mut follower, &mut server);
-    says(&found, &format!("since is {}, but the last rev was {}", second.rev, first.rev));
+    assert_violation(&found, &format!("since is {}, but the last rev was {}", second.rev, first.rev));
     let ignored =
         Output::Ignored { sequence: server.sequence, did: did("one"), rev: second.rev, held: third.rev, fetched: true };
     assert_eq!(found.last(), Some(&ignored));
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 /// atproto#2400: a cursor skipped an event that was written at the same time as another.
@@ -221,23 +230,23 @@ fn skipped_event_is_detected_by_the_next() {
     let cursor = Some(server.sequence);
     follower.step(BEGIN, Input::Connected { cursor });
     let message = server.write("one", &[create(201, 1)]);
-    says(&read(&mut follower, &mut server, message), "since is");
+    assert_violation(&read(&mut follower, &mut server, message), "since is");
 }
 
 #[test]
 fn non_increasing_sequence_is_detected() {
     let (mut server, mut follower) = followed();
     let last = server.sent.last().expect("sent").clone();
-    says(
+    assert_violation(
         &read(&mut follower, &mut server, last.1.clone()),
         &format!("sequence number {} is not greater than {}", last.0, last.0),
     );
     // The server starts at the cursor instead of after it.
     follower.step(BEGIN, Input::Connected { cursor: Some(last.0) });
-    says(&read(&mut follower, &mut server, last.1), "is not greater than");
+    assert_violation(&read(&mut follower, &mut server, last.1), "is not greater than");
     server.sequence = 3;
     let message = server.write("one", &[create(200, 1)]);
-    says(&read(&mut follower, &mut server, message), "sequence number 4 is not greater than 6");
+    assert_violation(&read(&mut follower, &mut server, message), "sequence number 4 is not greater than 6");
     assert_eq!(follower.cursor(), Some(6));
 }
 
@@ -246,7 +255,7 @@ fn future_revision_is_a_violation_and_old_one_is_ignored() {
     let (mut server, mut follower) = followed();
     server.now = BEGIN.plus(5 * 60_000 + 1_000);
     let message = server.write("one", &[create(200, 1)]);
-    says(&read(&mut follower, &mut server, message), "is 301000 ms ahead of the clock");
+    assert_violation(&read(&mut follower, &mut server, message), "is 301000 ms ahead of the clock");
     let (mut server, mut follower) = followed();
     server.now = BEGIN.plus(5 * 60_000 - 1_000);
     let event = server.prepare("one", &[create(200, 1)]);
@@ -266,10 +275,10 @@ fn repository_event_of_inactive_account_is_detected() {
     let (mut server, mut follower) = followed();
     server.account("one", Position::inactive(Status::Suspended));
     server.write("one", &[create(200, 1)]);
-    says(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
+    assert_violation(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
     let commit = server.recommit("one");
     server.sync("one", &commit);
-    says(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
+    assert_violation(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
 }
 
 #[test]
@@ -286,7 +295,7 @@ fn sync_must_hold_exactly_its_commit() {
         (Tid::new(commit.rev.micros() + 1, 7), car::archive(&cid, [(&cid, &block)]), "but the event says"),
     ] {
         let message = server.sync_of("one", rev, &archive);
-        says(&read(&mut follower, &mut server, message), expected);
+        assert_violation(&read(&mut follower, &mut server, message), expected);
     }
     let message = server.sync("one", &commit);
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Advanced { .. }]));
@@ -303,7 +312,7 @@ fn announced_gap_is_not_a_violation() {
     found.extend(read(&mut follower, &mut server, message));
     assert_eq!(broken(&found), [""; 0]);
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 /// The same rules apply to `getRepo` responses.
@@ -318,26 +327,26 @@ fn incomplete_or_stale_export_is_detected() {
         follower.step(BEGIN, Input::Repo { did: did("one"), archive: Some(Bytes::copy_from_slice(archive)) })
     };
     follower.step(BEGIN, Input::Message(message));
-    says(&step(&mut follower, &old), &format!("but the firehose announced {}", commit.rev));
+    assert_violation(&step(&mut follower, &old), &format!("but the firehose announced {}", commit.rev));
     let whole = server.export(&did("one")).expect("an export");
-    says(&step(&mut follower, &whole[..whole.len() - 1]), "the CAR file is truncated");
+    assert_violation(&step(&mut follower, &whole[..whole.len() - 1]), "the CAR file is truncated");
     let mut blocks = crate::stream::blocks_of(&whole);
     blocks.swap_remove(9);
     let holed = car::archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
     assert_eq!(broken(&step(&mut follower, &holed)).len(), 1);
     assert!(!follower.account(&did("one")).expect("held").is_synchronized());
     assert!(matches!(step(&mut follower, &whole)[..], [Output::Resynchronized { .. }]));
-    agrees(&follower, &server);
+    assert_matches(&follower, &server);
 }
 
 #[test]
 fn malformed_or_post_error_messages_are_detected() {
     let (mut server, mut follower) = followed();
-    says(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "invalid frame header");
+    assert_violation(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "invalid frame header");
     let locked = Bytes::from_static(
         b"\xa2\x61t\x68#account\x62op\x01\xa5\x63did\x73did:web:one.example\x63seq\x18\x63\x64time\x78\x182026-11-30T11:07:00.000Z\x66active\xf4\x66status\x66locked",
     );
-    says(&read(&mut follower, &mut server, locked), "\"locked\" is not a valid account status");
+    assert_violation(&read(&mut follower, &mut server, locked), "\"locked\" is not a valid account status");
     read(&mut follower, &mut server, error("FutureCursor"));
-    says(&read(&mut follower, &mut server, info()), "#info arrived after a terminal error frame");
+    assert_violation(&read(&mut follower, &mut server, info()), "#info arrived after a terminal error frame");
 }

@@ -48,7 +48,7 @@ fn upload_is_readable_by_cid() {
     let stored = upload(&files, &bytes).expect("stored");
     assert_eq!((stored.cid, stored.bytes), (Cid::of(Codec::Raw, &bytes), 200_000));
     assert_eq!(stored.head, [5; 64]);
-    files.finish_upload(&stored, || true).expect("landed");
+    files.finish_upload(&stored, || true).expect("finished");
     assert_eq!(read(&files, stored.cid, stored.bytes).expect("read"), bytes);
     assert!(matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)), "each account's own");
 }
@@ -80,18 +80,18 @@ fn concurrent_uploads_leave_space_for_the_wal() {
     let mut begun: Vec<Upload> = (0..32).filter_map(|_| files.begin(ALICE, chunk).ok()).collect();
     for upload in &mut begun {
         for _ in 0..16 {
-            upload.write(&[3; 1 << 16]).expect("there is room");
+            upload.write(&[3; 1 << 16]).expect("enough space");
         }
     }
     assert_eq!(begun.len(), 3);
     assert!(free() >= FREE_BYTES_MIN, "{} are left", free());
     // An aborted upload releases its reservation, and a short one releases the unused part.
     drop(begun.pop());
-    let mut short = files.begin(ALICE, chunk).expect("room again");
+    let mut short = files.begin(ALICE, chunk).expect("the space was released");
     assert!(matches!(files.begin(ALICE, 1 << 16), Err(BlobError::Full)));
-    short.write(b"short").expect("there is room");
+    short.write(b"short").expect("enough space");
     let stored = files.store(short).expect("stored");
-    files.finish_upload(&stored, || true).expect("landed");
+    files.finish_upload(&stored, || true).expect("finished");
     assert!(files.begin(ALICE, 1 << 16).is_ok());
 }
 
@@ -123,7 +123,7 @@ fn acknowledged_upload_survives_power_loss() {
             return;
         }
     }
-    panic!("no upload came to its end");
+    panic!("no upload finished");
 }
 
 /// Regression: deleting a blob removed the file of a concurrent upload of the same bytes.
@@ -132,12 +132,12 @@ fn deletion_spares_a_concurrent_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let first = upload(&files, b"a picture").expect("stored");
-    files.finish_upload(&first, || true).expect("landed");
+    files.finish_upload(&first, || true).expect("finished");
     let again = upload(&files, b"a picture").expect("stored");
     // The old row is deleted and the new one is not durable yet.
     files.remove_if_unused(ALICE, first.cid, || false).expect("kept");
     assert_eq!(read(&files, first.cid, 9).expect("read"), b"a picture");
-    files.finish_upload(&again, || true).expect("landed");
+    files.finish_upload(&again, || true).expect("finished");
     assert_eq!(read(&files, first.cid, 9).expect("read"), b"a picture");
     files.remove_if_unused(ALICE, first.cid, || true).expect("there is a row");
     assert!(read(&files, first.cid, 9).is_ok());
@@ -163,7 +163,7 @@ fn backup_defers_deletions() {
     let files = files(&disk);
     for bytes in [b"one", b"two"] {
         let stored = upload(&files, bytes).expect("stored");
-        files.finish_upload(&stored, || true).expect("landed");
+        files.finish_upload(&stored, || true).expect("finished");
     }
     files.begin_backup();
     let (one, two) = (Cid::of(Codec::Raw, b"one"), Cid::of(Codec::Raw, b"two"));
@@ -182,7 +182,7 @@ fn sweep_removes_orphans_and_reports_missing_files() {
         upload(&files(&disk), bytes).expect("stored");
     }
     std::mem::forget(files(&disk).begin(ALICE, 10).expect("a crash in the middle"));
-    disk.open(Path::new("/data/pds/blobs/7/README"), highwater_disk::OpenMode::Create).expect("somebody's");
+    disk.open(Path::new("/data/pds/blobs/7/README"), highwater_disk::OpenMode::Create).expect("an unrelated file");
     let swept = files(&disk).sweep(&rows(&kept)).expect("swept");
     assert_eq!(swept, Swept { removed: 2, missing: vec![(ALICE, Cid::of(Codec::Raw, b"lost"))] });
     assert_eq!(names(&disk), ["README".to_owned(), Cid::of(Codec::Raw, b"kept").to_string()]);

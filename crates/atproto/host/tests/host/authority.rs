@@ -39,7 +39,7 @@ fn login_fails_if_password_changes_during_verification() {
     ] {
         let caller = Caller { account, authority };
         let before = keep(&server, caller.clone(), opened(&server, SessionId([1; 16])));
-        assert_eq!(server.settle(before), Ok(()), "it stands");
+        assert_eq!(server.settle(before), Ok(()), "accepted");
         // The revocation is queued but not yet durable.
         let changing = keep(&server, account, change);
         let late = keep(&server, caller.clone(), opened(&server, SessionId([2; 16])));
@@ -47,7 +47,7 @@ fn login_fails_if_password_changes_during_verification() {
         assert_eq!(server.settle(late), Err(Refused::Withdrawn(AccessError::Password)));
         let later = keep(&server, caller, opened(&server, SessionId([3; 16])));
         assert_eq!(server.settle(later), Err(Refused::Withdrawn(AccessError::Password)));
-        assert!(sessions(&server, account) <= 1, "the one from before, if its password stands");
+        assert!(sessions(&server, account) <= 1, "at most the earlier session, if its password is still valid");
     }
     let caller = Caller { account, authority: Authority::Password("new".to_owned()) };
     let login = keep(&server, caller, opened(&server, SessionId([4; 16])));
@@ -68,7 +68,7 @@ fn request_fails_if_session_ends_before_its_transaction() {
         settled(&mut server, account, session);
         let caller = Caller { account, authority: Authority::Session(id) };
         let good = server.host.write(caller.clone(), batch(vec![put("a", "one")]));
-        assert!(server.settle(good).is_ok(), "it stands");
+        assert!(server.settle(good).is_ok(), "accepted");
         let frames = server.frames().len();
         let ending = keep(&server, account, end);
         let late = server.host.write(caller.clone(), batch(vec![put("b", "two")]));

@@ -22,8 +22,8 @@ fn dependencies(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Depend
 
 fn key(seed: u64) -> Arc<dyn SecretCipher> {
     let disk = SimDisk::new(seed);
-    highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
-    Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("made"))
+    highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("created");
+    Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("created"))
 }
 
 /// A stopped PDS with records in both its store and its WAL, and a session secret.
@@ -37,8 +37,8 @@ fn stopped(seed: u64, sealer: Option<Arc<dyn SecretCipher>>) -> SimDisk {
         server.put(account, "a", "text");
     }
     let (sealed, secret) = server.host.seal(&[0xa7; 32]);
-    let noted = server.host.note(Fact::SessionSecret { sealed, secret });
-    server.settle(noted).expect("noted");
+    let pending = server.host.note(Fact::SessionSecret { sealed, secret });
+    server.settle(pending).expect("recorded");
     // Crash, so that recovery has something to clean up.
     drop((server.worker, server.host));
     disk.power_loss();
@@ -84,8 +84,8 @@ fn verify_reports_undecryptable_secrets() {
     let wrong = verify(options(), dependencies(&disk, Some(key(2)))).expect_err("another key").to_string();
     assert!(wrong.contains("encrypted with key"), "{wrong}");
     // The key ID matches, but decryption fails.
-    let liar = BrokenCipher(right);
-    let found = verify(options(), dependencies(&disk, Some(Arc::new(liar)))).expect("it opens");
+    let broken = BrokenCipher(right);
+    let found = verify(options(), dependencies(&disk, Some(Arc::new(broken)))).expect("it opens");
     assert_eq!(found.secrets, Secrets::Opened(0));
     assert_eq!(found.faults.len(), 3, "{:?}", found.faults);
     let plain = stopped(3, None);
@@ -170,7 +170,7 @@ impl Watcher for Writes {
         if call != Call::Open || !path.starts_with(&self.to) {
             return;
         }
-        if let Some(host) = self.host.lock().expect("whole").clone() {
+        if let Some(host) = self.host.lock().expect("intact").clone() {
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
             let name: String = name.chars().filter(char::is_ascii_alphanumeric).collect();
             host.write(self.account, batch(vec![put(&name, "while it was copied")])).wait().expect("written");
@@ -189,9 +189,9 @@ fn backup_is_consistent_under_concurrent_writes() {
     let writes = Arc::new(Writes { host: Mutex::new(None), account, to: to.clone() });
     let (disk, clock) = (server.disk.clone(), Arc::clone(&server.clock));
     let (host, running) = watched(server, writes.clone());
-    *writes.host.lock().expect("whole") = Some(host.clone());
+    *writes.host.lock().expect("intact") = Some(host.clone());
     let copied = host.backup(&to);
-    let host = writes.host.lock().expect("whole").take().expect("it runs");
+    let host = writes.host.lock().expect("intact").take().expect("it runs");
     copied.expect("copied");
     let newest = host.state(|state| state.sequence.ceiling());
     running.stop().expect("stopped");
@@ -217,13 +217,13 @@ impl Watcher for BackupDuringCheckpoint {
         if call != Call::Sync || !path.starts_with(Path::new(DATA).join("store")) {
             return;
         }
-        let Some(host) = self.host.lock().expect("whole").take() else { return };
+        let Some(host) = self.host.lock().expect("intact").take() else { return };
         host.write(self.account, batch(vec![put("acknowledged", "before it")])).wait().expect("written");
         let to = self.to.clone();
         let copies = std::thread::spawn(move || {
             host.backup(&to).expect("copied");
         });
-        *self.copied.lock().expect("whole") = Some(copies);
+        *self.copied.lock().expect("intact") = Some(copies);
         // Let the request arrive before the checkpoint ends.
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
@@ -237,14 +237,14 @@ fn backup_during_checkpoint_includes_acknowledged_writes() {
     let account = server.account();
     server.put(account, "a", "before");
     let to = PathBuf::from("/copy/pds");
-    let asks =
+    let hook =
         Arc::new(BackupDuringCheckpoint { host: Mutex::new(None), account, to: to.clone(), copied: Mutex::new(None) });
     let disk = server.disk.clone();
-    let (host, running) = watched(server, asks.clone());
-    *asks.host.lock().expect("whole") = Some(host.clone());
+    let (host, running) = watched(server, hook.clone());
+    *hook.host.lock().expect("intact") = Some(host.clone());
     host.write(account, batch(vec![put("b", "before")])).wait().expect("written");
-    host.checkpoint().expect("made");
-    let copied = asks.copied.lock().expect("whole").take().expect("a checkpoint ran");
+    host.checkpoint().expect("created");
+    let copied = hook.copied.lock().expect("intact").take().expect("a checkpoint ran");
     copied.join().expect("copied");
     running.stop().expect("stopped");
     let verified = verify(Options { directory: to, ..options() }, self::dependencies(&disk, None)).expect("it opens");
@@ -285,7 +285,7 @@ fn verify_detects_bit_flips_in_a_backup() {
         }
     }
     assert!(seen * 2 > flips, "{seen} of {flips}");
-    let file = disk.open(&Paths::new(to).layout(), OpenMode::Write).expect("there");
+    let file = disk.open(&Paths::new(to).layout(), OpenMode::Write).expect("exists");
     file.set_length(3).expect("cut");
     assert!(verify(kept, dependencies(&disk, None)).is_err());
 }

@@ -13,10 +13,10 @@ fn batched_writes_to_one_key_apply_in_order() {
             server.put(account, &key, "old");
         }
         let (mut model, mut valid, mut writes) = (before.clone(), true, Vec::new());
-        for place in [1, 5, 25] {
-            let action = [Create, Update, Delete, Put, Remove][case / place % 5];
+        for divisor in [1, 5, 25] {
+            let action = [Create, Update, Delete, Put, Remove][case / divisor % 5];
             valid &= matches!((action, &model), (Create, None) | (Update | Delete, Some(_)) | (Put | Remove, _));
-            model = matches!(action, Create | Update | Put).then(|| record(&place.to_string()));
+            model = matches!(action, Create | Update | Put).then(|| record(&divisor.to_string()));
             writes.push(write_of(action, &key, model.clone()));
         }
         assert_eq!(server.try_write(account, writes).is_ok(), valid, "case {case}");

@@ -44,8 +44,8 @@ pub fn referring(rkey: &str, blob: &[u8]) -> RecordWrite {
 pub fn read(server: &Server, account: AccountId, blob: &[u8]) -> Result<Option<Vec<u8>>, BlobError> {
     let Some((mut reader, ..)) = server.host.open_blob(account, &Cid::of(Codec::Raw, blob))? else { return Ok(None) };
     let mut all = Vec::new();
-    while let Some(piece) = reader.read()? {
-        all.extend_from_slice(&piece);
+    while let Some(chunk) = reader.read()? {
+        all.extend_from_slice(&chunk);
     }
     Ok(Some(all))
 }
@@ -61,13 +61,13 @@ fn stored_blob_bytes(server: &Server) -> u64 {
 }
 
 #[test]
-fn blob_lives_from_first_reference_to_last() {
+fn blob_is_served_from_first_reference_to_last() {
     let mut server = Server::new(1);
     let account = server.account();
     let absent = server.try_write(account, vec![referring("a", b"picture")]);
     assert!(matches!(absent, Err(WriteRefused::Blob(ReferenceError::Absent { .. }))), "{absent:?}");
     upload(&mut server, account, b"picture").expect("kept");
-    assert_eq!(read(&server, account, b"picture").expect("read"), None, "nobody refers to it yet");
+    assert_eq!(read(&server, account, b"picture").expect("read"), None, "no record refers to it yet");
     server.write(account, vec![referring("a", b"picture"), referring("b", b"picture")]);
     assert_eq!(read(&server, account, b"picture").expect("read").as_deref(), Some(&b"picture"[..]));
     let mut server = server.crash();
@@ -175,7 +175,7 @@ fn referenced_blobs_survive_power_loss() {
         let rows = server.host.state(|state| state.blobs.get(&account).map_or(0, |blobs| blobs.0.len()));
         for cid in &referred {
             let (mut reader, ..) = server.host.open_blob(account, cid).expect("its file is there").expect("public");
-            while reader.read().expect("whole").is_some() {}
+            while reader.read().expect("intact").is_some() {}
         }
         for blob in acknowledged {
             assert!(referred.contains(&Cid::of(Codec::Raw, &blob)), "stopped at {stop}");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const WITNESS: &str = "/outside/witness";
 
-fn witnessed() -> Options {
+fn with_external_witness() -> Options {
     Options { witness_path: Some(WITNESS.into()), ..options() }
 }
 
@@ -29,7 +29,7 @@ struct Machine {
 impl Machine {
     fn new(seed: u64, options: Options) -> Self {
         let disk = SimDisk::new(seed);
-        highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("made");
+        highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("created");
         let clock = SetClock::new();
         let server = Server::with(&disk, &clock, options.clone());
         Self { clock, server: Some(server), options, newest: 0, restores: 0, seq_min: None }
@@ -50,10 +50,10 @@ impl Machine {
             let text = format!("{number} of {}", self.restores);
             self.server().put(account, "note", &text);
         }
-        self.look();
+        self.check_numbers();
     }
 
-    fn look(&mut self) {
+    fn check_numbers(&mut self) {
         let (host, floor) = (self.server().host.clone(), self.newest);
         let begun = host.state(|state| state.sequence.floor);
         let frames = self.server().frames();
@@ -94,7 +94,7 @@ impl Machine {
         self.server = Some(Server::with(disk, &clock, options));
         let (newest, floor) = (self.newest, self.server().host.state(|state| state.sequence.floor));
         assert!(floor >= newest, "the floor is {floor}, and numbers up to {newest} were given out");
-        self.look();
+        self.check_numbers();
     }
 }
 
@@ -102,7 +102,7 @@ impl Machine {
 /// time. That was below B's numbers, so consumers skipped every new event.
 #[test]
 fn restoring_an_older_backup_reuses_no_number() {
-    let mut machine = Machine::new(1, witnessed());
+    let mut machine = Machine::new(1, with_external_witness());
     let account = machine.account();
     machine.write(account, 3);
     let older = machine.copy();
@@ -120,7 +120,7 @@ fn restoring_an_older_backup_reuses_no_number() {
 /// The clock is minutes behind the latest record, so the backup's age is zero both times.
 #[test]
 fn repeated_restore_with_slow_clock_reuses_no_number() {
-    let mut machine = Machine::new(2, witnessed());
+    let mut machine = Machine::new(2, with_external_witness());
     let account = machine.account();
     machine.clock.advance(200_000);
     machine.write(account, 3);
@@ -159,7 +159,7 @@ fn empty(disk: &SimDisk) {
 /// numbers, and it could reuse the lost accounts' names.
 #[test]
 fn missing_directory_is_not_silently_recreated() {
-    for options in [beside(), witnessed()] {
+    for options in [beside(), with_external_witness()] {
         let mut machine = Machine::new(3, options.clone());
         let account = machine.account();
         machine.server().worker.run_once();
@@ -179,7 +179,7 @@ fn missing_directory_is_not_silently_recreated() {
             "nothing was changed in {operations} operations"
         );
         // The WAL and store are gone, but the layout file remains.
-        disk.create_directory(Path::new("/aside")).expect("made");
+        disk.create_directory(Path::new("/aside")).expect("created");
         files::replace(&disk, &Paths::new(Path::new(DATA)).layout(), &highwater_host::layout::encode_layout(None))
             .expect("written");
         let refused = try_open(&disk, &clock, options.clone(), 2).err().expect("it does not open");
@@ -229,7 +229,7 @@ fn opening_a_backup_preserves_its_age() {
             server.put(account, "note", &format!("of restore {restore}"));
         }
         let seqs = seqs(&server.frames());
-        let first = seqs.iter().find(|seq| **seq > 1_000_000).expect("it tells of the account");
+        let first = seqs.iter().find(|seq| **seq > 1_000_000).expect("an event for the account");
         assert!(*first > newest, "restore {restore} begins with {first}, and {newest} was given out");
         newest = *seqs.last().expect("frames");
     }
@@ -264,7 +264,7 @@ fn crash_after_first_account_leaves_a_witness() {
     empty(&disk);
     assert!(matches!(try_open(&disk, &clock, beside(), 1).err(), Some(OpenError::AccountsGone { .. })));
     // An unreadable witness file does not permit a fresh start.
-    files::replace(&disk, Path::new(BESIDE), b"rubbish").expect("written");
+    files::replace(&disk, Path::new(BESIDE), b"invalid").expect("written");
     let refused = try_open(&disk, &clock, beside(), 2).err().expect("it does not open").to_string();
     assert!(refused.contains("is invalid") && refused.contains("accounts may have existed"), "{refused}");
 }
@@ -282,7 +282,7 @@ fn rollback_of_pds_directory_is_detected() {
     // Without a marker, startup warns and keeps the witness's higher values.
     let (clock, lost) = (Arc::clone(&machine.clock), machine.copy());
     let unmarked = older.fork(50);
-    let known = files::read(&lost, Path::new(BESIDE)).expect("read").expect("it is there");
+    let known = files::read(&lost, Path::new(BESIDE)).expect("read").expect("exists");
     files::replace(&unmarked, Path::new(BESIDE), &known).expect("written");
     for _ in 0..2 {
         let server = Server::with(&unmarked, &clock, beside());
@@ -311,16 +311,16 @@ fn restore_without_witness_warns_unless_given_min_seq() {
     machine.write(account, 3);
     let older = machine.copy();
     machine.restore(&older);
-    let untold = |machine: &mut Machine| {
+    let warnings_about_min_seq = |machine: &mut Machine| {
         machine.server().boot.warnings.iter().filter(|warning| warning.contains("--min-seq")).count()
     };
-    assert_eq!(untold(&mut machine), 1);
+    assert_eq!(warnings_about_min_seq(&mut machine), 1);
     machine.write(account, 5);
     let newer = machine.copy();
     machine.restore(&newer);
     machine.write(account, 5);
     machine.seq_min = Some(machine.newest - 2);
     machine.restore(&older);
-    assert_eq!(untold(&mut machine), 0);
+    assert_eq!(warnings_about_min_seq(&mut machine), 0);
     machine.write(account, 5);
 }

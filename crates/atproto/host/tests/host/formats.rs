@@ -15,7 +15,7 @@ const WRITE: &str = "HIGHWATER_WRITE_GOLDEN";
 fn golden(name: &str, bytes: &[u8]) -> Bytes {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
     if std::env::var_os(WRITE).is_some() && !path.exists() {
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
         std::fs::write(&path, bytes).expect("written");
     }
     let kept = std::fs::read(&path).expect("the golden file is there");
@@ -28,9 +28,8 @@ fn golden_files_of_every_version_decode() {
     let note = Note { applied: 77, at: 1_796_000_000_000_000 };
     let rev = Some(Tid::new(1_796_000_000_000_000, 3));
     let witness = Witness { nonce: 0x0123_4567_89ab_cdef, seq: 9_001, rev, account: 12 };
-    let legacy = |name: &str| {
-        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)).expect("it is there")
-    };
+    let legacy =
+        |name: &str| std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)).expect("exists");
     assert_eq!(decode_layout(&legacy("layout-1.bin").into()), Ok(None));
     assert_eq!(decode_layout(&legacy("layout-key-1.bin").into()), Ok(Some(7)));
     assert_eq!(decode_layout(&golden("layout-2.bin", &encode_layout(None))), Ok(None));
@@ -51,7 +50,7 @@ fn newer_file_versions_are_rejected() {
         Bytes::from(bytes)
     };
     let refused = Err(DecodeError::Version(2));
-    let old = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/witness-1.bin")).expect("it is there");
+    let old = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/witness-1.bin")).expect("exists");
     assert_eq!(decode_witness(&old.into()), Err(DecodeError::Version(1)), "nothing was released with it");
     assert_eq!(decode_layout(&later(encode_layout(None))), Err(DecodeError::Version(3)));
     assert_eq!(decode_floor(&later(encode_floor(1))).map(drop), refused);

@@ -18,15 +18,15 @@ enum Shortage {
     LogFull,
 }
 
-fn server(room: Shortage) -> (Server, Vec<AccountId>) {
+fn server(shortage: Shortage) -> (Server, Vec<AccountId>) {
     let mut kept = options();
-    if matches!(room, Shortage::LogFull) {
+    if matches!(shortage, Shortage::LogFull) {
         kept.log.log_bytes_max = 4 * kept.log.segment_bytes;
     }
     let mut server = Server::with(&SimDisk::new(21), &SetClock::new(), kept);
     let accounts: Vec<_> = (0..12).map(|_| server.account()).collect();
     accounts.iter().for_each(|account| drop(server.put(*account, "a", "one")));
-    match room {
+    match shortage {
         Shortage::DiskFull => server.disk.set_capacity(Some(server.disk.used_bytes())),
         Shortage::LogFull => server.disk.fail(Operation::Write, "/store/", 0, 1_000_000, EIO),
     }
@@ -34,7 +34,7 @@ fn server(room: Shortage) -> (Server, Vec<AccountId>) {
 }
 
 /// Submits four writes of `bytes` bytes each.
-fn four(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<Writing> {
+fn submit_four_writes(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<Writing> {
     let writes = (0..4).map(|n| put(&format!("r{round}-{n}"), &"z".repeat(bytes)));
     writes.map(|write| server.host.write(account, batch(vec![write]))).collect()
 }
@@ -42,27 +42,27 @@ fn four(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<Wr
 /// Submits four writes at a time until all four are rejected.
 fn fill(server: &mut Server, account: AccountId, bytes: usize) {
     for round in 0..10_000 {
-        let mut writing = four(server, account, round, bytes);
+        let mut writing = submit_four_writes(server, account, round, bytes);
         server.worker.run_once();
-        let answers: Vec<_> = writing.iter_mut().map(|write| write.try_take().expect("an answer")).collect();
+        let answers: Vec<_> = writing.iter_mut().map(|write| write.try_take().expect("a response")).collect();
         if answers.iter().all(Result::is_err) {
             assert!(answers.contains(&Err(WriteRefused::Unsettled(CommitError::Full))), "{answers:?}");
             return;
         }
     }
-    panic!("there is no room at some time");
+    panic!("the space never ran out");
 }
 
 /// Regression: space used earlier in the same batch was not counted, so a batch could consume the reserve.
 #[test]
 fn write_batch_cannot_use_the_lock_reserve() {
-    for room in [Shortage::DiskFull, Shortage::LogFull] {
+    for shortage in [Shortage::DiskFull, Shortage::LogFull] {
         for bytes in [30_000, 200] {
-            let (mut server, accounts) = server(room);
+            let (mut server, accounts) = server(shortage);
             fill(&mut server, accounts[0], bytes);
             for account in accounts {
                 let pending = server.host.change(account, Change::Lock);
-                assert_eq!(server.settle(pending), Ok(true), "{room:?}, {bytes}");
+                assert_eq!(server.settle(pending), Ok(true), "{shortage:?}, {bytes}");
                 assert!(server.host.head(account).is_err());
             }
         }
@@ -72,22 +72,22 @@ fn write_batch_cannot_use_the_lock_reserve() {
 /// Regression: a lock that depended on a rejected write failed with "try again" and was never retried.
 #[test]
 fn lock_succeeds_on_full_disk_with_writes_in_flight() {
-    for room in [Shortage::DiskFull, Shortage::LogFull] {
+    for shortage in [Shortage::DiskFull, Shortage::LogFull] {
         for change in [Change::Lock, Change::TakeDown, Change::Erase, Change::Decommission] {
-            let (mut server, accounts) = server(room);
+            let (mut server, accounts) = server(shortage);
             let agent = accounts[1];
             fill(&mut server, accounts[0], 9_000);
-            let mut writing = four(&server, agent, 0, 9_000);
+            let mut writing = submit_four_writes(&server, agent, 0, 9_000);
             let mut locking = server.host.change(agent, change);
             let mut answer = None;
             for round in 1..50 {
                 server.worker.run_once();
                 // Rejected writes retry immediately.
                 writing.retain_mut(|write| write.try_take().is_none());
-                writing.extend(four(&server, agent, round, 9_000));
+                writing.extend(submit_four_writes(&server, agent, round, 9_000));
                 answer = answer.or_else(|| locking.try_take());
             }
-            assert_eq!(answer, Some(Ok(true)), "{room:?}, {change:?}");
+            assert_eq!(answer, Some(Ok(true)), "{shortage:?}, {change:?}");
             assert!(server.host.head(agent).is_err());
         }
     }

@@ -118,7 +118,7 @@ fn acknowledged_writes_survive_power_loss() {
         drop(server);
         disk.power_loss();
         let mut server = try_open(&disk, &clock, small(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
-        assert_eq!(server.boot.frames, 0, "stop {stop}: a start after a crash tells nothing");
+        assert_eq!(server.boot.frames, 0, "stop {stop}: startup after a crash sends no event");
         check(&mut server, &seen);
     }
 }
@@ -149,15 +149,15 @@ fn nothing_is_visible_before_the_sync() {
     let (host, mut worker, _) = highwater_host::Host::open(small(), dependencies).expect("it opens");
     let mut created = host.create_account(support::new_account());
     worker.run_once();
-    let account = created.try_take().expect("an answer").expect("an account");
+    let account = created.try_take().expect("a response").expect("an account");
     let head = host.head(account).expect("a head");
     let pending = Arc::new(Mutex::new(host.write(account, batch(vec![put("a", "one")]))));
     let live = Arc::new(Mutex::new(host.subscribe(None).expect("subscribed")));
     let looked = Arc::new(Mutex::new(0));
     let (seen, waiting, counted, reader) = (Arc::clone(&live), Arc::clone(&pending), Arc::clone(&looked), host.clone());
     *look.0.lock().expect("not poisoned") = Some(Box::new(move || {
-        assert!(seen.lock().expect("not poisoned").take().is_none(), "a frame left before the sync");
-        assert!(waiting.lock().expect("not poisoned").try_take().is_none(), "an answer left before the sync");
+        assert!(seen.lock().expect("not poisoned").take().is_none(), "a frame was sent before the sync");
+        assert!(waiting.lock().expect("not poisoned").try_take().is_none(), "a response was sent before the sync");
         assert_eq!(reader.head(account), Ok(head), "a reader saw it before the sync");
         *counted.lock().expect("not poisoned") += 1;
     }));
@@ -165,6 +165,6 @@ fn nothing_is_visible_before_the_sync() {
     *look.0.lock().expect("not poisoned") = None;
     assert!(*looked.lock().expect("not poisoned") > 0);
     assert!(live.lock().expect("not poisoned").take().is_some());
-    assert!(pending.lock().expect("not poisoned").try_take().expect("an answer").is_ok());
+    assert!(pending.lock().expect("not poisoned").try_take().expect("a response").is_ok());
     assert_ne!(host.head(account), Ok(head));
 }

@@ -116,7 +116,7 @@ fn rejection_is_not_sent_if_its_cause_is_lost() {
         let (_first, mut then) = (first(&server.host, account), then(&server.host, account));
         server.disk.fail_next(Operation::Sync, "/log/");
         server.worker.run_once();
-        let answer = then().expect("an answer");
+        let answer = then().expect("a response");
         let stopped = match &answer {
             Answer::Changed(Err(Refused::Unsettled(why))) | Answer::Fact(Err(Refused::Unsettled(why))) => Some(why),
             Answer::Written(Err(WriteRefused::Unsettled(why))) => Some(why),
@@ -160,5 +160,5 @@ fn failed_creation_does_not_take_the_handle() {
         }
         assert!(matches!(second, Err(Refused::Taken(_))), "{second:?}");
     }
-    panic!("the disk is full at some time");
+    panic!("the disk never filled");
 }

@@ -67,14 +67,14 @@ fn check(server: &Server, lost: &Lost) {
     let newest_lost = seqs(&lost.sent).last().copied().expect("frames");
     let frames = server.frames();
     check_chains(&frames);
-    let told = by_account(&frames, newest_lost);
-    assert_eq!(told.len(), lost.active.len() + 1, "of one account there is nothing to tell");
-    assert!(!told.contains_key(&did(lost.gone)));
-    assert_eq!(told[&did(lost.locked)].len(), 1);
-    assert_eq!(told[&did(lost.locked)][0].text("status").as_deref(), Some("suspended"));
+    let events = by_account(&frames, newest_lost);
+    assert_eq!(events.len(), lost.active.len() + 1, "one account has nothing to announce");
+    assert!(!events.contains_key(&did(lost.gone)));
+    assert_eq!(events[&did(lost.locked)].len(), 1);
+    assert_eq!(events[&did(lost.locked)][0].text("status").as_deref(), Some("suspended"));
     for account in &lost.active {
         let did = did(*account);
-        let [position, sync] = &told[&did][..] else { panic!("{:?}", told[&did]) };
+        let [position, sync] = &events[&did][..] else { panic!("{:?}", events[&did]) };
         assert_eq!((position.kind.as_str(), sync.kind.as_str()), ("#account", "#sync"));
         let lost_rev = by_account(&lost.sent, 0)[&did].iter().filter_map(|message| message.text("rev")).max();
         assert!(sync.text("rev") > lost_rev, "a consumer ignores an older revision");

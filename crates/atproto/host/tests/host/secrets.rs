@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 fn key(seed: u64) -> Arc<dyn SecretCipher> {
     let disk = SimDisk::new(seed);
-    highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
-    Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("made"))
+    highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("created");
+    Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("created"))
 }
 
 fn open(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Result<Server, OpenError> {
@@ -43,8 +43,8 @@ fn fill(mut server: Server) -> (Server, Vec<Vec<u8>>) {
         server.put(account, "a", "text");
     }
     let (sealed, secret) = server.host.seal(&[0xa7; 32]);
-    let noted = server.host.note(Fact::SessionSecret { sealed, secret });
-    server.settle(noted).expect("noted");
+    let pending = server.host.note(Fact::SessionSecret { sealed, secret });
+    server.settle(pending).expect("recorded");
     let secrets = secrets(&server);
     assert_eq!(secrets.len(), 4);
     (server, secrets)
@@ -61,7 +61,7 @@ fn encrypted_volume_holds_no_plaintext_secret() {
     let (disk, worker) = (server.disk.clone(), server.worker);
     worker.stop().expect("stopped");
     for secret in &known {
-        assert!(!holds(&disk, secret), "a secret lies on the volume as it is");
+        assert!(!holds(&disk, secret), "the volume holds a plaintext secret");
     }
     let again = open(&disk, Some(key(1))).expect("the same key");
     assert_eq!(secrets(&again), known);

@@ -79,7 +79,7 @@ fn transactions_of_one_account_are_pipelined() {
     server.worker.run_once();
     let mut last = None;
     for mut pending in pending {
-        let written = pending.try_take().expect("an answer").expect("written");
+        let written = pending.try_take().expect("a response").expect("written");
         let (_, rev) = written.commit.expect("a commit");
         assert!(last < Some(rev));
         last = Some(rev);

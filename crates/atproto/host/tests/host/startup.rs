@@ -12,8 +12,8 @@ fn startup_announces_only_changed_accounts() {
     let mut server = Server::new(1);
     let (changed, same) = (server.account(), server.account());
     // Simulate a lock whose event did not fit, by changing only the row.
-    let standing = server.host.state(|state| state.accounts[&changed].standing);
-    let pending = server.host.note(Fact::Standing(changed, StatusFlags { suspended: true, ..standing }));
+    let flags = server.host.state(|state| state.accounts[&changed].standing);
+    let pending = server.host.note(Fact::Standing(changed, StatusFlags { suspended: true, ..flags }));
     assert_eq!(server.settle(pending), Ok(()));
     let (frames, head) = (server.frames(), server.host.head(same));
     let server = server.crash();
@@ -74,15 +74,15 @@ fn startup_in_another_zone_is_rejected() {
     }
 }
 
-fn witnessed() -> Options {
+fn with_external_witness() -> Options {
     Options { witness_path: Some("/outside/witness".into()), ..options() }
 }
 
 #[test]
 fn rollback_is_detected_by_witness_and_clock() {
     let (disk, clock) = (SimDisk::new(3), SetClock::new());
-    highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("made");
-    let mut server = Server::with(&disk, &clock, witnessed());
+    highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("created");
+    let mut server = Server::with(&disk, &clock, with_external_witness());
     let account = server.account();
     server.put(account, "a", "one");
     let mut server = server.restart();
@@ -94,7 +94,8 @@ fn rollback_is_detected_by_witness_and_clock() {
     assert_eq!(server.boot.warnings, Vec::<String>::new());
     let witness = files::read(&server.disk, Path::new("/outside/witness")).expect("read").expect("a witness");
     files::replace(&copy, Path::new("/outside/witness"), &witness).expect("written");
-    let restored = try_open(&copy.fork(5), &clock, witnessed(), 9).expect("it opens, for it acts on no warning");
+    let restored =
+        try_open(&copy.fork(5), &clock, with_external_witness(), 9).expect("warnings do not prevent startup");
     assert!(restored.boot.warnings.iter().any(|warning| warning.contains("mark-restored")), "{:?}", restored.boot);
     assert_eq!(restored.boot.frames, 0);
     clock.0.fetch_sub(600_000, std::sync::atomic::Ordering::Relaxed);
@@ -109,12 +110,12 @@ fn rollback_is_detected_by_witness_and_clock() {
 #[test]
 fn witness_write_error_shows_in_status() {
     let (disk, clock) = (SimDisk::new(9), SetClock::new());
-    let mut server = Server::with(&disk, &clock, witnessed());
+    let mut server = Server::with(&disk, &clock, with_external_witness());
     server.account();
     let status = server.host.status();
     assert_eq!(status.witness.as_deref(), Some(Path::new("/outside/witness")));
     assert!(status.witness_error.expect("the folder is not there").contains("/outside/witness"));
-    highwater_disk::create_directory_durably(&server.disk, Path::new("/outside")).expect("made");
+    highwater_disk::create_directory_durably(&server.disk, Path::new("/outside")).expect("created");
     let server = server.restart();
     assert_eq!(server.host.status().witness_error, None);
     assert!(files::read(&server.disk, Path::new("/outside/witness")).expect("read").is_some());

@@ -34,7 +34,7 @@ fn exported(host: &Host, account: AccountId) -> (BTreeMap<highwater_repo::Cid, B
             blocks.insert(cid, block);
         }
     }
-    assert_eq!(reader.finish().expect("whole"), [export.head().commit]);
+    assert_eq!(reader.finish().expect("intact"), [export.head().commit]);
     (blocks, bytes)
 }
 
@@ -53,13 +53,13 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
             .map(|n| server.host.write(account, batch(vec![put(&format!("k{}", written + n), &"z".repeat(2_000))])))
             .collect();
         server.worker.run_once();
-        let answers: Vec<_> = pending.into_iter().map(|mut pending| pending.try_take().expect("an answer")).collect();
+        let answers: Vec<_> = pending.into_iter().map(|mut pending| pending.try_take().expect("a response")).collect();
         let good = answers.iter().take_while(|answer| answer.is_ok()).count();
         written += good;
         if good < 3 {
             break answers[good..].to_vec();
         }
-        assert!(written < 10_000, "the disk is full at some time");
+        assert!(written < 10_000, "the disk never filled");
     };
     assert_eq!(full[0], Err(WriteRefused::Unsettled(CommitError::Full)), "after {written}");
     assert!(
@@ -125,13 +125,13 @@ fn failed_lock_is_not_reported_to_writers() {
         let lock = server.host.change(account, Change::Lock);
         let mut write = server.host.write(account, batch(vec![put("b", "two")]));
         let locked = server.settle(lock);
-        let written = write.try_take().expect("an answer");
+        let written = write.try_take().expect("a response");
         if locked.is_err() {
             assert_eq!(written, Err(WriteRefused::Unsettled(CommitError::Overtaken)));
             return;
         }
     }
-    panic!("the disk is full at some time");
+    panic!("the disk never filled");
 }
 
 /// Writes until the disk is full.
@@ -142,7 +142,7 @@ fn fill(server: &mut Server, account: AccountId) {
             return;
         }
     }
-    panic!("the disk is full at some time");
+    panic!("the disk never filled");
 }
 
 /// Regression: an account used up the reserve by deactivating and activating itself on a full disk.
@@ -178,7 +178,7 @@ fn every_account_can_be_locked_on_a_full_disk() {
     for bytes in [40_000, 400] {
         let refused = (0..10_000)
             .find(|n| server.try_write(accounts[0], vec![put(&format!("{bytes}-{n}"), &"z".repeat(bytes))]).is_err());
-        assert!(refused.is_some(), "the disk is full at some time");
+        assert!(refused.is_some(), "the disk never filled");
     }
     for account in accounts {
         let pending = server.host.change(account, Change::Lock);
@@ -199,7 +199,7 @@ fn lock_applies_when_sequence_numbers_are_exhausted() {
     assert_eq!(server.settle(pending), Ok(true));
     let row = server.host.state(|state| state.accounts[&account].clone());
     assert_eq!(row.position(), Some(Position::Inactive(Status::Suspended)));
-    assert_eq!(row.announced, Some(Position::Active), "the next start tells of it");
+    assert_eq!(row.announced, Some(Position::Active), "the next startup announces it");
     assert_eq!(server.frames(), frames);
 }
 
@@ -236,7 +236,7 @@ fn compaction_and_retention_change_no_result() {
     let mut model = BTreeMap::new();
     let mut random = highwater_base::random::SplitMix::new(4);
     use highwater_base::Random;
-    let (mut compacted, mut told) = (0, false);
+    let (mut compacted, mut reported) = (0, false);
     for round in 0..60u64 {
         let mut writes = Vec::new();
         for n in 0..20 {
@@ -255,7 +255,7 @@ fn compaction_and_retention_change_no_result() {
         (0..4).for_each(|_| assert!(server.worker.run_once() || server.host.ended().is_none()));
         let blocks = server.host.state(|state| state.accounts[&account].blocks);
         compacted += u64::from(blocks.front > 0 && blocks.compacted_bytes > 0);
-        told |= server.host.status().compactions > 0;
+        reported |= server.host.status().compactions > 0;
         if round % 15 == 14 {
             server = if round % 2 == 0 { server.crash() } else { server.restart() };
         }
@@ -275,7 +275,7 @@ fn compaction_and_retention_change_no_result() {
             support::check_chains(&server.frames());
         }
     }
-    assert!(compacted > 5 && told, "{compacted}, and the status says so: {told}");
+    assert!(compacted > 5 && reported, "{compacted}, and the status says so: {reported}");
     let blocks = server.host.state(|state| state.accounts[&account].blocks);
     assert!(blocks.end - blocks.front < 3 * blocks.compacted_bytes + (2 << 20), "{blocks:?}");
     let disk = server.disk.clone();
@@ -321,7 +321,7 @@ fn export_survives_concurrent_compaction() {
     server.put(account, "k00", "last");
     (0..4).for_each(|_| assert!(server.worker.run_once() || server.host.ended().is_none()));
     let blocks = server.host.state(|state| state.accounts[&account].blocks);
-    assert!(blocks.front > 0, "it was put off, not given up: {blocks:?}");
+    assert!(blocks.front > 0, "it was only postponed: {blocks:?}");
     assert_eq!(exported(&server.host, account).0.len(), before.len() + 1);
 }
 
@@ -348,7 +348,7 @@ fn stalled_export_reader_pins_no_memory_and_can_resume() {
     assert_eq!(
         slowly.last().map(|chunk| chunk.as_ptr()),
         taken.last().map(|chunk| chunk.as_ptr()),
-        "who has caught up shares again"
+        "a reader that has caught up uses the shared buffer again"
     );
 }
 
@@ -370,12 +370,12 @@ fn export_permits_are_shared_fairly() {
     let other = begin(2, 2).expect("another reader's");
     assert!(begin(3, 2).is_err(), "it has as many as are left");
     // A client that remains in another client's export is charged for it.
-    let joined = begin(0, 3).expect("it is under way");
+    let joined = begin(0, 3).expect("joins the running export");
     greedy.clear();
-    let again = begin(4, 1).expect("it has given its places back");
-    assert!(begin(5, 3).is_err(), "the one that it joined counts for it");
+    let again = begin(4, 1).expect("the permits were released");
+    assert!(begin(5, 3).is_err(), "a joined export counts against its quota");
     drop(joined);
-    let fresh = begin(5, 3).expect("a place");
+    let fresh = begin(5, 3).expect("a permit");
     drop((other, again, fresh));
     assert_eq!((0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(), 2, "all are free");
 }
@@ -466,7 +466,7 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
             mixed.remove(&folder.join(name)).expect("removed");
         }
         for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with(&folder)) {
-            let file = mixed.open(&path, OpenMode::Create).expect("made");
+            let file = mixed.open(&path, OpenMode::Create).expect("created");
             file.write_at(&bytes, 0).expect("written");
         }
     }

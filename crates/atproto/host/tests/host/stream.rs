@@ -19,7 +19,7 @@ fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {
             .collect();
         server.worker.run_once();
         for mut pending in pending {
-            pending.try_take().expect("an answer").expect("written");
+            pending.try_take().expect("a response").expect("written");
         }
     }
 }
@@ -187,7 +187,8 @@ fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
 fn reconnecting_consumer_sees_every_frame_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let (host, running) = production(folder.path());
-    let accounts: Vec<_> = (0..8).map(|_| host.create_account(support::new_account()).wait().expect("made")).collect();
+    let accounts: Vec<_> =
+        (0..8).map(|_| host.create_account(support::new_account()).wait().expect("created")).collect();
     let done = Arc::new(AtomicBool::new(false));
     let consumer = {
         let (host, done) = (host.clone(), Arc::clone(&done));

@@ -112,7 +112,7 @@ impl Server {
             }
             self.worker.run_once();
         }
-        panic!("no answer came");
+        panic!("no response arrived");
     }
 
     pub fn account(&mut self) -> AccountId {

@@ -57,9 +57,9 @@ fn write(blobs: &mut Blobs, writes: &[(&str, &[u8], &[u8])], at: u64) -> Result<
 fn blob_is_public_while_referenced() {
     let mut blobs = uploaded(&[1]);
     assert_eq!(blobs.public(&cid(1)), None, "temporary");
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     assert!(blobs.public(&cid(1)).is_some());
-    write(&mut blobs, &[("a/2", &[], &[1])], 2).expect("it is there");
+    write(&mut blobs, &[("a/2", &[], &[1])], 2).expect("exists");
     write(&mut blobs, &[("a/1", &[1], &[])], 3).expect("a delete");
     assert!(blobs.public(&cid(1)).is_some(), "one record still refers to it");
     let changes = write(&mut blobs, &[("a/2", &[1], &[])], 4).expect("a delete");
@@ -89,12 +89,12 @@ fn reference_must_match_size_and_type() {
 #[test]
 fn moving_a_reference_keeps_the_blob() {
     let mut blobs = uploaded(&[1]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     for (step, order) in [[("a/1", &[1][..], &[][..]), ("a/2", &[], &[1])], [("a/3", &[], &[1]), ("a/2", &[1], &[])]]
         .into_iter()
         .enumerate()
     {
-        let changes = write(&mut blobs, &order, 2 + step as u64).expect("it is there");
+        let changes = write(&mut blobs, &order, 2 + step as u64).expect("exists");
         assert!(!changes.contains(&Change::Removed(cid(1))), "{changes:?}");
         assert_eq!(blobs.0[&cid(1)].records.len(), 1);
     }
@@ -103,16 +103,16 @@ fn moving_a_reference_keeps_the_blob() {
 #[test]
 fn unchanged_reference_causes_no_change() {
     let mut blobs = uploaded(&[1, 2]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     assert_eq!(write(&mut blobs, &[("a/1", &[1], &[1])], 2), Ok(vec![]));
-    write(&mut blobs, &[("a/1", &[1], &[2])], 3).expect("it is there");
-    assert_eq!(blobs.0.keys().collect::<Vec<_>>(), [&cid(2)], "the one before had its last reference there");
+    write(&mut blobs, &[("a/1", &[1], &[2])], 3).expect("exists");
+    assert_eq!(blobs.0.keys().collect::<Vec<_>>(), [&cid(2)], "the old blob lost its last reference");
 }
 
 #[test]
 fn expiry_spares_a_newly_referenced_blob() {
     let mut blobs = uploaded(&[1, 2]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_599), 3_600), []);
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_600), 3_600), [cid(2)]);
     // The sweep saw a temporary blob, but the write committed first.
@@ -125,7 +125,7 @@ fn expiry_spares_a_newly_referenced_blob() {
 #[test]
 fn repeated_upload_keeps_the_referenced_type() {
     let mut blobs = uploaded(&[1]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     let again = Change::Uploaded { cid: cid(1), bytes: 10, media_type: "text/plain".into(), at: Micros(5) };
     blobs.apply(&again);
     let blob = blobs.public(&cid(1)).expect("still public");
@@ -135,8 +135,8 @@ fn repeated_upload_keeps_the_referenced_type() {
 #[test]
 fn list_since_returns_newer_references() {
     let mut blobs = uploaded(&[1, 2, 3]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
-    write(&mut blobs, &[("a/2", &[], &[2])], 2).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
+    write(&mut blobs, &[("a/2", &[], &[2])], 2).expect("exists");
     let mut all = [cid(1), cid(2)];
     all.sort();
     assert_eq!(blobs.list(None, None).copied().collect::<Vec<_>>(), all, "without the temporary one");
@@ -200,7 +200,7 @@ fn references_per_commit_are_limited() {
 #[test]
 fn update_with_wrong_blob_metadata_is_rejected() {
     let mut blobs = uploaded(&[1]);
-    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
+    write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     let before = record(&[1]);
     let right = || reference(1, 10, "image/png");
     for wrong in [reference(1, 11, "image/png"), reference(1, 10, "text/html")] {
@@ -231,7 +231,7 @@ proptest! {
                 (path, records.get(path).cloned().unwrap_or_default(), after.as_slice())
             }).collect();
             let writes: Vec<(&str, &[u8], &[u8])> = writes.iter().map(|(path, before, after)| (*path, before.as_slice(), *after)).collect();
-            write(&mut blobs, &writes, number as u64 + 1).expect("all are there");
+            write(&mut blobs, &writes, number as u64 + 1).expect("all exist");
             for (path, after) in after {
                 records.insert(PATHS[path], after);
             }

@@ -52,7 +52,7 @@ fn reused_refresh_token_returns_the_same_successor() {
         assert_eq!(refresh(&mut credentials, generation, 5 * HOUR), Err(GraceOver), "revoked stays revoked");
     }
     credentials.apply(&Change::SessionRotated { id: FIRST, from: 4, at: at(5 * HOUR) });
-    assert_eq!(credentials.sessions.len(), 0, "a rotation that was under way opens no session");
+    assert_eq!(credentials.sessions.len(), 0, "a rotation in flight opens no session");
 }
 
 #[test]

@@ -95,7 +95,7 @@ impl Given {
 fn names_are_never_reused() {
     let (zone, given, mut random) = (zone("pds.example"), Given(RefCell::default()), SplitMix::new(4));
     for _ in 0..2_000 {
-        let names = given.give(&zone, None, || random.next_u64()).expect("there are names");
+        let names = given.give(&zone, None, || random.next_u64()).expect("names remain");
         assert_eq!(zone.did_at(names.did.as_str().trim_start_matches("did:web:")), Some(names.did.clone()));
         let label = names.handle.as_str().strip_suffix(".pds.example").expect("in the zone");
         assert!((2..=3).contains(&label.split('-').count()), "{label}");
@@ -116,7 +116,7 @@ fn names_are_never_reused() {
 fn colliding_names_are_regenerated() {
     let (zone, given) = (zone("pds.example"), Given(RefCell::default()));
     let first = given.give(&zone, None, || 7).expect("free");
-    assert_eq!(given.give(&zone, None, || 7), Err(NameError::Exhausted), "its label is drawn over and over");
+    assert_eq!(given.give(&zone, None, || 7), Err(NameError::Exhausted), "its label is generated repeatedly");
     let mut draws = 0u64;
     let next = given.give(&zone, None, || {
         draws += 1;

@@ -9,27 +9,27 @@ use highwater_pds::restore::Marker;
 const HOUR: u64 = 3_600;
 
 /// A server that has sent this many frames, one per second.
-fn busy(frames: usize) -> Server {
+fn server_with_events(frames: usize) -> Server {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
-    told(&mut server, frames - 3);
+    send_events(&mut server, frames - 3);
     server
 }
 
 /// Sends frames, one per second.
-fn told(server: &mut Server, frames: usize) {
+fn send_events(server: &mut Server, frames: usize) {
     let account = server.account("a").clone();
-    let block = server.directory.blocks[&account.head.expect("it has one").commit].clone();
+    let block = server.directory.blocks[&account.head.expect("exists").commit].clone();
     for _ in 0..frames / 2 {
         server.now = server.now.plus_seconds(2);
         let draft = boot::resync(&account, &block, server.now).expect("it is live");
-        server.append(&draft).expect("it lives");
+        server.append(&draft).expect("no crash is scheduled");
     }
 }
 
 #[test]
 fn only_cursors_before_the_window_are_outdated() {
-    let mut server = busy(3_003);
+    let mut server = server_with_events(3_003);
     let newest = server.state.events.newest.expect("frames").0;
     assert!(server.state.expire(server.now, 1_500, u64::MAX).is_some(), "half of it is too old");
     let oldest = server.state.events.oldest().expect("frames").seq.0;
@@ -74,11 +74,11 @@ fn cursor_below_a_raised_floor_is_not_in_the_future() {
 /// Only the restore's events repair a relay's copy, so the size limit must not expire them early.
 #[test]
 fn size_limit_keeps_restore_events() {
-    let mut server = busy(1_003);
+    let mut server = server_with_events(1_003);
     server.directory.marker = Some(Marker::default());
     server.boot().expect("it starts");
     let restored = server.directory.floor + 1;
-    told(&mut server, 2_000);
+    send_events(&mut server, 2_000);
     let bytes_max = 1;
     server.state.expire(server.now, 72 * HOUR, bytes_max);
     let oldest = server.state.events.oldest().expect("frames").seq.0;

@@ -17,45 +17,45 @@ const SENT_MAX: u64 = 1_000_000_000;
 enum Step {
     /// Send this many frames.
     Send(u64),
-    Copy,
+    Backup,
     /// Restore one of the backups.
     Restore(usize),
     /// A checkpoint, at which a witness is written.
     Checkpoint,
     /// Advance the clock by this many microseconds.
-    Pass(u64),
+    AdvanceClock(u64),
     /// Set the clock back by this many microseconds.
-    SetBack(u64),
+    SetClockBack(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let passes = prop_oneof![1..1_000_000u64, 1..86_400_000_000u64, 1..40 * 86_400_000_000u64];
     prop_oneof![
         6 => (1..SENT_MAX).prop_map(Step::Send),
-        2 => Just(Step::Copy),
+        2 => Just(Step::Backup),
         3 => any::<usize>().prop_map(Step::Restore),
         1 => Just(Step::Checkpoint),
-        3 => passes.prop_map(Step::Pass),
-        1 => (1..30 * 86_400_000_000u64).prop_map(Step::SetBack),
+        3 => passes.prop_map(Step::AdvanceClock),
+        1 => (1..30 * 86_400_000_000u64).prop_map(Step::SetClockBack),
     ]
 }
 
 /// The source of knowledge about the lost run's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Memory {
+enum HighWaterMark {
     /// A file outside the volume.
     Witness,
     /// A file in the data directory, which survives if only `pds` is restored.
     Beside,
     /// An operator who asked a relay that was lagging slightly.
     Operator,
-    Nobody,
+    None,
 }
 
 struct Server {
     state: State,
     witness: Witness,
-    copies: Vec<State>,
+    backups: Vec<State>,
     now: u64,
     restores: u64,
     /// The highest number ever issued.
@@ -66,11 +66,11 @@ impl Server {
     fn new() -> Self {
         let state = State::default();
         let witness = Witness::default();
-        Self { copies: vec![state.clone()], state, witness, now: BEGIN, restores: 0, newest: 0 }
+        Self { backups: vec![state.clone()], state, witness, now: BEGIN, restores: 0, newest: 0 }
     }
 
     fn append(&mut self, draft: &Draft) {
-        let payload = draft.number(&mut self.state.sequence.clone()).expect("there are numbers");
+        let payload = draft.number(&mut self.state.sequence.clone()).expect("sequence numbers remain");
         self.state.apply(&Record::decode(payload).expect("a record")).expect("it fits");
     }
 
@@ -86,16 +86,16 @@ impl Server {
         Ok(())
     }
 
-    fn remember(&mut self) {
+    fn write_witness(&mut self) {
         self.witness = Witness::of(&self.state, Some(self.witness));
     }
 
-    fn restore(&mut self, copy: usize, memory: Memory) -> Result<(), String> {
-        self.state = self.copies[copy % self.copies.len()].clone();
+    fn restore(&mut self, backup: usize, source: HighWaterMark) -> Result<(), String> {
+        self.state = self.backups[backup % self.backups.len()].clone();
         self.restores += 1;
-        let seq_min = (memory == Memory::Operator).then_some(self.newest.saturating_sub(SENT_MAX / 2));
-        let outside = (memory == Memory::Witness).then_some(self.witness);
-        let beside = (memory == Memory::Beside).then_some(self.witness);
+        let seq_min = (source == HighWaterMark::Operator).then_some(self.newest.saturating_sub(SENT_MAX / 2));
+        let outside = (source == HighWaterMark::Witness).then_some(self.witness);
+        let beside = (source == HighWaterMark::Beside).then_some(self.witness);
         let lost = Lost::new(&self.state, &Marker { seq_min, ..Marker::default() }, outside, beside);
         let before = self.state.sequence.ceiling();
         match Plan::new(&self.state, self.restores, lost, Micros(self.now)).map_err(|error| error.to_string())? {
@@ -104,36 +104,36 @@ impl Server {
             }
             plan => return Err(format!("{plan:?} above {before}")),
         }
-        self.remember();
+        self.write_witness();
         // The restore's own events.
         self.send(3)
     }
 
-    fn act(&mut self, step: Step, memory: Memory) -> Result<(), String> {
+    fn act(&mut self, step: Step, source: HighWaterMark) -> Result<(), String> {
         match step {
             Step::Send(count) => {
                 self.send(count)?;
                 // A checkpoint occurs at least this often.
-                self.remember();
+                self.write_witness();
             }
-            Step::Copy => self.copies.push(self.state.clone()),
-            Step::Restore(copy) => self.restore(copy, memory)?,
-            Step::Checkpoint => self.remember(),
-            Step::Pass(micros) => self.now += micros,
-            Step::SetBack(micros) => self.now -= micros,
+            Step::Backup => self.backups.push(self.state.clone()),
+            Step::Restore(backup) => self.restore(backup, source)?,
+            Step::Checkpoint => self.write_witness(),
+            Step::AdvanceClock(micros) => self.now += micros,
+            Step::SetClockBack(micros) => self.now -= micros,
         }
         Ok(())
     }
 }
 
-fn lives(memory: Memory) -> Result<(), String> {
+fn run_histories(source: HighWaterMark) -> Result<(), String> {
     let config = ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() };
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(config, random);
     let result = runner.run(&proptest::collection::vec(step(), 1..40), |steps| {
         let mut server = Server::new();
         for step in steps {
-            server.act(step, memory).map_err(TestCaseError::fail)?;
+            server.act(step, source).map_err(TestCaseError::fail)?;
         }
         Ok(())
     });
@@ -143,11 +143,11 @@ fn lives(memory: Memory) -> Result<(), String> {
 /// Restores backups of any run, in any order and repeatedly, with clocks that are weeks behind.
 #[test]
 fn no_number_is_reused_given_a_high_water_mark() {
-    for memory in [Memory::Witness, Memory::Beside, Memory::Operator] {
-        assert_eq!(lives(memory), Ok(()), "{memory:?}");
+    for source in [HighWaterMark::Witness, HighWaterMark::Beside, HighWaterMark::Operator] {
+        assert_eq!(run_histories(source), Ok(()), "{source:?}");
     }
     // Control: without a high-water mark, the test finds reuse.
-    let found = lives(Memory::Nobody).expect_err("nobody remembered, and nothing was given out twice");
+    let found = run_histories(HighWaterMark::None).expect_err("numbers are reused without a high-water mark");
     assert!(found.contains("given out again"), "{found}");
 }
 
@@ -156,28 +156,28 @@ fn no_number_is_reused_given_a_high_water_mark() {
 #[test]
 fn repeated_restore_without_witness_reuses_no_number() {
     let mut server = Server::new();
-    server.act(Step::Send(1_000), Memory::Nobody).expect("sent");
+    server.act(Step::Send(1_000), HighWaterMark::None).expect("sent");
     for _ in 0..3 {
-        server.act(Step::Copy, Memory::Nobody).expect("copied");
-        let copy = server.copies.len() - 1;
+        server.act(Step::Backup, HighWaterMark::None).expect("copied");
+        let backup = server.backups.len() - 1;
         for _ in 0..3 {
-            server.act(Step::Send(1_000_000), Memory::Nobody).expect("sent");
+            server.act(Step::Send(1_000_000), HighWaterMark::None).expect("sent");
             // Each second adds a million numbers, more than this run issued.
-            server.act(Step::Pass(2_000_000), Memory::Nobody).expect("passed");
-            server.act(Step::Restore(copy), Memory::Nobody).expect("put back");
+            server.act(Step::AdvanceClock(2_000_000), HighWaterMark::None).expect("passed");
+            server.act(Step::Restore(backup), HighWaterMark::None).expect("restored");
         }
     }
-    let told = |lost: Lost| lost.is_told;
+    let is_known = |lost: Lost| lost.is_told;
     let (state, marker) = (&server.state, Marker::default());
     let witness = Witness::of(state, None);
-    assert!(!told(Lost::new(state, &marker, None, None)));
-    assert!(told(Lost::new(state, &marker, Some(witness), None)));
-    assert!(told(Lost::new(state, &Marker { seq_min: Some(1), ..marker }, None, None)));
+    assert!(!is_known(Lost::new(state, &marker, None, None)));
+    assert!(is_known(Lost::new(state, &marker, Some(witness), None)));
+    assert!(is_known(Lost::new(state, &Marker { seq_min: Some(1), ..marker }, None, None)));
     // A witness in the data directory that is not ahead may have been restored with it.
-    assert!(!told(Lost::new(state, &marker, None, Some(witness))));
-    assert!(told(Lost::new(state, &marker, None, Some(Witness { seq: witness.seq + 1, ..witness }))));
-    let words = Warning::NumbersUntold.to_string();
-    assert!(words.contains("--min-seq") && words.contains("pds.witness_path"), "{words}");
+    assert!(!is_known(Lost::new(state, &marker, None, Some(witness))));
+    assert!(is_known(Lost::new(state, &marker, None, Some(Witness { seq: witness.seq + 1, ..witness }))));
+    let message = Warning::NumbersUntold.to_string();
+    assert!(message.contains("--min-seq") && message.contains("pds.witness_path"), "{message}");
 }
 
 /// Without a limit, one restore with the clock set to 2106 would use a third of all numbers.
@@ -186,11 +186,11 @@ fn far_future_clock_does_not_exhaust_numbers() {
     let mut server = Server::new();
     server.send(10).expect("sent");
     let later = Micros(BEGIN + 80 * 365 * 86_400_000_000);
-    let refused = Plan::new(&server.state, 1, Lost::default(), later).expect_err("nobody keeps a copy for so long");
+    let refused = Plan::new(&server.state, 1, Lost::default(), later).expect_err("the backup is implausibly old");
     assert!(matches!(refused, RestoreError::Age { days: 29_200 }), "{refused}");
     assert!(refused.to_string().contains("--min-seq"), "{refused}");
-    let told = Lost { seq: 5_000, is_told: true, ..Lost::default() };
-    let plan = Plan::new(&server.state, 1, told, later);
+    let known = Lost { seq: 5_000, is_told: true, ..Lost::default() };
+    let plan = Plan::new(&server.state, 1, known, later);
     assert_eq!(plan, Ok(Plan::Begin { floor: 5_000 + RESTORE_RAISE + PASSED_MICROS_MAX, rev_min: None }));
     // An empty backup can also be restored twice without exhausting the numbers.
     let floor = |now| match Plan::new(&State::default(), 1, Lost::default(), now) {
@@ -221,7 +221,7 @@ fn witness_never_moves_backwards() {
     let before = Witness { nonce: 1, seq: 99, rev: Some(highwater_repo::Tid::new(BEGIN, 3)), account: 4 };
     let after = Witness::of(&server.state, Some(before));
     assert_eq!(after, Witness { nonce: 7, ..before });
-    assert!(!after.knows(&server.state), "it tells of more than the directory knows");
+    assert!(!after.knows(&server.state), "the witness is ahead of the directory");
     assert_eq!(boot::warnings(&server.state, [after], Micros(BEGIN)), [Warning::WitnessDiffers]);
     let lost = Lost::new(&server.state, &Marker::default(), Some(after), None);
     assert_eq!((lost.seq, lost.rev), (99, before.rev));
@@ -233,5 +233,9 @@ fn witness_never_moves_backwards() {
     assert!(after.knows(&restored));
     let named = highwater_repo::Tid::new(BEGIN - 1, 0);
     let marker = Marker { rev_min: Some(named), ..Marker::default() };
-    assert_eq!(Lost::new(&server.state, &marker, Some(before), None).rev, Some(named), "the operator's word counts");
+    assert_eq!(
+        Lost::new(&server.state, &marker, Some(before), None).rev,
+        Some(named),
+        "the operator's value takes precedence"
+    );
 }

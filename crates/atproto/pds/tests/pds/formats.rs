@@ -21,7 +21,7 @@ const WRITE: &str = "HIGHWATER_WRITE_GOLDEN";
 fn golden(name: &str, bytes: &[u8]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
     if std::env::var_os(WRITE).is_some() && !path.exists() {
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
         std::fs::write(&path, bytes).expect("written");
     }
     let kept = std::fs::read(&path).expect("the golden file is there");
@@ -33,12 +33,12 @@ const ID: AccountId = AccountId(7);
 /// One fact of each kind.
 fn facts() -> Vec<Fact> {
     let blob = Cid::of(Codec::Raw, b"a blob");
-    let standing = StatusFlags { activated: true, suspended: true, ..StatusFlags::default() };
+    let flags = StatusFlags { activated: true, suspended: true, ..StatusFlags::default() };
     let uploaded = blob::Change::Uploaded { cid: blob, bytes: 6, media_type: "text/plain".to_owned(), at: BEGIN };
     let rev = Tid::new(BEGIN.0, 3);
     vec![
         Fact::Created(Box::new(row(ID, "golden"))),
-        Fact::Standing(ID, standing),
+        Fact::Standing(ID, flags),
         Fact::Announced(ID, Position::Inactive(Status::Suspended)),
         Fact::HeadSent(ID, rev),
         Fact::Credentials(ID, credentials::Change::Password("$argon2id$v=19$m=8".to_owned())),
@@ -62,13 +62,13 @@ fn records() -> Vec<(&'static str, Bytes)> {
     let activated =
         highwater_pds::lifecycle::decide(&account, Change::Activate(Announce::OnActivation), &signer, BEGIN);
     let activated = activated.expect("it may").expect("something to do");
-    let mut alone = activated.fallback.expect("there is one");
+    let mut alone = activated.fallback.expect("exists");
     alone.parts.push(Part::Copied { account: ID, sections: Bytes::from_static(b"sections"), front: Some(5) });
     alone.parts.push(Part::Copied { account: ID, sections: Bytes::from_static(b"more"), front: None });
     vec![
-        ("record-facts-1.bin", facts.number(&mut sequence).expect("there are numbers")),
-        ("record-frames-1.bin", activated.draft.number(&mut sequence).expect("there are numbers")),
-        ("record-alone-1.bin", alone.number(&mut sequence).expect("there are numbers")),
+        ("record-facts-1.bin", facts.number(&mut sequence).expect("sequence numbers remain")),
+        ("record-frames-1.bin", activated.draft.number(&mut sequence).expect("sequence numbers remain")),
+        ("record-alone-1.bin", alone.number(&mut sequence).expect("sequence numbers remain")),
     ]
 }
 
@@ -78,14 +78,14 @@ fn state() -> State {
     server.create("a", Some(Announce::OnActivation));
     server.create("b", Some(Announce::OnActivation));
     server.directory.marker = Some(Marker { id: Some(5), rev_min: Some(Tid::new(BEGIN.0, 0)), seq_min: None });
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     for fact in [
         Fact::Booted(1),
         Fact::Booted(2),
         Fact::SessionSecret { sealed: true, secret: Bytes::from_static(&[9; 48]) },
         Fact::Credentials(AccountId(1), credentials::Change::Password("$argon2id$".to_owned())),
     ] {
-        server.append(&Draft::new(server.now).fact(fact)).expect("it lives");
+        server.append(&Draft::new(server.now).fact(fact)).expect("no crash is scheduled");
     }
     server.state
 }
@@ -98,7 +98,7 @@ fn records_match_golden_files() {
     }
     let mut sequence = Sequence::default();
     for fact in facts() {
-        let bytes = Draft::new(BEGIN).fact(fact.clone()).number(&mut sequence).expect("there are numbers");
+        let bytes = Draft::new(BEGIN).fact(fact.clone()).number(&mut sequence).expect("sequence numbers remain");
         let record = Record::decode(bytes).expect("it reads back");
         assert_eq!((record.at, record.entries), (BEGIN, vec![Entry::Fact(fact)]));
     }
@@ -124,8 +124,8 @@ fn event_range_locates_it_in_the_record() {
     let mut events = 0;
     for entry in &record.entries {
         let Entry::Event(event) = entry else { continue };
-        let place = event.place.start as usize..event.place.end as usize;
-        let (seq, at, account, kind, frame) = decode_event(&mut Reader::new(bytes.slice(place))).expect("an event");
+        let range = event.place.start as usize..event.place.end as usize;
+        let (seq, at, account, kind, frame) = decode_event(&mut Reader::new(bytes.slice(range))).expect("an event");
         assert_eq!((seq, at, account, kind, &frame), (event.seq, event.at, event.account, event.kind, &event.frame));
         events += 1;
     }
@@ -175,21 +175,21 @@ fn record_inconsistent_with_state_is_rejected() {
     let apply = |drafts: &[Draft]| {
         let (mut state, mut sequence) = (State::default(), Sequence::default());
         for draft in drafts {
-            let bytes = draft.number(&mut sequence).expect("there are numbers");
+            let bytes = draft.number(&mut sequence).expect("sequence numbers remain");
             state.apply(&Record::decode(bytes).expect("a record"))?;
         }
         Ok::<_, highwater_pds::state::Contradiction>(state)
     };
     let created = || Draft::new(BEGIN).fact(Fact::Created(Box::new(row(ID, "golden"))));
-    let told = highwater_pds::frame::account(&row(ID, "golden").did, Position::Active, BEGIN);
+    let event = highwater_pds::frame::account(&row(ID, "golden").did, Position::Active, BEGIN);
     assert!(apply(&[created()]).is_ok());
-    assert!(apply(&[created().frame(ID, told.clone()).fact(Fact::Announced(ID, Position::Active))]).is_ok());
+    assert!(apply(&[created().frame(ID, event.clone()).fact(Fact::Announced(ID, Position::Active))]).is_ok());
     for (why, drafts) in [
         ("an account twice", vec![created(), created()]),
         ("no such account", vec![Draft::new(BEGIN).fact(Fact::Standing(ID, StatusFlags::default()))]),
-        ("a frame about nobody", vec![Draft::new(BEGIN).frame(ID, told.clone())]),
+        ("a frame for an unknown account", vec![Draft::new(BEGIN).frame(ID, event.clone())]),
         ("announced without a frame", vec![created().fact(Fact::Announced(ID, Position::Active))]),
-        ("sent without a frame", vec![created().frame(ID, told).fact(Fact::HeadSent(ID, Tid::MIN))]),
+        ("sent without a frame", vec![created().frame(ID, event).fact(Fact::HeadSent(ID, Tid::MIN))]),
         ("a floor above every number", vec![Draft::new(BEGIN).fact(Fact::Floor(SEQ_MAX + 1))]),
         ("progress of no restore", vec![created().fact(Fact::Restore(Restore::Progress { id: 1, account: ID }))]),
         (
@@ -224,10 +224,10 @@ fn erasure_during_compaction_leaves_no_blocks() {
     let front = server.account("a").blocks.end;
     let copied =
         |front| Draft::new(BEGIN).part(Part::Copied { account: id, sections: Bytes::from_static(b"more"), front });
-    server.append(&copied(None)).expect("it lives");
+    server.append(&copied(None)).expect("no crash is scheduled");
     server.change("a", Change::Erase).expect("erased");
-    for piece in [copied(None), copied(Some(front))] {
-        server.append(&piece).expect("it lives");
+    for chunk in [copied(None), copied(Some(front))] {
+        server.append(&chunk).expect("no crash is scheduled");
         let blocks = server.account("a").blocks;
         assert_eq!((blocks.front, blocks.compacted_bytes), (blocks.end, 0));
     }
@@ -267,7 +267,7 @@ fn identity_facts_and_server_values_keep_their_format() {
         Fact::ServerValue(value("challenge.b", Some(BEGIN.plus_seconds(60)))),
     ];
     let draft = facts.iter().cloned().fold(Draft::new(BEGIN), Draft::fact);
-    let bytes = draft.number(&mut Sequence::default()).expect("there are numbers");
+    let bytes = draft.number(&mut Sequence::default()).expect("sequence numbers remain");
     golden("record-identity-1.bin", &bytes);
     let record = Record::decode(bytes).expect("a record");
     assert_eq!(record.entries, facts.into_iter().map(Entry::Fact).collect::<Vec<_>>());

@@ -138,7 +138,7 @@ fn sync_message_bytes() {
     assert_eq!(found, expected);
     let mut out = Vec::new();
     let archive = unnumbered.write(Seq(256), &mut out);
-    assert_eq!(&out[archive..], &fresh.archive[..], "whoever stores the message finds the archive in it");
+    assert_eq!(&out[archive..], &fresh.archive[..], "the returned offset locates the archive in the message");
     let sections: Vec<_> = car::Sections::new(&fresh.archive[fresh.stored.clone()]).map(Result::unwrap).collect();
     assert_eq!((sections.len(), sections[0].0), (1, fresh.cid));
 }

@@ -32,9 +32,9 @@ const ANNOUNCED: [Option<Position>; 6] = [
     Some(Position::Inactive(Status::Deactivated)),
 ];
 
-fn standings() -> impl Iterator<Item = StatusFlags> {
+fn all_flags() -> impl Iterator<Item = StatusFlags> {
     (0..1u8 << 7).map(|bits| {
-        let flag = |place: u8| bits >> place & 1 == 1;
+        let flag = |bit: u8| bits >> bit & 1 == 1;
         StatusFlags {
             activated: flag(0),
             until_first_write: flag(0) && flag(1),
@@ -57,7 +57,7 @@ fn kinds(draft: &Draft) -> Vec<Kind> {
 
 /// An account with these flags and one commit at [`BEGIN`].
 fn account(
-    standing: StatusFlags,
+    flags: StatusFlags,
     announced: Option<Position>,
     sent: bool,
     signing: &SigningKey,
@@ -65,10 +65,10 @@ fn account(
     let mut account = row(AccountId(1), "bot");
     let (data, _) = Tree::new().seal();
     let commit = fresh(account.did.clone(), Tid::new(BEGIN.0, CLOCK_ID), data, signing);
-    account.standing = standing;
+    account.standing = flags;
     account.announced = announced;
     let head = Head { commit: commit.cid, rev: commit.commit.rev, data, sent };
-    account.head = standing.activated.then_some(head);
+    account.head = flags.activated.then_some(head);
     (account, commit.block)
 }
 
@@ -82,33 +82,33 @@ fn after(account: &Account, draft: &Draft) -> Account {
 fn every_change_is_announced_now_or_at_startup() {
     let (signing, at) = (key(AccountId(1)), Micros(BEGIN.0 + 1));
     let signer = Signer { key: &signing, clock_id: CLOCK_ID, rev_min: None };
-    let (mut turns, mut nothings, mut refusals) = (0, 0, 0);
-    for standing in standings() {
+    let (mut transitions, mut no_ops, mut rejections) = (0, 0, 0);
+    for flags in all_flags() {
         for announced in ANNOUNCED {
             for sent in [true, false] {
-                let (account, block) = account(standing, announced, sent, &signing);
+                let (account, block) = account(flags, announced, sent, &signing);
                 // Skip impossible cases: an account that must stay unannounced has no announced status.
                 if account.position().is_none() && announced.is_some() {
                     continue;
                 }
                 for change in CHANGES {
-                    let context = format!("{change:?} of {standing:?}, announced {announced:?}, head sent {sent}");
+                    let context = format!("{change:?} of {flags:?}, announced {announced:?}, head sent {sent}");
                     match decide(&account, change, &signer, at) {
                         Err(refused) => {
                             assert!(
                                 matches!(refused, Refused::Erased | Refused::Decommissioned | Refused::NotActivated),
                                 "{context}"
                             );
-                            refusals += 1;
+                            rejections += 1;
                         }
                         Ok(None) => {
                             assert!(account.position().is_none_or(|position| Some(position) == announced), "{context}");
                             assert!(account.unannounced_head().is_none() || account.position().is_none(), "{context}");
-                            nothings += 1;
+                            no_ops += 1;
                         }
                         Ok(Some(transition)) => {
                             check(&account, &block, change, transition, &context);
-                            turns += 1;
+                            transitions += 1;
                         }
                     }
                 }
@@ -116,7 +116,7 @@ fn every_change_is_announced_now_or_at_startup() {
         }
     }
     // Guard against a vacuous test.
-    assert!(turns > 1_000 && nothings > 100 && refusals > 1_000, "{turns} {nothings} {refusals}");
+    assert!(transitions > 1_000 && no_ops > 100 && rejections > 1_000, "{transitions} {no_ops} {rejections}");
 }
 
 fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition: Transition, context: &str) {
@@ -160,17 +160,17 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition
     assert!(!fallback.parts.iter().any(|part| matches!(part, Part::Fact(Fact::Announced(..) | Fact::HeadSent(..)))));
     let block = fallback.parts.iter().find_map(|part| match part {
         Part::Alone { sections, .. } => {
-            let (_, place) = highwater_repo::car::Sections::new(sections).next()?.expect("whole");
-            Some(sections.slice(place))
+            let (_, range) = highwater_repo::car::Sections::new(sections).next()?.expect("intact");
+            Some(sections.slice(range))
         }
         _ => None,
     });
     let block = block.unwrap_or_else(|| head_block.clone());
-    if let Some(told) = boot::draft(&alone, Some(&block), draft.at).expect("its block is given") {
-        let signs = told.parts.iter().any(|part| matches!(part, Part::Sent { .. } | Part::Alone { .. }));
+    if let Some(startup) = boot::draft(&alone, Some(&block), draft.at).expect("its block is given") {
+        let signs = startup.parts.iter().any(|part| matches!(part, Part::Sent { .. } | Part::Alone { .. }));
         assert!(!signs, "{context}: a start signs nothing");
-        let told = after(&alone, &told);
-        assert_eq!(told.announced, told.position(), "{context}");
-        assert_eq!(told.unannounced_head(), None, "{context}");
+        let announced_row = after(&alone, &startup);
+        assert_eq!(announced_row.announced, announced_row.position(), "{context}");
+        assert_eq!(announced_row.unannounced_head(), None, "{context}");
     }
 }

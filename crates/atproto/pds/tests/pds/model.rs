@@ -16,7 +16,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use std::collections::VecDeque;
 
 /// The number of backups retained.
-const COPIES: usize = 3;
+const BACKUPS_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
@@ -28,7 +28,7 @@ enum Action {
     /// Start up, optionally crashing after this many records.
     Boot(Option<usize>),
     Checkpoint,
-    Copy,
+    Backup,
     /// Restore a recent backup with a marker, optionally after the follower has read all of the lost run.
     Restore(usize, bool),
     Follow,
@@ -61,8 +61,8 @@ fn step() -> impl Strategy<Value = Action> {
         2 => any::<bool>().prop_map(Action::Full),
         4 => proptest::option::of(0..8usize).prop_map(Action::Boot),
         2 => Just(Action::Checkpoint),
-        2 => Just(Action::Copy),
-        2 => (0..COPIES, any::<bool>()).prop_map(|(copy, followed)| Action::Restore(copy, followed)),
+        2 => Just(Action::Backup),
+        2 => (0..BACKUPS_MAX, any::<bool>()).prop_map(|(backup, followed)| Action::Restore(backup, followed)),
         3 => Just(Action::Follow),
         2 => (1..100u64).prop_map(Action::Seconds),
     ]
@@ -71,7 +71,7 @@ fn step() -> impl Strategy<Value = Action> {
 struct World {
     server: Server,
     /// Retained backups, of any run.
-    copies: VecDeque<(crate::server::Directory, usize)>,
+    backups: VecDeque<(crate::server::Directory, usize)>,
     names: Vec<String>,
     follower: Follower,
 }
@@ -98,47 +98,47 @@ impl World {
                 }
             }
             Action::Full(full) => self.server.full = full,
-            Action::Boot(lives) => {
+            Action::Boot(crash_after) => {
                 self.server.full = false;
                 let signs = self.server.directory.marker.is_some();
                 let signed = self.server.signed.len();
-                self.server.lives = lives;
+                self.server.crash_after = crash_after;
                 if self.server.boot().is_err() {
-                    self.server.lives = None;
-                    self.server.boot().expect("nothing kills it now");
+                    self.server.crash_after = None;
+                    self.server.boot().expect("no crash is scheduled");
                 }
-                self.server.lives = None;
+                self.server.crash_after = None;
                 assert!(signs || self.server.signed.len() == signed, "a start without a marker signs nothing");
-                self.told();
+                self.check_announced();
                 let before = self.server.directory.log.len();
-                self.server.boot().expect("nothing kills it");
+                self.server.boot().expect("no crash is scheduled");
                 assert_eq!(self.server.directory.log.len(), before, "a start where nothing changed stores nothing");
             }
             Action::Checkpoint => self.server.checkpoint(),
-            Action::Copy => {
-                self.copies.push_front((self.server.directory.clone(), self.names.len()));
-                self.copies.truncate(COPIES);
+            Action::Backup => {
+                self.backups.push_front((self.server.directory.clone(), self.names.len()));
+                self.backups.truncate(BACKUPS_MAX);
             }
-            Action::Restore(copy, followed) => {
-                let Some((copy, names)) = self.copies.get(copy).cloned() else { return };
+            Action::Restore(backup, followed) => {
+                let Some((backup, names)) = self.backups.get(backup).cloned() else { return };
                 if followed {
                     self.server.follow(&mut self.follower);
                 }
                 // Restoring a volume takes time.
                 self.server.now = self.server.now.plus_seconds(120);
                 self.names = (0..names).map(|name| format!("n{name}")).collect();
-                self.server.directory = copy;
+                self.server.directory = backup;
                 self.server.directory.marker = Some(Marker::default());
                 self.do_step(Action::Boot(Some(2)));
             }
             Action::Follow => drop(self.server.follow(&mut self.follower)),
             Action::Seconds(seconds) => self.server.now = self.server.now.plus_seconds(seconds),
         }
-        self.always();
+        self.check_invariants();
     }
 
     /// Checks the invariants that hold after every step.
-    fn always(&self) {
+    fn check_invariants(&self) {
         let state = &self.server.state;
         for account in state.accounts.values() {
             if let Some(announced) = account.announced {
@@ -149,7 +149,7 @@ impl World {
                 );
                 // A restore does not announce decommissioned accounts, whatever the lost run sent.
                 if !account.standing.decommissioned {
-                    assert_eq!(self.server.told.get(&account.id), Some(&announced), "{}", account.did);
+                    assert_eq!(self.server.announced.get(&account.id), Some(&announced), "{}", account.did);
                 }
             }
             if account.standing.may_write() {
@@ -173,19 +173,19 @@ impl World {
     }
 
     /// Checks that every status is announced, as it must be after startup.
-    fn told(&self) {
+    fn check_announced(&self) {
         for account in self.server.state.accounts.values().filter(|account| account.position().is_some()) {
             assert_eq!(account.position(), account.announced, "{} as it was announced", account.did);
         }
     }
 
     /// Checks that a follower that reads everything converges on the server's state.
-    fn settled(&mut self) {
+    fn check_convergence(&mut self) {
         self.do_step(Action::Boot(None));
         let found = self.server.follow(&mut self.follower);
         assert!(!found.iter().any(|output| matches!(output, Output::Refused(_))));
         for account in self.server.state.accounts.values().filter(|account| account.position().is_some()) {
-            let held = self.follower.account(&account.did).expect("it was told of");
+            let held = self.follower.account(&account.did).expect("the follower knows the account");
             let active = account.position() == Some(Position::Active);
             assert_eq!(held.position().map(|position| position.is_active()), Some(active), "{}", account.did);
             if !active {
@@ -193,38 +193,38 @@ impl World {
             }
             assert!(held.is_synchronized(), "{}", account.did);
             assert_eq!(held.head().map(|head| head.rev), account.head.map(|head| head.rev), "{}", account.did);
-            let (blocks, head) = (&self.server.directory.blocks, account.head.expect("it has one"));
-            let mut walk = Walk::new(&Tree::open(head.data, blocks).expect("whole"));
-            let mut there = Vec::new();
-            while let Some(step) = walk.next(blocks).expect("whole") {
+            let (blocks, head) = (&self.server.directory.blocks, account.head.expect("exists"));
+            let mut walk = Walk::new(&Tree::open(head.data, blocks).expect("intact"));
+            let mut stored = Vec::new();
+            while let Some(step) = walk.next(blocks).expect("intact") {
                 if let Step::Record(key, cid) = step {
-                    there.push((key.to_string(), cid));
+                    stored.push((key.to_string(), cid));
                 }
             }
             let held = held.records().expect("they are known").iter().map(|(key, record)| (key.clone(), record.cid));
-            assert_eq!(held.collect::<Vec<_>>(), there, "{}", account.did);
+            assert_eq!(held.collect::<Vec<_>>(), stored, "{}", account.did);
         }
     }
 }
 
 /// Runs up to `cases` random histories. On failure, returns how many it took.
-fn lives(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
+fn run_histories(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
     let config = ProptestConfig { cases, max_shrink_iters, failure_persistence: None, ..ProptestConfig::default() };
     // Use a fixed seed.
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(config, random);
-    let lived = std::cell::Cell::new(0);
+    let cases_run = std::cell::Cell::new(0);
     let result = runner.run(&proptest::collection::vec(step(), 1..60), |steps| {
-        lived.set(lived.get() + 1);
+        cases_run.set(cases_run.get() + 1);
         let (server, follower) = (Server { witness: Some(Witness::default()), ..Server::new() }, follower());
-        let mut world = World { server, copies: VecDeque::new(), names: Vec::new(), follower };
+        let mut world = World { server, backups: VecDeque::new(), names: Vec::new(), follower };
         steps.into_iter().for_each(|step| world.do_step(step));
-        world.settled();
+        world.check_convergence();
         Ok(())
     });
     result.map_err(|error| {
         eprintln!("{error}");
-        lived.get()
+        cases_run.get()
     })
 }
 
@@ -232,7 +232,7 @@ fn lives(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
 /// advancing a row matches applying its record, and that the follower reports no violation.
 #[test]
 fn numbers_never_repeat_and_followers_converge() {
-    assert_eq!(lives(192, 256), Ok(()));
+    assert_eq!(run_histories(192, 256), Ok(()));
 }
 
 /// Shows that the model test can fail.
@@ -240,7 +240,7 @@ fn numbers_never_repeat_and_followers_converge() {
 fn model_finds_planted_bugs() {
     for bug in [Bug::ForgetAnnounced, Bug::KeepFloor, Bug::SkipFreshCommits] {
         plant(Some(bug));
-        let found = lives(192, 0);
+        let found = run_histories(192, 0);
         plant(None);
         assert!(found.is_err(), "{bug:?} was not found");
     }

@@ -31,7 +31,7 @@ fn empty_log_does_not_reset_sequence_numbers() {
     // A clean shutdown writes the floor file. Then everything after the checkpoint is lost.
     server.directory.floor = newest;
     server.directory.log.clear();
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     assert_eq!(server.state.sequence.ceiling(), newest);
     server.change("a", Change::Lock).expect("locked");
     let first = server.directory.events.last().expect("a frame").seq;
@@ -41,7 +41,7 @@ fn empty_log_does_not_reset_sequence_numbers() {
         assert!(server.subscribe(Some(newest)).1.len() == 1);
         assert_eq!(server.state.sequence.gap(newest), Some(newest));
         server.checkpoint();
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
     }
 }
 
@@ -57,7 +57,7 @@ fn numbers_survive_restarts_and_revisions_are_full_length() {
         server.full = true;
         server.write("a", "y", number).expect("refused");
         server.full = false;
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
     }
     let seqs: Vec<u64> = server.directory.events.iter().map(|sent| sent.seq).collect();
     assert!(seqs.windows(2).all(|pair| pair[0] < pair[1]), "{seqs:?}");
@@ -92,9 +92,9 @@ fn frames_are_numbered_in_log_order() {
     let block = server.directory.blocks[&other.head.expect("one").commit].clone();
     drafts.insert(1, highwater_pds::boot::resync(&other, &block, server.now).expect("it is live"));
     for draft in &drafts {
-        server.append(draft).expect("it lives");
+        server.append(draft).expect("no crash is scheduled");
     }
-    assert_eq!(server.account("a"), &account, "what was built on is what became of it");
+    assert_eq!(server.account("a"), &account, "the advanced row matches the applied one");
     let chain: Vec<(u64, Option<Tid>, Tid)> = commits(&server)
         .into_iter()
         .filter(|commit| commit.did == did("a"))
@@ -119,14 +119,14 @@ fn every_commit_but_the_first_has_prev_data() {
         server.write("a", "x", round).expect("written");
         server.write("b", "x", round).expect("written");
         match round {
-            0 => drop(server.boot().expect("it lives")),
+            0 => drop(server.boot().expect("no crash is scheduled")),
             1 => {
                 server.change("a", Change::Lock).expect("locked");
                 server.change("a", Change::Lift).expect("lifted");
             }
             2 => {
                 server.directory.marker = Some(Marker::default());
-                server.boot().expect("it lives");
+                server.boot().expect("no crash is scheduled");
             }
             _ => {
                 server.full = true;
@@ -166,9 +166,9 @@ fn only_unseen_numbers_are_reused_after_a_crash() {
         server.now,
     );
     let draft = torn.expect("it may").expect("something to do").draft;
-    let payload = draft.number(&mut sequence).expect("there are numbers");
-    assert!(Record::decode(payload.slice(..payload.len() - 1)).is_err(), "a torn record is none");
-    server.boot().expect("it lives");
+    let payload = draft.number(&mut sequence).expect("sequence numbers remain");
+    assert!(Record::decode(payload.slice(..payload.len() - 1)).is_err(), "a torn record does not decode");
+    server.boot().expect("no crash is scheduled");
     assert_ne!(server.state, State::default());
     server.change("a", Change::Lock).expect("locked");
     assert_eq!(server.directory.events.last().expect("a frame").seq, 4);

@@ -31,7 +31,7 @@ mod account_announce_restart {
         server.change("b", Change::Lock).expect("locked");
         server.checkpoint();
         let before = newest(&server);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         assert_eq!(sent(&server, before), []);
         assert_eq!(server.directory.log.len(), 0, "nothing is stored either");
     }
@@ -44,7 +44,7 @@ mod account_announce_restart {
         server.change("b", Change::Lift).expect("lifted");
         server.full = false;
         let (before, signed) = (newest(&server), server.signed.len());
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         let of_b = |kind| ("b-bot.pds.test".to_owned(), kind);
         assert_eq!(sent(&server, before), [of_b(Kind::Account), of_b(Kind::Sync)]);
         assert_eq!(server.signed.len(), signed, "the lift signed its commit, the start signs none");
@@ -55,7 +55,7 @@ mod account_announce_restart {
         let mut server = server();
         server.full = true;
         server.change("a", Change::Lock).expect("locked");
-        assert!(server.write("a", "x", 2).is_err(), "it bites at once");
+        assert!(server.write("a", "x", 2).is_err(), "it takes effect immediately");
         server.full = false;
         let before = newest(&server);
         // This change alone would not alter the announced status.
@@ -70,10 +70,10 @@ mod account_announce_restart {
         server.change("a", Change::Lock).expect("locked");
         server.full = false;
         let before = newest(&server);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         assert_eq!(sent(&server, before), [("a-bot.pds.test".to_owned(), Kind::Account)]);
         let before = newest(&server);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         assert_eq!(sent(&server, before), []);
     }
 
@@ -85,12 +85,12 @@ mod account_announce_restart {
         server.state.accounts.values_mut().for_each(|account| account.announced = None);
         server.checkpoint();
         let before = newest(&server);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         let frames = sent(&server, before);
         assert_eq!(frames.len(), 3);
         assert!(frames.iter().all(|(_, kind)| *kind == Kind::Account));
         let before = newest(&server);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         assert_eq!(sent(&server, before), []);
     }
 }
@@ -119,41 +119,41 @@ mod restore {
         server.full = true;
         assert_eq!(server.write("a0", "y", 3), Ok(false));
         server.full = false;
-        let handed = server.sequence.take().expect("there are numbers").0;
+        let last_seq = server.sequence.take().expect("sequence numbers remain").0;
         server.directory = copy;
         server.directory.marker = Some(Marker::default());
         server.now = server.now.plus_seconds(60);
-        (server, handed)
+        (server, last_seq)
     }
 
-    fn told(server: &Server, handed: u64) -> Vec<&Sent> {
-        server.directory.events.iter().filter(|sent| sent.seq > handed).collect()
+    fn sent_after(server: &Server, last_seq: u64) -> Vec<&Sent> {
+        server.directory.events.iter().filter(|sent| sent.seq > last_seq).collect()
     }
 
     #[test]
     fn restore_numbers_start_above_the_lost_run() {
-        let (mut server, handed) = restored(3);
+        let (mut server, last_seq) = restored(3);
         let kept = server.directory.events.len();
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         let first = server.directory.events[kept].seq;
-        assert!(first > handed + 999_999_000_000, "{first}");
+        assert!(first > last_seq + 999_999_000_000, "{first}");
         assert_eq!(first, server.directory.floor + 1, "the floor was durable, in the log and beside it");
     }
 
     #[test]
     fn restore_sends_account_then_sync_for_active_accounts() {
-        let (mut server, handed) = restored(3);
+        let (mut server, last_seq) = restored(3);
         let id = highwater_pds::AccountId(1);
         let lost: Option<Tid> = server.signed.keys().filter(|(account, _)| *account == id).map(|(_, rev)| *rev).max();
         server.replay();
-        let data = server.account("a0").head.expect("it has one").data;
-        server.boot().expect("it lives");
-        let of_a0: Vec<&Sent> = told(&server, handed).into_iter().filter(|sent| sent.account == id).collect();
+        let data = server.account("a0").head.expect("exists").data;
+        server.boot().expect("no crash is scheduled");
+        let of_a0: Vec<&Sent> = sent_after(&server, last_seq).into_iter().filter(|sent| sent.account == id).collect();
         assert_eq!(of_a0.iter().map(|sent| sent.kind).collect::<Vec<_>>(), [Kind::Account, Kind::Sync]);
         let Ok(Frame::Sync(sync)) = Frame::decode(of_a0[1].frame.clone()) else { panic!("no #sync") };
         let mut archive = car::Reader::new();
         archive.push(&sync.blocks);
-        let (_, block) = archive.block().expect("whole").expect("a block");
+        let (_, block) = archive.block().expect("intact").expect("a block");
         let commit = Commit::decode(block).expect("a commit");
         assert_eq!(commit.verify(&key(id).public()), Ok(()));
         assert_eq!((commit.data, commit.rev), (data, sync.rev));
@@ -162,25 +162,26 @@ mod restore {
 
     #[test]
     fn restore_skips_decommissioned_accounts() {
-        let (mut server, handed) = restored(3);
-        server.boot().expect("it lives");
+        let (mut server, last_seq) = restored(3);
+        server.boot().expect("no crash is scheduled");
         let of_a2 = server.id("a2");
-        assert!(told(&server, handed).iter().all(|sent| sent.account != of_a2));
+        assert!(sent_after(&server, last_seq).iter().all(|sent| sent.account != of_a2));
     }
 
     /// The next startup resumes and repeats no event.
     #[test]
     fn interrupted_restore_keeps_marker_and_resumes() {
-        let (mut server, handed) = restored(3);
-        server.lives = Some(2);
+        let (mut server, last_seq) = restored(3);
+        server.crash_after = Some(2);
         assert!(server.boot().is_err());
         assert!(server.directory.marker.is_some());
-        let before = told(&server, handed).len();
+        let before = sent_after(&server, last_seq).len();
         assert!(before > 0, "it died part way");
-        server.lives = None;
-        server.boot().expect("it lives");
+        server.crash_after = None;
+        server.boot().expect("no crash is scheduled");
         assert_eq!(server.directory.marker, None);
-        let kinds: Vec<(u64, Kind)> = told(&server, handed).iter().map(|sent| (sent.account.0, sent.kind)).collect();
+        let kinds: Vec<(u64, Kind)> =
+            sent_after(&server, last_seq).iter().map(|sent| (sent.account.0, sent.kind)).collect();
         assert_eq!(kinds, [(1, Kind::Account), (1, Kind::Sync), (2, Kind::Account)]);
     }
 
@@ -189,17 +190,17 @@ mod restore {
         let (mut server, _) = restored(3);
         server.directory.marker = None;
         let signed = server.signed.len();
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         assert_eq!(server.signed.len(), signed);
     }
 
     #[test]
     fn restore_larger_than_the_ring_is_fully_replayed() {
-        let (mut server, handed) = restored(2_100);
-        server.boot().expect("it lives");
+        let (mut server, last_seq) = restored(2_100);
+        server.boot().expect("no crash is scheduled");
         let expected = 2 * 2_098 + 1;
-        assert_eq!(told(&server, handed).len(), expected);
-        let (_, frames) = server.subscribe(Some(handed));
+        assert_eq!(sent_after(&server, last_seq).len(), expected);
+        let (_, frames) = server.subscribe(Some(last_seq));
         assert_eq!(frames.len(), expected);
     }
 }

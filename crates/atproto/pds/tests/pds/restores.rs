@@ -2,7 +2,7 @@
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
-use crate::server::{Server, Stopped, follower};
+use crate::server::{Server, StartError, follower};
 use highwater_pds::Witness;
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::frame::Kind;
@@ -35,19 +35,19 @@ fn restored() -> Server {
 
 /// The restore's events, without sequence numbers or revisions.
 fn sent(server: &Server) -> Vec<(AccountId, Kind)> {
-    let behind = server.directory.events.iter().filter(|sent| sent.seq > server.directory.floor);
-    behind.map(|sent| (sent.account, sent.kind)).collect()
+    let events = server.directory.events.iter().filter(|sent| sent.seq > server.directory.floor);
+    events.map(|sent| (sent.account, sent.kind)).collect()
 }
 
 /// Crashes before each record of the restore, and again during the next startup. In the end every event was sent once,
 /// nothing was signed twice (the test server asserts this), and the marker is gone.
 #[test]
 fn interrupted_restore_sends_each_frame_once() {
-    let mut whole = restored();
-    whole.boot().expect("it lives");
-    let expected = sent(&whole);
+    let mut uninterrupted = restored();
+    uninterrupted.boot().expect("no crash is scheduled");
+    let expected = sent(&uninterrupted);
     let frames = |name: &str| {
-        let id = whole.id(name);
+        let id = uninterrupted.id(name);
         expected.iter().filter(|(account, _)| *account == id).map(|(_, kind)| *kind).collect::<Vec<_>>()
     };
     assert_eq!(frames("a"), [Kind::Account, Kind::Sync]);
@@ -62,13 +62,13 @@ fn interrupted_restore_sends_each_frame_once() {
         for second in 0..6 {
             let mut server = restored();
             let newest_lost = *server.seen.last().expect("frames");
-            for lives in [first, second] {
-                server.lives = Some(lives);
+            for crash_after in [first, second] {
+                server.crash_after = Some(crash_after);
                 let ended = server.boot();
                 assert_eq!(ended.is_err(), server.directory.marker.is_some());
             }
-            server.lives = None;
-            server.boot().expect("it lives");
+            server.crash_after = None;
+            server.boot().expect("no crash is scheduled");
             assert_eq!(sent(&server), expected, "died before records {first} and {second}");
             assert_eq!(server.directory.marker, None);
             assert!(
@@ -80,7 +80,7 @@ fn interrupted_restore_sends_each_frame_once() {
                     .all(|sent| sent.seq > newest_lost)
             );
             let before = server.directory.log.len();
-            server.boot().expect("it lives");
+            server.boot().expect("no crash is scheduled");
             assert_eq!(server.directory.log.len(), before, "the next start stores nothing");
         }
     }
@@ -98,14 +98,14 @@ fn restore_events_survive_a_second_restart() {
     server.directory = copy;
     server.directory.marker = Some(Marker::default());
     server.now = server.now.plus_seconds(60);
-    server.boot().expect("it lives");
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
+    server.boot().expect("no crash is scheduled");
     server.checkpoint();
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     server.follow(&mut follower);
     let did = server.account("a").did.clone();
     let held = follower.account(&did).expect("it is held");
-    assert_eq!(held.records().map(std::collections::BTreeMap::len), Some(0), "what was lost is gone there too");
+    assert_eq!(held.records().map(std::collections::BTreeMap::len), Some(0), "the follower drops the lost records");
     assert_eq!(held.head().map(|head| head.rev), server.account("a").head.map(|head| head.rev));
 }
 
@@ -113,14 +113,14 @@ fn restore_events_survive_a_second_restart() {
 #[test]
 fn marker_of_finished_restore_is_ignored() {
     let mut server = restored();
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     let (log, id) = (server.directory.log.len(), server.state.restore.as_ref().expect("one").id);
     server.directory.marker = Some(Marker { id: Some(id), ..Marker::default() });
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     assert_eq!((server.directory.log.len(), server.directory.marker), (log, None));
     server.directory.marker = Some(Marker { id: Some(id + 1), ..Marker::default() });
     assert_eq!(Plan::new(&server.state, id, Lost::default(), server.now), Ok(Plan::AlreadyDone));
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     assert!(server.directory.log.len() > log, "another marker is another restore");
 }
 
@@ -129,10 +129,10 @@ fn marker_of_finished_restore_is_ignored() {
 #[test]
 fn same_backup_can_be_restored_twice() {
     // The second attempt may follow the first at once.
-    [600, 2].into_iter().for_each(put_back_again_and_again);
+    [600, 2].into_iter().for_each(restore_repeatedly);
 }
 
-fn put_back_again_and_again(pause_seconds: u64) {
+fn restore_repeatedly(pause_seconds: u64) {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     let (copy, mut follower) = (server.directory.clone(), follower());
@@ -142,7 +142,7 @@ fn put_back_again_and_again(pause_seconds: u64) {
         server.directory = copy.clone();
         server.directory.marker = Some(Marker::default());
         server.now = server.now.plus_seconds(pause_seconds);
-        server.boot().expect("it lives");
+        server.boot().expect("no crash is scheduled");
         server.follow(&mut follower);
         let did = server.account("a").did.clone();
         let held = follower.account(&did).expect("it is held");
@@ -156,15 +156,15 @@ fn numbers_allow_thousands_of_restores() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     let floor = SEQ_MAX - highwater_pds::sequence::RESTORE_RAISE;
-    server.append(&Draft::new(server.now).fact(Fact::Floor(floor - 1))).expect("it lives");
+    server.append(&Draft::new(server.now).fact(Fact::Floor(floor - 1))).expect("no crash is scheduled");
     assert_eq!(
         Plan::new(&server.state, 1, Lost::default(), server.now),
         Ok(Plan::Begin { floor: SEQ_MAX - 1, rev_min: None })
     );
-    server.append(&Draft::new(server.now).fact(Fact::Floor(floor))).expect("it lives");
+    server.append(&Draft::new(server.now).fact(Fact::Floor(floor))).expect("no crash is scheduled");
     server.directory.marker = Some(Marker::default());
     let log = server.directory.log.len();
-    assert!(matches!(server.boot(), Err(Stopped::Restore(RestoreError::Exhausted(_)))));
+    assert!(matches!(server.boot(), Err(StartError::Restore(RestoreError::Exhausted(_)))));
     assert_eq!(server.directory.log.len(), log, "nothing was begun");
     assert!(server.directory.marker.is_some_and(|marker| marker.id.is_some()), "the marker stays, with its number");
 }
@@ -176,7 +176,7 @@ fn later_lift_respects_min_rev() {
     let mut server = restored();
     let rev_min = Tid::new(server.now.0 + 200_000_000, 0);
     server.directory.marker = Some(Marker { rev_min: Some(rev_min), ..Marker::default() });
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     assert!(server.account("a").head.expect("one").rev > rev_min);
     server.change("b", Change::Lift).expect("lifted");
     assert!(server.account("b").head.expect("one").rev > rev_min);
@@ -220,7 +220,7 @@ fn marker_round_trips_and_errors_give_advice() {
     let marker = Marker { id: Some(0x0123_4567_89ab_cdef), rev_min: Some(rev), seq_min: Some(77) };
     assert_eq!(marker.to_string(), format!("id=0123456789abcdef\nmin_rev={rev}\nmin_seq=77\n"));
     assert_eq!(Marker::parse(b"\n \n"), Ok(Marker::default()), "touched, or saved by an editor");
-    for rubbish in [
+    for invalid in [
         &b"id=1"[..],
         b"id=0123456789ABCDEF",
         b"id=+123456789abcdef",
@@ -236,7 +236,7 @@ fn marker_round_trips_and_errors_give_advice() {
         b"\xff\xfe",
         &[b'\n'; 300],
     ] {
-        let error = Marker::parse(rubbish).expect_err("rubbish").to_string();
+        let error = Marker::parse(invalid).expect_err("invalid").to_string();
         assert!(error.contains("highwater pds mark-restored") && error.contains("nothing was sent"), "{error}");
     }
 }
@@ -246,8 +246,8 @@ fn marker_round_trips_and_errors_give_advice() {
 fn external_witness_detects_rollback() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
-    server.append(&Draft::new(server.now).fact(Fact::Booted(7))).expect("it lives");
-    server.append(&Draft::new(server.now).fact(Fact::Booted(8))).expect("it lives");
+    server.append(&Draft::new(server.now).fact(Fact::Booted(7))).expect("no crash is scheduled");
+    server.append(&Draft::new(server.now).fact(Fact::Booted(8))).expect("no crash is scheduled");
     let warnings =
         |nonce, seq| boot::warnings(&server.state, [Witness { nonce, seq, ..Witness::default() }], server.now);
     assert_eq!(warnings(8, 3), []);
@@ -264,7 +264,7 @@ fn external_witness_detects_rollback() {
 #[test]
 fn report_lists_accounts_announced_as_active() {
     let mut server = restored();
-    server.boot().expect("it lives");
+    server.boot().expect("no crash is scheduled");
     let rows = restore::report(&server.state);
     let names: Vec<&str> = rows.iter().map(|row| row.did.as_str()).collect();
     assert_eq!(names, ["did:web:a.pds.test", "did:web:e.pds.test"]);

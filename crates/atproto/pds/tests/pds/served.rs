@@ -11,7 +11,7 @@ fn only_active_accounts_are_served() {
     let cases = [
         ("provisioned", StatusFlags::default(), none),
         ("active", active, (Some(Position::Active), Ok(()))),
-        ("active, and untold until its first write", StatusFlags { until_first_write: true, ..active }, none),
+        ("active, and unannounced until its first write", StatusFlags { until_first_write: true, ..active }, none),
         ("locked", StatusFlags { suspended: true, ..active }, inactive(Status::Suspended)),
         ("taken down", StatusFlags { taken_down: true, ..active }, inactive(Status::TakenDown)),
         ("deactivated", StatusFlags { deactivated: true, ..active }, inactive(Status::Deactivated)),
@@ -24,9 +24,9 @@ fn only_active_accounts_are_served() {
         ),
         ("locked before it was active", StatusFlags { suspended: true, ..StatusFlags::default() }, none),
     ];
-    for (name, standing, expected) in cases {
+    for (name, flags, expected) in cases {
         let mut account = crate::server::row(highwater_pds::AccountId(1), "otter");
-        account.standing = standing;
+        account.standing = flags;
         assert_eq!((account.position(), account.served()), expected, "{name}");
     }
 }

@@ -36,9 +36,9 @@ pub struct Sent {
 
 /// Why startup failed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Stopped {
+pub enum StartError {
     /// The process crashed before a record was durable.
-    Died,
+    Crashed,
     Restore(RestoreError),
 }
 
@@ -66,7 +66,7 @@ pub struct Server {
     /// Whether the WAL has space only for row changes, not events.
     pub full: bool,
     /// The number of records to write before crashing.
-    pub lives: Option<usize>,
+    pub crash_after: Option<usize>,
     /// The counter for restore IDs.
     pub restores: u64,
     /// Every commit that was ever signed here, in every run, by account and revision.
@@ -74,7 +74,7 @@ pub struct Server {
     /// Every sequence number sent, across all runs.
     pub seen: BTreeSet<u64>,
     /// The last announced status of each account, across all runs.
-    pub told: BTreeMap<AccountId, Position>,
+    pub announced: BTreeMap<AccountId, Position>,
     /// The external witness, if configured.
     pub witness: Option<Witness>,
 }
@@ -113,11 +113,11 @@ impl Server {
             trees: BTreeMap::new(),
             now: BEGIN,
             full: false,
-            lives: None,
+            crash_after: None,
             restores: 0,
             signed: BTreeMap::new(),
             seen: BTreeSet::new(),
-            told: BTreeMap::new(),
+            announced: BTreeMap::new(),
             witness: None,
         }
     }
@@ -131,22 +131,19 @@ impl Server {
     }
 
     /// Numbers, logs and applies a transaction.
-    pub fn append(&mut self, draft: &Draft) -> Result<(), Stopped> {
-        if self.lives == Some(0) {
-            return Err(Stopped::Died);
+    pub fn append(&mut self, draft: &Draft) -> Result<(), StartError> {
+        if self.crash_after == Some(0) {
+            return Err(StartError::Crashed);
         }
-        self.lives = self.lives.map(|lives| lives - 1);
+        self.crash_after = self.crash_after.map(|records| records - 1);
         let expected = self.advanced(draft);
-        let payload = draft.number(&mut self.sequence).expect("there are numbers");
+        let payload = draft.number(&mut self.sequence).expect("sequence numbers remain");
         self.directory.log.push(payload.clone());
         let record = Record::decode(payload.clone()).expect("a record reads back");
         self.keep_blocks(&record, &payload);
-        self.state.apply(&record).expect("what was handed over fits");
+        self.state.apply(&record).expect("the record applies");
         if let Some(expected) = expected {
-            assert_eq!(
-                self.state.accounts[&expected.id], expected,
-                "a row that was advanced is the row that is applied"
-            );
+            assert_eq!(self.state.accounts[&expected.id], expected, "advancing a row matches applying its record");
         }
         self.publish(&record);
         Ok(())
@@ -168,14 +165,14 @@ impl Server {
             let Entry::Committed(committed) = entry else { continue };
             let sections = &payload[committed.place.start as usize..committed.place.end as usize];
             for section in car::Sections::new(sections) {
-                let (cid, place) = section.expect("whole sections");
-                let block = Bytes::copy_from_slice(&sections[place]);
-                assert!(cid.names(&block), "a place holds its block");
+                let (cid, range) = section.expect("complete sections");
+                let block = Bytes::copy_from_slice(&sections[range]);
+                assert!(cid.names(&block), "the range holds the block");
                 self.directory.blocks.insert(cid, block);
             }
             assert!(self.directory.blocks.contains_key(&committed.head.commit), "a head's commit is kept");
             let again = self.signed.insert((committed.account, committed.head.rev), committed.head.commit);
-            assert_eq!(again, None, "a revision is minted once");
+            assert_eq!(again, None, "a revision is signed only once");
         }
     }
 
@@ -189,7 +186,7 @@ impl Server {
                     self.directory.events.push(Sent { seq: event.seq.0, account, kind, frame });
                 }
                 Entry::Fact(Fact::Announced(account, position)) => {
-                    self.told.insert(*account, *position);
+                    self.announced.insert(*account, *position);
                 }
                 _ => {}
             }
@@ -197,26 +194,25 @@ impl Server {
     }
 
     /// Commits a status change, or its fallback if the WAL is full.
-    fn turn(&mut self, transition: Transition) -> bool {
+    fn commit_transition(&mut self, transition: Transition) -> bool {
         let draft = match transition {
             Transition { draft, fallback } if self.full && draft.has_frames() => {
                 // The assigned numbers are skipped.
-                draft.number(&mut self.sequence).expect("there are numbers");
+                draft.number(&mut self.sequence).expect("sequence numbers remain");
                 let Some(fallback) = fallback else { return false };
                 fallback
             }
             Transition { draft, .. } => draft,
         };
-        self.append(&draft).expect("it lives");
+        self.append(&draft).expect("no crash is scheduled");
         true
     }
 
     pub fn create(&mut self, name: &str, activate: Option<Announce>) {
         let account = row(self.state.next_account(), name);
         let key = key(account.id);
-        let transition = lifecycle::create(account, activate, &self.signer(&key), self.now)
-            .expect("a new account is refused nothing");
-        self.turn(transition);
+        let transition = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("creation succeeds");
+        self.commit_transition(transition);
     }
 
     pub fn signer<'a>(&self, key: &'a SigningKey) -> Signer<'a> {
@@ -227,7 +223,7 @@ impl Server {
     pub fn change(&mut self, name: &str, change: Change) -> Result<bool, Refused> {
         let (account, key) = (self.account(name).clone(), key(self.id(name)));
         match lifecycle::decide(&account, change, &self.signer(&key), self.now)? {
-            Some(transition) => Ok(self.turn(transition)),
+            Some(transition) => Ok(self.commit_transition(transition)),
             None => Ok(false),
         }
     }
@@ -242,8 +238,8 @@ impl Server {
             (None, Some(head)) => Tree::open(head.data, blocks).expect("the tree is there"),
             (None, None) => Tree::new(),
         };
-        let there = tree.get(&path, blocks).expect("whole").is_some();
-        let change = if there { write::Change::Update(record(number)) } else { write::Change::Create(record(number)) };
+        let exists = tree.get(&path, blocks).expect("intact").is_some();
+        let change = if exists { write::Change::Update(record(number)) } else { write::Change::Create(record(number)) };
         let staged = stage(&tree, &[Write { path, change }], blocks).expect("a good write");
         let key = key(account.id);
         let rev = self.signer(&key).rev(&account, self.now);
@@ -251,10 +247,10 @@ impl Server {
         let head_block = account.unannounced_head().and_then(|cid| blocks.get(&cid).cloned());
         let draft = transaction::commit(&account, &prepared, Vec::new(), head_block.as_ref(), self.now)?;
         if self.full {
-            draft.number(&mut self.sequence).expect("there are numbers");
+            draft.number(&mut self.sequence).expect("sequence numbers remain");
             return Ok(false);
         }
-        self.append(&draft).expect("it lives");
+        self.append(&draft).expect("no crash is scheduled");
         self.trees.insert(account.id, prepared.tree);
         Ok(true)
     }
@@ -288,7 +284,7 @@ impl Server {
     }
 
     /// Starts up: replays, restores if there is a marker, and sends missed events.
-    pub fn boot(&mut self) -> Result<Vec<Warning>, Stopped> {
+    pub fn boot(&mut self) -> Result<Vec<Warning>, StartError> {
         self.replay();
         let warnings = boot::warnings(&self.state, self.witness, self.now);
         if let Some(draft) = boot::floor(&self.state.sequence, self.directory.floor, self.now) {
@@ -314,9 +310,9 @@ impl Server {
         }
     }
 
-    fn restore(&mut self, id: u64, marker: &Marker) -> Result<(), Stopped> {
+    fn restore(&mut self, id: u64, marker: &Marker) -> Result<(), StartError> {
         let lost = Lost::new(&self.state, marker, self.witness, None);
-        match Plan::new(&self.state, id, lost, self.now).map_err(Stopped::Restore)? {
+        match Plan::new(&self.state, id, lost, self.now).map_err(StartError::Restore)? {
             Plan::Begin { floor, rev_min } => {
                 self.append(&restore::begin(id, floor, rev_min, self.now))?;
                 self.directory.floor = floor;
@@ -331,7 +327,7 @@ impl Server {
         let left: Vec<Account> = restore::left(&self.state, id).cloned().collect();
         for account in left {
             let key = key(account.id);
-            let draft = restore::account(&account, id, &self.signer(&key), self.now).map_err(Stopped::Restore)?;
+            let draft = restore::account(&account, id, &self.signer(&key), self.now).map_err(StartError::Restore)?;
             self.append(&draft.expect("it has a position"))?;
         }
         self.announce()?;
@@ -340,7 +336,7 @@ impl Server {
         Ok(())
     }
 
-    fn announce(&mut self) -> Result<(), Stopped> {
+    fn announce(&mut self) -> Result<(), StartError> {
         let due: Vec<Account> = boot::due(&self.state).cloned().collect();
         for account in due {
             let block = account.unannounced_head().and_then(|cid| self.directory.blocks.get(&cid).cloned());
@@ -353,12 +349,12 @@ impl Server {
     /// Returns what a subscriber with this cursor would receive.
     pub fn subscribe(&self, cursor: Option<u64>) -> (Start, Vec<Bytes>) {
         let start = cursor::start(cursor, &self.state.events, &self.state.sequence);
-        let behind = match start {
+        let after = match start {
             Start::Behind { seq, .. } => seq,
             Start::Live | Start::Future { .. } => u64::MAX,
         };
         let oldest = self.state.events.oldest().map_or(0, |point| point.seq.0);
-        let kept = self.directory.events.iter().filter(|sent| sent.seq > behind && sent.seq >= oldest);
+        let kept = self.directory.events.iter().filter(|sent| sent.seq > after && sent.seq >= oldest);
         let kept = kept.filter(|sent| !cursor::is_omitted(&self.state, sent.account, sent.kind));
         (start, kept.map(|sent| sent.frame.clone()).collect())
     }
@@ -409,7 +405,7 @@ impl Source for Server {
         let (head, blocks) = (account.head?, &self.directory.blocks);
         let tree = Tree::open(head.data, blocks).expect("the tree is there");
         let (mut out, mut export) = (Vec::new(), Export::new(&head.commit, &blocks[&head.commit], &tree));
-        while export.fill(&mut out, usize::MAX, blocks).expect("whole") {}
+        while export.fill(&mut out, usize::MAX, blocks).expect("intact") {}
         Some(out.into())
     }
 }

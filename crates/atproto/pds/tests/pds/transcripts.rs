@@ -22,21 +22,21 @@ struct Aliases {
     trees: Vec<Cid>,
 }
 
-fn called<T: PartialEq>(all: &mut Vec<T>, letter: char, value: T) -> String {
-    let place = all.iter().position(|known| *known == value).unwrap_or_else(|| {
+fn alias_of<T: PartialEq>(all: &mut Vec<T>, letter: char, value: T) -> String {
+    let index = all.iter().position(|known| *known == value).unwrap_or_else(|| {
         all.push(value);
         all.len() - 1
     });
-    format!("{letter}{}", place + 1)
+    format!("{letter}{}", index + 1)
 }
 
 struct Transcript {
     server: Server,
-    copy: Option<Directory>,
+    backup: Option<Directory>,
     follower: Follower,
-    called: Aliases,
+    aliases: Aliases,
     /// The last sequence number printed.
-    told: u64,
+    printed_seq: u64,
 }
 
 fn name(did: &highwater_repo::syntax::Did) -> String {
@@ -49,16 +49,16 @@ fn position(position: Position) -> &'static str {
 
 impl Transcript {
     fn new() -> Self {
-        let called = Aliases::default();
-        Self { server: Server::new(), copy: None, follower: follower(), called, told: 0 }
+        let aliases = Aliases::default();
+        Self { server: Server::new(), backup: None, follower: follower(), aliases, printed_seq: 0 }
     }
 
     fn rev(&mut self, rev: Tid) -> String {
-        called(&mut self.called.revs, 'c', rev)
+        alias_of(&mut self.aliases.revs, 'c', rev)
     }
 
     fn tree(&mut self, tree: Cid) -> String {
-        called(&mut self.called.trees, 'd', tree)
+        alias_of(&mut self.aliases.trees, 'd', tree)
     }
 
     fn frame(&mut self, frame: Frame) -> String {
@@ -89,9 +89,10 @@ impl Transcript {
 
     /// Frames that were sent since the last command.
     fn sent(&mut self, out: &mut Vec<String>) {
-        let new: Vec<_> = self.server.directory.events.iter().filter(|sent| sent.seq > self.told).cloned().collect();
+        let new: Vec<_> =
+            self.server.directory.events.iter().filter(|sent| sent.seq > self.printed_seq).cloned().collect();
         for sent in new {
-            self.told = sent.seq;
+            self.printed_seq = sent.seq;
             let line = self.frame(Frame::decode(sent.frame).expect("a frame"));
             out.push(line);
         }
@@ -111,19 +112,21 @@ impl Transcript {
             }
             ["write", name, key, number] => {
                 let done = self.server.write(name, key, number.parse().expect("a number"));
-                out.extend(done.err().map(|refused| format!("refused: {refused}")));
+                if let Err(refused) = done {
+                    out.push(format!("refused: {refused}"));
+                }
             }
             ["full"] => self.server.full = true,
-            ["room"] => self.server.full = false,
+            ["free"] => self.server.full = false,
             ["boot"] => self.boot(None, &mut out),
-            ["boot", "dies", records] => self.boot(Some(records.parse().expect("a number")), &mut out),
+            ["boot", "crash-after", records] => self.boot(Some(records.parse().expect("a number")), &mut out),
             ["checkpoint"] => self.server.checkpoint(),
             ["forget", "announced"] => self.forget_announced(),
-            ["copy"] => self.copy = Some(self.server.directory.clone()),
-            ["put", "back"] => self.server.directory = self.copy.clone().expect("a copy was made"),
+            ["backup"] => self.backup = Some(self.server.directory.clone()),
+            ["rollback"] => self.server.directory = self.backup.clone().expect("a backup exists"),
             ["mark"] => self.server.directory.marker = Some(Marker::default()),
             ["mark", "min_rev", name, seconds] => {
-                let rev = self.server.account(name).head.expect("it has one").rev;
+                let rev = self.server.account(name).head.expect("exists").rev;
                 let rev_min = Some(Tid::new(rev.micros() + seconds.parse::<u64>().expect("seconds") * 1_000_000, 0));
                 self.server.directory.marker = Some(Marker { rev_min, ..Marker::default() });
             }
@@ -146,15 +149,18 @@ impl Transcript {
                     "reactivate" => Change::Reactivate,
                     "erase" => Change::Erase,
                     "decommission" => Change::Decommission,
-                    _ => panic!("nobody knows how to {line}"),
+                    _ => panic!("unknown command: {line}"),
                 };
                 let done = self.server.change(name, change);
-                out.extend(done.err().map(|refused| format!("refused: {refused}")));
+                if let Err(refused) = done {
+                    out.push(format!("refused: {refused}"));
+                }
             }
-            _ => panic!("nobody knows how to {line}"),
+            _ => panic!("unknown command: {line}"),
         }
         self.sent(&mut out);
-        let quiet = matches!(words[0], "full" | "room" | "checkpoint" | "forget" | "copy" | "put" | "mark" | "clock");
+        let quiet =
+            matches!(words[0], "full" | "free" | "checkpoint" | "forget" | "backup" | "rollback" | "mark" | "clock");
         if out.is_empty() && !quiet {
             let stored = self.server.directory.log.len() > before;
             out.push(if stored { "stored, nothing sent" } else { "nothing" }.to_owned());
@@ -162,8 +168,8 @@ impl Transcript {
         out
     }
 
-    fn boot(&mut self, lives: Option<usize>, out: &mut Vec<String>) {
-        self.server.lives = lives;
+    fn boot(&mut self, crash_after: Option<usize>, out: &mut Vec<String>) {
+        self.server.crash_after = crash_after;
         match self.server.boot() {
             Ok(warnings) => out.extend(warnings.iter().map(|warning| match warning {
                 Warning::ClockBehind(seconds) => format!("warning: the clock is {seconds} s behind"),
@@ -174,7 +180,7 @@ impl Transcript {
                 out.push(format!("stopped: {stopped:?}"));
             }
         }
-        self.server.lives = None;
+        self.server.crash_after = None;
         self.sent(out);
         match self.server.directory.marker {
             Some(_) => out.push("the marker is still there".to_owned()),
@@ -194,9 +200,9 @@ impl Transcript {
     fn resync(&mut self) {
         let live: Vec<_> = boot::live(&self.server.state).cloned().collect();
         for account in live {
-            let block = self.server.directory.blocks[&account.head.expect("it has one").commit].clone();
+            let block = self.server.directory.blocks[&account.head.expect("exists").commit].clone();
             let draft = boot::resync(&account, &block, self.server.now).expect("it is live");
-            self.server.append(&draft).expect("it lives");
+            self.server.append(&draft).expect("no crash is scheduled");
         }
     }
 
@@ -218,7 +224,7 @@ impl Transcript {
             Start::Future { ceiling } => format!("FutureCursor, above {ceiling}"),
             Start::Behind { seq, outdated } => {
                 let info = if outdated { "OutdatedCursor, then " } else { "" };
-                format!("{info}{} frames behind {seq}, then live", frames.len())
+                format!("{info}{} frames after {seq}, then live", frames.len())
             }
         }
     }
@@ -226,15 +232,15 @@ impl Transcript {
     fn follow(&mut self, out: &mut Vec<String>) {
         for found in self.server.follow(&mut self.follower) {
             out.extend(match found {
-                Output::Outdated => Some("told that its cursor is outdated".to_owned()),
-                Output::Desynchronized { did, cause, .. } => Some(format!("{} lost: {cause:?}", name(&did))),
+                Output::Outdated => Some("received OutdatedCursor".to_owned()),
+                Output::Desynchronized { did, cause, .. } => Some(format!("{} desynchronized: {cause:?}", name(&did))),
                 Output::Resynchronized { did, rev } => {
                     let rev = self.rev(rev);
                     Some(format!("{} fetched at {rev}", name(&did)))
                 }
                 Output::Advanced { did, rev, .. } => {
                     let rev = self.rev(rev);
-                    Some(format!("{} holds the same at {rev}", name(&did)))
+                    Some(format!("{} advanced to {rev}", name(&did)))
                 }
                 _ => None,
             });
@@ -243,23 +249,23 @@ impl Transcript {
             .follower
             .accounts()
             .map(|(did, account)| {
-                let stands = account.position().map_or("unheard of", position);
-                (name(did), stands, account.head().map(|head| head.rev), account.records().map(|records| records.len()))
+                let status = account.position().map_or("unheard of", position);
+                (name(did), status, account.head().map(|head| head.rev), account.records().map(|records| records.len()))
             })
             .collect();
-        for (name, stands, rev, records) in held {
+        for (name, status, rev, records) in held {
             let rev = rev.map_or("none".to_owned(), |rev| self.rev(rev));
             let records = records.map_or("no records".to_owned(), |records| format!("{records} records"));
-            out.push(format!("{name} is {stands} at {rev} with {records}"));
+            out.push(format!("{name} is {status} at {rev} with {records}"));
         }
         // The follower's view must match the announced status.
         for account in self.server.state.accounts.values() {
-            let said = self.follower.account(&account.did).and_then(|held| held.position().map(position));
-            let told = account.announced.map(|position| match position {
+            let seen = self.follower.account(&account.did).and_then(|held| held.position().map(position));
+            let announced = account.announced.map(|position| match position {
                 highwater_pds::Position::Active => "active",
                 highwater_pds::Position::Inactive(status) => status.as_str(),
             });
-            assert_eq!(said, told, "{} as it was announced", account.did);
+            assert_eq!(seen, announced, "{} as it was announced", account.did);
         }
     }
 }
@@ -268,13 +274,13 @@ impl Transcript {
 fn block(archive: &bytes::Bytes) -> bytes::Bytes {
     let mut reader = car::Reader::new();
     reader.push(archive);
-    reader.block().expect("whole").expect("a block").1
+    reader.block().expect("intact").expect("a block").1
 }
 
 fn check(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pds/transcripts").join(name).with_extension("txt");
     let script = std::fs::read_to_string(&path).expect("the transcript is there");
-    let (mut story, mut found) = (Transcript::new(), String::new());
+    let (mut transcript, mut found) = (Transcript::new(), String::new());
     for line in script.lines().filter(|line| !line.starts_with('>')) {
         found.push_str(line);
         found.push('\n');
@@ -282,9 +288,9 @@ fn check(name: &str) {
             continue;
         }
         // Give each command its own timestamp.
-        story.server.now.0 += 1_000;
-        for told in story.run(line) {
-            found.push_str(&format!("> {told}\n"));
+        transcript.server.now.0 += 1_000;
+        for output in transcript.run(line) {
+            found.push_str(&format!("> {output}\n"));
         }
     }
     if std::env::var_os("HIGHWATER_WRITE_TRANSCRIPTS").is_some() {
@@ -300,7 +306,7 @@ fn account_lifecycle() {
 
 #[test]
 fn change_on_full_wal_applies_and_is_announced_later() {
-    check("no_room");
+    check("full_wal");
 }
 
 #[test]

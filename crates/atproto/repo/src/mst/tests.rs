@@ -64,7 +64,7 @@ fn subtree_at_wrong_layer_is_rejected_on_load() {
         let name = Cid::of(Codec::DagCbor, &child);
         let root = block(&[(0, "blue")], Some(name));
         let blocks = BTreeMap::from([(name, child), (Cid::of(Codec::DagCbor, &root), root.clone())]);
-        let tree = Tree::open(Cid::of(Codec::DagCbor, &root), &blocks).expect("the root is sound");
+        let tree = Tree::open(Cid::of(Codec::DagCbor, &root), &blocks).expect("a valid root");
         let mut walk = Walk::new(&tree);
         let walk_succeeds = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
         assert_eq!(walk_succeeds, accepted);
@@ -88,7 +88,7 @@ fn empty_node_chain_matches_the_layers() {
             child = keep(block(&[], Some(child)));
         }
         let root = keep(block(&[(0, high)], Some(child)));
-        let tree = Tree::open(root, &blocks).expect("the root is sound");
+        let tree = Tree::open(root, &blocks).expect("a valid root");
         let mut walk = Walk::new(&tree);
         let walk_succeeds = std::iter::from_fn(|| walk.next(&blocks).transpose()).all(|step| step.is_ok());
         assert_eq!(walk_succeeds, valid, "{length}");
@@ -117,7 +117,7 @@ fn shared_subtree_is_detected_during_the_walk() {
     let root = Bytes::from(out.into_vec());
     let root_name = Cid::of(Codec::DagCbor, &root);
     let blocks = BTreeMap::from([(name, child), (root_name, root)]);
-    let mut walk = Walk::new(&Tree::open(root_name, &blocks).expect("the root is sound"));
+    let mut walk = Walk::new(&Tree::open(root_name, &blocks).expect("a valid root"));
     let steps: Vec<_> = std::iter::from_fn(|| walk.next(&blocks).transpose()).take(10).collect();
     assert_eq!(steps.iter().position(Result::is_err), Some(4), "{steps:?}");
 }
@@ -131,7 +131,7 @@ fn key_order_is_checked_across_nodes() {
     let root = block(&[(0, "blue")], Some(name));
     let root_name = Cid::of(Codec::DagCbor, &root);
     let blocks = BTreeMap::from([(name, child), (root_name, root)]);
-    let mut walk = Walk::new(&Tree::open(root_name, &blocks).expect("the root is sound"));
+    let mut walk = Walk::new(&Tree::open(root_name, &blocks).expect("a valid root"));
     let last = std::iter::from_fn(|| walk.next(&blocks).transpose()).find(Result::is_err);
     assert_eq!(last, Some(Err(TreeError::Node(root_name, NodeError::Order))));
 }

@@ -56,7 +56,7 @@ impl Subtree {
         if let Some(name) = self.name {
             return name;
         }
-        let node = Arc::make_mut(self.node.as_mut().expect("what has no name is in memory"));
+        let node = Arc::make_mut(self.node.as_mut().expect("a node without a CID is loaded"));
         for child in node.left.iter_mut().chain(node.leaves.iter_mut().filter_map(|leaf| leaf.right.as_mut())) {
             child.seal(new_blocks);
         }

@@ -130,12 +130,12 @@ fn atrium_reads_every_record_of_an_export() {
     let mut theirs = now(Theirs::open(store, renamed(cid))).expect("a repository");
     assert_eq!(theirs.commit().data().to_string(), repository.tree.name().expect("sealed").to_string());
     for key in keys() {
-        let found = now(theirs.tree().get(&key)).expect("whole");
+        let found = now(theirs.tree().get(&key)).expect("intact");
         assert_eq!(found.map(renamed), repository.records.get(&key).copied(), "{key}");
     }
     let blocks: std::collections::BTreeSet<String> =
-        now(theirs.export()).expect("whole").map(|cid| cid.to_string()).collect();
-    let reachable = export::reachable(&repository.tree, &repository.blocks).expect("whole");
+        now(theirs.export()).expect("intact").map(|cid| cid.to_string()).collect();
+    let reachable = export::reachable(&repository.tree, &repository.blocks).expect("intact");
     let ours = reachable.keys().chain([&cid]).map(Cid::to_string).collect();
     assert_eq!(blocks, ours);
 }
@@ -145,7 +145,7 @@ fn atrium_verifies_presence_and_absence_proofs() {
     let repository = repository();
     let (cid, block) = repository.commit.clone().expect("a commit");
     for key in keys() {
-        let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("whole");
+        let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("intact");
         let store = now(CarStore::open(Cursor::new(archive))).expect("an archive");
         let mut theirs = now(Theirs::open(store, renamed(cid))).expect("a repository");
         let found = now(theirs.tree().get(&key)).expect("the proof suffices");

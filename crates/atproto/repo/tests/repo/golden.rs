@@ -15,7 +15,7 @@ fn check(name: &str, bytes: &[u8]) {
         std::fs::write(&file, bytes).expect("the folder is there");
     }
     let kept = std::fs::read(&file).unwrap_or_else(|error| panic!("{name}: {error}"));
-    assert!(kept == bytes, "{name} would be written otherwise");
+    assert!(kept == bytes, "{name} would be encoded differently");
 }
 
 #[test]
@@ -32,11 +32,11 @@ fn commits_and_cars_match_golden_files() {
     check("commit.car", &prepared.archive);
     let (cid, block) = repository.commit.clone().expect("a commit");
     let mut archive = Vec::new();
-    Export::new(&cid, &block, &repository.tree).fill(&mut archive, usize::MAX, &repository.blocks).expect("whole");
+    Export::new(&cid, &block, &repository.tree).fill(&mut archive, usize::MAX, &repository.blocks).expect("intact");
     check("export.car", &archive);
     for (name, number) in [("record.car", 8), ("absence.car", 20)] {
         let archive = export::record(&cid, &block, &repository.tree, &path(number), &repository.blocks);
-        check(name, &archive.expect("whole"));
+        check(name, &archive.expect("intact"));
     }
     for (name, curve) in [("sync-k256.car", Curve::K256), ("sync-p256.car", Curve::P256)] {
         let key = SigningKey::from_secret(curve, &[7; 32]).expect("a secret");

@@ -79,7 +79,7 @@ fn record_key_is_limited_to_512_bytes() {
 /// Finds the first key at `layer`, searching from number `from`.
 fn key_at(layer: u32, from: u64) -> String {
     let key = |n| format!("com.example.kind/{n:07}");
-    (from..).map(key).find(|key| layer_of(key) == layer).expect("there is one")
+    (from..).map(key).find(|key| layer_of(key) == layer).expect("exists")
 }
 
 /// A high-layer key among low ones needs a chain of empty nodes.
@@ -96,7 +96,7 @@ fn empty_nodes_come_and_go_with_a_high_key() {
         repository.tree.keep_layers(0);
         assert_eq!(repository.tree.name(), Some(reference_tree::root(&repository.records)));
         let mut walk = Walk::new(&repository.tree);
-        let steps = std::iter::from_fn(|| walk.next(&repository.blocks).expect("whole")).count();
+        let steps = std::iter::from_fn(|| walk.next(&repository.blocks).expect("intact")).count();
         assert_eq!(steps - repository.records.len(), nodes, "nodes with {:?}", repository.records.keys());
     };
     step(&before, Change::Create(record(1)), 1);

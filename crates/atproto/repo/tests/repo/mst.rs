@@ -50,7 +50,7 @@ fn example_keys_give_one_tree_in_any_order() {
     // Reload the tree from its blocks, which checks layers, order and prefixes.
     let blocks: BTreeMap<Cid, Bytes> = blocks.into_iter().collect();
     let (mut walk, mut found) = (Walk::new(&Tree::open(root, &blocks).expect("a root")), Vec::new());
-    while let Some(step) = walk.next(&blocks).expect("whole") {
+    while let Some(step) = walk.next(&blocks).expect("intact") {
         if let Step::Record(key, _) = step {
             found.push(key.to_string());
         }

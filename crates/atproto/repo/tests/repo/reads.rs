@@ -84,7 +84,7 @@ proptest! {
         let found = tree
             .records(low.as_ref().map(String::as_str), high.as_ref().map(String::as_str), order)
             .page(usize::MAX, &blocks)
-            .expect("whole");
+            .expect("intact");
         let inside = |key: &String| {
             let above = match &low { Bound::Included(low) => key >= low, Bound::Excluded(low) => key > low, Bound::Unbounded => true };
             let below = match &high { Bound::Included(high) => key <= high, Bound::Excluded(high) => key < high, Bound::Unbounded => true };
@@ -110,7 +110,7 @@ fn paging_works_both_ways_and_loads_few_nodes() {
         let (mut found, mut beyond) = (Vec::new(), None::<String>);
         loop {
             let counted = Counted::new(&blocks);
-            let page = tree.records_of("com.example.a", beyond.as_deref(), order).page(50, &counted).expect("whole");
+            let page = tree.records_of("com.example.a", beyond.as_deref(), order).page(50, &counted).expect("intact");
             // At about four keys per node, a page needs a dozen nodes and two paths.
             let requested = counted.requested.borrow().len();
             assert!(requested <= 60, "{requested} nodes were loaded for one page");
@@ -125,7 +125,7 @@ fn paging_works_both_ways_and_loads_few_nodes() {
         assert_eq!(found, expected);
     }
     let counted = Counted::new(&blocks);
-    let collections = tree.collections(100, &counted).expect("whole");
+    let collections = tree.collections(100, &counted).expect("intact");
     // Key order puts a hyphen before a slash.
     assert_eq!(collections, ["com.example.a-b.c", "com.example.a", "com.example.ab", "com.example.b"]);
     assert!(
@@ -133,7 +133,7 @@ fn paging_works_both_ways_and_loads_few_nodes() {
         "collections are skipped, not read: {}",
         counted.requested.borrow().len()
     );
-    assert_eq!(tree.collections(2, &blocks).expect("whole"), collections[..2]);
+    assert_eq!(tree.collections(2, &blocks).expect("intact"), collections[..2]);
     assert_eq!(tree.records_of("com.example", None, Order::Ascending).page(1, &blocks), Ok(Vec::new()));
 }
 
@@ -173,14 +173,14 @@ fn export_is_pre_order_and_retries_missing_blocks() {
     let (mut whole, mut chunks) = (Vec::new(), 0);
     loop {
         let mut chunk = Vec::new();
-        let more = export.fill(&mut chunk, 1_000, &repository.blocks).expect("whole");
+        let more = export.fill(&mut chunk, 1_000, &repository.blocks).expect("intact");
         whole.extend(chunk);
         chunks += 1;
         if !more {
             break;
         }
     }
-    assert!(chunks > 50, "{chunks} pieces");
+    assert!(chunks > 50, "{chunks} chunks");
 
     let late = FailOnce { blocks: &repository.blocks, requested: RefCell::default() };
     let (mut export, mut again, mut failures) = (Export::new(&cid, &block, &repository.tree), Vec::new(), 0);
@@ -199,16 +199,16 @@ fn export_is_pre_order_and_retries_missing_blocks() {
     let read: BTreeMap<_, _> = blocks.iter().cloned().collect();
     let mut walk = Walk::new(&Tree::open(commit.data, &read).expect("a root"));
     let (mut order, mut pending_max) = (vec![cid], 0);
-    while let Some(step) = walk.next(&read).expect("whole") {
+    while let Some(step) = walk.next(&read).expect("intact") {
         pending_max = pending_max.max(walk.pending());
         order.push(match step {
             Step::Node(cid, _) | Step::Record(_, cid) => cid,
         });
     }
     assert_eq!(order, blocks.iter().map(|(cid, _)| *cid).collect::<Vec<_>>());
-    assert!(pending_max < 150, "{pending_max} things wait at once");
+    assert!(pending_max < 150, "{pending_max} items are pending at once");
 
-    let mut reachable = export::reachable(&repository.tree, &repository.blocks).expect("whole");
+    let mut reachable = export::reachable(&repository.tree, &repository.blocks).expect("intact");
     reachable.insert(cid, block.len());
     assert_eq!(reachable, read.iter().map(|(cid, block)| (*cid, block.len())).collect());
 }
@@ -220,7 +220,7 @@ fn proofs_show_presence_and_absence() {
     let absent = (0..200).map(|n| format!("com.example.kind/absent{n}"));
     let present = repository.records.keys().step_by(7).cloned();
     for key in present.chain(absent) {
-        let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("whole");
+        let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("intact");
         let blocks = read(&archive);
         assert!(blocks.len() < 20, "a path, not a tree");
         let commit = Commit::decode(blocks[0].1.clone()).expect("a commit");

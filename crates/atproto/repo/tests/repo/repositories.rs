@@ -98,13 +98,13 @@ proptest! {
             repository.read(&prepared, before);
             repository.tree.keep_layers(1);
         }
-        let mut afresh = Tree::new();
+        let mut rebuilt = Tree::new();
         for (path, cid) in repository.records.iter().rev() {
-            afresh.put(path, *cid, &BTreeMap::new()).expect("in memory");
+            rebuilt.put(path, *cid, &BTreeMap::new()).expect("in memory");
         }
-        prop_assert_eq!(Some(afresh.seal().0), repository.tree.name());
+        prop_assert_eq!(Some(rebuilt.seal().0), repository.tree.name());
         let (mut walk, mut found) = (Walk::new(&repository.tree), Vec::new());
-        while let Some(step) = walk.next(&repository.blocks).expect("whole") {
+        while let Some(step) = walk.next(&repository.blocks).expect("intact") {
             if let Step::Record(path, cid) = step {
                 found.push((path.to_string(), cid));
             }

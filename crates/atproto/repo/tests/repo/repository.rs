@@ -78,7 +78,7 @@ impl Repository {
         let stored = &prepared.archive[prepared.stored.clone()];
         assert_eq!(prepared.stored.start, header(&prepared.cid).len());
         let found: Vec<_> = Sections::new(stored)
-            .map(|section| section.expect("sound"))
+            .map(|section| section.expect("valid"))
             .map(|(cid, range)| (cid, Bytes::copy_from_slice(&stored[range])))
             .collect();
         let commit = (prepared.cid, prepared.block.clone());

@@ -9,7 +9,7 @@ fn check(name: &str, (valid, invalid): (usize, usize), is: impl Fn(&str) -> bool
         assert!(is(&line), "{name} {line:?} is refused");
     }
     for line in lines(&format!("syntax/{name}_syntax_invalid.txt"), invalid) {
-        assert!(!is(&line), "{name} {line:?} is taken");
+        assert!(!is(&line), "{name} {line:?} is accepted");
     }
 }
 

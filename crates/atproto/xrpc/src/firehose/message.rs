@@ -162,7 +162,7 @@ mod tests {
         let expected =
             [Control::Ping(b"are you there?".to_vec()), Control::Ping(Vec::new()), Control::Close(Some(1000))];
         for chunk in [1, 2, 3, 7, 100, 4_096, sent.len()] {
-            assert_eq!(controls(&sent, chunk).expect("fine"), expected, "pieces of {chunk}");
+            assert_eq!(controls(&sent, chunk).expect("fine"), expected, "chunks of {chunk}");
         }
         assert_eq!(controls(&masked(0x88, b""), 1), Ok(vec![Control::Close(None)]));
     }

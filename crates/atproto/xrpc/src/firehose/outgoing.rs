@@ -169,7 +169,7 @@ mod tests {
         let frame: Bytes = vec![7; 1_000].into();
         let mut outgoing = Outgoing::default();
         outgoing.messages(vec![frame.clone(); 1_000]);
-        let first = outgoing.next().expect("a piece").len();
+        let first = outgoing.next().expect("a chunk").len();
         assert!((TOGETHER_BYTES_MAX..TOGETHER_BYTES_MAX + 2_000).contains(&first), "{first}");
         assert_eq!(outgoing.chunks.len(), 1);
         assert!(outgoing.frames.iter().all(|waiting| waiting.as_ptr() == frame.as_ptr()));
@@ -186,10 +186,10 @@ mod tests {
         out.extend_from_slice(&outgoing.next().expect("the message")[..10]);
         outgoing.wrote(10);
         outgoing.pong(b"first");
-        outgoing.pong(b"there");
+        outgoing.pong(b"exists");
         outgoing.ping();
         out.extend(written(&mut outgoing, 4_096));
-        let pong = message::short(Kind::Pong, b"there");
+        let pong = message::short(Kind::Pong, b"exists");
         let ping = message::short(Kind::Ping, b"");
         let expected = [encoded(std::slice::from_ref(&large)).as_slice(), &pong, &ping, &encoded(&[large])].concat();
         assert!(out == expected);

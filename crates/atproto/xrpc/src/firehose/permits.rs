@@ -147,17 +147,17 @@ mod tests {
     #[tokio::test]
     async fn only_the_largest_holder_is_evicted() {
         let permits = permits(4, 3);
-        let greedy: Vec<Permit> = (0..3).map(|_| permits.take(address(1)).expect("a place")).collect();
+        let greedy: Vec<Permit> = (0..3).map(|_| permits.take(address(1)).expect("a permit")).collect();
         assert_eq!(permits.take(address(1)).expect_err("a fourth"), Full::Address);
-        let other = permits.take(address(2)).expect("the last place");
-        let third = permits.take(address(3)).expect("the greedy one's newest");
+        let other = permits.take(address(2)).expect("the last permit");
+        let third = permits.take(address(3)).expect("the largest holder's newest permit");
         greedy[2].lost().await;
         let fourth = permits.take(address(4)).expect("its newest once more");
         greedy[1].lost().await;
         assert_eq!(permits.taken(), 4);
         assert_eq!(permits.take(address(5)).expect_err("one each"), Full::All);
         drop(greedy);
-        assert_eq!(permits.taken(), 3, "a place that was lost is not given back twice");
+        assert_eq!(permits.taken(), 3, "an evicted permit is not released twice");
         drop((other, third, fourth));
         assert_eq!(permits.taken(), 0);
         permits.wait_empty().await;

@@ -244,7 +244,7 @@ fn token_kinds_are_not_interchangeable() {
     for bytes in [&b""[..], b"..", b"a.b.c", &[0xff; 9000], session.as_bytes()] {
         assert!(!fuzz_token(bytes));
     }
-    assert!(fuzz_token(service.as_bytes()), "it reads, and nobody judged it");
+    assert!(fuzz_token(service.as_bytes()), "it parses without being verified");
 }
 
 proptest! {

@@ -329,7 +329,7 @@ fn is_accepted(request: Result<WriteRequest>) -> bool {
             .encoded(&write.collection, None, &mut Validator::new(&Catalog::default(), None))
             .ok();
         assert_eq!(again.as_ref(), Some(record), "a record has one encoding");
-        let value = data::decode(record.clone()).expect("what is taken is readable");
+        let value = data::decode(record.clone()).expect("accepted input decodes");
         assert_eq!(data::encode(&value), *record, "a record has one encoding");
     }
     true

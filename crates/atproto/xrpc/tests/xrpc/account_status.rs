@@ -18,8 +18,8 @@ const READS: [&str; 8] = [
 
 /// The outcome of every read method for an account.
 fn reads(server: &Server, account: &Account) -> Vec<String> {
-    let ask = |read: &str| server.get(&format!("/xrpc/{}", read.replace("{did}", account.did.as_str())));
-    READS.iter().map(|read| ask(read).json()["error"].as_str().unwrap_or_default().to_owned()).collect()
+    let get = |read: &str| server.get(&format!("/xrpc/{}", read.replace("{did}", account.did.as_str())));
+    READS.iter().map(|read| get(read).json()["error"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
 fn status(server: &Server, account: &Account) -> Value {
@@ -37,7 +37,7 @@ fn status_is_exact_and_inactive_accounts_are_not_served() {
         (&[Change::Decommission], "deactivated", "RepoDeactivated"),
         (&[Change::Erase], "deleted", "RepoNotFound"),
     ];
-    for (changes, told, error) in changes {
+    for (changes, status_name, error) in changes {
         let account = server.account();
         server.post(&account, "one", "x");
         let head = server.row(account.id).head.expect("a head");
@@ -46,18 +46,18 @@ fn status_is_exact_and_inactive_accounts_are_not_served() {
         for change in changes {
             server.change(&account, *change);
         }
-        assert_eq!(status(&server, &account), json!({ "did": did, "active": false, "status": told }));
-        assert_eq!(reads(&server, &account), [error; READS.len()], "{told}");
+        assert_eq!(status(&server, &account), json!({ "did": did, "active": false, "status": status_name }));
+        assert_eq!(reads(&server, &account), [error; READS.len()], "{status_name}");
         let rows = server.query("com.atproto.sync.listRepos", "limit=1000").ok();
         let row = rows["repos"].as_array().expect("a list").iter().find(|row| row["did"] == did).cloned();
         let head = server.row(account.id).head.expect("it stays");
         let expected = json!({
-            "did": did, "active": false, "status": told, "head": head.commit.to_string(), "rev": head.rev.to_string(),
+            "did": did, "active": false, "status": status_name, "head": head.commit.to_string(), "rev": head.rev.to_string(),
         });
         assert_eq!(row, Some(expected));
         let write = json!({ "repo": did, "collection": COLLECTION, "record": { "text": "x" } });
         let refused = server.write(&account, "createRecord", &write).refused();
-        assert!(refused.0 == 400 && refused.1.starts_with("Repo"), "{told}: {refused:?}");
+        assert!(refused.0 == 400 && refused.1.starts_with("Repo"), "{status_name}: {refused:?}");
     }
 }
 
@@ -67,8 +67,8 @@ fn unactivated_account_is_hidden_and_lift_restores_access() {
     let account = server.new_account(false);
     let missing = json!("RepoNotFound");
     assert_eq!(status(&server, &account)["error"], missing);
-    let told = reads(&server, &account);
-    assert!(told.iter().all(|error| error == "RepoNotFound"), "{told:?}");
+    let errors = reads(&server, &account);
+    assert!(errors.iter().all(|error| error == "RepoNotFound"), "{errors:?}");
     assert_eq!(server.query("com.atproto.sync.listRepos", "").ok(), json!({ "repos": [] }));
     let head = server.query("com.atproto.sync.getHead", "did=did:web:nobody.pds.test").refused();
     assert_eq!(head, (400, "HeadNotFound".to_owned()));
@@ -88,10 +88,10 @@ fn list_repos_pages_are_stable_under_inserts() {
     let server = Server::start();
     let mut dids: Vec<String> = (0..5).map(|_| server.account().did.to_string()).collect();
     let page = |cursor: &str| {
-        let told = server.query("com.atproto.sync.listRepos", &format!("limit=2{cursor}")).ok();
-        let repos = told["repos"].as_array().expect("a list").iter();
+        let output = server.query("com.atproto.sync.listRepos", &format!("limit=2{cursor}")).ok();
+        let repos = output["repos"].as_array().expect("a list").iter();
         let dids: Vec<String> = repos.filter_map(|row| row["did"].as_str()).map(str::to_owned).collect();
-        (dids, told["cursor"].as_str().map(|cursor| format!("&cursor={cursor}")))
+        (dids, output["cursor"].as_str().map(|cursor| format!("&cursor={cursor}")))
     };
     let (mut read, mut cursor) = page("");
     dids.push(server.account().did.to_string());
@@ -117,7 +117,8 @@ fn only_the_owner_reads_a_deactivated_account() {
     let headers = [("authorization", format!("Bearer {session}")), ("content-type", "text/plain".to_owned())];
     let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let path = "/xrpc/com.atproto.repo.uploadBlob";
-    let blob = crate::wire::ask(home.server.address, "POST", path, &headers, Some(b"picture")).ok()["blob"].clone();
+    let blob =
+        crate::wire::request_once(home.server.address, "POST", path, &headers, Some(b"picture")).ok()["blob"].clone();
     let record = json!({ "$type": COLLECTION, "picture": blob });
     let input = json!({ "repo": owner.did.as_str(), "collection": COLLECTION, "rkey": "one", "record": record });
     home.call("com.atproto.repo.putRecord", &session, Some(input)).ok();

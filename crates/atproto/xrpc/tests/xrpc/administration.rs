@@ -33,8 +33,8 @@ fn admin_methods_require_the_admin_password() {
         for (user, password) in
             [("admin", "wrong"), ("admin", ""), ("root", ADMIN), ("", ADMIN), (account.handle.as_str(), PASSWORD)]
         {
-            let answer = home.send(method, &[("authorization", &basic(user, password))], input.clone());
-            assert_eq!(answer.refused(), refused(401, "AuthenticationRequired"), "{method} {user} {password}");
+            let response = home.send(method, &[("authorization", &basic(user, password))], input.clone());
+            assert_eq!(response.refused(), refused(401, "AuthenticationRequired"), "{method} {user} {password}");
         }
         let garbage = home.send(method, &[("authorization", "Basic ////")], input);
         assert_eq!(garbage.refused(), refused(401, "AuthenticationRequired"), "{method}");
@@ -68,7 +68,7 @@ fn operator_is_not_limited_by_a_flooding_address() {
     assert_eq!(home.admin("com.atproto.admin.updateSubjectStatus", Some(input)).status, 200);
     assert_eq!(flood(), 429);
     let guess = home.send(STATUS, &[("authorization", &basic("admin", "guess"))], None);
-    assert_eq!(guess.refused(), refused(429, "RateLimitExceeded"), "whoever guesses floods as well");
+    assert_eq!(guess.refused(), refused(429, "RateLimitExceeded"), "failed attempts are rate limited");
     assert_eq!(home.send(STATUS, &[], None).status, 429);
     let statuses: Vec<u16> = (0..5).map(|_| home.admin(STATUS, None).status).collect();
     assert_eq!(statuses, [200, 200, 200, 200, 429], "the operator's own requests are counted by themselves");
@@ -79,13 +79,13 @@ fn only_the_operator_creates_accounts() {
     let home = AuthServer::new();
     let method = "com.atproto.server.createAccount";
     let input = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
-    let answer = home.send(method, &[], Some(input.clone()));
-    assert_eq!(answer.refused(), refused(403, "Forbidden"));
-    assert!(String::from_utf8_lossy(&answer.body).contains("operator"), "it says who makes accounts");
-    let told = home.admin(method, Some(input.clone())).ok();
-    assert_eq!(told["handle"], "new-bot.pds.test");
-    let account = home.row(told["did"].as_str().expect("a DID"));
-    assert_eq!(home.post(&account, told["accessJwt"].as_str().expect("a token")).status, 200);
+    let response = home.send(method, &[], Some(input.clone()));
+    assert_eq!(response.refused(), refused(403, "Forbidden"));
+    assert!(String::from_utf8_lossy(&response.body).contains("operator"), "it says who creates accounts");
+    let output = home.admin(method, Some(input.clone())).ok();
+    assert_eq!(output["handle"], "new-bot.pds.test");
+    let account = home.row(output["did"].as_str().expect("a DID"));
+    assert_eq!(home.post(&account, output["accessJwt"].as_str().expect("a token")).status, 200);
     assert_eq!(home.admin(method, Some(input)).refused(), refused(400, "HandleNotAvailable"));
     for (input, name) in [
         (json!({ "handle": "no handle", "password": PASSWORD }), "InvalidHandle"),

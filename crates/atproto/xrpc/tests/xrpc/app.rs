@@ -11,9 +11,10 @@ fn confirmed_address_changes_only_with_a_token() {
     let network = Network::start();
     let home = network.server();
     let (alice, _) = (home.sign_up("alice"), home.sign_up("bob"));
-    let confirm =
-        |email: &str, token: &str| home.ask(&alice, "server.confirmEmail", json!({ "email": email, "token": token }));
-    let update = |input| home.ask(&alice, "server.updateEmail", input);
+    let confirm = |email: &str, token: &str| {
+        home.call_as(&alice, "server.confirmEmail", json!({ "email": email, "token": token }))
+    };
+    let update = |input| home.call_as(&alice, "server.updateEmail", input);
     let stale = home.token(&alice.did, "confirm-email");
     assert_eq!(update(json!({ "email": "bob@mail.test" })).status, 400);
     assert_eq!(update(json!({ "email": "a@b.test\r\nBcc: c@d.test" })).status, 400);
@@ -26,10 +27,10 @@ fn confirmed_address_changes_only_with_a_token() {
     let token = home.token(&alice.did, "confirm-email");
     assert_eq!(confirm("alice@mail.test", &token).refused(), refused(400, "InvalidEmail"));
     confirm("second@mail.test", &token.to_lowercase()).ok_empty();
-    assert_eq!(home.ask(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], true);
+    assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], true);
     assert_eq!(update(json!({ "email": "third@mail.test" })).refused(), refused(400, "TokenRequired"));
     update(json!({ "email": "third@mail.test", "token": home.token(&alice.did, "update-email") })).ok_empty();
-    assert_eq!(home.ask(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], false);
+    assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], false);
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn reset_token_works_once_and_expires() {
     let token = home.token(&alice.did, "reset-password");
     reset(&token).ok_empty();
     assert_eq!(reset(&token).refused(), refused(400, "InvalidToken"));
-    assert_eq!(home.ask(&alice, "server.getSession", Value::Null).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).refused(), refused(400, "ExpiredToken"));
     home.login(&alice.did, "a new password");
 }
 
@@ -81,7 +82,7 @@ fn unindexed_posts_and_profile_are_merged() {
     let alice = home.sign_up("alice");
     let create = |collection: &str, rkey: Value, record: Value| {
         home.clock.advance_seconds(1);
-        home.ask(
+        home.call_as(
             &alice,
             "repo.createRecord",
             json!({ "repo": alice.did, "collection": collection, "rkey": rkey, "record": record }),
@@ -130,7 +131,7 @@ fn report_goes_to_the_default_service() {
     let network = Network::start();
     let home = network.server();
     network.contents().view = (String::new(), 200, json!({ "id": 7 }));
-    assert_eq!(home.ask(&home.sign_up("alice"), "moderation.createReport", json!({})).ok()["id"], 7);
+    assert_eq!(home.call_as(&home.sign_up("alice"), "moderation.createReport", json!({})).ok()["id"], 7);
 }
 
 #[test]

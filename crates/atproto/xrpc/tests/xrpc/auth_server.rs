@@ -65,8 +65,8 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn of(told: &Value) -> Self {
-        let text = |name: &str| told[name].as_str().expect("a token").to_owned();
+    pub fn of(output: &Value) -> Self {
+        let text = |name: &str| output[name].as_str().expect("a token").to_owned();
         Self { access: text("accessJwt"), refresh: text("refreshJwt") }
     }
 }
@@ -87,17 +87,29 @@ impl AuthServer {
         let (clock, mut services) = (SetClock::new(), Services::default());
         change(&mut services);
         let directory = tempfile::tempdir().expect("a directory");
-        let server =
-            Server::placed(directory, |_| (), |_| (), clock.clone(), |host| Arc::new(auth(host, CHEAP)), services);
+        let server = Server::in_directory(
+            directory,
+            |_| (),
+            |_| (),
+            clock.clone(),
+            |host| Arc::new(auth(host, CHEAP)),
+            services,
+        );
         Self { server, cost: CHEAP, clock }
     }
 
     /// A server with this public URL, on new or existing files.
-    pub fn placed(directory: tempfile::TempDir, url: &str, services: Services) -> Self {
+    pub fn in_directory(directory: tempfile::TempDir, url: &str, services: Services) -> Self {
         let clock = SetClock::new();
         let change = |options: &mut Options| options.public_url = url.to_owned();
-        let server =
-            Server::placed(directory, change, |_| (), clock.clone(), |host| Arc::new(auth(host, CHEAP)), services);
+        let server = Server::in_directory(
+            directory,
+            change,
+            |_| (),
+            clock.clone(),
+            |host| Arc::new(auth(host, CHEAP)),
+            services,
+        );
         Self { server, cost: CHEAP, clock }
     }
 
@@ -130,10 +142,10 @@ impl AuthServer {
     pub fn send(&self, method: &str, headers: &[(&str, &str)], input: Option<Value>) -> Response {
         let path = format!("/xrpc/{method}");
         match input {
-            None => wire::ask(self.server.address, "GET", &path, headers, None),
+            None => wire::request_once(self.server.address, "GET", &path, headers, None),
             Some(input) => {
                 let headers = [headers, &[("content-type", "application/json")]].concat();
-                wire::ask(self.server.address, "POST", &path, &headers, Some(input.to_string().as_bytes()))
+                wire::request_once(self.server.address, "POST", &path, &headers, Some(input.to_string().as_bytes()))
             }
         }
     }
@@ -151,7 +163,7 @@ impl AuthServer {
     pub fn new_account(&self, activate: bool) -> Account {
         let hash = Hash::of(PASSWORD.as_bytes(), [1; 16], self.cost, &mut Memory::default()).to_string();
         let new = NewAccount { handle: None, password_hash: Some(hash), curve: Curve::K256, activate };
-        let id = self.server.host.create_account(new).wait().expect("made");
+        let id = self.server.host.create_account(new).wait().expect("created");
         self.server.row(id)
     }
 

@@ -36,7 +36,7 @@ impl Uploader {
     fn send(&self, kind: &str, bytes: &[u8]) -> Response {
         let authorization = format!("Bearer {}", self.token);
         let headers = [("authorization", authorization.as_str()), ("content-type", kind)];
-        wire::ask(self.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &headers, Some(bytes))
+        wire::request_once(self.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &headers, Some(bytes))
     }
 
     /// Uploads a blob and returns its reference.
@@ -83,8 +83,8 @@ fn blob_is_public_while_referenced() {
     assert_eq!(uploader.get(&picture).refused(), not_found(), "temporary");
     assert_eq!(uploader.listed(""), [""; 0]);
     uploader.put("one", &[&picture]).ok();
-    let answer = uploader.get(&picture);
-    assert_eq!((answer.status, answer.body.as_slice()), (200, PNG));
+    let response = uploader.get(&picture);
+    assert_eq!((response.status, response.body.as_slice()), (200, PNG));
     for (name, value) in [
         ("content-type", "image/png"),
         ("content-security-policy", "default-src 'none'; sandbox"),
@@ -92,18 +92,14 @@ fn blob_is_public_while_referenced() {
         ("content-disposition", "attachment"),
         ("access-control-allow-origin", "*"),
     ] {
-        assert_eq!(answer.header(name), Some(value), "{name}");
+        assert_eq!(response.header(name), Some(value), "{name}");
     }
     uploader.put("two", &[&picture]).ok();
     uploader.delete("one");
     assert_eq!(uploader.get(&picture).status, 200, "one record refers to it");
     uploader.delete("two");
     assert_eq!(uploader.get(&picture).refused(), not_found());
-    assert_eq!(
-        uploader.put("three", &[&picture]).refused(),
-        not_found(),
-        "it is gone, and refused like one that never was"
-    );
+    assert_eq!(uploader.put("three", &[&picture]).refused(), not_found(), "it is rejected like an unknown one");
 }
 
 #[test]
@@ -168,14 +164,15 @@ fn oversized_upload_is_rejected_and_removed() {
     let mut body = b"61a80\r\n".to_vec();
     body.extend(vec![7; 400_000]);
     body.extend(b"\r\n0\r\n\r\n");
-    let answer = chunked(&uploader, &authorization, &body);
-    assert!(answer.contains("413") && answer.contains("BlobTooLarge"), "{answer}");
+    let response = chunked(&uploader, &authorization, &body);
+    assert!(response.contains("413") && response.contains("BlobTooLarge"), "{response}");
     let id = uploader.account.id;
     let rows = uploader.home.server.host.state(|state| state.blobs[&id].0.len());
     assert_eq!(rows, 1);
     let files = uploader.home.server.host.paths().blobs_of(id);
     assert_eq!(std::fs::read_dir(files).expect("a folder").count(), 0);
-    let none = wire::ask(uploader.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
+    let none =
+        wire::request_once(uploader.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
     assert_eq!(none.refused(), refused(401, "AuthMissing"));
 }
 
@@ -188,9 +185,9 @@ fn chunked(uploader: &Uploader, authorization: &str, body: &[u8]) -> String {
     );
     stream.write_all(head.as_bytes()).expect("taken");
     let _sent = stream.write_all(body);
-    let mut answer = Vec::new();
-    let _ended = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let _ended = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[test]
@@ -204,16 +201,16 @@ fn inactive_account_neither_serves_nor_accepts_blobs() {
         (Change::Deactivate, Change::Reactivate, "RepoDeactivated", "AccountDeactivated"),
     ] {
         uploader.home.change(&uploader.account, stop);
-        for answer in [uploader.get(&picture), uploader.list("")] {
-            assert_eq!(answer.refused(), refused(400, name), "{stop:?}");
+        for response in [uploader.get(&picture), uploader.list("")] {
+            assert_eq!(response.refused(), refused(400, name), "{stop:?}");
         }
         assert_eq!(uploader.send("image/png", PNG).refused(), refused(401, upload), "{stop:?}");
         uploader.home.change(&uploader.account, go);
         assert_eq!(uploader.get(&picture).body, PNG, "{go:?}");
     }
     uploader.home.change(&uploader.account, Change::Erase);
-    for answer in [uploader.get(&picture), uploader.list("")] {
-        assert_eq!(answer.refused(), refused(400, "RepoNotFound"));
+    for response in [uploader.get(&picture), uploader.list("")] {
+        assert_eq!(response.refused(), refused(400, "RepoNotFound"));
     }
 }
 
@@ -221,20 +218,20 @@ fn inactive_account_neither_serves_nor_accepts_blobs() {
 fn lock_during_upload_rejects_it() {
     use std::io::{Read, Write};
     let uploader = Uploader::new(AuthServer::new());
-    let mut stream = begun(&uploader).expect("begun");
+    let mut stream = begin_upload(&uploader).expect("begun");
     stream.write_all(b"first").expect("taken");
     let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
     uploader.home.change(&uploader.account, Change::Lock);
     stream.write_all(b"then!").expect("taken");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.contains("AccountTakedown"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    assert!(response.contains("AccountTakedown"), "{response}");
     assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
 }
 
 /// Starts a ten-byte upload and waits for `100 Continue`, which the server sends once it has a permit. Any other
 /// response is returned as the error.
-fn begun(uploader: &Uploader) -> Result<std::net::TcpStream, String> {
+fn begin_upload(uploader: &Uploader) -> Result<std::net::TcpStream, String> {
     use std::io::{Read, Write};
     let mut stream = wire::connect(uploader.home.server.address);
     let head = format!(
@@ -243,14 +240,14 @@ fn begun(uploader: &Uploader) -> Result<std::net::TcpStream, String> {
         uploader.token
     );
     stream.write_all(head.as_bytes()).expect("taken");
-    let mut asked = [0; 25];
-    stream.read_exact(&mut asked).expect("an answer");
-    let mut answer = String::from_utf8_lossy(&asked).into_owned();
-    if answer.starts_with("HTTP/1.1 100") {
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).expect("a response");
+    let mut response = String::from_utf8_lossy(&interim).into_owned();
+    if response.starts_with("HTTP/1.1 100") {
         return Ok(stream);
     }
-    stream.read_to_string(&mut answer).expect("the rest of it");
-    Err(answer)
+    stream.read_to_string(&mut response).expect("the rest of it");
+    Err(response)
 }
 
 /// Regression: one account could hold every upload permit without sending data.
@@ -259,9 +256,9 @@ fn one_account_cannot_hold_every_upload_permit() {
     let uploader = Uploader::new(AuthServer::with(|options| options.uploads_max = 8, CHEAP));
     let mut held = Vec::new();
     let refused = loop {
-        match begun(&uploader) {
+        match begin_upload(&uploader) {
             Ok(stream) => held.push(stream),
-            Err(answer) => break answer,
+            Err(response) => break response,
         }
     };
     assert!(refused.starts_with("HTTP/1.1 429") && refused.contains("RateLimitExceeded"), "{refused}");
@@ -280,23 +277,23 @@ fn slow_upload_times_out_and_releases_its_permit() {
         |options| (options.body_grace_ms, options.body_bytes_per_second_min) = (300, 1_000),
         CHEAP,
     ));
-    let mut slow = begun(&uploader).expect("begun");
+    let mut slow = begin_upload(&uploader).expect("begun");
     slow.set_read_timeout(Some(std::time::Duration::from_millis(50))).expect("a timeout");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Send slowly for ten seconds, without ever reaching the idle timeout.
     for _ in 0..9 {
         let mut buffer = [0; 1_024];
         match slow.read(&mut buffer) {
             Ok(0) => break,
-            Ok(bytes) => answer.extend_from_slice(&buffer[..bytes]),
+            Ok(bytes) => response.extend_from_slice(&buffer[..bytes]),
             Err(_) => {}
         }
         let _sent = slow.write_all(b"x");
         std::thread::sleep(std::time::Duration::from_millis(200));
     }
-    let _rest = slow.read_to_end(&mut answer);
-    let answer = String::from_utf8_lossy(&answer);
-    assert!(answer.contains("408") && answer.contains("RequestTimeout"), "{answer}");
+    let _rest = slow.read_to_end(&mut response);
+    let response = String::from_utf8_lossy(&response);
+    assert!(response.contains("408") && response.contains("RequestTimeout"), "{response}");
     let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
     assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
 }
@@ -306,19 +303,19 @@ fn corrupt_blob_is_never_served_completely() {
     let uploader = Uploader::new(AuthServer::new());
     let blob = uploader.upload("text/plain", &vec![1; 200_000]);
     uploader.put("one", &[&blob]).ok();
-    let mut damaged = 0;
+    let mut corrupted = 0;
     for file in std::fs::read_dir(uploader.home.server.host.paths().log()).expect("a folder") {
         let path = file.expect("a file").path();
         let bytes = std::fs::read(&path).expect("read");
         if let Some(start) = bytes.windows(64).position(|window| window == [1; 64]) {
             let file = std::fs::File::options().write(true).open(path).expect("opened");
-            file.write_all_at(&[0], start as u64 + 100).expect("damaged");
-            damaged += 1;
+            file.write_all_at(&[0], start as u64 + 100).expect("overwritten");
+            corrupted += 1;
         }
     }
-    assert_eq!(damaged, 1);
-    let answer = uploader.get(&blob);
-    assert!(answer.body.len() < 200_000, "it broke off at {}", answer.body.len());
+    assert_eq!(corrupted, 1);
+    let response = uploader.get(&blob);
+    assert!(response.body.len() < 200_000, "it broke off at {}", response.body.len());
     let lost = uploader.row_without_bytes(b"lost");
     uploader.put("two", &[&lost]).ok();
     assert_eq!(uploader.get(&lost).refused(), refused(500, "InternalServerError"), "a row names it");
@@ -339,8 +336,8 @@ fn missing_blobs_are_listed_until_uploaded_again() {
         uploader.home.call(&method, &uploader.token, None).ok()
     };
     let status = || {
-        let told = uploader.home.call("com.atproto.server.checkAccountStatus", &uploader.token, None).ok();
-        (told["expectedBlobs"].clone(), told["importedBlobs"].clone())
+        let output = uploader.home.call("com.atproto.server.checkAccountStatus", &uploader.token, None).ok();
+        (output["expectedBlobs"].clone(), output["importedBlobs"].clone())
     };
     assert_eq!((missing("")["blobs"].as_array().map(Vec::len), status()), (Some(5), (json!(5), json!(0))));
     let (mut paged, mut cursor) = (Vec::new(), String::new());
@@ -372,8 +369,8 @@ fn unreferenced_blobs_expire_in_the_background() {
     uploader.put("one", &[&kept]).ok();
     uploader.home.clock.advance_seconds(8);
     let rows = || uploader.home.server.host.state(|state| state.blobs[&uploader.account.id].0.len());
-    let patience = std::time::Instant::now();
-    while rows() > 1 && patience.elapsed().as_secs() < 30 {
+    let started = std::time::Instant::now();
+    while rows() > 1 && started.elapsed().as_secs() < 30 {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     assert_eq!(rows(), 1);

@@ -11,7 +11,13 @@ use std::io::{Read, Write};
 fn send(server: &Server, account: &Account, method: &str, body: &str) -> Response {
     let authorization = format!("Bearer {}", account.did);
     let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
-    wire::ask(server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body.as_bytes()))
+    wire::request_once(
+        server.address,
+        "POST",
+        &format!("/xrpc/com.atproto.repo.{method}"),
+        &headers,
+        Some(body.as_bytes()),
+    )
 }
 
 /// Regression: 13 MB of nested lists was parsed into over 1 GB of values before the size check. Parsing now stops at
@@ -68,17 +74,17 @@ fn oversized_login_is_rejected_unread() {
         if !more.is_empty() {
             stream.write_all(&[b' '; 0x5000]).expect("taken");
         }
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).expect("an answer");
-        assert_eq!(&answer, b"HTTP/1.1 413", "{headers}");
+        let mut response = [0; 12];
+        stream.read_exact(&mut response).expect("a response");
+        assert_eq!(&response, b"HTTP/1.1 413", "{headers}");
     }
     // The longest name and password, in their longest JSON encoding.
     let long = |bytes: usize| "\\u0041".repeat(bytes);
     let input = format!(r#"{{"identifier":"{}","password":"{}"}}"#, long(2_048), long(512));
     let json = [("content-type", "application/json")];
     let path = "/xrpc/com.atproto.server.createSession";
-    let answer = wire::ask(home.server.address, "POST", path, &json, Some(input.as_bytes()));
-    assert_eq!(answer.refused(), (401, "AuthenticationRequired".to_owned()));
+    let response = wire::request_once(home.server.address, "POST", path, &json, Some(input.as_bytes()));
+    assert_eq!(response.refused(), (401, "AuthenticationRequired".to_owned()));
     home.login(account.did.as_str(), crate::auth_server::PASSWORD);
 }
 
@@ -122,9 +128,9 @@ fn page_of_large_records_ends_early_with_a_cursor() {
     let (mut found, mut pages, mut cursor) = (Vec::new(), 0, String::new());
     loop {
         let query = format!("repo={}&collection={COLLECTION}&limit=100{cursor}", account.did);
-        let answer = server.query("com.atproto.repo.listRecords", &query);
-        assert!(answer.body.len() < 4 << 20, "{}", answer.body.len());
-        let page = answer.ok();
+        let response = server.query("com.atproto.repo.listRecords", &query);
+        assert!(response.body.len() < 4 << 20, "{}", response.body.len());
+        let page = response.ok();
         let records = page["records"].as_array().expect("a list");
         assert!(records.iter().all(|record| record["value"]["$type"] == COLLECTION));
         found.extend(
@@ -147,18 +153,18 @@ fn oversized_get_blocks_is_rejected() {
     let server = Server::start();
     let account = server.account();
     let cids = large(&server, &account, 5);
-    let ask = |cids: &[String]| {
+    let request_once = |cids: &[String]| {
         let cids: String = cids.iter().map(|cid| format!("&cids={cid}")).collect();
         server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did))
     };
-    let refused = ask(&cids);
+    let refused = request_once(&cids);
     assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
     let message = refused.json()["message"].as_str().expect("text").to_owned();
     assert!(message.contains("bytes") && message.contains("fewer"), "{message}");
     for some in cids.chunks(2) {
-        let answer = ask(some);
-        assert_eq!(answer.status, 200);
-        assert!(answer.body.len() > some.len() * 900_000);
+        let response = request_once(some);
+        assert_eq!(response.status, 200);
+        assert!(response.body.len() > some.len() * 900_000);
     }
 }
 
@@ -181,11 +187,11 @@ fn describe_repo_limits_collections() {
         let input = json!({ "repo": account.did.as_str(), "writes": writes });
         server.write(&account, "applyWrites", &input).ok();
     }
-    let told = server.query("com.atproto.repo.describeRepo", &format!("repo={}", account.did)).ok();
-    assert_eq!(told["collections"].as_array().expect("a list").len(), 1_000);
+    let output = server.query("com.atproto.repo.describeRepo", &format!("repo={}", account.did)).ok();
+    assert_eq!(output["collections"].as_array().expect("a list").len(), 1_000);
     let authorization = format!("Bearer {}", account.did);
     let headers = [("authorization", authorization.as_str())];
     let path = "/xrpc/com.atproto.server.checkAccountStatus";
-    let status = wire::ask(server.address, "GET", path, &headers, None).ok();
+    let status = wire::request_once(server.address, "GET", path, &headers, None).ok();
     assert_eq!(status["indexedRecords"], 1_200);
 }

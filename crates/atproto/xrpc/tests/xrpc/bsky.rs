@@ -51,12 +51,12 @@ fn the_age_group_comes_from_the_birth_date_alone() {
     };
     let age = |over_16: bool| json!({ "$type": "app.bsky.actor.defs#declaredAgePref", "isOverAge13": true, "isOverAge16": over_16, "isOverAge18": over_16 });
     let year: u32 = home.server.host.now().to_string()[..4].parse().expect("a year");
-    let born = json!({ "$type": "app.bsky.actor.defs#personalDetailsPref", "birthDate": format!("{}-01-01T00:00:00Z", year - 15) });
-    assert_eq!(put(&owner, born.clone()).status, 200);
+    let personal_details = json!({ "$type": "app.bsky.actor.defs#personalDetailsPref", "birthDate": format!("{}-01-01T00:00:00Z", year - 15) });
+    assert_eq!(put(&owner, personal_details.clone()).status, 200);
     assert_eq!(put(&app, age(true)).status, 200);
     let get = |token: &str| home.call("app.bsky.actor.getPreferences", token, None).ok()["preferences"].clone();
     assert_eq!(get(&app), json!([age(false)]));
-    assert_eq!(get(&owner), json!([born, age(false)]));
+    assert_eq!(get(&owner), json!([personal_details, age(false)]));
 }
 
 #[test]

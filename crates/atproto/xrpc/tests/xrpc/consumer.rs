@@ -19,22 +19,23 @@ use std::path::Path;
 use tempfile::TempDir;
 
 /// Fetches DID documents and repositories for the consumer over HTTP.
-struct Asked<'a> {
+struct Fetcher<'a> {
     server: &'a Server,
     exports: usize,
 }
 
-impl Source for Asked<'_> {
+impl Source for Fetcher<'_> {
     fn key(&mut self, did: &Did) -> Option<PublicKey> {
         let host = did.as_str().strip_prefix("did:web:")?;
-        let document = wire::ask(self.server.address, "GET", "/.well-known/did.json", &[("host", host)], None).ok();
+        let document =
+            wire::request_once(self.server.address, "GET", "/.well-known/did.json", &[("host", host)], None).ok();
         PublicKey::parse(document["verificationMethod"][0]["publicKeyMultibase"].as_str()?).ok()
     }
 
     fn repo(&mut self, did: &Did) -> Option<Bytes> {
         self.exports += 1;
-        let answer = self.server.query("com.atproto.sync.getRepo", &format!("did={did}"));
-        (answer.status == 200).then(|| answer.body.into())
+        let response = self.server.query("com.atproto.sync.getRepo", &format!("did={did}"));
+        (response.status == 200).then(|| response.body.into())
     }
 }
 
@@ -57,9 +58,9 @@ impl Consumer {
     }
 
     fn step(&mut self, server: &Server, input: Input) -> Vec<Output> {
-        let mut asked = Asked { server, exports: 0 };
-        let found = self.follower.follow(SystemClock::default().wall(), input, &mut asked);
-        self.exports += asked.exports;
+        let mut fetcher = Fetcher { server, exports: 0 };
+        let found = self.follower.follow(SystemClock::default().wall(), input, &mut fetcher);
+        self.exports += fetcher.exports;
         found
     }
 
@@ -79,7 +80,7 @@ impl Consumer {
     }
 
     /// Asserts that the consumer's records and revisions match the server's.
-    fn agrees(&self, server: &Server, accounts: &[Account]) {
+    fn assert_matches(&self, server: &Server, accounts: &[Account]) {
         for account in accounts {
             let row = server.row(account.id);
             let held = self.follower.account(&account.did).expect("it is held");
@@ -99,13 +100,13 @@ impl Consumer {
 /// The records of an account as the server lists them.
 fn listed(server: &Server, account: &Account) -> BTreeMap<String, String> {
     let query = format!("repo={}&collection={COLLECTION}&limit=100", account.did);
-    let answer = server.query("com.atproto.repo.listRecords", &query).ok();
+    let response = server.query("com.atproto.repo.listRecords", &query).ok();
     let record = |record: &serde_json::Value| {
         let uri = record["uri"].as_str().expect("a URI");
         let path = uri.strip_prefix(&format!("at://{}/", account.did)).expect("of the account");
         (path.to_owned(), record["cid"].as_str().expect("a CID").to_owned())
     };
-    answer["records"].as_array().expect("a list").iter().map(record).collect()
+    response["records"].as_array().expect("a list").iter().map(record).collect()
 }
 
 fn delete(server: &Server, account: &Account, rkey: &str) {
@@ -138,7 +139,7 @@ fn consumer_of_lost_run_converges_after_restore() {
     let mut consumer = Consumer::new();
     consumer.connect(&server);
     consumer.read(&server);
-    consumer.agrees(&server, &accounts);
+    consumer.assert_matches(&server, &accounts);
 
     let directory = server.stop();
     let restored = TempDir::new().expect("a directory");
@@ -152,7 +153,7 @@ fn consumer_of_lost_run_converges_after_restore() {
     (0..30).for_each(|key| drop(lost.post(&accounts[1], &format!("lost{key}"), "written in the lost run")));
     lost.change(&accounts[3], Change::Lift);
     consumer.read(&lost);
-    consumer.agrees(&lost, &accounts);
+    consumer.assert_matches(&lost, &accounts);
     let before: Vec<_> =
         accounts.iter().map(|it| consumer.follower.account(&it.did).and_then(|it| it.head())).collect();
     drop(lost.stop());
@@ -164,8 +165,8 @@ fn consumer_of_lost_run_converges_after_restore() {
     consumer.connect(&server);
     let found = consumer.read(&server);
     assert_eq!(found.first(), Some(&Output::Outdated));
-    consumer.agrees(&server, &accounts);
-    assert_eq!(consumer.exports, 2, "two repositories are others than in the lost run");
+    consumer.assert_matches(&server, &accounts);
+    assert_eq!(consumer.exports, 2, "two repositories differ from the lost run");
     for (account, before) in accounts.iter().zip(before).take(3) {
         let now = consumer.follower.account(&account.did).and_then(|account| account.head());
         assert!(now.map(|head| head.rev) > before.map(|head| head.rev), "a newer revision");
@@ -176,13 +177,13 @@ fn consumer_of_lost_run_converges_after_restore() {
     consumer.exports = 0;
     accounts[..3].iter().for_each(|account| drop(server.post(account, "next", "behind the restore")));
     server.change(&accounts[3], Change::Lift);
-    server.post(&accounts[3], "next", "behind the lift");
+    server.post(&accounts[3], "next", "after the lift");
     consumer.read(&server);
-    consumer.agrees(&server, &accounts);
+    consumer.assert_matches(&server, &accounts);
     assert_eq!(consumer.exports, 0, "everything follows what is held");
 
     let server = Server::at(server.stop());
-    assert_eq!(server.boot.frames, 0, "the start behind a restore has nothing to say");
+    assert_eq!(server.boot.frames, 0, "the startup after a restore sends nothing");
     consumer.connect(&server);
     assert!(
         consumer.socket.as_mut().expect("connected").is_silent(),
@@ -190,7 +191,7 @@ fn consumer_of_lost_run_converges_after_restore() {
     );
     server.post(&accounts[0], "last", "and goes on");
     consumer.read(&server);
-    consumer.agrees(&server, &accounts);
+    consumer.assert_matches(&server, &accounts);
 }
 
 /// atproto#2400: a cursor skipped an event under concurrent commits.
@@ -221,6 +222,6 @@ fn reconnecting_consumer_sees_every_event_once() {
             }
         }
     });
-    consumer.agrees(&server, &accounts);
+    consumer.assert_matches(&server, &accounts);
     assert_eq!((newest(&server), consumer.exports), (16 * 15, 0));
 }

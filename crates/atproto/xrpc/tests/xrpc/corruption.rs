@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Flips a bit after each occurrence of `pattern` in the store's data files, and returns the count.
-fn damage(store: &Path, pattern: &[u8]) -> usize {
+fn flip_bits(store: &Path, pattern: &[u8]) -> usize {
     let mut found = 0;
     for entry in fs::read_dir(store).expect("a folder") {
         let entry = entry.expect("an entry");
@@ -24,18 +24,18 @@ fn damage(store: &Path, pattern: &[u8]) -> usize {
         }
         let mut bytes = fs::read(entry.path()).expect("a file");
         let ends = bytes.len().saturating_sub(pattern.len());
-        let places: Vec<usize> = (0..ends).filter(|at| bytes[*at..].starts_with(pattern)).collect();
-        places.iter().for_each(|place| bytes[place + pattern.len()] ^= 1);
+        let offsets: Vec<usize> = (0..ends).filter(|at| bytes[*at..].starts_with(pattern)).collect();
+        offsets.iter().for_each(|offset| bytes[offset + pattern.len()] ^= 1);
         fs::write(entry.path(), bytes).expect("written");
-        found += places.len();
+        found += offsets.len();
     }
     found
 }
 
 /// Stops the server, corrupts its store after `pattern`, and starts it again.
-fn damaged(server: Server, pattern: &[u8]) -> Server {
+fn restart_corrupted(server: Server, pattern: &[u8]) -> Server {
     let directory: TempDir = server.stop();
-    assert!(damage(&directory.path().join("pds/store"), pattern) > 0, "they are stored");
+    assert!(flip_bits(&directory.path().join("pds/store"), pattern) > 0, "they are stored");
     Server::at(directory)
 }
 
@@ -50,20 +50,24 @@ fn corrupt_block_is_a_server_error_for_one_account() {
     let server = Server::start();
     let (account, other) = (server.account(), server.account());
     server.post(&account, "one", "a text of which a bit flips");
-    server.post(&other, "one", "whole");
-    let server = damaged(server, b"a text of which a bit fli");
+    server.post(&other, "one", "intact");
+    let server = restart_corrupted(server, b"a text of which a bit fli");
     let list = format!("repo={}&collection={COLLECTION}", account.did);
     let blocks = format!("did={}&cids={}", account.did, server.row(account.id).head.expect("a head").commit);
-    for answer in [
+    for response in [
         record(&server, &account, "one"),
         server.query("com.atproto.repo.listRecords", &list),
         server.query("com.atproto.sync.getBlocks", &blocks),
         server.query("com.atproto.sync.getRepo", &format!("did={}", account.did)),
     ] {
-        assert_eq!(answer.refused(), refused(500, "InternalServerError"));
-        assert!(answer.json()["message"].as_str().is_some_and(|text| text.contains("corrupt")), "{}", answer.json());
+        assert_eq!(response.refused(), refused(500, "InternalServerError"));
+        assert!(
+            response.json()["message"].as_str().is_some_and(|text| text.contains("corrupt")),
+            "{}",
+            response.json()
+        );
     }
-    assert_eq!(record(&server, &other, "one").ok()["value"]["text"], "whole");
+    assert_eq!(record(&server, &other, "one").ok()["value"]["text"], "intact");
 }
 
 #[test]
@@ -72,16 +76,16 @@ fn write_to_corrupt_tree_is_a_server_error() {
     let account = server.account();
     server.post(&account, "one", "text");
     let root = server.row(account.id).head.expect("a head").data;
-    let server = damaged(server, &root.to_bytes());
+    let server = restart_corrupted(server, &root.to_bytes());
     let head = server.row(account.id).head;
     let input = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "record": { "text": "x" } });
-    let refusals = [
+    let responses = [
         server.write(&account, "createRecord", &input),
         record(&server, &account, "one"),
         server.query("com.atproto.repo.describeRepo", &format!("repo={}", account.did)),
     ];
-    for answer in refusals {
-        assert_eq!(answer.refused(), refused(500, "InternalServerError"));
+    for response in responses {
+        assert_eq!(response.refused(), refused(500, "InternalServerError"));
     }
     assert_eq!(server.row(account.id).head, head);
     // A lock reads no blocks, so it still works.
@@ -107,20 +111,20 @@ fn announce(server: &Server) -> Response {
     let router = operator::router(Arc::clone(&server.context), Arc::new(NoRelays));
     server.runtime.spawn(async move { axum::serve(listener, router).await });
     let headers = [("content-type", "application/json")];
-    wire::ask(address, "POST", "/v1/pds/announce", &headers, Some(br#"{ "resync": true }"#))
+    wire::request_once(address, "POST", "/v1/pds/announce", &headers, Some(br#"{ "resync": true }"#))
 }
 
 /// Regression: a failed resync was reported to the operator as a success.
 #[test]
 fn failed_resync_names_the_account() {
     let server = Server::start();
-    let (damaged_one, whole) = (server.account(), server.account());
-    let head = server.row(damaged_one.id).head.expect("a head").commit;
+    let (corrupt_account, intact) = (server.account(), server.account());
+    let head = server.row(corrupt_account.id).head.expect("a head").commit;
     assert_eq!(announce(&server).ok()["failed"], 0);
-    let server = damaged(server, &head.to_bytes());
-    let told = announce(&server).ok();
-    assert_eq!((&told["frames"], &told["failed"]), (&json!(2), &json!(1)), "{told}");
-    assert_eq!(told["failed_listed"][0]["did"], damaged_one.did.as_str());
-    assert!(told["failed_listed"][0]["message"].as_str().is_some_and(|why| why.contains("corrupt")), "{told}");
-    assert!(server.host.head(whole.id).is_ok());
+    let server = restart_corrupted(server, &head.to_bytes());
+    let output = announce(&server).ok();
+    assert_eq!((&output["frames"], &output["failed"]), (&json!(2), &json!(1)), "{output}");
+    assert_eq!(output["failed_listed"][0]["did"], corrupt_account.did.as_str());
+    assert!(output["failed_listed"][0]["message"].as_str().is_some_and(|why| why.contains("corrupt")), "{output}");
+    assert!(server.host.head(intact.id).is_ok());
 }

@@ -32,10 +32,11 @@ fn sign_up_publishes_a_did_and_then_announces_it() {
 #[test]
 fn nothing_is_published_without_a_rotation_key() {
     let network = Network::start();
-    let home = AuthServer::placed(tempfile::tempdir().expect("a directory"), "https://pds.test", network.services(&[]));
+    let home =
+        AuthServer::in_directory(tempfile::tempdir().expect("a directory"), "https://pds.test", network.services(&[]));
     let alice = home.sign_up("alice");
     assert!(alice.did.starts_with("did:web:"));
-    home.ask(&alice, "identity.updateHandle", json!({ "handle": "alicia.pds.test" })).ok_empty();
+    home.call_as(&alice, "identity.updateHandle", json!({ "handle": "alicia.pds.test" })).ok_empty();
     assert_eq!(home.row(&alice.did).handle.as_str(), "alicia.pds.test");
     assert!(network.contents().logs.is_empty());
 }
@@ -111,7 +112,7 @@ fn absent_or_wrong_rotation_key_is_reported() {
     let mut home = network.server();
     home.sign_up("alice");
     for (keys, warning) in [(&[][..], "pds.plc_rotation_key_file is not set"), (&[2], "1 of 1 DID documents")] {
-        home = AuthServer::placed(home.server.stop(), "https://pds.test", network.services(keys));
+        home = AuthServer::in_directory(home.server.stop(), "https://pds.test", network.services(keys));
         home.start_upkeep();
         wait_until("the status warns", || home.warnings().contains(warning));
     }
@@ -127,7 +128,7 @@ fn handle_change_keeps_foreign_entries_and_can_be_repeated() {
         document["services"]["atproto_labeler"] = labeler.clone();
         document["alsoKnownAs"] = json!(["https://alice.test", "at://alice.pds.test"]);
     });
-    let change = |person, handle: &str| home.ask(person, "identity.updateHandle", json!({ "handle": handle }));
+    let change = |person, handle: &str| home.call_as(person, "identity.updateHandle", json!({ "handle": handle }));
     assert_eq!(change(&alice, "bob.pds.test").refused(), refused(400, "HandleNotAvailable"));
     assert_eq!(change(&alice, "unverified.test").refused(), refused(400, "InvalidRequest"));
     change(&alice, "Alicia.pds.test").ok_empty();
@@ -147,7 +148,7 @@ fn key_rotation_signs_again_and_replaces_a_retired_rotation_key() {
     let home = network.server();
     let alice = home.sign_up("alice");
     let before = home.row(&alice.did).key;
-    let home = AuthServer::placed(home.server.stop(), "https://pds.test", network.services(&[2, 1]));
+    let home = AuthServer::in_directory(home.server.stop(), "https://pds.test", network.services(&[2, 1]));
     home.post(&home.row(&alice.did), &alice.token).ok();
     home.operate(&alice.did, "rotate-key", &json!({})).ok();
     assert_ne!(home.row(&alice.did).key, before);

@@ -15,19 +15,19 @@ fn wrong_verb_and_unknown_method_are_rejected() {
             Verb::Query | Verb::Subscription => ("POST", "GET"),
             Verb::Procedure => ("GET", "POST"),
         };
-        let answer = wire::ask(server.address, wrong, &path, &[], Some(b""));
-        assert_eq!(answer.refused(), (405, "MethodNotAllowed".to_owned()), "{}", method.nsid);
-        assert!(answer.header("allow").is_some_and(|allowed| allowed.contains(right)), "{}", method.nsid);
-        let asked = wire::ask(server.address, right, &path, &[], Some(b""));
-        assert!(![404, 405, 500, 501].contains(&asked.status), "{}: {}", method.nsid, asked.status);
+        let response = wire::request_once(server.address, wrong, &path, &[], Some(b""));
+        assert_eq!(response.refused(), (405, "MethodNotAllowed".to_owned()), "{}", method.nsid);
+        assert!(response.header("allow").is_some_and(|allowed| allowed.contains(right)), "{}", method.nsid);
+        let response = wire::request_once(server.address, right, &path, &[], Some(b""));
+        assert!(![404, 405, 500, 501].contains(&response.status), "{}: {}", method.nsid, response.status);
     }
     for method in ["GET", "POST"] {
         for unknown in ["com.atproto.sync.requestCrawl", "com.atproto.sync.getHostStatus", "none"] {
-            let answer = wire::ask(server.address, method, &format!("/xrpc/{unknown}"), &[], Some(b""));
-            assert_eq!(answer.refused(), (501, "MethodNotImplemented".to_owned()), "{unknown}");
+            let response = wire::request_once(server.address, method, &format!("/xrpc/{unknown}"), &[], Some(b""));
+            assert_eq!(response.refused(), (501, "MethodNotImplemented".to_owned()), "{unknown}");
         }
     }
-    assert_eq!(wire::ask(server.address, "HEAD", "/xrpc/_health", &[], None).status, 200);
+    assert_eq!(wire::request_once(server.address, "HEAD", "/xrpc/_health", &[], None).status, 200);
     let missing = server.get("/xrpc/com.atproto.sync.subscribeRepos");
     assert_eq!(missing.refused(), (426, "UpgradeRequired".to_owned()));
     assert_eq!(missing.header("upgrade"), Some("websocket"));
@@ -168,8 +168,8 @@ fn every_protocol_method_is_served_or_left_out() {
     let served: BTreeSet<String> = METHODS.iter().map(|method| method.nsid.to_owned()).collect();
     let left_out: BTreeSet<String> = LEFT_OUT.iter().map(|(nsid, _)| (*nsid).to_owned()).collect();
     assert_eq!(served.intersection(&left_out).collect::<Vec<_>>(), [""; 0]);
-    let told: BTreeSet<String> = served.union(&left_out).cloned().collect();
-    assert_eq!(told.symmetric_difference(&expected).collect::<Vec<_>>(), [""; 0]);
+    let documented: BTreeSet<String> = served.union(&left_out).cloned().collect();
+    assert_eq!(documented.symmetric_difference(&expected).collect::<Vec<_>>(), [""; 0]);
     assert!(LEFT_OUT.is_sorted() && LEFT_OUT.iter().all(|(_, why)| why.ends_with('.') && !why.contains('|')));
 }
 

@@ -6,7 +6,7 @@ use serde_json::json;
 use std::io::{Read, Write};
 
 fn send(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> Response {
-    wire::ask(server.address, "POST", "/xrpc/com.atproto.repo.createRecord", headers, Some(body))
+    wire::request_once(server.address, "POST", "/xrpc/com.atproto.repo.createRecord", headers, Some(body))
 }
 
 #[test]
@@ -52,9 +52,9 @@ fn oversized_and_slow_bodies_are_rejected() {
          content-type: application/json\r\ncontent-length: 100\r\nconnection: close\r\n\r\n{{"
     );
     slow.write_all(request.as_bytes()).expect("taken");
-    let mut answer = String::new();
-    slow.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("RequestTimeout"), "{answer}");
+    let mut response = String::new();
+    slow.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 408 ") && response.contains("RequestTimeout"), "{response}");
 }
 
 /// Regression: five requests that declared large bodies and sent nothing used the whole budget and blocked logins.
@@ -71,9 +71,9 @@ fn declared_length_reserves_no_memory() {
                 account.did
             );
             stream.write_all(head.as_bytes()).expect("taken");
-            let mut asked = [0; 12];
-            stream.read_exact(&mut asked).expect("an answer");
-            assert_eq!(&asked, b"HTTP/1.1 100");
+            let mut interim = [0; 12];
+            stream.read_exact(&mut interim).expect("a response");
+            assert_eq!(&interim, b"HTTP/1.1 100");
             stream
         })
         .collect();
@@ -107,38 +107,49 @@ fn rate_limited_response_says_when_to_retry() {
         |_| (),
     );
     let account = server.account();
-    let told = |answer: &Response, name: &str| answer.header(name).and_then(|value| value.parse::<u64>().ok());
+    let header_number =
+        |response: &Response, name: &str| response.header(name).and_then(|value| value.parse::<u64>().ok());
     let health = server.get("/xrpc/_health");
-    assert_eq!((told(&health, "ratelimit-limit"), told(&health, "ratelimit-remaining")), (Some(8), Some(7)));
+    assert_eq!(
+        (header_number(&health, "ratelimit-limit"), header_number(&health, "ratelimit-remaining")),
+        (Some(8), Some(7))
+    );
     assert_eq!(health.header("ratelimit-policy"), Some("8;w=300"));
     server.post(&account, "one", "x");
     server.post(&account, "two", "x");
     let create = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "record": { "text": "x" } });
     let refused = server.write(&account, "createRecord", &create);
     assert_eq!(refused.refused(), (429, "RateLimitExceeded".to_owned()));
-    assert_eq!((told(&refused, "ratelimit-limit"), told(&refused, "ratelimit-remaining")), (Some(7), Some(1)));
-    assert!(told(&refused, "retry-after").is_some_and(|seconds| (1..=3_600).contains(&seconds)));
+    assert_eq!(
+        (header_number(&refused, "ratelimit-limit"), header_number(&refused, "ratelimit-remaining")),
+        (Some(7), Some(1))
+    );
+    assert!(header_number(&refused, "retry-after").is_some_and(|seconds| (1..=3_600).contains(&seconds)));
     let delete = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "rkey": "one" });
     let deleted = server.write(&account, "deleteRecord", &delete);
-    assert_eq!((deleted.status, told(&deleted, "ratelimit-remaining")), (200, Some(0)), "one point was left");
+    assert_eq!((deleted.status, header_number(&deleted, "ratelimit-remaining")), (200, Some(0)), "one point was left");
     let statuses: Vec<u16> = (0..4).map(|_| server.get("/xrpc/_health").status).collect();
     assert_eq!(statuses, [200, 200, 200, 429]);
-    assert!(server.get("/xrpc/_health").header("access-control-allow-origin") == Some("*"), "pages hear it as well");
+    assert!(
+        server.get("/xrpc/_health").header("access-control-allow-origin") == Some("*"),
+        "the response has CORS headers too"
+    );
 }
 
 #[test]
 fn cors_allows_any_origin() {
     let server = Server::start();
     let headers = [("origin", "https://app.example"), ("access-control-request-headers", "authorization, x-own")];
-    let preflight = wire::ask(server.address, "OPTIONS", "/xrpc/com.atproto.repo.createRecord", &headers, None);
+    let preflight =
+        wire::request_once(server.address, "OPTIONS", "/xrpc/com.atproto.repo.createRecord", &headers, None);
     assert_eq!(preflight.status, 204);
     assert_eq!(preflight.header("access-control-allow-headers"), Some("authorization, x-own"));
     assert_eq!(preflight.header("access-control-allow-origin"), Some("*"));
     for path in ["/xrpc/_health", "/xrpc/none.such.method", "/.well-known/did.json"] {
-        let answer = server.get(path);
-        assert_eq!(answer.header("access-control-allow-origin"), Some("*"), "{path}");
-        let exposed = answer.header("access-control-expose-headers").expect("a list");
+        let response = server.get(path);
+        assert_eq!(response.header("access-control-allow-origin"), Some("*"), "{path}");
+        let exposed = response.header("access-control-expose-headers").expect("a list");
         assert!(["DPoP-Nonce", "WWW-Authenticate", "RateLimit-Reset"].iter().all(|name| exposed.contains(name)));
-        assert!(!answer.header("server").unwrap_or_default().contains("atproto-relay"));
+        assert!(!response.header("server").unwrap_or_default().contains("atproto-relay"));
     }
 }

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 pub fn upload(home: &AuthServer, person: &Person, method: &str, body: &[u8]) -> Response {
     let headers = [("authorization", &*format!("Bearer {}", person.token)), ("content-type", "text/plain")];
-    wire::ask(home.server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body))
+    wire::request_once(home.server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body))
 }
 
 pub fn put(home: &AuthServer, person: &Person, rkey: &str, record: &Value) -> Value {
-    home.ask(
+    home.call_as(
         person,
         "repo.putRecord",
         json!({ "repo": person.did, "collection": COLLECTION, "rkey": rkey, "record": record }),
@@ -24,18 +24,18 @@ pub fn put(home: &AuthServer, person: &Person, rkey: &str, record: &Value) -> Va
 }
 
 fn export(home: &AuthServer, person: &Person, since: &str) -> Vec<u8> {
-    let response = home.ask(person, &format!("sync.getRepo?did={}&since={since}", person.did), Value::Null);
+    let response = home.call_as(person, &format!("sync.getRepo?did={}&since={since}", person.did), Value::Null);
     assert_eq!(response.status, 200);
     response.body
 }
 
 fn status(home: &AuthServer, person: &Person) -> Value {
-    home.ask(person, "server.checkAccountStatus", Value::Null).ok()
+    home.call_as(person, "server.checkAccountStatus", Value::Null).ok()
 }
 
 fn try_arrive(from: &AuthServer, to: &AuthServer, person: &Person, did: &str, method: &str) -> Response {
     let query = format!("server.getServiceAuth?aud={}&lxm={method}", audience());
-    let token = text(&from.ask(person, &query, Value::Null).ok()["token"]);
+    let token = text(&from.call_as(person, &query, Value::Null).ok()["token"]);
     let input = json!({ "did": did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": to.invite() });
     to.call("com.atproto.server.createAccount", &token, Some(input))
 }
@@ -45,10 +45,10 @@ fn arrive(from: &AuthServer, to: &AuthServer, person: &Person) -> Person {
 }
 
 fn switch((from, old): (&AuthServer, &Person), (to, new): (&AuthServer, &Person)) {
-    let mut wanted = to.ask(new, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    let mut wanted = to.call_as(new, "identity.getRecommendedDidCredentials", Value::Null).ok();
     wanted["token"] = from.token(&old.did, "plc-operation").into();
-    let signed = from.ask(old, "identity.signPlcOperation", wanted.clone()).ok();
-    assert_eq!(from.ask(old, "identity.signPlcOperation", wanted).refused(), refused(400, "InvalidToken"));
+    let signed = from.call_as(old, "identity.signPlcOperation", wanted.clone()).ok();
+    assert_eq!(from.call_as(old, "identity.signPlcOperation", wanted).refused(), refused(400, "InvalidToken"));
     for (field, wrong) in [
         ("rotationKeys", json!([])),
         ("alsoKnownAs", json!([])),
@@ -57,18 +57,18 @@ fn switch((from, old): (&AuthServer, &Person), (to, new): (&AuthServer, &Person)
     ] {
         let mut tampered = signed.clone();
         tampered["operation"][field] = wrong;
-        assert_eq!(to.ask(new, "identity.submitPlcOperation", tampered).status, 400, "{field}");
+        assert_eq!(to.call_as(new, "identity.submitPlcOperation", tampered).status, 400, "{field}");
     }
-    assert_eq!(to.ask(new, "server.activateAccount", json!({})).status, 400, "the document names the old server");
-    to.ask(new, "identity.submitPlcOperation", signed).ok_empty();
-    from.ask(old, "server.deactivateAccount", json!({})).ok_empty();
-    to.ask(new, "server.activateAccount", json!({})).ok_empty();
+    assert_eq!(to.call_as(new, "server.activateAccount", json!({})).status, 400, "the document names the old server");
+    to.call_as(new, "identity.submitPlcOperation", signed).ok_empty();
+    from.call_as(old, "server.deactivateAccount", json!({})).ok_empty();
+    to.call_as(new, "server.activateAccount", json!({})).ok_empty();
 }
 
 fn servers(network: &Network) -> (AuthServer, AuthServer) {
     (
         network.server(),
-        AuthServer::placed(tempfile::tempdir().expect("a directory"), "https://new.test", network.services(&[2])),
+        AuthServer::in_directory(tempfile::tempdir().expect("a directory"), "https://new.test", network.services(&[2])),
     )
 }
 
@@ -90,9 +90,9 @@ fn account_moves_away_and_returns() {
         json!([status["validDid"], status["indexedRecords"], status["expectedBlobs"], status["importedBlobs"]])
     };
     assert_eq!(counts(status(&new, &here)), json!([false, 3, 1, 0]));
-    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.server.boot.warnings, [""; 0], "an awaited blob is not a lost one");
-    assert_eq!(new.ask(&here, "repo.listMissingBlobs", Value::Null).ok()["blobs"][0]["cid"], blob["ref"]["$link"]);
+    assert_eq!(new.call_as(&here, "repo.listMissingBlobs", Value::Null).ok()["blobs"][0]["cid"], blob["ref"]["$link"]);
     upload(&new, &here, "uploadBlob", b"a blob").ok();
     assert_eq!(new.events(&here.did), [""; 0]);
     switch((&old, &there), (&new, &here));
@@ -101,7 +101,7 @@ fn account_moves_away_and_returns() {
     let heads = [&old, &new].map(|home| home.row(&here.did).head.expect("a head"));
     assert!(heads[0].data == heads[1].data && heads[0].rev < heads[1].rev);
     assert!(is_signed_by_published_key(&network, &new, &here.did));
-    assert_eq!(old.ask(&there, "server.activateAccount", json!({})).status, 400);
+    assert_eq!(old.call_as(&there, "server.activateAccount", json!({})).status, 400);
     assert_eq!(upload(&new, &here, "importRepo", &export(&old, &there, "")).status, 400, "it is active");
 
     for rkey in ["one", "two"] {
@@ -124,7 +124,7 @@ fn erased_did_can_return() {
     new.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": there.did }))).ok_empty();
     let again = arrive(&old, &new, &there);
     new.server.host.checkpoint().expect("a checkpoint");
-    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.try_login("mover.pds.test", PASSWORD).ok()["did"], again.did);
 }
 
@@ -196,7 +196,7 @@ fn account_that_moves_here_gets_the_key_reserved_for_its_did() {
     let (old, new) = servers(&network);
     let there = old.sign_up("alice");
     let key = reserve(&new, json!({ "did": there.did }));
-    let new = AuthServer::placed(new.server.stop(), "https://new.test", network.services(&[2]));
+    let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(reserve(&new, json!({ "did": there.did })), key);
     let here = arrive(&old, &new, &there);
     assert_eq!(reserve(&new, json!({ "did": there.did })), key);
@@ -218,9 +218,9 @@ fn sign_up_publishes_an_operation_with_a_reserved_key() {
         "alsoKnownAs": ["at://mover.pds.test"],
         "services": { "atproto_pds": { "type": "AtprotoPersonalDataServer", "endpoint": "https://new.test" } },
     });
-    let operation = old.ask(&there, "identity.signPlcOperation", wanted).ok()["operation"].clone();
+    let operation = old.call_as(&there, "identity.signPlcOperation", wanted).ok()["operation"].clone();
     let query = format!("server.getServiceAuth?aud={}&lxm=com.atproto.server.createAccount", audience());
-    let (token, code) = (text(&old.ask(&there, &query, Value::Null).ok()["token"]), new.invite());
+    let (token, code) = (text(&old.call_as(&there, &query, Value::Null).ok()["token"]), new.invite());
     let create = |operation: &Value| {
         let input = json!({ "did": there.did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": code, "plcOp": operation });
         new.call("com.atproto.server.createAccount", &token, Some(input))
@@ -231,7 +231,7 @@ fn sign_up_publishes_an_operation_with_a_reserved_key() {
     create(&operation).ok();
     let here = Person::of(&create(&operation));
     assert_eq!(network.document(&here.did), operation);
-    new.ask(&here, "server.activateAccount", json!({})).ok_empty();
+    new.call_as(&here, "server.activateAccount", json!({})).ok_empty();
     assert!(is_signed_by_published_key(&network, &new, &here.did));
 }
 
@@ -241,9 +241,10 @@ fn operator_resumes_an_unfinished_move_without_its_password() {
     let (old, new) = servers(&network);
     let there = old.sign_up("alice");
     let here = arrive(&old, &new, &there);
-    let mut wanted = new.ask(&here, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    let mut wanted = new.call_as(&here, "identity.getRecommendedDidCredentials", Value::Null).ok();
     wanted["token"] = old.token(&there.did, "plc-operation").into();
-    new.ask(&here, "identity.submitPlcOperation", old.ask(&there, "identity.signPlcOperation", wanted).ok()).ok_empty();
+    new.call_as(&here, "identity.submitPlcOperation", old.call_as(&there, "identity.signPlcOperation", wanted).ok())
+        .ok_empty();
     let resume =
         |from| new.manage("reclaim", &json!({ "did": here.did, "from": from, "password": "another password" }));
     assert_eq!(resume("https://other.test").status, 400);

@@ -6,7 +6,7 @@ use highwater_pds::lifecycle::Change;
 use serde_json::json;
 
 fn at(server: &Server, host: &str, path: &str) -> Response {
-    wire::ask(server.address, "GET", path, &[("host", host)], None)
+    wire::request_once(server.address, "GET", path, &[("host", host)], None)
 }
 
 const DOCUMENT: &str = "/.well-known/did.json";
@@ -34,9 +34,9 @@ fn account_resolves_by_did_and_handle_host() {
     for spelling in [host.to_owned(), format!("{host}:443"), host.to_uppercase()] {
         assert_eq!(at(&server, &spelling, DOCUMENT).ok(), expected, "{spelling}");
     }
-    let answer = at(&server, handle, HANDLE);
-    assert_eq!((answer.status, answer.body.as_slice()), (200, did.as_bytes()));
-    assert!(answer.header("content-type").is_some_and(|kind| kind.starts_with("text/plain")));
+    let response = at(&server, handle, HANDLE);
+    assert_eq!((response.status, response.body.as_slice()), (200, did.as_bytes()));
+    assert!(response.header("content-type").is_some_and(|kind| kind.starts_with("text/plain")));
     for other in ["none.pds.test", "elsewhere.example", "pds.test.evil.example", ""] {
         assert_eq!(at(&server, other, DOCUMENT).refused(), (404, "NotFound".to_owned()), "{other}");
         assert_eq!(at(&server, other, HANDLE).status, 404, "{other}");
@@ -68,15 +68,15 @@ fn erased_account_keeps_its_did_document_but_not_its_handle() {
 #[test]
 fn describe_server_needs_no_session() {
     let server = Server::start();
-    let answer = server.get("/xrpc/com.atproto.server.describeServer");
-    let told = answer.ok();
-    assert_eq!(told["did"], format!("did:web:{ZONE}"));
-    assert_eq!(told["availableUserDomains"], json!([format!(".{ZONE}")]));
-    assert!(!answer.header("server").unwrap_or_default().contains("atproto-relay"));
+    let response = server.get("/xrpc/com.atproto.server.describeServer");
+    let output = response.ok();
+    assert_eq!(output["did"], format!("did:web:{ZONE}"));
+    assert_eq!(output["availableUserDomains"], json!([format!(".{ZONE}")]));
+    assert!(!response.header("server").unwrap_or_default().contains("atproto-relay"));
     assert_eq!(at(&server, ZONE, DOCUMENT).ok()["id"], format!("did:web:{ZONE}"));
     assert!(server.get("/xrpc/_health").ok()["version"].is_string());
     for page in ["/", "/robots.txt"] {
-        let answer = server.get(page);
-        assert!(answer.status == 200 && !answer.body.is_empty(), "{page}");
+        let response = server.get(page);
+        assert!(response.status == 200 && !response.body.is_empty(), "{page}");
     }
 }

@@ -110,7 +110,7 @@ impl Network {
     }
 
     pub fn server_in(&self, directory: TempDir) -> AuthServer {
-        AuthServer::placed(directory, "https://pds.test", self.services(&[1]))
+        AuthServer::in_directory(directory, "https://pds.test", self.services(&[1]))
     }
 }
 
@@ -168,7 +168,7 @@ impl AuthServer {
     }
 
     /// Calls `com.atproto.{method}`. A null input makes it a query.
-    pub fn ask(&self, person: &Person, method: &str, input: Value) -> Response {
+    pub fn call_as(&self, person: &Person, method: &str, input: Value) -> Response {
         self.call(&format!("com.atproto.{method}"), &person.token, Some(input).filter(|input| !input.is_null()))
     }
 
@@ -183,7 +183,7 @@ impl AuthServer {
         let address = listener.local_addr().expect("an address");
         let routes = operator::router(Arc::clone(&self.server.context), Arc::new(NoRelays));
         self.server.runtime.spawn(async move { axum::serve(listener, routes).await });
-        crate::wire::ask(address, "POST", &format!("/v1/pds/{path}"), &[], Some(input.to_string().as_bytes()))
+        crate::wire::request_once(address, "POST", &format!("/v1/pds/{path}"), &[], Some(input.to_string().as_bytes()))
     }
 
     pub fn unannounced(&self) -> Value {

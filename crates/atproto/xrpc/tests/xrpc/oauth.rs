@@ -59,7 +59,8 @@ fn consent_page_guards_the_password_and_shows_client_text_as_text() {
     let html = String::from_utf8_lossy(&page.body);
     assert!(html.contains("&lt;script&gt;") && !html.contains("<script"), "{html}");
     assert!(page.header("content-security-policy").is_some_and(|policy| policy.contains("frame-ancestors 'none'")));
-    let app_password = home.ask(&alice, "server.createAppPassword", json!({ "name": "app" })).ok()["password"].clone();
+    let app_password =
+        home.call_as(&alice, "server.createAppPassword", json!({ "name": "app" })).ok()["password"].clone();
     for (change, status) in [
         (json!({ "csrf": "forged" }), 400),
         (json!({ "password": "wrong" }), 403),
@@ -258,7 +259,7 @@ fn with_client_site(network: &Network, document: &Arc<Mutex<Value>>) -> AuthServ
     });
     let mut services = network.services(&[1]);
     services.outbound = Outbound::with_resolver(highwater_http::Network::LOOPBACK.to_vec(), resolver).trusting(roots);
-    let home = AuthServer::placed(tempfile::tempdir().expect("a directory"), ISSUER, services);
+    let home = AuthServer::in_directory(tempfile::tempdir().expect("a directory"), ISSUER, services);
     home.sign_up("alice");
     home
 }

@@ -99,7 +99,13 @@ impl<'a> Client<'a> {
         let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
         let own = json!({ "client_id": self.id, "client_assertion_type": kind, "client_assertion": self.assertion(&Value::Null) });
         let headers = [headers, &[("content-type", "application/x-www-form-urlencoded")]].concat();
-        wire::ask(self.home.server.address, "POST", path, &headers, Some(encoded(&with(own, fields)).as_bytes()))
+        wire::request_once(
+            self.home.server.address,
+            "POST",
+            path,
+            &headers,
+            Some(encoded(&with(own, fields)).as_bytes()),
+        )
     }
 
     pub fn proven(&self, path: &str, fields: &Value) -> Response {

@@ -165,8 +165,8 @@ fn upstream_faults_and_limits_become_xrpc_errors() {
         assert_eq!(response.refused(), refused(400, "InvalidRequest"), "{service}");
     }
     assert!(it.heads.try_iter().all(|head| !head.contains("echo")));
-    let hasty = Fixture::new(&Network::LOOPBACK, Duration::from_millis(100));
-    assert_eq!(hasty.call(SERVICE, "com.example.silent", None).refused(), refused(504, "UpstreamTimeout"));
+    let short_timeout = Fixture::new(&Network::LOOPBACK, Duration::from_millis(100));
+    assert_eq!(short_timeout.call(SERVICE, "com.example.silent", None).refused(), refused(504, "UpstreamTimeout"));
 }
 
 #[test]

@@ -21,10 +21,10 @@ fn a_record_is_created_read_listed_and_deleted() {
         let read = server.query("com.atproto.repo.getRecord", &format!("repo={repo}&collection={COLLECTION}&rkey=one"));
         assert_eq!(read.ok(), json!({ "uri": made["uri"], "cid": made["cid"], "value": record("first") }));
     }
-    let told = server.query("com.atproto.repo.describeRepo", &format!("repo={did}")).ok();
-    assert_eq!(told["collections"], json!([COLLECTION]));
-    assert_eq!((&told["did"], &told["handle"]), (&json!(did), &json!(account.handle.as_str())));
-    assert_eq!(told["didDoc"]["id"], did);
+    let output = server.query("com.atproto.repo.describeRepo", &format!("repo={did}")).ok();
+    assert_eq!(output["collections"], json!([COLLECTION]));
+    assert_eq!((&output["did"], &output["handle"]), (&json!(did), &json!(account.handle.as_str())));
+    assert_eq!(output["didDoc"]["id"], did);
     let delete = json!({ "repo": did, "collection": COLLECTION, "rkey": "one" });
     assert!(server.write(&account, "deleteRecord", &delete).ok()["commit"]["rev"].is_string());
     let read = server.query("com.atproto.repo.getRecord", &format!("repo={did}&collection={COLLECTION}&rkey=one"));
@@ -67,7 +67,7 @@ fn failed_swap_writes_nothing() {
         server.write(&account, "putRecord", &input)
     };
     let swapped = (400, "InvalidSwap".to_owned());
-    assert_eq!(put(json!({ "swapRecord": null })).refused(), swapped, "there is one");
+    assert_eq!(put(json!({ "swapRecord": null })).refused(), swapped, "exists");
     assert_eq!(put(json!({ "swapRecord": commit })).refused(), swapped);
     assert_eq!(put(json!({ "swapCommit": cid })).refused(), swapped);
     let delete = json!({ "repo": did, "collection": COLLECTION, "rkey": "one", "swapRecord": commit });
@@ -123,14 +123,14 @@ fn data_model_violations_are_always_rejected() {
     let twice = format!(r#"{{"repo":"{}","collection":"{COLLECTION}","record":{{"a":1,"a":2}}}}"#, account.did);
     let authorization = format!("Bearer {}", account.did);
     let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
-    let answer = crate::wire::ask(
+    let response = crate::wire::request_once(
         server.address,
         "POST",
         "/xrpc/com.atproto.repo.createRecord",
         &headers,
         Some(twice.as_bytes()),
     );
-    assert_eq!(answer.refused().0, 400);
+    assert_eq!(response.refused().0, 400);
     assert_eq!(server.row(account.id).head, head, "nothing was written");
 }
 
@@ -186,14 +186,14 @@ fn batch_is_one_atomic_commit() {
     ]});
     assert_eq!(server.write(&account, "applyWrites", &good).status, 400, "there is nothing to delete");
     server.post(&account, "old2", "y");
-    let told = server.write(&account, "applyWrites", &good).ok();
+    let output = server.write(&account, "applyWrites", &good).ok();
     let kinds: Vec<&str> =
-        told["results"].as_array().expect("a list").iter().filter_map(|one| one["$type"].as_str()).collect();
+        output["results"].as_array().expect("a list").iter().filter_map(|one| one["$type"].as_str()).collect();
     assert_eq!(
         kinds,
         ["createResult", "updateResult", "deleteResult"].map(|kind| format!("com.atproto.repo.applyWrites#{kind}"))
     );
-    assert_eq!(told["results"][1]["uri"], format!("at://{did}/{COLLECTION}/old"));
+    assert_eq!(output["results"][1]["uri"], format!("at://{did}/{COLLECTION}/old"));
     for odd in [
         json!({ "$type": "other", "collection": COLLECTION }),
         write("create", "b", None),
@@ -242,15 +242,15 @@ fn list_records_pages_are_stable_under_inserts() {
     }
     let page = |more: &str| {
         let query = format!("repo={}&collection={COLLECTION}&limit=4{more}", account.did);
-        let told = server.query("com.atproto.repo.listRecords", &query).ok();
-        let uris = told["records"].as_array().expect("a list").iter().filter_map(|one| one["uri"].as_str());
+        let output = server.query("com.atproto.repo.listRecords", &query).ok();
+        let uris = output["records"].as_array().expect("a list").iter().filter_map(|one| one["uri"].as_str());
         let keys: Vec<String> = uris.map(|uri| uri.rsplit('/').next().unwrap_or_default().to_owned()).collect();
-        (keys, told["cursor"].as_str().map(str::to_owned))
+        (keys, output["cursor"].as_str().map(str::to_owned))
     };
     let (first, cursor) = page("");
     assert_eq!(first, ["k9", "k8", "k7", "k6"], "the newest first");
     server.post(&account, "k65", "between, and before the cursor");
-    server.post(&account, "k55", "behind the cursor");
+    server.post(&account, "k55", "after the cursor");
     let (second, cursor) = page(&format!("&cursor={}", cursor.expect("more")));
     assert_eq!(second, ["k55", "k5", "k4", "k3"]);
     let (third, cursor) = page(&format!("&cursor={}", cursor.expect("more")));
@@ -274,6 +274,6 @@ fn writes_to_another_repository_are_rejected() {
     assert!(server.write(&account, "createRecord", &input).ok()["uri"].is_string(), "a handle names it as well");
     let path = "/xrpc/com.atproto.repo.createRecord";
     let json = [("content-type", "application/json")];
-    let answer = crate::wire::ask(server.address, "POST", path, &json, Some(input.to_string().as_bytes()));
-    assert_eq!(answer.refused(), (401, "AuthMissing".to_owned()));
+    let response = crate::wire::request_once(server.address, "POST", path, &json, Some(input.to_string().as_bytes()));
+    assert_eq!(response.refused(), (401, "AuthMissing".to_owned()));
 }

@@ -14,7 +14,7 @@ fn blocks(archive: &[u8]) -> (Vec<Cid>, BTreeMap<Cid, Bytes>) {
     while let Some((cid, block)) = reader.block().expect("an archive") {
         blocks.insert(cid, block);
     }
-    (reader.finish().expect("whole"), blocks)
+    (reader.finish().expect("intact"), blocks)
 }
 
 #[test]
@@ -26,21 +26,21 @@ fn export_is_complete_and_tagged_with_its_commit() {
     }
     let head = server.row(account.id).head.expect("a head");
     let path = format!("/xrpc/com.atproto.sync.getRepo?did={}", account.did);
-    let answer = server.get(&path);
-    assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/vnd.ipld.car")));
-    let (roots, found) = blocks(&answer.body);
+    let response = server.get(&path);
+    assert_eq!((response.status, response.header("content-type")), (200, Some("application/vnd.ipld.car")));
+    let (roots, found) = blocks(&response.body);
     assert_eq!(roots, [head.commit]);
     let commit = Commit::decode(found[&head.commit].clone()).expect("a commit");
     assert_eq!((commit.rev, commit.data, &commit.did), (head.rev, head.data, &account.did));
     let tree = Tree::open(commit.data, &found).expect("a tree");
     let mut records = tree.records_of(COLLECTION, None, highwater_repo::mst::Order::Ascending);
     assert_eq!(records.page(1_000, &found).expect("all blocks").len(), 100);
-    let tag = answer.header("etag").expect("a tag").to_owned();
+    let tag = response.header("etag").expect("a tag").to_owned();
     assert_eq!(tag, format!("\"{}\"", head.commit));
-    let again = wire::ask(server.address, "GET", &path, &[("if-none-match", &tag)], None);
+    let again = wire::request_once(server.address, "GET", &path, &[("if-none-match", &tag)], None);
     assert_eq!((again.status, again.body.len()), (304, 0));
     server.post(&account, "another", "x");
-    assert_eq!(wire::ask(server.address, "GET", &path, &[("if-none-match", &tag)], None).status, 200);
+    assert_eq!(wire::request_once(server.address, "GET", &path, &[("if-none-match", &tag)], None).status, 200);
     let since = server.get(&format!("{path}&since={}", head.rev));
     let newest = server.row(account.id).head.expect("a head").commit;
     assert!(blocks(&since.body).1.contains_key(&newest));
@@ -82,7 +82,7 @@ fn export_since_completes_an_older_copy() {
         assert_eq!(roots, [head.commit]);
         assert!(since.body.len() < whole.len() / 3, "{} of {} bytes since {rev}", since.body.len(), whole.len());
         blocks_held.extend(newer);
-        assert!(all.iter().all(|(cid, block)| blocks_held.get(cid) == Some(block)), "not whole since {rev}");
+        assert!(all.iter().all(|(cid, block)| blocks_held.get(cid) == Some(block)), "incomplete since {rev}");
         let tree = Tree::open(head.data, &blocks_held).expect("a tree");
         let mut records = tree.records_of(COLLECTION, None, highwater_repo::mst::Order::Ascending);
         records.page(1_000, &blocks_held).expect("all blocks");
@@ -91,8 +91,8 @@ fn export_since_completes_an_older_copy() {
     assert_eq!(blocks(&newest.body).1.into_keys().collect::<Vec<_>>(), [head.commit], "there is nothing newer");
     // An unknown revision gives a full export.
     for unknown in ["2222222222222", "3jzfcijpj2z2a", "3zzzzzzzzzzzz"] {
-        let answer = server.get(&format!("{path}&since={unknown}"));
-        assert!(answer.status == 200 && answer.body == whole, "{unknown}: {}", answer.status);
+        let response = server.get(&format!("{path}&since={unknown}"));
+        assert!(response.status == 200 && response.body == whole, "{unknown}: {}", response.status);
     }
 }
 
@@ -106,11 +106,11 @@ fn proof_shows_presence_or_absence() {
     let head = server.row(account.id).head.expect("a head");
     for (rkey, there) in [("key7", true), ("none", false)] {
         let query = format!("did={}&collection={COLLECTION}&rkey={rkey}", account.did);
-        let answer = server.query("com.atproto.sync.getRecord", &query);
-        let (roots, found) = blocks(&answer.body);
+        let response = server.query("com.atproto.sync.getRecord", &query);
+        let (roots, found) = blocks(&response.body);
         assert_eq!(roots, [head.commit]);
         let tree = Tree::open(head.data, &found).expect("the root is there");
-        let value = tree.get(&format!("{COLLECTION}/{rkey}"), &found).expect("the way is there");
+        let value = tree.get(&format!("{COLLECTION}/{rkey}"), &found).expect("the path exists");
         assert_eq!(value.is_some_and(|cid| found.contains_key(&cid)), there, "{rkey}");
     }
 }
@@ -121,12 +121,13 @@ fn get_blocks_returns_or_names_missing_blocks() {
     let account = server.account();
     let made = server.post(&account, "one", "x");
     let (cid, commit) = (made["cid"].as_str().expect("text"), made["commit"]["cid"].as_str().expect("text"));
-    let answer = server.query("com.atproto.sync.getBlocks", &format!("did={}&cids={cid}&cids={commit}", account.did));
-    let found: Vec<String> = blocks(&answer.body).1.keys().map(ToString::to_string).collect();
+    let response = server.query("com.atproto.sync.getBlocks", &format!("did={}&cids={cid}&cids={commit}", account.did));
+    let found: Vec<String> = blocks(&response.body).1.keys().map(ToString::to_string).collect();
     assert!(found.len() == 2 && found.iter().any(|found| found == cid) && found.iter().any(|found| found == commit));
     let other = "bafyreidfayvfuwqa7qlnopdjiqrxzs6blmoeu4rujcjtnci5beludirz2a";
-    let ask = |cids: &str| server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did)).refused();
-    assert_eq!(ask(&format!("&cids={other}")), (400, "BlockNotFound".to_owned()));
-    assert_eq!(ask(""), (400, "InvalidRequest".to_owned()));
-    assert_eq!(ask("&cids=x"), (400, "InvalidRequest".to_owned()));
+    let request_once =
+        |cids: &str| server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did)).refused();
+    assert_eq!(request_once(&format!("&cids={other}")), (400, "BlockNotFound".to_owned()));
+    assert_eq!(request_once(""), (400, "InvalidRequest".to_owned()));
+    assert_eq!(request_once("&cids=x"), (400, "InvalidRequest".to_owned()));
 }

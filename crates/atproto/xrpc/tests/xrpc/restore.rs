@@ -37,10 +37,10 @@ fn assert_waits(home: &AuthServer, person: &Person) {
         home.server.get(&format!("/xrpc/com.atproto.sync.getRepoStatus?did={did}")),
         home.server.get(&format!("/xrpc/com.atproto.sync.getRepo?did={did}")),
         home.server.get(&format!("/xrpc/com.atproto.repo.describeRepo?repo={did}")),
-        home.ask(person, "server.getServiceAuth?aud=did:web:other.test", Value::Null),
-        home.ask(person, "server.createAppPassword", json!({ "name": "bot" })),
-        home.ask(person, "server.checkAccountStatus", Value::Null),
-        home.ask(person, "repo.importRepo", json!({})),
+        home.call_as(person, "server.getServiceAuth?aud=did:web:other.test", Value::Null),
+        home.call_as(person, "server.createAppPassword", json!({ "name": "bot" })),
+        home.call_as(person, "server.checkAccountStatus", Value::Null),
+        home.call_as(person, "repo.importRepo", json!({})),
         home.call("app.bsky.feed.getTimeline", &person.token, None),
     ] {
         assert_eq!(response.refused(), refused(503, "NotEnoughResources"));
@@ -49,7 +49,7 @@ fn assert_waits(home: &AuthServer, person: &Person) {
 }
 
 fn rename(home: &AuthServer, person: &Person, name: &str) {
-    home.ask(person, "identity.updateHandle", json!({ "handle": format!("{name}.pds.test") })).ok_empty();
+    home.call_as(person, "identity.updateHandle", json!({ "handle": format!("{name}.pds.test") })).ok_empty();
 }
 
 #[test]
@@ -129,9 +129,9 @@ fn restore_follows_the_directory_before_announcing() {
     let network = Network::start();
     let home = network.server();
     let [same, changed, left, resting] = ["same", "changed", "left", "resting"].map(|name| home.sign_up(name));
-    home.ask(&resting, "server.deactivateAccount", json!({})).ok_empty();
+    home.call_as(&resting, "server.deactivateAccount", json!({})).ok_empty();
     let (home, backup) = back_up(&network, home);
-    home.ask(&changed, "identity.updateHandle", json!({ "handle": "renamed.pds.test" })).ok_empty();
+    home.call_as(&changed, "identity.updateHandle", json!({ "handle": "renamed.pds.test" })).ok_empty();
     home.operate(&changed.did, "rotate-key", &json!({})).ok();
     network.edit(&left.did, |document| document["services"]["atproto_pds"]["endpoint"] = "https://new.test".into());
 
@@ -139,7 +139,7 @@ fn restore_follows_the_directory_before_announcing() {
     let restored = network.server_in(backup);
     assert_eq!(restored.events(&same.did).len(), 3, "nothing is announced yet");
     assert_eq!(restored.unannounced(), 4);
-    assert_eq!(restored.ask(&same, "server.activateAccount", json!({})).refused(), refused(502, "UpstreamFailure"));
+    assert_eq!(restored.call_as(&same, "server.activateAccount", json!({})).refused(), refused(502, "UpstreamFailure"));
     assert_waits(&restored, &same);
     assert_eq!(restored.try_login(&resting.did, PASSWORD).ok()["status"], "deactivated");
 
@@ -163,10 +163,10 @@ fn restore_with_the_wrong_rotation_key_waits_for_the_right_one() {
     let alice = home.sign_up("alice");
     let (home, backup) = back_up(&network, home);
     home.operate(&alice.did, "rotate-key", &json!({})).ok();
-    let restored = AuthServer::placed(backup, "https://pds.test", network.services(&[2]));
-    assert_eq!(restored.ask(&alice, "server.activateAccount", json!({})).status, 400);
+    let restored = AuthServer::in_directory(backup, "https://pds.test", network.services(&[2]));
+    assert_eq!(restored.call_as(&alice, "server.activateAccount", json!({})).status, 400);
     assert_eq!(restored.unannounced(), 1);
     let restored = network.server_in(restored.server.stop());
-    restored.ask(&alice, "server.activateAccount", json!({})).ok_empty();
+    restored.call_as(&alice, "server.activateAccount", json!({})).ok_empty();
     assert!(is_signed_by_published_key(&network, &restored, &alice.did));
 }

@@ -47,7 +47,7 @@ fn credentials(change: impl Fn(&Account) -> credentials::Change + Send + 'static
     })
 }
 
-fn standing(change: Change) -> Revocation {
+fn status_change(change: Change) -> Revocation {
     Box::new(move |account| {
         let id = account.id;
         Box::new(move |host| {
@@ -59,7 +59,7 @@ fn standing(change: Change) -> Revocation {
 /// Builds a revocation for an account.
 type Revocation = Box<dyn Fn(&Account) -> Box<dyn FnOnce(&Host) + Send>>;
 
-fn withdrawals() -> Vec<(&'static str, Revocation, (u16, String))> {
+fn revocations() -> Vec<(&'static str, Revocation, (u16, String))> {
     let newest = |account: &Account| *account.credentials.sessions.keys().next().expect("a session");
     vec![
         (
@@ -72,10 +72,10 @@ fn withdrawals() -> Vec<(&'static str, Revocation, (u16, String))> {
             credentials(|_| credentials::Change::Password("another".into())),
             refused(400, "ExpiredToken"),
         ),
-        ("a lock", standing(Change::Lock), refused(401, "AccountTakedown")),
-        ("a takedown", standing(Change::TakeDown), refused(401, "AccountTakedown")),
-        ("retirement", standing(Change::Decommission), refused(401, "AccountDeactivated")),
-        ("an erasure", standing(Change::Erase), refused(400, "ExpiredToken")),
+        ("a lock", status_change(Change::Lock), refused(401, "AccountTakedown")),
+        ("a takedown", status_change(Change::TakeDown), refused(401, "AccountTakedown")),
+        ("retirement", status_change(Change::Decommission), refused(401, "AccountDeactivated")),
+        ("an erasure", status_change(Change::Erase), refused(400, "ExpiredToken")),
     ]
 }
 
@@ -92,7 +92,7 @@ const METHODS: [&str; 9] = [
     "server.activateAccount",
 ];
 
-fn ask(home: &AuthServer, account: &Account, session: &Session, method: &str) -> Response {
+fn send_request(home: &AuthServer, account: &Account, session: &Session, method: &str) -> Response {
     let record = json!({ "$type": COLLECTION, "text": "late" });
     let repo = account.did.as_str();
     let one = json!({ "repo": repo, "collection": COLLECTION, "rkey": "one", "record": record });
@@ -101,7 +101,7 @@ fn ask(home: &AuthServer, account: &Account, session: &Session, method: &str) ->
             let authorization = format!("Bearer {}", session.access);
             let headers = [("authorization", authorization.as_str()), ("content-type", "text/plain")];
             let path = format!("/xrpc/com.atproto.{method}");
-            return wire::ask(home.server.address, "POST", &path, &headers, Some(b"late"));
+            return wire::request_once(home.server.address, "POST", &path, &headers, Some(b"late"));
         }
         "repo.createRecord" => json!({ "repo": repo, "collection": COLLECTION, "record": record }),
         "repo.putRecord" | "repo.deleteRecord" => one,
@@ -119,7 +119,7 @@ fn ask(home: &AuthServer, account: &Account, session: &Session, method: &str) ->
 fn account(home: &AuthServer) -> (Account, Session) {
     let account = home.account();
     let session = home.login(account.did.as_str(), PASSWORD);
-    ask(home, &account, &session, "repo.putRecord").ok();
+    send_request(home, &account, &session, "repo.putRecord").ok();
     let bot = json!({ "name": "bot" });
     assert_eq!(home.call("com.atproto.server.createAppPassword", &session.access, Some(bot)).status, 200);
     (home.row(account.did.as_str()), session)
@@ -132,12 +132,12 @@ fn revocation_rejects_requests_in_flight() {
     let meanwhile = AfterAuth::default();
     let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
     let home = AuthServer::guarded(guard);
-    for (name, withdrawing, expected) in withdrawals() {
+    for (name, withdrawing, expected) in revocations() {
         for method in METHODS {
             let (before, session) = account(&home);
             *meanwhile.lock().expect("no panic") = Some(withdrawing(&before));
-            let answer = ask(&home, &before, &session, method);
-            assert_eq!(answer.refused(), expected, "{method} after {name}");
+            let response = send_request(&home, &before, &session, method);
+            assert_eq!(response.refused(), expected, "{method} after {name}");
             let after = home.row(before.did.as_str());
             assert_eq!(after.standing.deactivated, before.standing.deactivated, "{method} after {name}");
             let names = |row: &Account| row.credentials.app_passwords.keys().cloned().collect::<Vec<_>>();
@@ -165,7 +165,7 @@ fn app_password_revocation_rejects_only_its_requests() {
         let bot = home.login(account.did.as_str(), made["password"].as_str().expect("a password"));
         let revoke = credentials(|_| credentials::Change::AppPasswordRevoked("bot".into()));
         *meanwhile.lock().expect("no panic") = Some(revoke(&account));
-        assert_eq!(ask(&home, &account, &bot, method).refused(), refused(400, "ExpiredToken"), "{method}");
-        assert_eq!(ask(&home, &account, &owner, method).status, 200, "{method}");
+        assert_eq!(send_request(&home, &account, &bot, method).refused(), refused(400, "ExpiredToken"), "{method}");
+        assert_eq!(send_request(&home, &account, &owner, method).status, 200, "{method}");
     }
 }

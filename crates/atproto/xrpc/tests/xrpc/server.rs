@@ -63,12 +63,12 @@ impl Server {
         gatekeeper: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
     ) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        Self::placed(directory, change, host, clock, gatekeeper, Services::default())
+        Self::in_directory(directory, change, host, clock, gatekeeper, Services::default())
     }
 
     /// Starts on an existing directory.
     pub fn at(directory: TempDir) -> Self {
-        Self::placed(
+        Self::in_directory(
             directory,
             |_| (),
             |_| (),
@@ -78,7 +78,7 @@ impl Server {
         )
     }
 
-    pub fn placed(
+    pub fn in_directory(
         directory: TempDir,
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
@@ -125,7 +125,7 @@ impl Server {
 
     pub fn new_account(&self, activate: bool) -> Account {
         let new = NewAccount { handle: None, password_hash: None, curve: Curve::K256, activate };
-        let id = self.host.create_account(new).wait().expect("made");
+        let id = self.host.create_account(new).wait().expect("created");
         self.row(id)
     }
 
@@ -139,7 +139,7 @@ impl Server {
     }
 
     pub fn get(&self, path: &str) -> Response {
-        wire::ask(self.address, "GET", path, &[], None)
+        wire::request_once(self.address, "GET", path, &[], None)
     }
 
     pub fn query(&self, method: &str, query: &str) -> Response {
@@ -151,7 +151,7 @@ impl Server {
         let path = format!("/xrpc/com.atproto.repo.{method}");
         let authorization = format!("Bearer {}", account.did);
         let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
-        wire::ask(self.address, "POST", &path, &headers, Some(input.to_string().as_bytes()))
+        wire::request_once(self.address, "POST", &path, &headers, Some(input.to_string().as_bytes()))
     }
 
     /// Creates a text record and returns the response.

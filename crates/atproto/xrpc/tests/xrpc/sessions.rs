@@ -12,23 +12,26 @@ fn login_works_by_handle_or_did() {
     let home = AuthServer::new();
     let account = home.account();
     for identifier in [account.handle.as_str(), account.did.as_str(), &account.handle.as_str().to_uppercase()] {
-        let answer = home.try_login(identifier, PASSWORD);
-        assert_eq!(answer.header("cache-control"), Some("no-store"), "nobody on the way keeps tokens");
-        let told = answer.ok();
-        assert_eq!((&told["did"], &told["handle"]), (&json!(account.did.as_str()), &json!(account.handle.as_str())));
-        assert_eq!((&told["active"], told.get("status")), (&json!(true), None));
-        assert_eq!(told["didDoc"]["service"][0]["id"], "#atproto_pds");
-        let session = Session::of(&told);
-        assert_eq!(home.post(&account, &session.access).status, 200);
-        let told = home.call("com.atproto.server.getSession", &session.access, None).ok();
-        assert_eq!(told["did"], account.did.as_str());
-        let told = home.call("com.atproto.identity.getRecommendedDidCredentials", &session.access, None).ok();
-        assert_eq!(told["verificationMethods"]["atproto"], format!("did:key:{}", account.key.public));
+        let response = home.try_login(identifier, PASSWORD);
+        assert_eq!(response.header("cache-control"), Some("no-store"), "proxies must not cache tokens");
+        let output = response.ok();
         assert_eq!(
-            (&told["services"]["atproto_pds"]["endpoint"], told.get("rotationKeys")),
+            (&output["did"], &output["handle"]),
+            (&json!(account.did.as_str()), &json!(account.handle.as_str()))
+        );
+        assert_eq!((&output["active"], output.get("status")), (&json!(true), None));
+        assert_eq!(output["didDoc"]["service"][0]["id"], "#atproto_pds");
+        let session = Session::of(&output);
+        assert_eq!(home.post(&account, &session.access).status, 200);
+        let output = home.call("com.atproto.server.getSession", &session.access, None).ok();
+        assert_eq!(output["did"], account.did.as_str());
+        let output = home.call("com.atproto.identity.getRecommendedDidCredentials", &session.access, None).ok();
+        assert_eq!(output["verificationMethods"]["atproto"], format!("did:key:{}", account.key.public));
+        assert_eq!(
+            (&output["services"]["atproto_pds"]["endpoint"], output.get("rotationKeys")),
             (&json!("https://pds.test"), None)
         );
-        assert_eq!(told.get("accessJwt"), None);
+        assert_eq!(output.get("accessJwt"), None);
     }
 }
 
@@ -56,15 +59,15 @@ fn request_fails_if_session_ends_during_its_body() {
         );
         stream.write_all(head.as_bytes()).expect("taken");
         // `100 Continue` shows that the token has been checked.
-        let mut asked = [0; 25];
-        stream.read_exact(&mut asked).expect("an answer");
-        assert!(asked.starts_with(b"HTTP/1.1 100"), "{}", String::from_utf8_lossy(&asked));
+        let mut interim = [0; 25];
+        stream.read_exact(&mut interim).expect("a response");
+        assert!(interim.starts_with(b"HTTP/1.1 100"), "{}", String::from_utf8_lossy(&interim));
         let closed = home.call("com.atproto.server.deleteSession", &session.refresh, Some(json!({})));
         assert_eq!(closed.status, 200);
         stream.write_all(body.as_bytes()).expect("taken");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        assert!(answer.contains("ExpiredToken"), "{method}: {answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        assert!(response.contains("ExpiredToken"), "{method}: {response}");
     }
     let names = home
         .server
@@ -82,8 +85,8 @@ fn password_change_ends_all_sessions() {
     let input = json!({ "did": account.did.as_str(), "password": "another horse" });
     assert_eq!(home.admin("com.atproto.admin.updateAccountPassword", Some(input)).status, 200);
     for session in sessions {
-        let told = home.call("com.atproto.server.getSession", &session.access, None);
-        assert_eq!(told.refused(), refused(400, "ExpiredToken"));
+        let response = home.call("com.atproto.server.getSession", &session.access, None);
+        assert_eq!(response.refused(), refused(400, "ExpiredToken"));
         assert_eq!(home.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
     }
     let open = home.login(account.handle.as_str(), "another horse");
@@ -106,11 +109,11 @@ fn no_session_outlives_its_password() {
             let logins: Vec<_> = (0..8).map(|_| scope.spawn(|| home.try_login(account.did.as_str(), &old))).collect();
             set(&new);
             let answers = logins.into_iter().map(|login| login.join().expect("no panic"));
-            answers.filter(|answer| answer.status == 200).map(|answer| Session::of(&answer.ok())).collect()
+            answers.filter(|response| response.status == 200).map(|response| Session::of(&response.ok())).collect()
         });
         for session in opened {
-            let told = home.call("com.atproto.server.getSession", &session.access, None);
-            assert_eq!(told.refused(), refused(400, "ExpiredToken"));
+            let response = home.call("com.atproto.server.getSession", &session.access, None);
+            assert_eq!(response.refused(), refused(400, "ExpiredToken"));
         }
     }
 }
@@ -180,7 +183,11 @@ fn reused_refresh_token_returns_the_same_successor() {
         assert_eq!(home.try_refresh(token).refused(), refused(400, "ExpiredToken"), "revoked stays revoked");
     }
     assert_eq!(home.call("com.atproto.server.deleteSession", &newest.refresh, Some(json!({}))).status, 200, "again");
-    assert_eq!(home.post(&account, &newest.access).refused(), refused(400, "ExpiredToken"), "a logout bites at once");
+    assert_eq!(
+        home.post(&account, &newest.access).refused(),
+        refused(400, "ExpiredToken"),
+        "a logout takes effect immediately"
+    );
 }
 
 #[test]
@@ -224,15 +231,19 @@ fn lock_suspends_tokens_until_lifted() {
         assert_eq!(home.try_refresh(&session.refresh).refused(), cut_off);
         assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).refused(), cut_off);
         let wrong = home.try_login(account.handle.as_str(), "wrong horse");
-        assert_eq!(wrong.refused(), refused(401, "AuthenticationRequired"), "told only to whoever knows the password");
+        assert_eq!(
+            wrong.refused(),
+            refused(401, "AuthenticationRequired"),
+            "the status is disclosed only with the right password"
+        );
         let service = "com.atproto.server.getServiceAuth?aud=did:web:a.example&lxm=com.example.method";
         assert_eq!(home.call(service, &session.access, None).refused(), cut_off);
         home.change(&account, go);
         assert_eq!(home.post(&account, &session.access).status, 200, "{go:?}");
     }
     home.change(&account, Change::Erase);
-    for answer in [home.post(&account, &session.access), home.try_refresh(&session.refresh)] {
-        assert_eq!(answer.refused(), refused(400, "ExpiredToken"), "nothing is left of it");
+    for response in [home.post(&account, &session.access), home.try_refresh(&session.refresh)] {
+        assert_eq!(response.refused(), refused(400, "ExpiredToken"), "nothing is left of it");
     }
 }
 
@@ -249,7 +260,7 @@ fn activation_changes_cost_points() {
     assert_eq!((stand("deactivateAccount").status, stand("activateAccount").status), (200, 200));
     let before = home.server.host.status().seq;
     assert_eq!(stand("deactivateAccount").refused(), refused(429, "RateLimitExceeded"));
-    assert_eq!(home.server.host.status().seq, before, "nobody is told");
+    assert_eq!(home.server.host.status().seq, before, "no event is sent");
     home.clock.advance_seconds(3_600);
     assert_eq!(stand("deactivateAccount").status, 200);
 }
@@ -260,8 +271,8 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     assert_eq!(home.call("com.atproto.server.deactivateAccount", &session.access, Some(json!({}))).status, 200);
-    let told = home.try_login(account.handle.as_str(), PASSWORD).ok();
-    assert_eq!((&told["active"], &told["status"]), (&json!(false), &json!("deactivated")));
+    let output = home.try_login(account.handle.as_str(), PASSWORD).ok();
+    assert_eq!((&output["active"], &output["status"]), (&json!(false), &json!("deactivated")));
     assert_eq!(home.post(&account, &session.access).refused(), refused(400, "RepoDeactivated"));
     let deactivated = refused(401, "AccountDeactivated");
     let create = json!({ "name": "bot" });
@@ -313,8 +324,8 @@ fn app_password_logs_in_but_cannot_manage() {
     assert_eq!(create(&bot.access, "another").refused(), bad);
     for method in ["deactivateAccount", "activateAccount", "revokeAppPassword"] {
         let input = json!({ "name": "bot" });
-        let answer = home.call(&format!("com.atproto.server.{method}"), &bot.access, Some(input));
-        assert_eq!(answer.refused(), bad, "{method}");
+        let response = home.call(&format!("com.atproto.server.{method}"), &bot.access, Some(input));
+        assert_eq!(response.refused(), bad, "{method}");
     }
     assert_eq!(home.call("com.atproto.server.listAppPasswords", &bot.access, None).refused(), bad);
     // Refreshing does not widen the scope.
@@ -359,8 +370,8 @@ fn logins_are_limited_per_address_and_name() {
     for _ in 0..3 {
         assert_eq!(home.try_login(account.handle.as_str(), "wrong horse").status, 401);
     }
-    let answer = home.try_login(account.handle.as_str(), PASSWORD);
-    assert_eq!(answer.refused(), refused(429, "RateLimitExceeded"));
+    let response = home.try_login(account.handle.as_str(), PASSWORD);
+    assert_eq!(response.refused(), refused(429, "RateLimitExceeded"));
     assert_eq!(home.try_login("nobody.pds.test", PASSWORD).status, 401, "another name");
     home.clock.advance_seconds(300);
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 200);
@@ -385,7 +396,11 @@ fn login_limit_ignores_identifier_spelling() {
     for name in ["nobody.pds.test", "@nobody.pds.test", "NOBODY.pds.test", "@@nobody.PDS.test"] {
         assert_eq!(home.try_login(name, PASSWORD).status, 401, "{name}");
     }
-    assert_eq!(home.try_login("nobody.pds.test", PASSWORD).status, 429, "or an answer would tell who is here");
+    assert_eq!(
+        home.try_login("nobody.pds.test", PASSWORD).status,
+        429,
+        "otherwise the response would reveal which accounts exist"
+    );
     assert_eq!(home.try_login(other.handle.as_str(), PASSWORD).status, 200, "another account");
 }
 

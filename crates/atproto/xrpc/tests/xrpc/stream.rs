@@ -83,7 +83,7 @@ fn every_cursor_kind_starts_at_the_right_event() {
     let floor = before + RESTORE_RAISE;
     server.host.note(Fact::Floor(floor)).wait().expect("durable");
     let mut live = subscribe(&server, &format!("?cursor={floor}"));
-    assert!(matches!(live.next(), Some(Frame::Outdated(_))), "the end of a gap lies in it");
+    assert!(matches!(live.next(), Some(Frame::Outdated(_))), "the range includes the end of a gap");
     assert!(live.is_silent());
     writes(&server, &account, "behind", 2);
     let all: Vec<u64> = (1..=before).chain([floor + 1, floor + 2]).collect();
@@ -124,8 +124,8 @@ fn every_cursor_kind_starts_at_the_right_event() {
             ("sec-websocket-version", "13"),
             ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
         ];
-        let answer = wire::ask(server.address, "GET", &path, &upgrade, None);
-        assert_eq!(answer.refused(), (400, "InvalidRequest".to_owned()), "{bad}");
+        let response = wire::request_once(server.address, "GET", &path, &upgrade, None);
+        assert_eq!(response.refused(), (400, "InvalidRequest".to_owned()), "{bad}");
     }
     writes(&server, &account, "then", 1);
     for subscriber in open.iter_mut().chain([&mut live]) {
@@ -151,16 +151,19 @@ fn invalid_handshake_is_rejected() {
     for (at, value, status) in [(0, "keep-alive", 426), (1, "h2c", 426), (2, "8", 400), (3, "c2hvcnQ=", 400)] {
         let mut headers = good;
         headers[at].1 = value;
-        assert_eq!(wire::ask(server.address, "GET", path, &headers, None).refused().0, status, "{value}");
+        assert_eq!(wire::request_once(server.address, "GET", path, &headers, None).refused().0, status, "{value}");
     }
     let mut stream = wire::connect(server.address);
     let head: String = good.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: pds.test\r\n{head}\r\n").expect("taken");
     let mut bytes = [0; 512];
-    let read = stream.read(&mut bytes).expect("an answer");
-    let answer = String::from_utf8_lossy(&bytes[..read]).to_ascii_lowercase();
-    assert!(answer.starts_with("http/1.1 101 "), "{answer}");
-    assert!(answer.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="), "the example of the RFC: {answer}");
+    let read = stream.read(&mut bytes).expect("a response");
+    let response = String::from_utf8_lossy(&bytes[..read]).to_ascii_lowercase();
+    assert!(response.starts_with("http/1.1 101 "), "{response}");
+    assert!(
+        response.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="),
+        "the example of the RFC: {response}"
+    );
 }
 
 /// A subscriber that connects during writes sees every frame once, from any cursor.
@@ -207,7 +210,7 @@ fn stalled_subscribers_do_not_affect_readers() {
             scope.spawn(move || writes(server, account, &format!("w{writer}n"), 30));
         }
     });
-    assert_eq!(server.context.subscribers(), 550, "and nobody was sent away");
+    assert_eq!(server.context.subscribers(), 550, "no subscriber was evicted");
     drop(idle);
 }
 
@@ -280,7 +283,7 @@ fn socket_handles_pings_and_drops_at_shutdown() {
         Ok(_) => None,
         Err(_) => Some(true),
     });
-    assert_eq!(broken, Some(true), "who is told goodbye does not come back");
+    assert_eq!(broken, Some(true), "a close frame would stop the subscriber from reconnecting");
     server.runtime.block_on(closing).expect("no panic");
     assert_eq!(server.context.subscribers(), 0);
 }
@@ -296,12 +299,12 @@ fn sockets_are_limited_in_total_and_per_address() {
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
     let path = "/xrpc/com.atproto.sync.subscribeRepos";
-    let refused = wire::ask(server.address, "GET", path, &upgrade, None);
+    let refused = wire::request_once(server.address, "GET", path, &upgrade, None);
     assert_eq!(refused.refused(), (429, "RateLimitExceeded".to_owned()));
     assert!(refused.header("retry-after").is_some());
     let server = Server::with(|options| options.stream.subscribers_max = 1, |_| ());
     let _held = subscribe(&server, "");
-    let refused = wire::ask(server.address, "GET", path, &upgrade, None);
+    let refused = wire::request_once(server.address, "GET", path, &upgrade, None);
     assert_eq!(refused.refused(), (503, "NotEnoughResources".to_owned()));
 }
 
@@ -334,7 +337,7 @@ fn short_pause_resumes_and_long_pause_closes() {
         assert!(paused.0.read().is_ok_and(|message| message.is_ping()));
         server.context.subscribers() == 1
     });
-    assert!(gone, "whoever takes nothing is closed");
+    assert!(gone, "a subscriber that never reads is disconnected");
 }
 
 /// Relays compare an account's status with the events that were sent.

@@ -87,7 +87,7 @@ fn tokens_survive_a_restart() {
 fn undecryptable_session_secret_is_reported() {
     let home = AuthServer::new();
     let secret = highwater_pds::Fact::SessionSecret { sealed: true, secret: vec![1; 73].into() };
-    home.server.host.note(secret).wait().expect("noted");
+    home.server.host.note(secret).wait().expect("recorded");
     let opened = Auth::open(&home.server.host, AuthOptions::default());
     assert!(matches!(opened, Err(AuthError::Secret)), "{opened:?}");
 }
@@ -103,21 +103,21 @@ fn service_token_has_the_requested_claims() {
     let session = home.login(account.handle.as_str(), PASSWORD);
     let now = home.clock.seconds();
     let query = "aud=did:web:video.example%23video&lxm=app.bsky.video.uploadVideo";
-    let told = service_auth(&home, &session.access, query).ok();
-    let token = parse_service(told["token"].as_str().expect("a token")).expect("a token");
+    let output = service_auth(&home, &session.access, query).ok();
+    let token = parse_service(output["token"].as_str().expect("a token")).expect("a token");
     assert_eq!(token.issuer(), account.did.as_str());
     let expected = ServiceExpected { audience: "did:web:video.example", method: "app.bsky.video.uploadVideo", now };
     let key = PublicKey::parse(&account.key.public).expect("a key");
-    let claims = token.verify(&key, &expected).expect("it stands");
+    let claims = token.verify(&key, &expected).expect("accepted");
     assert_eq!((claims.aud.as_str(), claims.exp), ("did:web:video.example#video", now + 60));
     let any_method =
         |seconds| service_auth(&home, &session.access, &format!("aud=did:web:a.example&exp={}", now + seconds)).status;
     assert_eq!([60, 61].map(any_method), [200, 400]);
     for (exp, good) in [(now, false), (now + 1, true), (now + 3_600, true), (now + 3_601, false), (0, false)] {
-        let answer = service_auth(&home, &session.access, &format!("{query}&exp={exp}"));
+        let response = service_auth(&home, &session.access, &format!("{query}&exp={exp}"));
         match good {
-            true => assert_eq!(answer.status, 200, "{exp}"),
-            false => assert_eq!(answer.refused(), refused(400, "BadExpiration"), "{exp}"),
+            true => assert_eq!(response.status, 200, "{exp}"),
+            false => assert_eq!(response.refused(), refused(400, "BadExpiration"), "{exp}"),
         }
     }
     for bad in [
@@ -185,7 +185,13 @@ fn service_token_authorizes_only_uploads() {
     let upload = |token: &str| {
         let authorization = format!("Bearer {token}");
         let headers = [("authorization", authorization.as_str()), ("content-type", "text/plain")];
-        crate::wire::ask(home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &headers, Some(b"made"))
+        crate::wire::request_once(
+            home.server.address,
+            "POST",
+            "/xrpc/com.atproto.repo.uploadBlob",
+            &headers,
+            Some(b"created"),
+        )
     };
     let own = key(&home, &account);
     assert_eq!(upload(&mint_service(&own, &good)).status, 200);

@@ -113,7 +113,7 @@ impl Consumer {
 
     /// An account's records and revision.
     pub fn holds(&self, did: &str) -> (BTreeMap<String, Bytes>, Option<Tid>) {
-        let account = self.follower.account(&did.parse().expect("a DID")).expect("it heard of the account");
+        let account = self.follower.account(&did.parse().expect("a DID")).expect("the account is known");
         let records = account.records().into_iter().flatten();
         let records = records.map(|(key, record)| (key.clone(), record.bytes.clone().unwrap_or_default()));
         (records.collect(), account.head().map(|head| head.rev))
@@ -121,7 +121,7 @@ impl Consumer {
 
     /// An account's last announced status.
     pub fn position(&self, did: &str) -> (bool, Option<&'static str>) {
-        let account = self.follower.account(&did.parse().expect("a DID")).expect("it heard of the account");
+        let account = self.follower.account(&did.parse().expect("a DID")).expect("the account is known");
         let position = account.position().expect("the event was received");
         (position.is_active(), position.status().map(|status| status.as_str()))
     }

@@ -33,7 +33,7 @@ fn header(response: &ureq::http::Response<ureq::Body>, name: &str) -> String {
 }
 
 /// The status and error name of a response.
-fn refusal((status, body): (u16, Value)) -> String {
+fn rejection((status, body): (u16, Value)) -> String {
     format!("{status} {}", body["error"].as_str().unwrap_or_default())
 }
 
@@ -187,22 +187,22 @@ fn sessions_and_spent_values_survive_the_loss_of_the_leader() {
     let tokens = ok(app.refresh(&spent_tokens));
     let spent_proof = app.write_proof(&tokens);
     ok(app.write(&tokens, &spent_proof));
-    assert_eq!(refusal(app.write(&tokens, &spent_proof)), "401 invalid_dpop_proof");
+    assert_eq!(rejection(app.write(&tokens, &spent_proof)), "401 invalid_dpop_proof");
 
     lab.act("kill", leader);
     wait_for("a new leader", || (alice.try_write(&entry, "after", "text").0 == 200).then_some(()));
 
-    assert_eq!(refusal(app.write(&tokens, &spent_proof)), "401 use_dpop_nonce");
+    assert_eq!(rejection(app.write(&tokens, &spent_proof)), "401 use_dpop_nonce");
     ok(app.write(&tokens, &app.write_proof(&tokens)));
     let tokens = ok(app.refresh(&tokens));
     ok(app.write(&tokens, &app.write_proof(&tokens)));
     ok(app.refresh_password_session(&session));
     ok(app.redeem(&unspent_code));
-    assert_eq!(refusal(app.redeem(&spent_code)), "400 invalid_grant");
-    assert_eq!(refusal(app.refresh(&spent_tokens)), "400 invalid_grant");
-    assert_eq!(refusal(app.refresh(&tokens)), "400 invalid_grant", "the reuse has ended the session");
-    assert_eq!(refusal(confirm()), "400 InvalidToken");
-    assert_eq!(refusal(sign_up("bob", &spent_invite)), "400 InvalidInviteCode");
+    assert_eq!(rejection(app.redeem(&spent_code)), "400 invalid_grant");
+    assert_eq!(rejection(app.refresh(&spent_tokens)), "400 invalid_grant");
+    assert_eq!(rejection(app.refresh(&tokens)), "400 invalid_grant", "the reuse has ended the session");
+    assert_eq!(rejection(confirm()), "400 InvalidToken");
+    assert_eq!(rejection(sign_up("bob", &spent_invite)), "400 InvalidInviteCode");
     ok(sign_up("bob", &unspent_invite));
     assert!(alice.note(&entry, "two") == Some("two".repeat(200_000)) && alice.note(&entry, "replaced").is_none());
 }

@@ -51,7 +51,7 @@ pub fn newest(server: &Server) -> u64 {
 
 /// The status and JSON body of a response.
 pub fn answer(result: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> (u16, Value) {
-    let mut answer = result.expect("an answer");
+    let mut answer = result.expect("a response");
     let text = answer.body_mut().read_to_string().unwrap_or_default();
     (answer.status().as_u16(), serde_json::from_str(&text).unwrap_or(Value::String(text)))
 }

@@ -36,7 +36,7 @@ fn streams_are_served_when_the_pds_fails_to_open() {
     let account = create(&server, &[]);
     server.terminate();
     let layout = server.data.join("pds/pds.layout");
-    let intact = fs::read(&layout).expect("it is there");
+    let intact = fs::read(&layout).expect("exists");
     fs::write(&layout, b"something else").expect("the file is overwritten");
     server.restart();
     let (status, reply) = get(&server, "com.atproto.server.describeServer");
@@ -139,7 +139,7 @@ fn lost_accounts_block_startup_until_forgotten() {
     highwater(["pds", "status", "--url", &base(&server)]).fails(5, &["records 1 accounts", "pds forget"]);
     highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).fails(5, &["in use"]);
     server.terminate();
-    assert!(!pds.exists(), "nothing was made");
+    assert!(!pds.exists(), "nothing was created");
     let given_up = highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).ok();
     assert!(given_up.contains("empty PDS"), "{given_up}");
     server.restart();

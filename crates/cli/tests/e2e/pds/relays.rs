@@ -67,14 +67,14 @@ impl Relay {
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let crawl = text.starts_with("POST");
-        let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"Told"}"#.to_owned());
+        let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"MockError"}"#.to_owned());
         let (status, body) = if crawl { crawled } else { self.canned_response.lock().expect("intact").clone() };
-        let told = if crawl {
+        let request = if crawl {
             format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default())
         } else {
             "status".to_owned()
         };
-        self.requests.lock().expect("intact").push(told);
+        self.requests.lock().expect("intact").push(request);
         let head = format!(
             "HTTP/1.1 {status} .\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
             body.len()
@@ -100,22 +100,22 @@ fn startup_requests_a_crawl_only_if_needed() {
     let mut server = start_with_relay(folder.path(), &relay, true);
     let status = |server: &Server| operate(server, &["status"])["relays"][0].clone();
     server.restart();
-    let told = wait_for("the relay to be asked", || relay.requests(2));
+    let requests = wait_for("a request to the relay", || relay.requests(2));
     let host = format!("crawl {{\"hostname\":\"localhost:{}\"}}", server.port);
-    assert_eq!(told, ["status".to_owned(), host.clone()]);
+    assert_eq!(requests, ["status".to_owned(), host.clone()]);
     server.terminate();
     relay.respond_with(200, r#"{"hostname":"localhost","seq":7,"accountCount":250,"status":"active"}"#);
     server.restart();
-    wait_for("the relay to be asked", || Some(status(&server)).filter(|relay| relay["status"] == "active"));
+    wait_for("a request to the relay", || Some(status(&server)).filter(|relay| relay["status"] == "active"));
     assert_eq!(relay.requests(0).as_deref(), Some(&["status".to_owned()][..]), "it reads the server already");
     assert_eq!(status(&server)["accounts"], 250);
     assert!(server.log().contains("relay_account_limit"), "more accounts than it may take: {}", server.log());
     server.terminate();
     relay.respond_with(500, "{}");
     server.restart();
-    wait_for("the relay's failure to be told", || server.log().contains("relay_unreachable").then_some(()));
+    wait_for("the relay's failure to be logged", || server.log().contains("relay_unreachable").then_some(()));
     relay.respond_with(200, r#"{"status":"idle"}"#);
-    wait_for("the relay to be asked again", || (relay.crawls() > 0).then_some(()));
+    wait_for("another crawl request", || (relay.crawls() > 0).then_some(()));
 }
 
 /// After a restore every relay is asked to crawl regardless of its status, and its acceptance is stored.
@@ -149,8 +149,8 @@ fn restore_and_announce_request_a_crawl() {
     server.options[3] = "true".to_owned();
     let before = relay.crawls();
     server.restart();
-    wait_for("the relay to be asked", || (relay.crawls() > before).then_some(()));
-    wait_for("that to be noted", || (operate(&server, &["status"])["poke_pending"] == false).then_some(()));
+    wait_for("a request to the relay", || (relay.crawls() > before).then_some(()));
+    wait_for("that to be recorded", || (operate(&server, &["status"])["poke_pending"] == false).then_some(()));
 }
 
 /// Regression: the exit status was 0 with no relay configured, and with `--json` even after a failure.
@@ -166,11 +166,11 @@ fn announce_exit_status_reflects_every_relay() {
     };
     for (answers, exit, outcome) in [(500, 5, "failed"), (403, 1, "refused"), (429, 5, "failed")] {
         *relay.crawls_with.lock().expect("intact") = answers;
-        let told = announce(&["--json"]);
-        told.fails(exit, &["a relay"]);
-        let told: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
-        assert_eq!(told["relays"][0]["outcome"], outcome);
-        assert!(told["relays"][0]["message"].as_str().is_some_and(|why| why.contains("Told")), "{told}");
+        let output = announce(&["--json"]);
+        output.fails(exit, &["a relay"]);
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(report["relays"][0]["outcome"], outcome);
+        assert!(report["relays"][0]["message"].as_str().is_some_and(|why| why.contains("MockError")), "{report}");
         announce(&[]).fails(exit, &["a relay"]);
         assert_eq!(operate(&server, &["status"])["relays"][0]["outcome"], outcome);
         let metrics = ureq::get(format!("{}/metrics", super::base(&server))).call().expect("metrics");

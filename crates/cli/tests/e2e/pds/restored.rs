@@ -173,7 +173,7 @@ fn startup_events_beyond_the_ring_are_replayed() {
     let new = || NewAccount { handle: None, password_hash: None, curve: Curve::K256, activate: true };
     let waiting: Vec<_> = (0..ACCOUNTS).map(|_| host.create_account(new())).collect();
     for waiting in waiting {
-        waiting.wait().expect("it is made");
+        waiting.wait().expect("created");
     }
     drop(host);
     running.stop().expect("it stops");
@@ -190,7 +190,7 @@ fn startup_events_beyond_the_ring_are_replayed() {
     let count = |event: &str| read.lines().filter(|line| line.contains(&format!("\"event\":\"{event}\""))).count();
     assert_eq!(count("account"), ACCOUNTS);
     assert_eq!((count("violation"), count("refused")), (0, 0));
-    assert!(server.log().contains("relays accept 100"), "accounts beyond what relays take are warned of");
+    assert!(server.log().contains("relays accept 100"), "exceeding the relay's account limit logs a warning");
 }
 
 /// Every listed repository has a newer commit and the backup's records.
@@ -205,7 +205,7 @@ fn list_repos_shows_newer_heads_after_restore() {
         assert_eq!(status, 200, "{reply}");
         let repos = reply["repos"].as_array().cloned().unwrap_or_default();
         assert_eq!(repos.len(), accounts.len());
-        let text = |repo: &Value, name: &str| repo[name].as_str().expect("it is there").to_owned();
+        let text = |repo: &Value, name: &str| repo[name].as_str().expect("exists").to_owned();
         repos.iter().map(|repo| (text(repo, "did"), text(repo, "head"), text(repo, "rev"))).collect::<Vec<_>>()
     };
     let records = |server: &Server, account: &Account| {

@@ -21,7 +21,7 @@ fn restart_without_changes_sends_no_frame() {
     assert_eq!(newest(&server), before);
     server.kill();
     server.restart();
-    assert_eq!(newest(&server), before, "nor after a death");
+    assert_eq!(newest(&server), before, "nor after a crash");
     let events_before = consumer.found.len();
     consumer.connect();
     assert!(consumer.is_quiet(), "{:?}", &consumer.found[events_before..]);
@@ -85,7 +85,7 @@ fn kill_loses_no_acknowledged_or_published_write() {
     consumer.read_to(newest(&server));
     assert_eq!(consumer.holds(&account.did).0.len(), written + 1);
     let torn = consumer.found.iter().any(|found| matches!(found, Output::Desynchronized { .. }));
-    assert!(!torn, "no death broke a chain");
+    assert!(!torn, "no crash broke a chain");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn unusable_settings_are_rejected_before_startup() {
             let ran = highwater([command, "--config", text(&file), "--data", text(&data)]);
             ran.fails(2, &[words]);
         }
-        assert!(!data.exists(), "{settings}: nothing was made");
+        assert!(!data.exists(), "{settings}: nothing was created");
     }
 }
 

@@ -6,7 +6,7 @@ use super::world::{Cluster, DATA, PDS, Workload};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::pds::clients::Clients;
 use crate::pds::convergence::{Driver, converge, settle};
-use crate::pds::starts::owes_events;
+use crate::pds::startup::owes_events;
 use crate::pds::swarm::Swarm;
 use crate::trace::Trace;
 use bytes::Bytes;

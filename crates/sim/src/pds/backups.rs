@@ -6,7 +6,7 @@
 
 use super::blobs::Blobs;
 use super::clients::Clients;
-use super::model::{Known, Shape};
+use super::model::{AccountModel, AccountState};
 use super::seen::History;
 use crate::trace::Trace;
 use bytes::Bytes;
@@ -32,8 +32,8 @@ pub(crate) enum Files {
 
 /// The model's state at the time of a backup.
 pub(crate) struct Contents {
-    accounts: BTreeMap<AccountId, Known>,
-    creating: Vec<Shape>,
+    accounts: BTreeMap<AccountId, AccountModel>,
+    creating: Vec<AccountState>,
     history: History,
     blobs: Blobs,
 }
@@ -49,7 +49,7 @@ struct Backup {
 #[derive(Default)]
 pub(crate) struct Backups {
     kept: Vec<Backup>,
-    made: u64,
+    created: u64,
     /// The numbers of the restored backups, in order.
     restored: Vec<u64>,
     /// Whether the operator ever supplied a minimum sequence number.
@@ -86,8 +86,8 @@ impl Clients {
     /// What a backup must hold if it is taken now.
     pub fn backup_contents(&self) -> Contents {
         Contents {
-            accounts: self.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect(),
-            creating: self.creating.iter().map(|(shape, _)| shape.clone()).collect(),
+            accounts: self.accounts.iter().map(|(id, known)| (*id, known.for_backup())).collect(),
+            creating: self.creating.iter().map(|(expected, _)| expected.clone()).collect(),
             history: self.seen.history.clone(),
             blobs: self.blobs.clone(),
         }
@@ -99,8 +99,8 @@ impl Clients {
             let index = self.random.below(BACKUPS_MAX as u64) as usize;
             self.backups.kept.remove(index);
         }
-        self.backups.made += 1;
-        self.backups.kept.push(Backup { number: self.backups.made, files, contents });
+        self.backups.created += 1;
+        self.backups.kept.push(Backup { number: self.backups.created, files, contents });
     }
 
     /// Returns the model to a backup, and gives its files. The clients must have left; consumers remember the lost events.
@@ -116,22 +116,22 @@ impl Clients {
         });
         self.backups.restored.push(*number);
         let files = files.clone();
-        let accounts = contents.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
+        let accounts = contents.accounts.iter().map(|(id, known)| (*id, known.for_backup())).collect();
         let lost = std::mem::replace(&mut self.accounts, accounts);
-        self.creating = contents.creating.iter().map(|shape| (shape.clone(), None)).collect();
+        self.creating = contents.creating.iter().map(|expected| (expected.clone(), None)).collect();
         self.seen.history = contents.history.clone();
         self.blobs = contents.blobs.clone();
         self.restoring = true;
         self.previous = None;
         self.deposed_taps.clear();
-        let erased = |known: &Known| known.ahead().standing.erased;
+        let erased = |known: &AccountModel| known.ahead().standing.erased;
         let revived = lost.iter().filter(|(id, known)| erased(known) && !self.accounts.get(id).is_some_and(erased));
         let revived: BTreeSet<Did> = revived.map(|(_, known)| known.did.clone()).collect();
         if !revived.is_empty() {
             trace.count("erased account restored");
         }
         self.observers.iter_mut().for_each(|observer| observer.revive(&revived));
-        for Known { did, rev, .. } in lost.into_values() {
+        for AccountModel { did, rev, .. } in lost.into_values() {
             if let Some(newest) = rev.max(self.seen.newest_rev(&did)).max(self.backups.lost_rev(&did)) {
                 self.backups.revs.insert(did, newest);
             }

@@ -2,11 +2,11 @@
 
 use super::backups::Backups;
 use super::blobs::Blobs;
-use super::model::{Known, PendingRequest, Shape, Waiting, Wanted};
+use super::model::{AccountModel, AccountState, ModelWrite, PendingRequest, PendingResult};
 use super::observer::{Observer, account_of};
 use super::seen::{Kind, Seen};
-use super::server::taken;
-use super::starts::Previous;
+use super::server::take_result;
+use super::startup::PreviousSession;
 use super::swarm::Swarm;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::trace::Trace;
@@ -58,15 +58,15 @@ pub(crate) struct Clients {
     pub blobs: Blobs,
     pub seen: Seen,
     pub backups: Backups,
-    pub(super) accounts: BTreeMap<AccountId, Known>,
-    pub(super) creating: Vec<(Shape, Outcome<AccountId>)>,
+    pub(super) accounts: BTreeMap<AccountId, AccountModel>,
+    pub(super) creating: Vec<(AccountState, Outcome<AccountId>)>,
     pub(super) resyncs: Vec<(AccountId, Outcome<()>)>,
     pub(super) resynced: BTreeSet<AccountId>,
     pub(super) tap: Option<Tap>,
     /// Subscribers of earlier sessions, which may not know that they have ended.
     pub(super) deposed_taps: Vec<Tap>,
     pub(super) observers: Vec<Observer>,
-    pub(super) previous: Option<Previous>,
+    pub(super) previous: Option<PreviousSession>,
     /// The highest sequence number minus the number of events. Only a restore changes it.
     pub(super) skipped_numbers: Option<u64>,
     records: u64,
@@ -143,9 +143,11 @@ impl Clients {
         if let Some(host) = self.host.take() {
             self.previous = Some(self.describe_end(&host));
         }
-        self.deposed_taps.extend(self.tap.take());
+        if let Some(tap) = self.tap.take() {
+            self.deposed_taps.push(tap);
+        }
         self.observers.iter_mut().for_each(Observer::disconnect);
-        self.accounts.values_mut().for_each(Known::lose_answers);
+        self.accounts.values_mut().for_each(AccountModel::mark_results_lost);
         self.creating.iter_mut().for_each(|(_, pending)| *pending = None);
         self.resyncs.clear();
         Ok(())
@@ -157,7 +159,7 @@ impl Clients {
         let Some(host) = self.host.clone() else { return Ok(()) };
         self.read_tap(&host, trace)?;
         for known in self.accounts.values_mut() {
-            known.take_answers()?;
+            known.apply_results()?;
         }
         self.collect_resyncs();
         self.collect_created(&host, trace)?;
@@ -172,7 +174,7 @@ impl Clients {
                 let seq = self.seen.take(frame)?;
                 hold(Invariant::SequenceHasNoGap, seq == tap.seq + 1, || format!("{seq} follows {}", tap.seq))?;
                 tap.seq = seq;
-                if let Some(id) = self.seen.history.window.get(&seq).and_then(|shown| account_of(host, &shown.did))
+                if let Some(id) = self.seen.history.window.get(&seq).and_then(|event| account_of(host, &event.did))
                     && let Some(known) = self.accounts.get_mut(&id)
                 {
                     known.changed = true;
@@ -199,7 +201,7 @@ impl Clients {
 
     fn collect_resyncs(&mut self) {
         for (id, mut pending) in std::mem::take(&mut self.resyncs) {
-            match taken(&mut pending) {
+            match take_result(&mut pending) {
                 Some(Ok(())) => drop(self.resynced.insert(id)),
                 Some(Err(Refused::Unsettled(CommitError::Stopped(_)))) | None => self.resyncs.push((id, pending)),
                 Some(Err(_)) => {}
@@ -209,15 +211,17 @@ impl Clients {
 
     /// Adds newly created accounts to the model.
     fn collect_created(&mut self, host: &Host, trace: &mut Trace) -> Checked {
-        for (shape, mut pending) in std::mem::take(&mut self.creating) {
-            match taken(&mut pending) {
+        for (expected, mut pending) in std::mem::take(&mut self.creating) {
+            match take_result(&mut pending) {
                 Some(Ok(id)) => {
                     let Some(did) = host.state(|state| state.accounts.get(&id).map(|row| row.did.clone())) else {
                         return violated(Invariant::AccountsStay, format!("account {} is not there", id.0));
                     };
-                    self.accounts.insert(id, Known::new(did, shape));
+                    self.accounts.insert(id, AccountModel::new(did, expected));
                 }
-                Some(Err(Refused::Unsettled(CommitError::Stopped(_)))) | None => self.creating.push((shape, pending)),
+                Some(Err(Refused::Unsettled(CommitError::Stopped(_)))) | None => {
+                    self.creating.push((expected, pending))
+                }
                 Some(Err(Refused::Unsettled(CommitError::Full))) => {
                     trace.meet("transaction rejected for lack of space")
                 }
@@ -266,10 +270,10 @@ impl Clients {
 
     pub fn create_account(&mut self, trace: &mut Trace, activate: bool, curve: Curve) {
         let Some(host) = self.serving() else { return };
-        let shape = Shape::new(activate.then_some(self.swarm.announce));
+        let expected = AccountState::new(activate.then_some(self.swarm.announce));
         self.note(trace, format_args!("create, activate: {activate}, {curve:?}"));
         let new = NewAccount { handle: None, password_hash: None, curve, activate };
-        self.creating.push((shape, Some(host.create_account(new))));
+        self.creating.push((expected, Some(host.create_account(new))));
     }
 
     /// Generates a record that is either unique or one of a few common ones.
@@ -287,15 +291,15 @@ impl Clients {
     }
 
     /// Generates a batch of writes to distinct keys.
-    fn draw_writes(&mut self, id: AccountId) -> Vec<(Wanted, RecordWrite)> {
+    fn draw_writes(&mut self, id: AccountId) -> Vec<(ModelWrite, RecordWrite)> {
         let ahead = self.accounts[&id].ahead();
         let count = if self.random.below(3) == 0 { 1 + self.random.below(BATCH_MAX) } else { 1 };
-        let mut wanted: BTreeMap<String, (Wanted, RecordWrite)> = BTreeMap::new();
+        let mut wanted: BTreeMap<String, (ModelWrite, RecordWrite)> = BTreeMap::new();
         for _ in 0..count {
             let rkey = format!("key{}", self.random.below(self.swarm.keys));
             let path = format!("{COLLECTION}/{rkey}");
-            let there = ahead.records.get(&path).copied();
-            let action = match (self.random.below(10), there) {
+            let current = ahead.records.get(&path).copied();
+            let action = match (self.random.below(10), current) {
                 (0, _) => Action::Create,
                 (1, _) => Action::Update,
                 (2, _) => Action::Delete,
@@ -306,13 +310,13 @@ impl Clients {
             let record = (!matches!(action, Action::Delete | Action::Remove)).then(|| self.record());
             let cid = record.as_ref().map(|record| Cid::of(Codec::DagCbor, record));
             let swap = match self.random.below(12) {
-                0 => Some(there),
+                0 => Some(current),
                 1 => Some(cid),
                 _ => None,
             };
             let write =
                 RecordWrite { action, collection: COLLECTION.to_owned(), rkey: Some(rkey), record, swap_record: swap };
-            wanted.insert(path.clone(), (Wanted { action, path, cid, swap }, write));
+            wanted.insert(path.clone(), (ModelWrite { action, path, cid, swap }, write));
         }
         wanted.into_values().collect()
     }
@@ -330,7 +334,7 @@ impl Clients {
         };
         let (wanted, writes): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
         self.note(trace, format_args!("account {}: write {}", id.0, writes.len()));
-        let waiting = Waiting::Write(host.write(id, WriteBatch { writes, swap_commit }));
+        let waiting = PendingResult::Write(host.write(id, WriteBatch { writes, swap_commit }));
         self.submit(id, PendingRequest::Write(wanted, wrong), waiting)
     }
 
@@ -339,18 +343,18 @@ impl Clients {
         let Some(host) = self.serving() else { return Ok(()) };
         let action = if record.is_some() { Action::Put } else { Action::Remove };
         let cid = record.as_ref().map(|record| Cid::of(Codec::DagCbor, record));
-        let wanted = Wanted { action, path: format!("{COLLECTION}/{rkey}"), cid, swap: None };
+        let wanted = ModelWrite { action, path: format!("{COLLECTION}/{rkey}"), cid, swap: None };
         let collection = COLLECTION.to_owned();
         let write = RecordWrite { action, collection, rkey: Some(rkey.to_owned()), record, swap_record: None };
-        let waiting = Waiting::Write(host.write(id, WriteBatch { writes: vec![write], swap_commit: None }));
+        let waiting = PendingResult::Write(host.write(id, WriteBatch { writes: vec![write], swap_commit: None }));
         self.submit(id, PendingRequest::Write(vec![wanted], false), waiting)
     }
 
-    fn submit(&mut self, id: AccountId, request: PendingRequest, waiting: Waiting) -> Checked {
+    fn submit(&mut self, id: AccountId, request: PendingRequest, waiting: PendingResult) -> Checked {
         let Some(known) = self.accounts.get_mut(&id) else { return Ok(()) };
         known.asked.push_back((request, waiting));
         known.changed = true;
-        known.take_answers()
+        known.apply_results()
     }
 
     pub fn change(&mut self, trace: &mut Trace) -> Checked {
@@ -360,7 +364,7 @@ impl Clients {
     }
 
     fn draw_change(&mut self, id: AccountId) -> Change {
-        let standing = self.accounts[&id].ahead().standing;
+        let flags = self.accounts[&id].ahead().standing;
         match self.random.below(24) {
             0 if self.live_accounts() > 1 => Change::Erase,
             1 if self.live_accounts() > 1 => Change::Decommission,
@@ -368,11 +372,11 @@ impl Clients {
             5..=7 => Change::Restore,
             8..=9 => Change::Deactivate,
             10..=12 => Change::Reactivate,
-            _ if !standing.activated => Change::Activate(self.swarm.announce),
+            _ if !flags.activated => Change::Activate(self.swarm.announce),
             // Soon reactivate an account that cannot write, since it exercises little.
-            14..=19 if standing.taken_down => Change::Restore,
-            14..=19 if standing.deactivated => Change::Reactivate,
-            _ if standing.suspended => Change::Lift,
+            14..=19 if flags.taken_down => Change::Restore,
+            14..=19 if flags.deactivated => Change::Reactivate,
+            _ if flags.suspended => Change::Lift,
             13 => Change::Lift,
             _ => Change::Lock,
         }
@@ -388,7 +392,7 @@ impl Clients {
             trace.meet("account erased");
         }
         self.note(trace, format_args!("account {}: {change:?}", id.0));
-        let waiting = Waiting::Change(host.change(id, change));
+        let waiting = PendingResult::Change(host.change(id, change));
         self.submit(id, PendingRequest::Change(change), waiting)
     }
 
@@ -398,7 +402,7 @@ impl Clients {
         let hash = format!("hash {}", self.records);
         let fact = Fact::Credentials(id, credentials::Change::Password(hash.clone()));
         self.note(trace, format_args!("account {}: {hash}", id.0));
-        let waiting = Waiting::Fact(host.fact(id, fact));
+        let waiting = PendingResult::Fact(host.fact(id, fact));
         self.submit(id, PendingRequest::Password(hash), waiting)
     }
 
@@ -428,7 +432,7 @@ impl Clients {
                     |did: &Did| self.accounts.values().any(|known| known.did == *did && known.settled.standing.erased);
                 let mut unread =
                     self.seen.history.window.range(observer.follower.cursor().unwrap_or(u64::MAX)..).skip(1);
-                if unread.any(|(_, shown)| matches!(shown.kind, Kind::Commit(_)) && is_erased(&shown.did)) {
+                if unread.any(|(_, event)| matches!(event.kind, Kind::Commit(_)) && is_erased(&event.did)) {
                     trace.count("replay omits commits of an erased account");
                 }
                 0

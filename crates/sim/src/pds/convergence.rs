@@ -1,7 +1,7 @@
 //! The end of a run: once the faults have stopped, every request succeeds and every consumer reaches the server's state.
 
 use super::clients::Clients;
-use super::starts::told;
+use super::startup::consumer_position;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::trace::Trace;
 use highwater_host::Host;
@@ -45,7 +45,7 @@ pub(crate) fn converge(driver: &mut impl Driver) -> Checked {
         let host = clients.read_everything()?;
         for (index, observer) in clients.observers.iter().enumerate() {
             if !observer.missed && !observer.is_partial() {
-                agrees(clients, &host, index, true)?;
+                check_consumer(clients, &host, index, true)?;
             }
         }
         Ok(())
@@ -56,7 +56,7 @@ pub(crate) fn converge(driver: &mut impl Driver) -> Checked {
     driver.with_clients(|clients, trace| {
         let host = clients.read_everything()?;
         for (index, observer) in clients.observers.iter().enumerate() {
-            agrees(clients, &host, index, !observer.is_partial())?;
+            check_consumer(clients, &host, index, !observer.is_partial())?;
         }
         clients.check_contents(&host, trace)
     })
@@ -130,22 +130,22 @@ impl Clients {
 }
 
 /// Checks that a consumer matches the server, for all accounts or only the active ones.
-fn agrees(clients: &Clients, host: &Host, index: usize, of_all: bool) -> Checked {
+fn check_consumer(clients: &Clients, host: &Host, index: usize, includes_inactive: bool) -> Checked {
     let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
     for row in rows {
         let Some(position) = row.position() else { continue };
         let active = position == Position::Active;
         // A restore does not announce decommissioned accounts, whatever the lost run sent.
         let elsewhere = row.standing.decommissioned && clients.backups.is_restored();
-        if elsewhere || !active && !of_all {
+        if elsewhere || !active && !includes_inactive {
             continue;
         }
         let seen = |what: String| format!("consumer {index}, {} at {position:?}: {what}", row.did);
         let Some(held) = clients.observers[index].follower.account(&row.did) else {
             return violated(Invariant::FollowersConverge, seen("it knows nothing of it".into()));
         };
-        hold(Invariant::FollowersConverge, held.position() == Some(told(position)), || {
-            seen(format!("it was told {:?}", held.position()))
+        hold(Invariant::FollowersConverge, held.position() == Some(consumer_position(position)), || {
+            seen(format!("its announced status is {:?}", held.position()))
         })?;
         if !active {
             continue;
@@ -156,7 +156,7 @@ fn agrees(clients: &Clients, host: &Host, index: usize, of_all: bool) -> Checked
             == ours.map(|head| (head.rev, head.commit, head.data));
         hold(Invariant::FollowersConverge, same, || seen(format!("it holds {theirs:?} and the server {ours:?}")))?;
         let chained = clients.observers[index].chained_rev(&row.did);
-        hold(Invariant::FollowersConverge, !of_all || chained == ours.map(|head| head.rev), || {
+        hold(Invariant::FollowersConverge, !includes_inactive || chained == ours.map(|head| head.rev), || {
             seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {ours:?}"))
         })?;
         let records = held.records().map(|records| {

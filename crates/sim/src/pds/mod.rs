@@ -5,26 +5,29 @@
 //!
 //! Modules:
 //! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's parameters
-//! - [`model`], [`seen`], [`starts`], `convergence`: the checks of accounts, the firehose, new sessions and the final state
+//! - [`model`], [`seen`], [`startup`], `convergence`: the checks of accounts, the firehose, new sessions and the final state
 //! - `backups`: what a restore must return to; [`phases`]: the random run on one node
-//! - [`stories`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
+//! - [`scenarios`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
 //!   and [`faults`]
 
 pub(crate) mod backups;
 mod blobs;
 pub(crate) mod clients;
+mod compat;
 pub(crate) mod convergence;
 pub mod faults;
 pub mod model;
 pub mod observer;
 pub mod phases;
+pub mod scenarios;
 pub mod seen;
 pub mod server;
-pub mod starts;
-pub mod stories;
+pub mod startup;
 pub mod swarm;
 pub mod world;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use phases::run;
 
 /// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve

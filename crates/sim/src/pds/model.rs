@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// An account's expected state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct AccountState {
     /// Its status flags.
     pub standing: StatusFlags,
     /// Its records.
@@ -21,7 +21,7 @@ pub struct Shape {
 
 /// One write of a batch.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct ModelWrite {
     /// The operation.
     pub action: Action,
     /// The record's path.
@@ -38,24 +38,26 @@ pub enum PendingRequest {
     /// A status change.
     Change(Change),
     /// A batch of writes, and whether its `swapCommit` can never match.
-    Write(Vec<Wanted>, bool),
+    Write(Vec<ModelWrite>, bool),
     /// A password change.
     Password(String),
 }
 
-impl Shape {
+impl AccountState {
     /// A new account.
     #[must_use]
     pub fn new(activate: Option<Announce>) -> Self {
-        let shape = Self::default();
-        activate.and_then(|announce| shape.after(&PendingRequest::Change(Change::Activate(announce)))).unwrap_or(shape)
+        let expected = Self::default();
+        activate
+            .and_then(|announce| expected.after(&PendingRequest::Change(Change::Activate(announce))))
+            .unwrap_or(expected)
     }
 
     /// The state after a request, or `None` if it must be rejected.
     #[must_use]
-    pub fn after(&self, asked: &PendingRequest) -> Option<Self> {
+    pub fn after(&self, request: &PendingRequest) -> Option<Self> {
         let mut after = self.clone();
-        match asked {
+        match request {
             PendingRequest::Password(_) if self.standing.erased => return None,
             PendingRequest::Password(hash) => after.password = Some(hash.clone()),
             PendingRequest::Change(change) => {
@@ -66,14 +68,14 @@ impl Shape {
             }
             PendingRequest::Write(_, wrong) if *wrong || !self.standing.may_write() => return None,
             PendingRequest::Write(wanted, _) => {
-                for Wanted { action, path, cid, swap } in wanted {
-                    let there = self.records.get(path).copied();
+                for ModelWrite { action, path, cid, swap } in wanted {
+                    let current = self.records.get(path).copied();
                     let refused = match action {
-                        Action::Create => there.is_some(),
-                        Action::Update | Action::Delete => there.is_none(),
+                        Action::Create => current.is_some(),
+                        Action::Update | Action::Delete => current.is_none(),
                         Action::Put | Action::Remove => false,
                     };
-                    if refused || swap.is_some_and(|swap| swap != there) {
+                    if refused || swap.is_some_and(|swap| swap != current) {
                         return None;
                     }
                     match cid {
@@ -104,9 +106,9 @@ impl Shape {
     /// Checks that a row matches this state.
     /// # Errors
     /// The difference.
-    pub fn is(&self, row: &Account) -> Result<(), String> {
+    pub fn check_row(&self, row: &Account) -> Result<(), String> {
         if row.standing != self.standing {
-            return Err(format!("it stands at {:?}, and should at {:?}", row.standing, self.standing));
+            return Err(format!("its flags are {:?}, and should be {:?}", row.standing, self.standing));
         }
         if row.credentials.password != self.password {
             return Err(format!("its password is {:?}, and should be {:?}", row.credentials.password, self.password));
@@ -145,7 +147,7 @@ fn changed(before: StatusFlags, change: Change) -> Option<StatusFlags> {
 }
 
 /// A request's pending result.
-pub enum Waiting {
+pub enum PendingResult {
     /// For a status change.
     Change(Pending<Result<bool, Refused>>),
     /// For a write.
@@ -153,13 +155,13 @@ pub enum Waiting {
     /// For a fact.
     Fact(Pending<Result<(), Refused>>),
     /// It arrived before the result of an earlier request.
-    Answered(Answer),
+    Answered(RequestOutcome),
     /// The process ended before it arrived.
     Lost,
 }
 
 /// A request's outcome.
-pub enum Answer {
+pub enum RequestOutcome {
     /// It succeeded, with the result if it was a write.
     Done(Option<Written>),
     /// It was rejected.
@@ -170,102 +172,106 @@ pub enum Answer {
     Unknown,
 }
 
-impl Waiting {
-    fn take(&mut self) -> Option<Answer> {
+impl PendingResult {
+    fn take(&mut self) -> Option<RequestOutcome> {
         let unsettled = |why: &CommitError| match why {
-            CommitError::Stopped(_) => Answer::Unknown,
+            CommitError::Stopped(_) => RequestOutcome::Unknown,
             CommitError::Full
             | CommitError::Overtaken
             | CommitError::Busy
             | CommitError::Numbers
-            | CommitError::NotLeader => Answer::Undone,
+            | CommitError::NotLeader => RequestOutcome::Undone,
         };
         let refused = |refused: Refused| match &refused {
             Refused::Unsettled(why) => unsettled(why),
             // The data it builds on could not be read.
-            Refused::Read(_) => Answer::Undone,
-            other => Answer::Refused(other.to_string()),
+            Refused::Read(_) => RequestOutcome::Undone,
+            other => RequestOutcome::Refused(other.to_string()),
         };
         match self {
             Self::Lost => None,
             Self::Answered(_) => match std::mem::replace(self, Self::Lost) {
-                Self::Answered(answer) => Some(answer),
+                Self::Answered(outcome) => Some(outcome),
                 _ => None,
             },
             Self::Change(pending) => {
-                pending.try_take().map(|result| result.map_or_else(refused, |_| Answer::Done(None)))
+                pending.try_take().map(|result| result.map_or_else(refused, |_| RequestOutcome::Done(None)))
             }
             Self::Fact(pending) => {
-                pending.try_take().map(|result| result.map_or_else(refused, |()| Answer::Done(None)))
+                pending.try_take().map(|result| result.map_or_else(refused, |()| RequestOutcome::Done(None)))
             }
             Self::Write(pending) => pending.try_take().map(|result| match result {
-                Ok(written) => Answer::Done(Some(written)),
+                Ok(written) => RequestOutcome::Done(Some(written)),
                 Err(WriteRefused::Unsettled(why)) => unsettled(&why),
-                Err(WriteRefused::Read(_)) => Answer::Undone,
-                Err(other) => Answer::Refused(other.to_string()),
+                Err(WriteRefused::Read(_)) => RequestOutcome::Undone,
+                Err(other) => RequestOutcome::Refused(other.to_string()),
             }),
         }
     }
 }
 
 /// The model of one account.
-pub struct Known {
+pub struct AccountModel {
     /// Its DID.
     pub did: Did,
     /// Its acknowledged state.
-    pub settled: Shape,
+    pub settled: AccountState,
     /// Its unacknowledged requests, in order.
-    pub asked: VecDeque<(PendingRequest, Waiting)>,
+    pub asked: VecDeque<(PendingRequest, PendingResult)>,
     /// The latest durable revision.
     pub rev: Option<Tid>,
     /// Whether it has changed since the last check.
     pub changed: bool,
 }
 
-impl Known {
+impl AccountModel {
     /// A new one.
     #[must_use]
-    pub fn new(did: Did, settled: Shape) -> Self {
+    pub fn new(did: Did, settled: AccountState) -> Self {
         Self { did, settled, asked: VecDeque::new(), rev: None, changed: true }
     }
 
     /// The state if all pending requests succeed.
     #[must_use]
-    pub fn ahead(&self) -> Shape {
-        self.asked.iter().fold(self.settled.clone(), |shape, (asked, _)| shape.after(asked).unwrap_or(shape))
+    pub fn ahead(&self) -> AccountState {
+        self.asked
+            .iter()
+            .fold(self.settled.clone(), |expected, (request, _)| expected.after(request).unwrap_or(expected))
     }
 
     /// A copy for a backup, in which all pending results are lost.
     #[must_use]
-    pub fn remembered(&self) -> Self {
-        let asked = self.asked.iter().map(|(asked, _)| (asked.clone(), Waiting::Lost)).collect();
-        Self { did: self.did.clone(), settled: self.settled.clone(), asked, rev: self.rev, changed: true }
+    pub fn for_backup(&self) -> Self {
+        let pending = self.asked.iter().map(|(request, _)| (request.clone(), PendingResult::Lost)).collect();
+        Self { did: self.did.clone(), settled: self.settled.clone(), asked: pending, rev: self.rev, changed: true }
     }
 
     /// Applies the results that have arrived.
     /// # Errors
     /// [`Invariant::AccountsStay`] if one contradicts an earlier acknowledgement.
-    pub fn take_answers(&mut self) -> Checked {
-        while let Some((asked, waiting)) = self.asked.front_mut() {
-            let Some(answer) = waiting.take() else { break };
-            let after = self.settled.after(asked);
+    pub fn apply_results(&mut self) -> Checked {
+        while let Some((request, waiting)) = self.asked.front_mut() {
+            let Some(outcome) = waiting.take() else { break };
+            let after = self.settled.after(request);
             self.changed = true;
-            let seen = |what: &str| format!("{}: {asked:?} was {what}, and it is {:?}", self.did, self.settled);
-            match (answer, after) {
-                (Answer::Done(written), Some(after)) => {
-                    let told = written.as_ref().is_none_or(|written| {
+            let seen = |what: &str| format!("{}: {request:?} was {what}, and it is {:?}", self.did, self.settled);
+            match (outcome, after) {
+                (RequestOutcome::Done(written), Some(after)) => {
+                    let matches_request = written.as_ref().is_none_or(|written| {
                         written.results.iter().all(|result| after.records.get(&result.path).copied() == result.cid)
                     });
-                    hold(Invariant::AccountsStay, told, || format!("{}: {written:?} is not what was asked", self.did))?;
+                    hold(Invariant::AccountsStay, matches_request, || {
+                        format!("{}: {written:?} does not match the request", self.did)
+                    })?;
                     self.settled = after;
                 }
-                (Answer::Refused(_), None) | (Answer::Undone, _) => {}
-                (Answer::Unknown, _) => {
-                    *waiting = Waiting::Lost;
+                (RequestOutcome::Refused(_), None) | (RequestOutcome::Undone, _) => {}
+                (RequestOutcome::Unknown, _) => {
+                    *waiting = PendingResult::Lost;
                     break;
                 }
-                (Answer::Done(_), None) => return violated(Invariant::AccountsStay, seen("done")),
-                (Answer::Refused(why), Some(_)) => {
+                (RequestOutcome::Done(_), None) => return violated(Invariant::AccountsStay, seen("done")),
+                (RequestOutcome::Refused(why), Some(_)) => {
                     return violated(Invariant::AccountsStay, seen(&format!("refused: {why}")));
                 }
             }
@@ -279,25 +285,29 @@ impl Known {
     /// # Errors
     /// [`Invariant::AnswersAreDurable`].
     fn check_pending(&mut self) -> Checked {
-        for (asked, waiting) in self.asked.iter_mut().skip(1) {
-            let Some(answer) = waiting.take() else { continue };
-            let early = match &answer {
-                Answer::Done(_) => Some("done".to_owned()),
-                Answer::Refused(why) if self.settled.after(asked).is_some() => Some(format!("refused: {why}")),
-                Answer::Refused(_) | Answer::Undone | Answer::Unknown => None,
+        for (request, waiting) in self.asked.iter_mut().skip(1) {
+            let Some(outcome) = waiting.take() else { continue };
+            let early = match &outcome {
+                RequestOutcome::Done(_) => Some("done".to_owned()),
+                RequestOutcome::Refused(why) if self.settled.after(request).is_some() => {
+                    Some(format!("refused: {why}"))
+                }
+                RequestOutcome::Refused(_) | RequestOutcome::Undone | RequestOutcome::Unknown => None,
             };
             hold(Invariant::AnswersAreDurable, early.is_none(), || {
-                format!("{}: {asked:?} was {}, and it is {:?}", self.did, early.unwrap_or_default(), self.settled)
+                format!("{}: {request:?} was {}, and it is {:?}", self.did, early.unwrap_or_default(), self.settled)
             })?;
-            *waiting = Waiting::Answered(answer);
+            *waiting = PendingResult::Answered(outcome);
         }
         Ok(())
     }
 
     /// Marks pending results as lost after the process ends, and drops requests known to have failed.
-    pub fn lose_answers(&mut self) {
-        self.asked.retain(|(_, waiting)| !matches!(waiting, Waiting::Answered(Answer::Refused(_) | Answer::Undone)));
-        self.asked.iter_mut().for_each(|(_, waiting)| *waiting = Waiting::Lost);
+    pub fn mark_results_lost(&mut self) {
+        self.asked.retain(|(_, waiting)| {
+            !matches!(waiting, PendingResult::Answered(RequestOutcome::Refused(_) | RequestOutcome::Undone))
+        });
+        self.asked.iter_mut().for_each(|(_, waiting)| *waiting = PendingResult::Lost);
         self.changed = true;
     }
 
@@ -305,21 +315,21 @@ impl Known {
     /// # Errors
     /// [`Invariant::AccountsStay`] if no prefix matches.
     pub fn resolve(&mut self, row: &Account) -> Checked<usize> {
-        let mut shape = self.settled.clone();
-        let differs = shape.is(row).err();
-        let mut found = differs.is_none().then(|| (0, shape.clone()));
-        for (count, (asked, _)) in self.asked.iter().enumerate() {
+        let mut expected = self.settled.clone();
+        let differs = expected.check_row(row).err();
+        let mut found = differs.is_none().then(|| (0, expected.clone()));
+        for (count, (request, _)) in self.asked.iter().enumerate() {
             if found.is_some() {
                 break;
             }
-            if let Some(after) = shape.after(asked) {
-                shape = after;
+            if let Some(after) = expected.after(request) {
+                expected = after;
             }
-            if shape.is(row).is_ok() {
-                found = Some((count + 1, shape.clone()));
+            if expected.check_row(row).is_ok() {
+                found = Some((count + 1, expected.clone()));
             }
         }
-        let asked = self.asked.len();
+        let pending = self.asked.len();
         self.asked.clear();
         self.changed = true;
         let rev = row.head.map(|head| head.rev);
@@ -327,13 +337,13 @@ impl Known {
             format!("{} went from {:?} back to {rev:?}", self.did, self.rev)
         })?;
         match found {
-            Some((survived, shape)) => {
-                self.settled = shape;
+            Some((survived, expected)) => {
+                self.settled = expected;
                 Ok(survived)
             }
             None => violated(
                 Invariant::AccountsStay,
-                format!("{}: {differs:?}, nor is it any of {asked} states that were asked for", self.did),
+                format!("{}: {differs:?}, nor does it match a prefix of {pending} pending requests", self.did),
             ),
         }
     }
@@ -341,3 +351,18 @@ impl Known {
 
 #[doc(hidden)]
 pub use self::PendingRequest as Asked;
+
+#[doc(hidden)]
+pub use self::AccountState as Shape;
+
+#[doc(hidden)]
+pub use self::AccountModel as Known;
+
+#[doc(hidden)]
+pub use self::ModelWrite as Wanted;
+
+#[doc(hidden)]
+pub use self::RequestOutcome as Answer;
+
+#[doc(hidden)]
+pub use self::PendingResult as Waiting;

@@ -29,7 +29,7 @@ pub struct Observer {
     /// Whether events may have expired unseen, leaving account statuses unknown until they change.
     partial: bool,
     /// Accounts that were erased while it read, whose events may have been omitted.
-    left_out: BTreeSet<Did>,
+    omitted: BTreeSet<Did>,
     /// Those that a restore brought back. Their next commit will not follow its chain.
     revived: BTreeSet<Did>,
     /// The number of `OutdatedCursor` messages received.
@@ -39,7 +39,7 @@ pub struct Observer {
 }
 
 /// Fetches keys and repositories from the server while it runs.
-struct Net<'a> {
+struct Fetcher<'a> {
     host: Option<&'a Host>,
     missed: bool,
     fetched: u64,
@@ -72,7 +72,7 @@ pub fn repository(host: &Host, account: AccountId) -> Checked<Option<Bytes>> {
     }
 }
 
-impl Source for Net<'_> {
+impl Source for Fetcher<'_> {
     fn key(&mut self, did: &Did) -> Option<PublicKey> {
         let key = self.host.and_then(|host| {
             host.state(|state| state.by_did(did.as_str()).and_then(|row| PublicKey::parse(&row.key.public).ok()))
@@ -117,14 +117,14 @@ impl Observer {
 
     /// A restore brought accounts back that the lost run had erased.
     pub fn revive(&mut self, erased: &BTreeSet<Did>) {
-        self.revived.extend(self.left_out.intersection(erased).cloned());
-        self.left_out.clear();
+        self.revived.extend(self.omitted.intersection(erased).cloned());
+        self.omitted.clear();
     }
 
     fn note_erased(&mut self, host: &Host) {
         host.state(|state| {
             let erased = state.accounts.values().filter(|account| account.standing.erased);
-            self.left_out.extend(erased.map(|account| account.did.clone()));
+            self.omitted.extend(erased.map(|account| account.did.clone()));
         });
     }
 
@@ -147,8 +147,8 @@ impl Observer {
                 return violated(Invariant::CursorsAreKnown, error.to_string());
             }
         }
-        let mut net = Net { host: Some(host), missed: false, fetched: 0 };
-        self.follower.follow(now, Input::Connected { cursor }, &mut net);
+        let mut fetcher = Fetcher { host: Some(host), missed: false, fetched: 0 };
+        self.follower.follow(now, Input::Connected { cursor }, &mut fetcher);
         Ok(())
     }
 
@@ -160,7 +160,9 @@ impl Observer {
     }
 
     pub(crate) fn read_from(&mut self, host: Option<&Host>, now: Millis, most: usize) -> Checked<usize> {
-        host.into_iter().for_each(|host| self.note_erased(host));
+        if let Some(host) = host {
+            self.note_erased(host);
+        }
         let mut read = 0;
         while read < most {
             if self.socket.is_empty() {
@@ -204,10 +206,10 @@ impl Observer {
 
     fn take(&mut self, host: Option<&Host>, message: Bytes, now: Millis) -> Checked {
         self.extend_chain(message.clone());
-        let mut net = Net { host, missed: false, fetched: 0 };
-        let outputs = self.follower.follow(now, Input::Message(message), &mut net);
-        self.missed |= net.missed;
-        self.fetched += net.fetched;
+        let mut fetcher = Fetcher { host, missed: false, fetched: 0 };
+        let outputs = self.follower.follow(now, Input::Message(message), &mut fetcher);
+        self.missed |= fetcher.missed;
+        self.fetched += fetcher.fetched;
         for output in outputs {
             match output {
                 // It missed the earlier commits and must fetch the repository. Allow this once.

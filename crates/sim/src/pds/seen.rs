@@ -24,7 +24,7 @@ pub enum Kind {
 
 /// A frame that was seen.
 #[derive(Debug, Clone)]
-pub struct Shown {
+pub struct SeenEvent {
     /// The message.
     pub bytes: Bytes,
     /// The account.
@@ -39,18 +39,18 @@ pub struct Shown {
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// Events that must be replayed until they expire.
-    pub window: BTreeMap<u64, Shown>,
+    pub window: BTreeMap<u64, SeenEvent>,
     /// The newest `#account` of each account.
     pub told: BTreeMap<Did, Position>,
     /// Reactivated accounts whose next event must be a `#sync`.
-    owed: BTreeSet<Did>,
+    awaiting_sync: BTreeSet<Did>,
     /// The sequence floor and start time of the latest restore.
     pub restored: Option<(u64, Micros)>,
 }
 
 /// Which events may have expired.
 #[derive(Debug, Clone, Copy)]
-pub struct Keeping {
+pub struct Retention {
     /// Events up to this time may have expired.
     pub before: Micros,
     /// Whether the size limit may have expired others.
@@ -106,50 +106,52 @@ impl Seen {
     /// # Errors
     /// A violated invariant.
     pub fn take(&mut self, message: Bytes) -> Checked<u64> {
-        let (seq, shown) = read(message)?;
+        let (seq, event) = read(message)?;
         let newest = self.history.window.keys().next_back().copied().unwrap_or_default();
-        hold(Invariant::NumbersOnce, seq > newest, || format!("{seq} came behind {newest}"))?;
-        self.note(seq, shown)?;
+        hold(Invariant::NumbersOnce, seq > newest, || format!("{seq} came after {newest}"))?;
+        self.note(seq, event)?;
         Ok(seq)
     }
 
     /// Checks an event that a deposed leader sent, after its successor started with the events up to `seq_max`.
     pub(crate) fn check_late(&self, message: Bytes, seq_max: u64) -> Checked {
-        let (seq, shown) = read(message)?;
+        let (seq, event) = read(message)?;
         hold(Invariant::FramesStay, seq <= seq_max, || format!("a deposed leader sent {seq}, beyond {seq_max}"))?;
-        let is_same = self.ever.get(&seq).is_none_or(|known| *known == shown.bytes);
+        let is_same = self.ever.get(&seq).is_none_or(|known| *known == event.bytes);
         hold(Invariant::NumbersOnce, is_same, || format!("a deposed leader sent another event as {seq}"))
     }
 
-    fn note(&mut self, seq: u64, shown: Shown) -> Checked {
-        if let Some(known) = self.ever.insert(seq, shown.bytes.clone()) {
-            hold(Invariant::NumbersOnce, known == shown.bytes, || {
+    fn note(&mut self, seq: u64, event: SeenEvent) -> Checked {
+        if let Some(known) = self.ever.insert(seq, event.bytes.clone()) {
+            hold(Invariant::NumbersOnce, known == event.bytes, || {
                 format!(
                     "{seq} was {:?} and is {:?} of {}",
                     read(known.clone()).map(|it| it.1.kind),
-                    shown.kind,
-                    shown.did
+                    event.kind,
+                    event.did
                 )
             })?;
         }
-        if let Ok(Frame::Commit(frame)) = Frame::decode(shown.bytes.clone()) {
+        if let Ok(Frame::Commit(frame)) = Frame::decode(event.bytes.clone()) {
             self.rev(&frame.did, frame.rev, frame.commit)?;
         }
-        let did = &shown.did;
-        match shown.kind {
-            Kind::Sync(_) => drop(self.history.owed.remove(did)),
+        let did = &event.did;
+        match event.kind {
+            Kind::Sync(_) => drop(self.history.awaiting_sync.remove(did)),
             kind => {
-                let owed = self.history.owed.contains(did);
-                hold(Invariant::LiftTellsHead, !owed, || format!("{did} is active again, then came {kind:?}"))?;
+                let awaiting_sync = self.history.awaiting_sync.contains(did);
+                hold(Invariant::LiftTellsHead, !awaiting_sync, || {
+                    format!("{did} is active again, then came {kind:?}")
+                })?;
             }
         }
-        if let Kind::Account(position) = shown.kind {
+        if let Kind::Account(position) = event.kind {
             let before = self.history.told.insert(did.clone(), position);
             if position.is_active() && before.is_some_and(|before| !before.is_active()) {
-                self.history.owed.insert(did.clone());
+                self.history.awaiting_sync.insert(did.clone());
             }
         }
-        self.history.window.insert(seq, shown);
+        self.history.window.insert(seq, event);
         Ok(())
     }
 
@@ -160,32 +162,32 @@ impl Seen {
         &mut self,
         messages: Vec<Bytes>,
         erased: &dyn Fn(&Did) -> bool,
-        keeping: Keeping,
+        retention: Retention,
     ) -> Checked<Vec<u64>> {
         let mut kept = BTreeMap::new();
         let mut last = 0;
         for message in messages {
-            let (seq, shown) = read(message)?;
-            hold(Invariant::FollowersFindNoFault, seq > last, || format!("{seq} is replayed behind {last}"))?;
+            let (seq, event) = read(message)?;
+            hold(Invariant::FollowersFindNoFault, seq > last, || format!("{seq} is replayed after {last}"))?;
             last = seq;
-            kept.insert(seq, shown);
+            kept.insert(seq, event);
         }
         let first = kept.keys().next().copied().unwrap_or(u64::MAX);
-        let before = keeping.before.to_string();
-        for (seq, shown) in &self.history.window {
+        let before = retention.before.to_string();
+        for (seq, event) in &self.history.window {
             match kept.get(seq) {
                 Some(found) => {
-                    hold(Invariant::FramesStay, found.bytes == shown.bytes, || format!("{seq} has other bytes"))?
+                    hold(Invariant::FramesStay, found.bytes == event.bytes, || format!("{seq} has other bytes"))?
                 }
-                None if erased(&shown.did) && !matches!(shown.kind, Kind::Account(_)) => {}
+                None if erased(&event.did) && !matches!(event.kind, Kind::Account(_)) => {}
                 None => {
-                    let restored = self.history.restored.filter(|(_, begun)| *begun > keeping.before);
+                    let restored = self.history.restored.filter(|(_, begun)| *begun > retention.before);
                     let protected = restored.is_some_and(|(floor, _)| *seq > floor);
-                    let old = *seq < first && !protected && (keeping.capped || shown.time <= before);
+                    let old = *seq < first && !protected && (retention.capped || event.time <= before);
                     hold(Invariant::FramesStay, old, || {
                         format!(
                             "{seq}, {:?} of {}, of {}, was seen and is gone: frames begin with {first}",
-                            shown.kind, shown.did, shown.time
+                            event.kind, event.did, event.time
                         )
                     })?;
                 }
@@ -194,12 +196,12 @@ impl Seen {
         let newest = self.history.window.keys().next_back().copied().unwrap_or_default();
         let window = std::mem::take(&mut self.history.window);
         let mut new = Vec::new();
-        for (seq, shown) in kept {
+        for (seq, event) in kept {
             if window.contains_key(&seq) {
-                self.history.window.insert(seq, shown);
+                self.history.window.insert(seq, event);
             } else if seq > newest {
                 new.push(seq);
-                self.note(seq, shown)?;
+                self.note(seq, event)?;
             } else {
                 return violated(Invariant::FramesStay, format!("{seq} appears before {newest}, which had been seen"));
             }
@@ -209,7 +211,7 @@ impl Seen {
 }
 
 /// Decodes a message.
-fn read(message: Bytes) -> Checked<(u64, Shown)> {
+fn read(message: Bytes) -> Checked<(u64, SeenEvent)> {
     let frame = match Frame::decode(message.clone()) {
         Ok(frame) => frame,
         Err(error) => return violated(Invariant::FollowersFindNoFault, error.to_string()),
@@ -223,5 +225,11 @@ fn read(message: Bytes) -> Checked<(u64, Shown)> {
             return violated(Invariant::FollowersFindNoFault, format!("{frame:?} among frames from the beginning"));
         }
     };
-    Ok((seq, Shown { bytes: message, did, kind, time }))
+    Ok((seq, SeenEvent { bytes: message, did, kind, time }))
 }
+
+#[doc(hidden)]
+pub use self::SeenEvent as Shown;
+
+#[doc(hidden)]
+pub use self::Retention as Keeping;

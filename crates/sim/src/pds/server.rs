@@ -208,10 +208,13 @@ pub(crate) fn restore_volume(lost: &SimDisk, restored: SimDisk, options: &Option
 }
 
 /// Takes a result if it is available.
-pub fn taken<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
-    let answer = pending.as_mut()?.try_take();
-    if answer.is_some() {
+pub fn take_result<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
+    let result = pending.as_mut()?.try_take();
+    if result.is_some() {
         *pending = None;
     }
-    answer
+    result
 }
+
+#[doc(hidden)]
+pub use self::take_result as taken;

@@ -2,7 +2,7 @@
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
-use highwater_sim::pds::stories::{crowded, life, restore};
+use highwater_sim::pds::scenarios::{compaction, mixed_workload, restore};
 use highwater_sim::server::Death;
 use std::ops::RangeInclusive;
 
@@ -22,23 +22,24 @@ fn stride(death: Death) -> usize {
 #[test]
 fn pds_survives_a_crash_at_any_operation() {
     for death in DEATHS {
-        let operations = life(None, death).unwrap_or_else(|broken| panic!("{broken}"));
+        let operations = mixed_workload(None, death).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 80, "{operations} operations");
         for last in points(1..=operations, stride(death)) {
-            life(Some(last), death).unwrap_or_else(|broken| panic!("{death:?} at operation {last}: {broken}"));
+            mixed_workload(Some(last), death)
+                .unwrap_or_else(|broken| panic!("{death:?} at operation {last}: {broken}"));
         }
     }
 }
 
-/// Operations that the blocks of an account take at the most to be written together.
-const TOGETHER: u64 = 24;
+/// The most disk operations that a compaction takes.
+const COMPACTION_OPERATIONS_MAX: u64 = 24;
 
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
 fn compaction_survives_a_crash_at_any_operation() {
-    let operations = crowded(None, Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
-    for last in points(operations - TOGETHER..=operations + 2, 4) {
-        crowded(Some(last), Death::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
+    let operations = compaction(None, Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    for last in points(operations - COMPACTION_OPERATIONS_MAX..=operations + 2, 4) {
+        compaction(Some(last), Death::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
     }
 }
 

@@ -11,7 +11,7 @@ use highwater_repo::data::{Map, Value, encode};
 use highwater_repo::key::Curve;
 use highwater_repo::syntax::Did;
 use highwater_sim::pds::server::Server;
-use highwater_sim::pds::starts::told;
+use highwater_sim::pds::startup::consumer_position;
 use highwater_sim::pds::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -142,7 +142,7 @@ impl Wire {
                 Output::GetRepoStatus { did } => {
                     let host = self.server.host().expect("it runs");
                     let position = host.state(|state| state.by_did(did.as_str()).and_then(|row| row.position()));
-                    self.input(Input::RepoStatus { did, position: position.map(told) });
+                    self.input(Input::RepoStatus { did, position: position.map(consumer_position) });
                 }
                 Output::Processed { sequence, .. } => drop(self.processed.insert(sequence)),
                 Output::Host(status) => self.statuses.push(status),

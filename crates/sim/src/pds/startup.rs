@@ -3,7 +3,7 @@
 use super::clients::{Clients, Tap};
 use super::model::PendingRequest;
 use super::observer::repository;
-use super::seen::{Keeping, Kind};
+use super::seen::{Kind, Retention};
 use super::swarm::EVENTS_BYTES_UNBOUND;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::trace::Trace;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_consumer::Frame;
 use highwater_consumer::follower::{Follower, Input, Options, Output};
-use highwater_consumer::frame::{Position as Told, Status as ToldStatus};
+use highwater_consumer::frame::{Position as ConsumerPosition, Status as ConsumerStatus};
 use highwater_host::{Boot, CursorRefused, Delivery, Host};
 use highwater_pds::{Account, AccountId, Micros, Position, Status};
 use highwater_repo::key::PublicKey;
@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Converts an account status to the consumer's type.
 #[must_use]
-pub fn told(position: Position) -> Told {
+pub fn consumer_position(position: Position) -> ConsumerPosition {
     match position {
-        Position::Active => Told::ACTIVE,
-        Position::Inactive(status) => Told::inactive(match status {
-            Status::TakenDown => ToldStatus::Takendown,
-            Status::Suspended => ToldStatus::Suspended,
-            Status::Deleted => ToldStatus::Deleted,
-            Status::Deactivated => ToldStatus::Deactivated,
+        Position::Active => ConsumerPosition::ACTIVE,
+        Position::Inactive(status) => ConsumerPosition::inactive(match status {
+            Status::TakenDown => ConsumerStatus::Takendown,
+            Status::Suspended => ConsumerStatus::Suspended,
+            Status::Deleted => ConsumerStatus::Deleted,
+            Status::Deactivated => ConsumerStatus::Deactivated,
         }),
     }
 }
@@ -35,7 +35,7 @@ pub fn told(position: Position) -> Told {
 /// Reads all events after a cursor.
 /// # Errors
 /// [`Invariant::CursorsAreKnown`] if the cursor is rejected; [`Invariant::FollowersFindNoFault`] if the replay fails.
-pub fn all_behind(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
+pub fn events_after(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     let mut subscription = match host.subscribe(Some(cursor)) {
         Ok(subscription) => subscription,
         Err(error @ CursorRefused::Future { .. }) => return violated(Invariant::CursorsAreKnown, error.to_string()),
@@ -53,14 +53,14 @@ pub fn all_behind(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
 }
 
 /// The server's state before a restart.
-pub struct Before {
+pub struct StateSummary {
     /// Heads of accounts.
     heads: BTreeMap<AccountId, Cid>,
     /// The newest record's time, and how many events there were.
     stored: (Micros, u64),
 }
 
-impl Before {
+impl StateSummary {
     fn of(host: &Host) -> Self {
         host.state(|state| {
             let heads = state.accounts.values().filter_map(|row| Some((row.id, row.head?.commit))).collect();
@@ -70,8 +70,8 @@ impl Before {
 }
 
 /// How the last session ended.
-pub(super) struct Previous {
-    state: Before,
+pub(super) struct PreviousSession {
+    state: StateSummary,
     /// Whether it had requests with an unknown outcome.
     had_pending: bool,
     /// Whether it may have stored a status change without its event, as on a full disk.
@@ -90,25 +90,25 @@ impl Clients {
         self.note(trace, format_args!("a session starts, and adds {} events", boot.frames));
         let marked = std::mem::take(&mut self.restoring);
         let newest_ever = self.seen.newest_ever();
-        let frames = all_behind(host, 0)?;
+        let frames = events_after(host, 0)?;
         let announced_before = self.seen.history.told.clone();
         let erased: BTreeSet<_> = host.state(|state| {
             let erased = state.accounts.values().filter(|account| account.standing.erased);
             erased.map(|account| account.did.clone()).collect()
         });
         self.resolve(host, trace)?;
-        let keeping = self.keeping();
-        let copied = self.seen.history.window.keys().next_back().copied();
-        let new = self.seen.replayed(frames, &|did| erased.contains(did), keeping)?;
-        self.check_cursors(host, copied, marked)?;
+        let retention = self.retention();
+        let newest_in_backup = self.seen.history.window.keys().next_back().copied();
+        let new = self.seen.replayed(frames, &|did| erased.contains(did), retention)?;
+        self.check_cursors(host, newest_in_backup, marked)?;
         if marked {
             if boot.restored.as_ref().is_some_and(|restored| restored.resumed) {
                 trace.meet("restore resumed");
             }
             self.check_restore(host, newest_ever, trace)?;
         } else {
-            self.check_news(boot, &new, &announced_before)?;
-            self.check_silence(host, boot, trace)?;
+            self.check_only_changes_are_sent(boot, &new, &announced_before)?;
+            self.check_restart_is_silent(host, boot, trace)?;
         }
         self.check_rows(host)?;
         self.check_contents(host, trace)?;
@@ -117,11 +117,11 @@ impl Clients {
         Ok(())
     }
 
-    pub(super) fn describe_end(&self, host: &Host) -> Previous {
+    pub(super) fn describe_end(&self, host: &Host) -> PreviousSession {
         let mut requests = self.accounts.values().flat_map(|known| &known.asked);
         let was_changing = requests.any(|(request, _)| matches!(request, PendingRequest::Change(_)));
-        Previous {
-            state: Before::of(host),
+        PreviousSession {
+            state: StateSummary::of(host),
             had_pending: self.has_pending(),
             may_owe_events: was_changing || owes_events(host),
         }
@@ -141,9 +141,9 @@ impl Clients {
         Ok(())
     }
 
-    fn keeping(&self) -> Keeping {
+    fn retention(&self) -> Retention {
         let before_ms = (self.now.0 + self.clock_error_ms).saturating_sub(self.swarm.retention_seconds * 1_000);
-        Keeping { before: Micros(before_ms * 1_000), capped: self.swarm.events_bytes_max < EVENTS_BYTES_UNBOUND }
+        Retention { before: Micros(before_ms * 1_000), capped: self.swarm.events_bytes_max < EVENTS_BYTES_UNBOUND }
     }
 
     /// Checks that exactly the expected accounts exist, in their acknowledged states.
@@ -151,21 +151,21 @@ impl Clients {
         let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
         for row in &rows {
             if let Some(known) = self.accounts.get_mut(&row.id) {
-                let asked = known.asked.len();
+                let pending = known.asked.len();
                 let survived = known.resolve(row)?;
                 if survived > 0 {
                     trace.meet("unacknowledged transaction committed");
-                } else if asked > 0 {
+                } else if pending > 0 {
                     trace.meet("unacknowledged transaction lost");
                 }
                 continue;
             }
-            let position = self.creating.iter().position(|(shape, _)| shape.is(row).is_ok());
+            let position = self.creating.iter().position(|(expected, _)| expected.check_row(row).is_ok());
             let Some(position) = position else {
-                return violated(Invariant::AccountsStay, format!("nobody asked for {} as it is", row.did));
+                return violated(Invariant::AccountsStay, format!("{} matches no pending creation", row.did));
             };
-            let (shape, _) = self.creating.remove(position);
-            self.accounts.insert(row.id, super::model::Known::new(row.did.clone(), shape));
+            let (expected, _) = self.creating.remove(position);
+            self.accounts.insert(row.id, super::model::AccountModel::new(row.did.clone(), expected));
         }
         self.creating.clear();
         let gone = self.accounts.keys().find(|id| !rows.iter().any(|row| row.id == **id));
@@ -173,7 +173,7 @@ impl Clients {
     }
 
     /// Checks that no issued cursor is in the future, and that a lost run's cursor gets `OutdatedCursor`.
-    fn check_cursors(&mut self, host: &Host, copied: Option<u64>, marked: bool) -> Checked {
+    fn check_cursors(&mut self, host: &Host, newest_in_backup: Option<u64>, marked: bool) -> Checked {
         let numbers = self.seen.numbers();
         let Some(newest) = numbers.iter().rev().find(|seq| !marked || !self.seen.history.window.contains_key(seq))
         else {
@@ -181,15 +181,15 @@ impl Clients {
         };
         let floor = host.state(|state| state.sequence.floor);
         // The latest event in the backup, whether or not it was seen.
-        let held = self.seen.history.window.range(..=floor).next_back().map(|(seq, _)| *seq).max(copied);
+        let held = self.seen.history.window.range(..=floor).next_back().map(|(seq, _)| *seq).max(newest_in_backup);
         let any = numbers[self.random.below(numbers.len() as u64) as usize];
         for cursor in [*newest, any] {
-            let frames = all_behind(host, cursor)?;
+            let frames = events_after(host, cursor)?;
             let outdated = frames.first().map(|frame| Frame::decode(frame.clone()));
             let outdated = matches!(outdated, Some(Ok(Frame::Outdated(_))));
             let lost = marked && cursor <= floor && held.is_none_or(|held| cursor > held);
             hold(Invariant::CursorsAreKnown, outdated || !lost, || {
-                format!("{cursor} of a lost run is not told what it misses, and the copy held {held:?}")
+                format!("cursor {cursor} of a lost run gets no OutdatedCursor; the backup ends at {held:?}")
             })?;
         }
         Ok(())
@@ -208,23 +208,23 @@ impl Clients {
             format!("the floor is {floor}, and the lost run had {newest_ever:?}")
         })?;
         let mut frames: BTreeMap<_, (u64, Vec<Tid>)> = BTreeMap::new();
-        for shown in self.seen.history.window.range(floor + 1..).map(|(_, shown)| shown) {
-            let of = frames.entry(shown.did.clone()).or_default();
-            match shown.kind {
+        for event in self.seen.history.window.range(floor + 1..).map(|(_, event)| event) {
+            let of = frames.entry(event.did.clone()).or_default();
+            match event.kind {
                 Kind::Account(_) => of.0 += 1,
                 Kind::Sync(rev) => of.1.push(rev),
-                other => return broken(format!("{other:?} of {} among the frames of the restore", shown.did)),
+                other => return broken(format!("{other:?} of {} among the frames of the restore", event.did)),
             }
         }
         for row in host.state(|state| state.accounts.values().cloned().collect::<Vec<_>>()) {
             let (accounts, syncs) = frames.remove(&row.did).unwrap_or_default();
             let active = row.position() == Some(Position::Active);
-            let told = match row.position() {
+            let is_announced_once = match row.position() {
                 None => accounts == 0 && syncs.is_empty(),
                 Some(_) if row.standing.decommissioned => accounts <= 1 && syncs.is_empty(),
                 Some(_) => accounts == 1 && syncs.len() == usize::from(active),
             };
-            if !told {
+            if !is_announced_once {
                 return broken(format!(
                     "{accounts} #account and {} #sync of {} at {:?}",
                     syncs.len(),
@@ -248,26 +248,26 @@ impl Clients {
     }
 
     /// Checks that a startup without a marker sends only unannounced changes.
-    fn check_news(
+    fn check_only_changes_are_sent(
         &mut self,
         boot: &Boot,
         new: &[u64],
-        announced_before: &BTreeMap<highwater_repo::syntax::Did, Told>,
+        announced_before: &BTreeMap<highwater_repo::syntax::Did, ConsumerPosition>,
     ) -> Checked {
-        let mut told = announced_before.clone();
+        let mut announced = announced_before.clone();
         let sent = new.len().saturating_sub(boot.frames as usize);
-        for (place, seq) in new.iter().enumerate() {
-            let Some(shown) = self.seen.history.window.get(seq) else { continue };
-            let by_start = place >= sent;
-            if let Kind::Account(position) = shown.kind {
-                let before = told.insert(shown.did.clone(), position);
+        for (index, seq) in new.iter().enumerate() {
+            let Some(event) = self.seen.history.window.get(seq) else { continue };
+            let by_start = index >= sent;
+            if let Kind::Account(position) = event.kind {
+                let before = announced.insert(event.did.clone(), position);
                 hold(Invariant::StartTellsOnlyNews, !by_start || before != Some(position), || {
-                    format!("{} is told once more to be {position}", shown.did)
+                    format!("{} is announced again as {position}", event.did)
                 })?;
             }
-            let commit = matches!(shown.kind, Kind::Commit(_));
+            let commit = matches!(event.kind, Kind::Commit(_));
             hold(Invariant::StartTellsOnlyNews, !(by_start && commit), || {
-                format!("a start committed for {}", shown.did)
+                format!("a start committed for {}", event.did)
             })?;
         }
         Ok(())
@@ -313,7 +313,7 @@ impl Clients {
             if !known.asked.is_empty() {
                 continue;
             }
-            if let Err(why) = known.settled.is(&row) {
+            if let Err(why) = known.settled.check_row(&row) {
                 let invariant = match row.standing == known.settled.standing {
                     true => Invariant::AccountsStay,
                     false => Invariant::PositionIsTheRow,
@@ -321,7 +321,7 @@ impl Clients {
                 return violated(invariant, format!("{}: {why}", row.did));
             }
             let newest = self.seen.history.told.get(&row.did).copied();
-            let announced = row.announced.map(told);
+            let announced = row.announced.map(consumer_position);
             hold(Invariant::PositionIsTheRow, newest.is_none() || newest == announced, || {
                 format!("{} counts as announced as {announced:?}, and its newest #account says {newest:?}", row.did)
             })?;
@@ -330,16 +330,25 @@ impl Clients {
     }
 
     /// Checks that a restart, a failover or a rebuilt replica sends nothing. After an idle session, it also signs nothing.
-    fn check_silence(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
+    fn check_restart_is_silent(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
         let Some(previous) = self.previous.take().filter(|previous| !previous.may_owe_events) else { return Ok(()) };
         hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
         trace.meet("silent start");
         // With a witness, a start logs its nonce. That changes the latest timestamp but adds no event.
         let must_not_write = std::mem::take(&mut self.expects_idle_start) && !self.swarm.witness;
-        let (before, now) = (previous.state, Before::of(host));
+        let (before, now) = (previous.state, StateSummary::of(host));
         let is_stored_same = if must_not_write { now.stored == before.stored } else { now.stored.1 == before.stored.1 };
         hold(Invariant::StartTellsOnlyNews, previous.had_pending || is_stored_same && now.heads == before.heads, || {
             format!("{:?} became {:?}", before.stored, now.stored)
         })
     }
 }
+
+#[doc(hidden)]
+pub use self::StateSummary as Before;
+
+#[doc(hidden)]
+pub use self::events_after as all_behind;
+
+#[doc(hidden)]
+pub use self::consumer_position as told;

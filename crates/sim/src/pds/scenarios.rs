@@ -27,7 +27,7 @@ const RESTORE_MS: u64 = 120_000;
 const STARTS_MAX: usize = 3;
 
 /// Parameters with no random faults.
-fn shape(accounts_max: usize, witness: bool) -> Swarm {
+fn fault_free(accounts_max: usize, witness: bool) -> Swarm {
     Swarm {
         steps: 0,
         accounts_max,
@@ -51,7 +51,7 @@ fn shape(accounts_max: usize, witness: bool) -> Swarm {
 
 impl World {
     /// Starts the server, crashing first if operation `last` falls within startup.
-    fn up(&mut self, last: Option<u64>) -> Checked {
+    fn ensure_started(&mut self, last: Option<u64>) -> Checked {
         for _ in 0..STARTS_MAX {
             self.stop_at(last);
             if self.server.process.is_some() {
@@ -67,7 +67,7 @@ impl World {
     fn finish(&mut self) -> Checked {
         self.end_if_failed()?;
         self.server.disk.clear_faults();
-        self.up(None)?;
+        self.ensure_started(None)?;
         converge(self)?;
         self.restart_idle(Death::Power)
     }
@@ -83,13 +83,13 @@ impl World {
 /// its first startup, and continues. Returns the number of operations.
 /// # Errors
 /// A violated invariant.
-pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
-    let mut world = World::with(shape(3, false), 5, false);
+pub fn mixed_workload(last: Option<u64>, death: Death) -> Checked<u64> {
+    let mut world = World::with(fault_free(3, false), 5, false);
     world.server.death_at_stop = death;
     let begin = world.server.disk.operations();
     let last = last.map(|last| begin + last);
     for round in 0..ROUNDS {
-        world.up(last)?;
+        world.ensure_started(last)?;
         world.server.clocks.pass(ROUND_MS);
         if round < 3 {
             world.with_clients(Clients::create);
@@ -114,43 +114,43 @@ pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
 /// operations.
 /// # Errors
 /// A violated invariant.
-pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
-    let shape = Swarm { record_bytes_max: 60 << 10, segment_bytes: 512 << 10, ..shape(1, false) };
-    let mut world = World::with(shape, 7, false);
+pub fn compaction(last: Option<u64>, death: Death) -> Checked<u64> {
+    let swarm = Swarm { record_bytes_max: 60 << 10, segment_bytes: 512 << 10, ..fault_free(1, false) };
+    let mut world = World::with(swarm, 7, false);
     world.server.death_at_stop = death;
     let begin = world.server.disk.operations();
     let last = last.map(|last| begin + last);
-    let (mut together, mut left) = (None, WRITES_AFTER);
+    let (mut compacted_at, mut left) = (None, WRITES_AFTER);
     for _ in 0..WRITES_MAX {
-        world.up(last)?;
+        world.ensure_started(last)?;
         world.with_clients(Clients::create);
         world.work()?;
         if !world.clients.accounts.is_empty() {
             world.with_clients(Clients::write)?;
         }
         world.work()?;
-        let written = world.server.host().is_some_and(|host| host.status().compactions > 0);
-        together = together.or(written.then(|| world.server.disk.operations() - begin));
+        let has_compacted = world.server.host().is_some_and(|host| host.status().compactions > 0);
+        compacted_at = compacted_at.or(has_compacted.then(|| world.server.disk.operations() - begin));
         world.end_if_failed()?;
-        left -= u64::from(together.is_some());
+        left -= u64::from(compacted_at.is_some());
         if left == 0 {
             break;
         }
     }
     world.finish()?;
-    match together {
+    match compacted_at {
         Some(operations) => Ok(operations),
-        None => violated(Invariant::Heals, "the blocks were not written together"),
+        None => violated(Invariant::Heals, "the account was never compacted"),
     }
 }
 
 /// Restores a backup with `active` active accounts and one each that is locked, erased, decommissioned and not
-/// activated. The first startups crash at the operations in `dying`. The next one succeeds, and the server restarts
+/// activated. The first startups crash at the operations in `crash_points`. The next one succeeds, and the server restarts
 /// again before any consumer reads. Returns the number of operations of the successful startup.
 /// # Errors
 /// A violated invariant.
-pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
-    let mut world = World::with(shape(active as usize + 4, true), 9, false);
+pub fn restore(active: u64, crash_points: &[u64], death: Death) -> Checked<u64> {
+    let mut world = World::with(fault_free(active as usize + 4, true), 9, false);
     world.start()?;
     accounts(&mut world, active)?;
     world.with_clients(|clients, _| clients.read_everything())?;
@@ -166,11 +166,13 @@ pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
     world.server.clocks.pass(RESTORE_MS);
     files::replace(&world.server.disk, &world.server.options().directory.join(MARKER_NAME), b"")
         .expect("a healthy disk");
-    for operation in dying {
+    for operation in crash_points {
         world.server.death_at_stop = death;
         world.server.disk.stop_at(world.server.disk.operations() + operation);
         world.start()?;
-        hold(Invariant::Heals, world.server.process.is_none(), || format!("a start did not come to {operation}"))?;
+        hold(Invariant::Heals, world.server.process.is_none(), || {
+            format!("startup did not reach operation {operation}")
+        })?;
     }
     world.start()?;
     let operations = world.server.start_operations;
@@ -202,3 +204,9 @@ fn lost_run(world: &mut World) -> Checked {
     settle(world)?;
     write_everywhere(world)
 }
+
+#[doc(hidden)]
+pub use self::mixed_workload as life;
+
+#[doc(hidden)]
+pub use self::compaction as crowded;

@@ -1,0 +1,29 @@
+//! Keeps the old names of renamed public items, so that code written for an earlier release still compiles.
+
+use highwater_pds::Account;
+
+use super::model::{AccountModel, AccountState};
+pub use super::{scenarios as stories, startup as starts};
+use crate::invariants::Checked;
+
+#[doc(hidden)]
+impl AccountState {
+    pub fn is(&self, row: &Account) -> Result<(), String> {
+        self.check_row(row)
+    }
+}
+
+#[doc(hidden)]
+impl AccountModel {
+    pub fn remembered(&self) -> Self {
+        self.for_backup()
+    }
+
+    pub fn take_answers(&mut self) -> Checked {
+        self.apply_results()
+    }
+
+    pub fn lose_answers(&mut self) {
+        self.mark_results_lost();
+    }
+}

@@ -99,7 +99,7 @@ pub(crate) fn absorb_log(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options,
     }
     let (log, recovered) = reopen_log(disk, paths, options)?;
     Stopped::replay(disk, &paths.directory, options.store.clone(), (&log, &recovered), true)
-        .map_err(OpenError::Replica)?;
+        .map_err(|error| OpenError::Replica(error.to_string()))?;
     remove(&**disk, &home.join(NAME_BESIDE))?;
     remove(&**disk, &store.join(NAME_INSIDE))
 }
@@ -139,7 +139,7 @@ pub(crate) fn check_stored_zone(disk: &Arc<dyn Disk>, paths: &Paths, options: &O
     }
     let overlay: Arc<dyn Disk> = Arc::new(OverlayDisk::new(Arc::clone(disk)));
     let stopped = Stopped::load(&overlay, &paths.directory, options.store.clone());
-    let stopped = stopped.map_err(|what| OpenError::Damaged { path: paths.store(), what })?;
+    let stopped = stopped.map_err(|error| OpenError::Damaged { path: paths.store(), what: error.to_string() })?;
     check_zone(options, paths, &stopped.machine.state)
 }
 
@@ -160,8 +160,11 @@ pub(crate) fn load(
         opened
     } else {
         let stopped = Stopped::load(disk, &paths.directory, options.store.clone());
-        return Ok((stopped.map_err(|what| OpenError::Damaged { path: paths.store(), what })?, None));
+        return Ok((
+            stopped.map_err(|error| OpenError::Damaged { path: paths.store(), what: error.to_string() })?,
+            None,
+        ));
     };
     let stopped = Stopped::replay(disk, &paths.directory, options.store.clone(), (&log, &recovered), false);
-    Ok((stopped.map_err(OpenError::Replica)?, Some(log)))
+    Ok((stopped.map_err(|error| OpenError::Replica(error.to_string()))?, Some(log)))
 }

@@ -149,7 +149,7 @@ impl Host {
         let Some(lineage) = ready.flatten() else { return Ok(()) };
         // After a restart the replica must know its lineage at once, or the node would give it up.
         link.pin().map_err(|why| why.to_string())?;
-        link.set_lineage(lineage, Lineage::NONE)?;
+        link.set_lineage(lineage, Lineage::NONE).map_err(|error| error.to_string())?;
         tracing::info!(event = "pds_replicated", "the cluster now replicates the PDS");
         Ok(())
     }

@@ -137,6 +137,7 @@ impl Worker {
         {
             tracing::warn!(event = "pds_not_closed", %error, "cannot record the clean shutdown in the PDS directory");
         }
-        link.close(true).and(checkpointed)
+        link.close(true).map_err(|error| error.to_string())?;
+        checkpointed
     }
 }

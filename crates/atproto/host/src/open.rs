@@ -130,7 +130,7 @@ fn replace_in_cluster(
     // An empty directory waits for every node, because any of them may still have the accounts.
     let needs_response = is_empty || peers.iter().all(Result::is_err);
     if needs_response && let Some(Err(why)) = peers.iter().find(|peer| peer.is_err()) {
-        return Err(OpenError::Cluster(why.clone()));
+        return Err(OpenError::Cluster(why.to_string()));
     }
     prepare_adoption(options, dependencies, home)?;
     directory::check_stored_zone(&disk, &paths, options)?;
@@ -139,7 +139,7 @@ fn replace_in_cluster(
         restore_marker::raise_min_seq(&*disk, &paths, seq)?;
     }
     let lineage = Lineage::new(dependencies.random.next_u64());
-    link.set_lineage(lineage, replicated).map_err(OpenError::Cluster)?;
+    link.set_lineage(lineage, replicated).map_err(|error| OpenError::Cluster(error.to_string()))?;
     // With an older topology, the node would give the new replica up at once.
     if !poll(link, || link.membership().is_some_and(|membership| membership.lineage == lineage)) {
         return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));

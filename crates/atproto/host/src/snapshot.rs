@@ -9,7 +9,7 @@ use crate::shared::Shared;
 use crate::{directory, legacy};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, OverlayDisk};
-use highwater_node::pds::{Link, NAME_BESIDE, NAME_INSIDE, Phase, store_directory};
+use highwater_node::pds::{Link, LinkError, NAME_BESIDE, NAME_INSIDE, Phase, store_directory};
 use highwater_node::shard::Export;
 use highwater_pds::restore::{MARKER_NAME, Marker};
 use highwater_pds::{Micros, State};
@@ -90,7 +90,7 @@ impl Snapshot {
                 _ => return Self::of_stopped(disk, directory),
             }
         }
-        let identity = link.summary().map_err(BackupError::Checkpoint)?.identity;
+        let identity = link.summary().map_err(checkpoint_failed)?.identity;
         let layout = Paths::new(directory).layout();
         let stored_key =
             files::read(&*disk, &layout).map_err(failed(&layout))?.and_then(|bytes| decode_layout(&bytes).ok());
@@ -104,8 +104,8 @@ impl Snapshot {
 
     fn add_checkpoint(&mut self, link: &Link, key: Option<u64>, now: Micros) -> Result<(), BackupError> {
         let names = Paths::new(Path::new(""));
-        self.applied = link.summary().map_err(BackupError::Checkpoint)?.applied;
-        let export = link.export().map_err(BackupError::Checkpoint)?;
+        self.applied = link.summary().map_err(checkpoint_failed)?.applied;
+        let export = link.export().map_err(checkpoint_failed)?;
         for (name, bytes) in export.list() {
             self.add(&names.store().join(&name), Content::Exported(name, bytes));
         }
@@ -224,4 +224,8 @@ impl Drop for Snapshot {
             tracing::warn!(event = "blobs_not_removed", %error, "cannot remove unused blob files; the next start will retry");
         }
     }
+}
+
+fn checkpoint_failed(error: LinkError) -> BackupError {
+    BackupError::Checkpoint(error.to_string())
 }

@@ -1,6 +1,7 @@
 //! The writer's handle to the PDS partition. Methods that are not `async` block.
 
 use super::embedded::Embedded;
+use super::error::LinkError;
 use super::simulated::SimulatedNode;
 use crate::api::config::Config;
 use crate::api::pds::{PdsRequest, Session, Summary};
@@ -214,28 +215,28 @@ impl Link {
 
     /// The summary of the leader's replica. This node need not have one.
     /// # Errors
-    /// Why there is none.
-    pub fn summary(&self) -> Result<Summary, String> {
+    /// The PDS has no leader, or the request to it failed.
+    pub fn summary(&self) -> Result<Summary, LinkError> {
         let leader = self.leader().unwrap_or(self.node());
-        self.summary_on(leader)?.ok_or_else(|| "the PDS has no leader".to_owned())
+        self.summary_on(leader)?.ok_or(LinkError::NoLeader)
     }
 
     /// Asks every other member for the summary of its replica, if it has one.
     #[must_use]
-    pub fn peer_summaries(&self) -> Vec<Result<Option<Summary>, String>> {
+    pub fn peer_summaries(&self) -> Vec<Result<Option<Summary>, LinkError>> {
         let Some(handle) = self.handle() else { return Vec::new() };
         let topology = Arc::clone(&handle.routes().topology);
         let others = topology.members().map(|(node, _)| node).filter(|node| *node != self.node());
         others.map(|node| self.summary_on(node)).collect()
     }
 
-    fn summary_on(&self, node: u64) -> Result<Option<Summary>, String> {
+    fn summary_on(&self, node: u64) -> Result<Option<Summary>, LinkError> {
         let Some(network) = self.handle().and_then(Handle::forwarding).filter(|_| node != self.node()) else {
             return Ok(self.inspect(|replica| replica.summary()));
         };
         let caller = Arc::clone(network);
         let call = async move { caller.call(node, &Request::PdsSummary).await };
-        block_on(network, node, call).map_err(|error| error.to_string())
+        block_on(network, node, call).map_err(LinkError::Call)
     }
 
     /// Lets the node rebuild its replica from the cluster's PDS, which its directory was to replace.
@@ -247,14 +248,14 @@ impl Link {
 
     /// A checkpoint that holds every acknowledged write, from the leader.
     /// # Errors
-    /// Why there is none.
-    pub fn export(&self) -> Result<Box<dyn Export>, String> {
+    /// The PDS has no leader, or the request to it failed.
+    pub fn export(&self) -> Result<Box<dyn Export>, LinkError> {
         let Some((handle, network)) = self.handle().and_then(|handle| Some((handle.clone(), handle.forwarding()?)))
         else {
-            return self.pin().map(|pin| Box::new(pin) as _).map_err(|why| why.to_string());
+            return Ok(Box::new(self.pin()?));
         };
-        let leader = self.leader().ok_or("the PDS has no leader")?;
-        block_on(network, leader, async move { Ok(handle.export(pds()).await) }).map_err(|error| error.to_string())
+        let leader = self.leader().ok_or(LinkError::NoLeader)?;
+        block_on(network, leader, async move { Ok(handle.export(pds()).await) }).map_err(LinkError::Call)
     }
 
     /// Starts making the contents of the PDS directory the only replica of a new group. [`Self::phase`] shows the result.
@@ -275,16 +276,17 @@ impl Link {
     /// Makes the cluster replicate the PDS of `lineage` instead of that of `replaces`.
     /// # Errors
     /// Not every node supports that yet, the cluster has another lineage, or it has no majority.
-    pub fn set_lineage(&self, lineage: Lineage, replaces: Lineage) -> Result<(), String> {
+    pub fn set_lineage(&self, lineage: Lineage, replaces: Lineage) -> Result<(), LinkError> {
         let change = Change::SetPds { lineage, replaces };
         if let Driver::Simulated(node) = &self.0 {
             return node.change_topology(change);
         }
-        let handle = self.handle().ok_or("this is not a cluster")?.clone();
-        let network = Arc::clone(handle.forwarding().ok_or("this is not a cluster")?);
+        let handle = self.handle().ok_or(LinkError::NotACluster)?.clone();
+        let network = Arc::clone(handle.forwarding().ok_or(LinkError::NotACluster)?);
         let node = handle.identity().node_id;
         let change = async move { Ok(handle.change_topology(change).await) };
-        block_on(&network, node, change).map_err(|error| error.to_string())?.map(drop).map_err(|why| why.to_string())
+        let outcome = block_on(&network, node, change).map_err(LinkError::Call)?;
+        outcome.map(drop).map_err(LinkError::Rejected)
     }
 
     /// Whether this is a cluster in which every node can hold a replica.
@@ -360,8 +362,12 @@ impl Link {
     /// Stops an embedded node. With `clean`, its WAL records a clean shutdown.
     /// # Errors
     /// The WAL had failed.
-    pub fn close(&self, clean: bool) -> Result<(), String> {
-        if let Driver::Embedded(embedded) = &self.0 { embedded.close(clean) } else { Ok(()) }
+    pub fn close(&self, clean: bool) -> Result<(), LinkError> {
+        if let Driver::Embedded(embedded) = &self.0 {
+            embedded.close(clean).map_err(LinkError::Shutdown)
+        } else {
+            Ok(())
+        }
     }
 }
 

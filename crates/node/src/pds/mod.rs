@@ -1,6 +1,7 @@
 //! What the PDS's writer needs of a node: its partition, on a running node or by itself.
 
 mod embedded;
+mod error;
 mod link;
 mod simulated;
 mod stopped;
@@ -10,6 +11,7 @@ pub use crate::data_dir::pds_run::{NAME_BESIDE, NAME_INSIDE, NAME_REPLACE};
 pub use crate::services::pds::machine::{EVENTS, Group, PdsState, row_object};
 pub use crate::shard::pds::{Membership, Phase, Replica};
 pub use crate::threads::PeerHandler;
+pub use error::{LinkError, LoadError};
 pub use highwater_cluster::Lineage;
 pub use link::{Link, PeerError};
 pub use simulated::{BuildRequest, SimulatedNode};

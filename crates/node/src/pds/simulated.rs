@@ -1,5 +1,6 @@
 //! What a simulator provides, so that a PDS writer can run on one of its nodes.
 
+use super::error::LinkError;
 use crate::api::Unavailable;
 use crate::shard::{Answer, Input};
 use crate::threadless::ThreadlessNode;
@@ -28,7 +29,7 @@ pub trait SimulatedNode: Send + Sync {
     /// Sends a change to the leader of the control group, and blocks for the result.
     /// # Errors
     /// It was rejected, or its outcome is unknown.
-    fn change_topology(&self, change: Change) -> Result<(), String>;
+    fn change_topology(&self, change: Change) -> Result<(), LinkError>;
 
     /// Blocks for this long.
     fn sleep(&self, duration: Duration);

@@ -1,5 +1,6 @@
 //! Reads a PDS directory that no node runs.
 
+use super::error::LoadError;
 use crate::data_dir::pds_run;
 use crate::runtime::meta::Meta;
 use crate::runtime::stores::Stores;
@@ -78,14 +79,12 @@ impl Stopped {
     /// Loads the checkpoint alone. The directory may have any layout.
     /// # Errors
     /// The store is unreadable or corrupt.
-    pub fn load(disk: &Arc<dyn Disk>, directory: &Path, options: Options) -> Result<Self, String> {
-        let path = store_directory(disk, directory).map_err(|error| error.to_string())?.ok_or("it has no store")?;
-        let opening = Store::opening(Arc::clone(disk), &path, PartitionId::Pds.owner(), options)
-            .map_err(|error| error.to_string())?;
+    pub fn load(disk: &Arc<dyn Disk>, directory: &Path, options: Options) -> Result<Self, LoadError> {
+        let path = store_directory(disk, directory)?.ok_or(LoadError::NoStore)?;
+        let opening = Store::opening(Arc::clone(disk), &path, PartitionId::Pds.owner(), options)?;
         let applied = opening.applied();
-        let meta = Meta::decode_pds(opening.meta().clone(), applied)
-            .map_err(|error| format!("its checkpoint is corrupt: {error}"))?;
-        let (machine, store) = PdsState::load(&meta.machine, opening)?;
+        let meta = Meta::decode_pds(opening.meta().clone(), applied).map_err(LoadError::Checkpoint)?;
+        let (machine, store) = PdsState::load(&meta.machine, opening).map_err(LoadError::recovery)?;
         Ok(Self { machine, reader: store.reader(NoLog), store, applied })
     }
 
@@ -98,21 +97,26 @@ impl Stopped {
         options: Options,
         (log, recovered): (&Log, &Recovered),
         checkpoint: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, LoadError> {
         let opener = recovery(disk, directory, recovered, options).opener(&log.reader());
-        let path = store_directory(disk, directory).map_err(|error| error.to_string())?.ok_or("it has no store")?;
+        let path = store_directory(disk, directory)?.ok_or(LoadError::NoStore)?;
         let owner = PartitionId::Pds.owner();
         let released = recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
-        crate::shard::check_follows(opener.pds_meta(&path)?.position, released)?;
+        let meta = opener.pds_meta(&path).map_err(LoadError::recovery)?;
+        crate::shard::check_follows(meta.position, released).map_err(LoadError::recovery)?;
         let mut replays = [(owner, opener.open(PartitionId::Pds.number(0), path, None, false).map(Some))].into();
         replay(recovered, &mut replays);
-        let mut replayed = replays.remove(&owner).and_then(Result::transpose).ok_or("it has no store")??;
-        replayed.apply_all()?;
+        let mut replayed = replays
+            .remove(&owner)
+            .and_then(Result::transpose)
+            .ok_or(LoadError::NoStore)?
+            .map_err(LoadError::recovery)?;
+        replayed.apply_all().map_err(LoadError::recovery)?;
         if checkpoint {
-            replayed.write_checkpoint(&opener.log)?;
+            replayed.write_checkpoint(&opener.log).map_err(LoadError::recovery)?;
         }
         let applied = replayed.log.last();
-        let machine = (replayed.machine as Box<dyn Any>).downcast().map_err(|_| "it is not a PDS")?;
+        let machine = (replayed.machine as Box<dyn Any>).downcast().map_err(|_| LoadError::NotAPds)?;
         Ok(Self { machine: *machine, reader: replayed.store.reader(log.reader()), store: replayed.store, applied })
     }
 }

@@ -9,7 +9,7 @@ use highwater_cluster::{Change, Lineage};
 use highwater_disk::SimDisk;
 use highwater_host::{Boot, Dependencies, Host, OpenError, Options, Worker, witness};
 use highwater_node::Unavailable;
-use highwater_node::pds::{BuildRequest, Link, SimulatedNode};
+use highwater_node::pds::{BuildRequest, Link, LinkError, SimulatedNode};
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_node::solo::ThreadlessNode;
 use std::collections::BTreeMap;
@@ -86,10 +86,10 @@ impl SimulatedNode for LentNode {
         drop(suspend(Wait::Post(Box::new(input))));
     }
 
-    fn change_topology(&self, change: Change) -> Result<(), String> {
+    fn change_topology(&self, change: Change) -> Result<(), LinkError> {
         match suspend(Wait::Topology(change)).ok().flatten() {
-            Some(Answer::Topology(Ok(Ok(_)))) => Ok(()),
-            other => Err(format!("the change failed: {other:?}")),
+            Some(Answer::Topology(outcome)) => outcome?.map(drop).map_err(LinkError::Rejected),
+            _ => Err(Unavailable::OutcomeUnknown { leadership_lost: false }.into()),
         }
     }
 

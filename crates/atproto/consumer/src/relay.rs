@@ -236,7 +236,7 @@ impl Relay {
             Input::Message(message) => self.incoming(Incoming::Message(message)),
             Input::Pong => self.incoming(Incoming::Pong),
             Input::Closed => self.incoming(Incoming::End),
-            Input::RepoStatus { did, position } => self.answered(&did, position, &mut out),
+            Input::RepoStatus { did, position } => self.receive_status(&did, position, &mut out),
             Input::Restart => {
                 self.subscription = None;
                 if self.status == HostStatus::Active && self.stored > 0 {
@@ -339,9 +339,9 @@ impl Relay {
         }
     }
 
-    fn answered(&mut self, did: &Did, position: Option<Position>, out: &mut Vec<Output>) {
+    fn receive_status(&mut self, did: &Did, position: Option<Position>, out: &mut Vec<Output>) {
         if let Some(Subscription { link: Link::Open(connection), .. }) = &mut self.subscription {
-            connection.answered(self.now, did, position, &mut self.accounts, out);
+            connection.receive_status(self.now, did, position, &mut self.accounts, out);
         }
     }
 

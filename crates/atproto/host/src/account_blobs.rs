@@ -66,7 +66,7 @@ impl Host {
                     (open_transaction.at.max(Micros(after_head)), media_type(&stored.head, declared_type));
                 let draft = Draft::new(open_transaction.at)
                     .fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
-                Ok(Built { draft, submission: Submission::default(), answer: Ok(()) })
+                Ok(Built { draft, submission: Submission::default(), output: Ok(()) })
             });
         let row = self.shared.storage.wait(row);
         // A blob that records already refer to keeps the media type they name.
@@ -147,7 +147,7 @@ impl Host {
                 let expired = expired(&open_transaction.blobs());
                 let removed = expired.iter().map(|cid| Fact::Blob(account, Change::Removed(*cid)));
                 let draft = removed.fold(Draft::new(open_transaction.at), Draft::fact);
-                Ok(Built { draft, submission: Submission::default(), answer: expired.len() as u64 })
+                Ok(Built { draft, submission: Submission::default(), output: expired.len() as u64 })
             });
             match done.wait() {
                 Ok(removed) => count += removed,

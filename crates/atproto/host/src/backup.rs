@@ -117,8 +117,8 @@ impl Host {
         if let Some(why) = self.ended() {
             return Err(why);
         }
-        let (answer, waiting) = pending(|| Err("the PDS writer has stopped".to_owned()));
-        self.shared.queue.send(Message::Checkpoint(Box::new(|result| answer.send(result))));
+        let (sender, waiting) = pending(|| Err("the PDS writer has stopped".to_owned()));
+        self.shared.queue.send(Message::Checkpoint(Box::new(|result| sender.send(result))));
         waiting.wait()
     }
 

@@ -69,12 +69,12 @@ impl Host {
         }
         let signer = Signer { key: &key, clock_id: shared.clock_id, rev_min: shared.state().rev_min() };
         let activate = new.activate.then_some(shared.options.announce);
-        let (answer, waiting) = pending(stopped);
+        let (sender, waiting) = pending(stopped);
         let Transition { draft, fallback } = lifecycle::create(row, activate, &signer, at)?;
         let chain = Some(Arc::clone(&named.refused));
         let done = Box::new(move |result: Result<(), CommitError>| {
             drop(named);
-            answer.send(result.map(|()| id).map_err(Refused::from));
+            sender.send(result.map(|()| id).map_err(Refused::from));
         });
         // No other transaction can build on this one before it is durable, because the account is not visible yet.
         shared.queue.push(QueuedTransaction { slot: None, chain, draft, fallback, urgent: false, tree: None, done })?;
@@ -84,9 +84,9 @@ impl Host {
     /// Returns `refused` once the conflicting transaction is durable. If that one fails, the caller gets its error
     /// instead and can retry.
     fn reject_after(&self, other: Arc<AtomicBool>, refused: Refused) -> Result<PendingResult<AccountId>, Refused> {
-        let (answer, waiting) = pending(stopped);
+        let (sender, waiting) = pending(stopped);
         let done = Box::new(move |result: Result<(), CommitError>| {
-            answer.send(Err(result.map_or_else(Refused::from, |()| refused)));
+            sender.send(Err(result.map_or_else(Refused::from, |()| refused)));
         });
         let (chain, draft) = (Some(other), Draft::new(self.now()));
         let transaction =
@@ -176,7 +176,7 @@ impl Host {
             }
             facts.iter().try_for_each(|fact| fact.check(row))?;
             let draft = facts.into_iter().fold(Draft::new(open_transaction.at), Draft::fact);
-            Ok(Built { draft, submission: Submission::default(), answer: () })
+            Ok(Built { draft, submission: Submission::default(), output: () })
         })
     }
 
@@ -187,7 +187,7 @@ impl Host {
             let head = open_transaction.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
             let block = open_transaction.blocks()?.get(&head.commit)?;
             let draft = boot::resync(open_transaction.row(), &block, open_transaction.at)?;
-            Ok(Built { draft, submission: Submission::default(), answer: () })
+            Ok(Built { draft, submission: Submission::default(), output: () })
         })
     }
 }
@@ -205,7 +205,7 @@ fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: 
     });
     // The next transaction may need the new commit block for its own events.
     let blocks = commit_blocks(&draft);
-    Ok(Built { draft, submission: Submission { fallback, urgent, tree, blocks }, answer: true })
+    Ok(Built { draft, submission: Submission { fallback, urgent, tree, blocks }, output: true })
 }
 
 /// The commit blocks that a draft stores outside any event.

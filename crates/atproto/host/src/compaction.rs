@@ -138,7 +138,7 @@ fn wait_for_log(shared: &Shared) {
 impl Compaction<'_> {
     fn submit(&self, sections: Vec<u8>, last: Option<(u64, CompactionGuard)>) -> Result<Waiting, CompactionError> {
         let Self { shared, slot, row, .. } = self;
-        let (answer, waiting) = pending(|| Err(CommitError::Stopped("the PDS writer has stopped".into())));
+        let (sender, waiting) = pending(|| Err(CommitError::Stopped("the PDS writer has stopped".into())));
         {
             // Hold the account lock so that an erasure is ordered either before this check or after this transaction.
             let working = lock(&slot.working);
@@ -155,7 +155,7 @@ impl Compaction<'_> {
                     slot.compacting_beyond.store(0, Ordering::Relaxed);
                 }
                 drop(claim);
-                answer.send(result);
+                sender.send(result);
             });
             let chain = Some(Arc::clone(&self.chain));
             let transaction =

@@ -108,9 +108,9 @@ impl Host {
 
     /// Durably records a fact that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
-        let (answer, waiting) = pending(stopped);
+        let (sender, waiting) = pending(stopped);
         let draft = Draft::new(self.now()).fact(fact);
-        let done = Box::new(move |result| answer.send(result));
+        let done = Box::new(move |result| sender.send(result));
         match crate::transaction::submit_without_account(&self.shared, draft, done) {
             Ok(()) => waiting,
             Err(why) => Pending::ready(Err(why)),

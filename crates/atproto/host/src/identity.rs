@@ -135,7 +135,7 @@ impl Host {
             let signer = open_transaction.signer(key);
             let draft = identity::update(open_transaction.row(), update, &signer, open_transaction.at)?;
             let submission = Submission { blocks: commit_blocks(&draft), ..Submission::default() };
-            Ok(Built { draft, submission, answer: () })
+            Ok(Built { draft, submission, output: () })
         });
         updating.wait()
     }

@@ -151,7 +151,7 @@ impl Import {
             run_transaction(&self.host.shared, &self.caller, Refused::NoAccount, |open_transaction| {
                 importable(open_transaction.row())?;
                 let draft = Draft::new(open_transaction.at).part(part.clone());
-                Ok(Built { draft, submission: Submission::default(), answer: () })
+                Ok(Built { draft, submission: Submission::default(), output: () })
             })
         };
         for _ in 0..PAUSES_MAX {
@@ -183,7 +183,7 @@ impl Import {
             let draft = Draft::new(open_transaction.at).part(identity::unannounced(open_transaction.row(), &fresh));
             let draft = changes.into_iter().map(|change| Fact::Blob(id, change)).fold(draft, Draft::fact);
             let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
-            Ok(Built { draft, submission, answer: () })
+            Ok(Built { draft, submission, output: () })
         });
         switching.wait()
     }

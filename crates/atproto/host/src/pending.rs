@@ -10,18 +10,18 @@ use std::task::{Context, Poll, Waker};
 pub struct Pending<T>(Arc<Shared<T>>);
 
 /// The sending half. If dropped unused, for example in a panic, it sends its fallback value.
-pub struct Answer<T> {
+pub struct ResultSender<T> {
     shared: Option<Arc<Shared<T>>>,
     fallback: fn() -> T,
 }
 
 struct Shared<T> {
     inner: Mutex<Inner<T>>,
-    answered: Condvar,
+    completed: Condvar,
 }
 
 struct Inner<T> {
-    answer: Option<T>,
+    result: Option<T>,
     waker: Option<Waker>,
 }
 
@@ -30,12 +30,12 @@ impl<T> Shared<T> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, answer: T) {
+    fn put(&self, result: T) {
         let mut inner = self.lock();
-        inner.answer = Some(answer);
+        inner.result = Some(result);
         let waker = inner.waker.take();
         drop(inner);
-        self.answered.notify_all();
+        self.completed.notify_all();
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -43,22 +43,22 @@ impl<T> Shared<T> {
 }
 
 /// Creates a channel. `fallback` produces the value sent if the sender is dropped unused.
-pub fn pending<T>(fallback: fn() -> T) -> (Answer<T>, Pending<T>) {
-    let inner = Mutex::new(Inner { answer: None, waker: None });
-    let shared = Arc::new(Shared { inner, answered: Condvar::new() });
-    (Answer { shared: Some(Arc::clone(&shared)), fallback }, Pending(shared))
+pub fn pending<T>(fallback: fn() -> T) -> (ResultSender<T>, Pending<T>) {
+    let inner = Mutex::new(Inner { result: None, waker: None });
+    let shared = Arc::new(Shared { inner, completed: Condvar::new() });
+    (ResultSender { shared: Some(Arc::clone(&shared)), fallback }, Pending(shared))
 }
 
-impl<T> Answer<T> {
+impl<T> ResultSender<T> {
     /// Sends the result.
-    pub fn send(mut self, answer: T) {
+    pub fn send(mut self, result: T) {
         if let Some(shared) = self.shared.take() {
-            shared.put(answer);
+            shared.put(result);
         }
     }
 }
 
-impl<T> Drop for Answer<T> {
+impl<T> Drop for ResultSender<T> {
     fn drop(&mut self) {
         if let Some(shared) = self.shared.take() {
             shared.put((self.fallback)());
@@ -68,25 +68,25 @@ impl<T> Drop for Answer<T> {
 
 impl<T> Pending<T> {
     /// A result that is already available.
-    pub fn ready(answer: T) -> Self {
-        let inner = Mutex::new(Inner { answer: Some(answer), waker: None });
-        Self(Arc::new(Shared { inner, answered: Condvar::new() }))
+    pub fn ready(result: T) -> Self {
+        let inner = Mutex::new(Inner { result: Some(result), waker: None });
+        Self(Arc::new(Shared { inner, completed: Condvar::new() }))
     }
 
     /// Blocks until the result is available.
     pub fn wait(self) -> T {
         let mut inner = self.0.lock();
         loop {
-            if let Some(answer) = inner.answer.take() {
-                return answer;
+            if let Some(result) = inner.result.take() {
+                return result;
             }
-            inner = self.0.answered.wait(inner).unwrap_or_else(PoisonError::into_inner);
+            inner = self.0.completed.wait(inner).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
     /// Takes the result if it is available, for callers that drive the writer themselves.
     pub fn try_take(&mut self) -> Option<T> {
-        self.0.lock().answer.take()
+        self.0.lock().result.take()
     }
 }
 
@@ -95,8 +95,8 @@ impl<T> Future for Pending<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let mut inner = self.0.lock();
-        match inner.answer.take() {
-            Some(answer) => Poll::Ready(answer),
+        match inner.result.take() {
+            Some(result) => Poll::Ready(result),
             None => {
                 inner.waker = Some(context.waker().clone());
                 Poll::Pending
@@ -107,9 +107,12 @@ impl<T> Future for Pending<T> {
 
 impl<T> std::fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pending").field("answered", &self.0.lock().answer.is_some()).finish()
+        f.debug_struct("Pending").field("completed", &self.0.lock().result.is_some()).finish()
     }
 }
+
+#[doc(hidden)]
+pub use self::ResultSender as Answer;
 
 #[cfg(test)]
 mod tests {
@@ -117,13 +120,13 @@ mod tests {
 
     #[test]
     fn dropped_sender_delivers_the_fallback() {
-        let (answer, waiting) = pending(|| 0);
+        let (sender, waiting) = pending(|| 0);
         let thread = std::thread::spawn(move || waiting.wait());
-        answer.send(7);
+        sender.send(7);
         assert_eq!(thread.join().expect("no panic"), 7);
-        let (answer, mut waiting) = pending(|| 0);
+        let (sender, mut waiting) = pending(|| 0);
         assert_eq!(waiting.try_take(), None);
-        drop(answer);
+        drop(sender);
         assert_eq!(waiting.wait(), 0);
         assert_eq!(Pending::ready(3).wait(), 3);
     }

@@ -2,7 +2,7 @@
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{CommitError, ReadError, stopped};
-use crate::pending::{Answer, Pending, pending};
+use crate::pending::{Pending, ResultSender, pending};
 use crate::queue::{CommitCallback, QueuedTransaction};
 use crate::shared::Shared;
 use crate::slot::{PendingState, RetryGuard, Slot, TransactionState, lock};
@@ -40,13 +40,13 @@ pub(crate) struct Built<T> {
     /// An empty draft changes nothing.
     pub draft: Draft,
     pub submission: Submission,
-    pub answer: T,
+    pub output: T,
 }
 
 impl<T> Built<T> {
     /// A transaction that changes nothing.
-    pub fn nothing(open_transaction: &Transaction<'_>, answer: T) -> Self {
-        Self { draft: Draft::new(open_transaction.at), submission: Submission::default(), answer }
+    pub fn nothing(open_transaction: &Transaction<'_>, output: T) -> Self {
+        Self { draft: Draft::new(open_transaction.at), submission: Submission::default(), output }
     }
 }
 
@@ -72,7 +72,7 @@ where
         Some(_) if slot.is_retrying() => reply.send(Err(CommitError::Overtaken.into())),
         Some(mut open_transaction) => {
             let built = open_transaction.check(caller, build);
-            open_transaction.answer(built, Box::new(move |answer| reply.send(answer)));
+            open_transaction.finish(built, Box::new(move |output| reply.send(output)));
         }
     }
     waiting
@@ -107,7 +107,7 @@ struct Urgent<B, T> {
     slot: Arc<Slot>,
     caller: Caller,
     build: B,
-    reply: Answer<T>,
+    reply: ResultSender<T>,
     /// Held from the first retry on.
     retrying: Option<RetryGuard>,
 }
@@ -122,16 +122,16 @@ where
         let (shared, slot) = (Arc::clone(&self.shared), Arc::clone(&self.slot));
         let Some(mut open_transaction) = Transaction::begin(&shared, &slot) else { return };
         let built = open_transaction.check(&self.caller, &self.build);
-        open_transaction.answer(
+        open_transaction.finish(
             built,
-            Box::new(move |answer| match answer {
+            Box::new(move |output| match output {
                 Err(why) if why == E::from(CommitError::Overtaken) => {
                     let retrying = self.retrying.or_else(|| Some(RetryGuard::of(&self.slot)));
                     Self { retrying, ..self }.take();
                 }
-                answer => {
+                output => {
                     drop(self.retrying);
-                    self.reply.send(answer);
+                    self.reply.send(output);
                 }
             }),
         );
@@ -259,20 +259,20 @@ impl<'a> Transaction<'a> {
     }
 
     /// Submits the transaction. `reply` receives the result once all the state it depends on is durable.
-    fn answer<T, E>(self, built: Result<Built<T>, E>, reply: Box<dyn FnOnce(Result<T, E>) + Send>)
+    fn finish<T, E>(self, built: Result<Built<T>, E>, reply: Box<dyn FnOnce(Result<T, E>) + Send>)
     where
         T: Send + 'static,
         E: From<CommitError> + Send + 'static,
     {
-        let (draft, submission, answer) = match built {
-            Ok(Built { draft, submission, answer }) => (draft, submission, Ok(answer)),
+        let (draft, submission, output) = match built {
+            Ok(Built { draft, submission, output }) => (draft, submission, Ok(output)),
             Err(refused) => (Draft::new(self.at), Submission::default(), Err(refused)),
         };
         if draft.parts.is_empty() && (!self.is_ahead() || active(Bug::AnswerEarly)) {
             drop(self);
-            return reply(answer);
+            return reply(output);
         }
-        let done = Box::new(move |settled: Result<(), CommitError>| reply(settled.map_err(E::from).and(answer)));
+        let done = Box::new(move |settled: Result<(), CommitError>| reply(settled.map_err(E::from).and(output)));
         self.submit(draft, submission, done);
     }
 

@@ -70,10 +70,10 @@ impl Host {
             transaction::commit(open_transaction.row(), &prepared, changes, head_block.as_ref(), open_transaction.at)?;
         drop(blocks);
         let commit = Some((prepared.cid, rev));
-        let mut made: std::collections::BTreeMap<_, _> = prepared.made.into_iter().collect();
-        made.insert(prepared.cid, prepared.block);
-        let submission = Submission { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: made };
-        Ok(Built { draft, submission, answer: Written { commit, results } })
+        let mut new_blocks: std::collections::BTreeMap<_, _> = prepared.made.into_iter().collect();
+        new_blocks.insert(prepared.cid, prepared.block);
+        let submission = Submission { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: new_blocks };
+        Ok(Built { draft, submission, output: Written { commit, results } })
     }
 
     /// Validates each write against the current tree.

@@ -282,7 +282,7 @@ pub fn unannounced(state: &State) -> impl Iterator<Item = &Account> {
 }
 
 /// A fresh commit for such an account, stored without a frame. Its eventual announcement then carries a `#sync` that is newer
-/// than every commit of the lost run. A resumed restore may sign it again, since nobody has seen it.
+/// than every commit of the lost run. A resumed restore may sign it again, since it was never sent.
 #[must_use]
 pub fn supersede(account: &Account, signer: &Signer, at: Micros) -> Draft {
     let (head, sections) = match signer.fresh(account, at) {

@@ -38,7 +38,7 @@ const RETRY_S: u64 = 30;
 pub async fn subscribe_repos(mut call: Call) -> Result {
     let cursor = call.query.optional("cursor")?.map(cursor::parse).transpose();
     let cursor = cursor.map_err(|error| Error::invalid(error.to_string()))?;
-    let (upgrade, answer) = handshake::accept(&mut call.head)?;
+    let (upgrade, switching_protocols) = handshake::accept(&mut call.head)?;
     let (context, peer) = (call.context, call.peer);
     let Subscriber { frames, permit, follower } = Subscriber::begin(&context, peer, cursor)?;
     tokio::spawn(async move {
@@ -62,7 +62,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
         }
         drop((permit, follower));
     });
-    Ok(answer.into_response())
+    Ok(switching_protocols.into_response())
 }
 
 /// A subscription, with what counts it against the limits.

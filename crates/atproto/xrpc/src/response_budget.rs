@@ -19,12 +19,12 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Builds a response from in-memory bytes. A large one counts against the client's share until it is sent.
 /// # Errors
 /// `RateLimitExceeded`, `NotEnoughResources`.
-pub(crate) fn answer(call: &Call, media_type: HeaderValue, bytes: impl Into<Bytes>) -> Result {
+pub(crate) fn respond(call: &Call, media_type: HeaderValue, bytes: impl Into<Bytes>) -> Result {
     let rest: Bytes = bytes.into();
     let body = if rest.len() <= CHUNK_BYTES {
         Body::from(rest)
     } else {
-        let share = call.context.answers.take(call.party(), rest.len().div_ceil(1 << 10))?;
+        let share = call.context.responses.take(call.party(), rest.len().div_ceil(1 << 10))?;
         Body::new(BudgetedBody { rest, _share: share })
     };
     let response: Response = ([(header::CONTENT_TYPE, media_type)], body).into_response();

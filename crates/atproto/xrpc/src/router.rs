@@ -64,23 +64,23 @@ async fn dispatch(nsid: &str, call: Call) -> Result {
     let method = methods::find(nsid);
     let operator = method.filter(|method| method.is_operators() && call.shows_password()).map(|_| call.admin());
     let rate = call.context.limits.request(call.party(), call.context.clock.wall())?;
-    let answer = async {
+    let outcome = async {
         operator.transpose()?;
         if proxy::handles(&call, nsid, method.is_some())? {
             return Box::pin(proxy::forward(call, nsid)).await;
         }
         let method =
             method.ok_or_else(|| Error::new(Name::MethodNotImplemented, "this XRPC method is not implemented"))?;
-        answer(method, call).await
+        handle(method, call).await
     };
-    let mut answer = answer.await.unwrap_or_else(IntoResponse::into_response);
+    let mut response = outcome.await.unwrap_or_else(IntoResponse::into_response);
     for (name, value) in rate.iter().flat_map(crate::limits::Rate::headers) {
-        answer.headers_mut().entry(name).or_insert(value);
+        response.headers_mut().entry(name).or_insert(value);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn answer(method: &Method, call: Call) -> Result {
+async fn handle(method: &Method, call: Call) -> Result {
     let fits = match method.verb {
         Verb::Query => matches!(call.head.method, http::Method::GET | http::Method::HEAD),
         Verb::Procedure => call.head.method == http::Method::POST,

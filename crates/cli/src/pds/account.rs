@@ -57,24 +57,24 @@ fn read_password() -> Result<String> {
 
 fn create(handle: Option<String>, password: Option<String>, activate: bool, target: &Target) -> Result<()> {
     let body = json!({ "handle": handle, "password": password, "activate": activate });
-    let made = Server::new(target)?.change(Verb::Post, "/v1/pds/accounts", &body)?;
+    let created = Server::new(target)?.change(Verb::Post, "/v1/pds/accounts", &body)?;
     if target.json {
-        return output::json(&made);
+        return output::json(&created);
     }
     output::table(&[
-        ("did", text(&made["did"])),
-        ("handle", text(&made["handle"])),
-        ("password", text(&made["password"])),
+        ("did", text(&created["did"])),
+        ("handle", text(&created["handle"])),
+        ("password", text(&created["password"])),
     ])?;
     // The public URL may differ from the one that the operator used.
-    let service = text(&made["service"]);
+    let service = text(&created["service"]);
     eprintln!("highwater: the password is shown only once; use it to log in at {service}");
-    if made["verification"].is_object() {
-        let [name, value, url] = ["txt_name", "txt_value", "url"].map(|field| text(&made["verification"][field]));
+    if created["verification"].is_object() {
+        let [name, value, url] = ["txt_name", "txt_value", "url"].map(|field| text(&created["verification"][field]));
         eprintln!(
             "highwater: the account is inactive until its handle is verified. Add the DNS record\n  {name} TXT \"{value}\"\n\
          or serve the DID at {url}, then run\n  highwater pds account activate {}",
-            text(&made["handle"])
+            text(&created["handle"])
         );
     }
     Ok(())

@@ -22,14 +22,14 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// Asks a running server to back up its PDS.
 pub fn backup(to: &Path, target: &Target) -> Result<()> {
     let to = std::path::absolute(to).with_context(|| format!("{} is not a directory", to.display()))?;
-    let made = Server::new(target)?.change(Verb::Post, "/v1/pds/backup", &json!({ "to": to }))?;
+    let created = Server::new(target)?.change(Verb::Post, "/v1/pds/backup", &json!({ "to": to }))?;
     if target.json {
-        return output::json(&made);
+        return output::json(&created);
     }
     output::table(&[
-        ("backup", text(&made["backup"])),
-        ("files", text(&made["files"])),
-        ("bytes", output::bytes(made["bytes"].as_u64().unwrap_or(0))),
+        ("backup", text(&created["backup"])),
+        ("files", text(&created["files"])),
+        ("bytes", output::bytes(created["bytes"].as_u64().unwrap_or(0))),
     ])
 }
 

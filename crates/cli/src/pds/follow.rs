@@ -104,8 +104,8 @@ impl Session<'_> {
             return Ok(());
         };
         if timeout_s > 0 && since.elapsed() >= Duration::from_secs(timeout_s) {
-            let words = format!("{} was unreachable for {timeout_s} s: {error:#}", self.url);
-            return Err(exit::with(Status::Later, words));
+            let message = format!("{} was unreachable for {timeout_s} s: {error:#}", self.url);
+            return Err(exit::with(Status::Later, message));
         }
         Ok(())
     }

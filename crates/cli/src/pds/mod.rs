@@ -57,11 +57,11 @@ fn confirm(word: &str, nothing: &str) -> Result<()> {
 }
 
 fn new_key(file: &Path, json: bool) -> Result<()> {
-    let made = KeyFile::create(&OsDisk::private(), file, &mut SystemRandom).map_err(|error| {
+    let created = KeyFile::create(&OsDisk::private(), file, &mut SystemRandom).map_err(|error| {
         let status = if matches!(error, KeyFileError::Exists(_)) { Status::Wrong } else { Status::Failed };
         exit::with(status, error.to_string())
     })?;
-    let id = format!("{:016x}", made.id());
+    let id = format!("{:016x}", created.id());
     if json {
         return output::json(&json!({ "file": file, "id": id }));
     }

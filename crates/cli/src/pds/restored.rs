@@ -40,19 +40,20 @@ pub struct Lost {
 pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
     let highest = SEQ_MAX - RESTORE_RAISE - 1;
     if let Some(seq) = min_seq.filter(|seq| *seq > highest) {
-        let words = format!("--min-seq {seq} is too large: sequence numbers end at 2^53, so the maximum is {highest}");
-        return Err(exit::with(Status::Wrong, words));
+        let message =
+            format!("--min-seq {seq} is too large: sequence numbers end at 2^53, so the maximum is {highest}");
+        return Err(exit::with(Status::Wrong, message));
     }
     let min_rev = revision(min_rev)?;
     let now_micros = SystemClock::new().wall().0.saturating_mul(1_000);
     let ahead = min_rev.map_or(0, |rev| rev.micros().saturating_sub(now_micros));
     if ahead > REV_AHEAD_MICROS_MAX {
-        let words = format!(
+        let message = format!(
             "--min-rev is {} s ahead of this machine's clock, and relays reject revisions more than five minutes \
              ahead; set the clock, or give an earlier revision",
             ahead / 1_000_000
         );
-        return Err(exit::with(Status::Wrong, words));
+        return Err(exit::with(Status::Wrong, message));
     }
     Ok(Lost { min_rev, min_seq })
 }
@@ -102,8 +103,8 @@ pub fn replace_in_cluster(data: &Path, effect: &str) -> Result<()> {
 pub fn refuse_in_use(directory: &Path) -> Result<()> {
     let data = directory.parent().filter(|data| data.join("lock").exists());
     if data.map(crate::serve::data::in_use).transpose()?.unwrap_or(false) {
-        let words = format!("{} is in use by a running server; stop it first", directory.display());
-        return Err(exit::with(Status::Later, words));
+        let message = format!("{} is in use by a running server; stop it first", directory.display());
+        return Err(exit::with(Status::Later, message));
     }
     Ok(())
 }

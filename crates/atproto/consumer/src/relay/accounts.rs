@@ -105,8 +105,8 @@ impl Accounts {
         self.held.entry(did.clone()).or_insert(fresh)
     }
 
-    /// Processes an event. `answer` is the host's status response, if one was requested.
-    pub fn process(&mut self, now: u64, frame: &Frame, answer: Option<Option<Position>>) -> Next {
+    /// Processes an event. `status_response` is the host's status response, if one was requested.
+    pub fn process(&mut self, now: u64, frame: &Frame, status_response: Option<Option<Position>>) -> Next {
         Next::Done(match frame {
             Frame::Account(AccountFrame { did, position, .. }) => {
                 self.entry(did).position = *position;
@@ -122,7 +122,7 @@ impl Accounts {
             Frame::Commit(CommitFrame { did, .. }) | Frame::Sync(SyncFrame { did, .. }) => {
                 let held = self.entry(did);
                 if !held.throttled && !held.position.is_active() {
-                    match answer {
+                    match status_response {
                         None => return Next::Ask(did.clone()),
                         Some(Some(position)) => held.position = position,
                         Some(None) => {}

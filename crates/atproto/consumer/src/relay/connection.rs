@@ -127,12 +127,12 @@ impl Connection {
         &mut self,
         now: u64,
         slot: usize,
-        answer: Option<Option<Position>>,
+        status_response: Option<Option<Position>>,
         accounts: &mut Accounts,
         out: &mut Vec<Output>,
     ) {
         let Some(frame) = self.workers.work(slot) else { return };
-        match accounts.process(now, frame, answer) {
+        match accounts.process(now, frame, status_response) {
             Next::Ask(did) => return out.push(Output::GetRepoStatus { did }),
             Next::Done(verdict) => {
                 if let (Some(sequence), Some(did)) = (frame.sequence(), frame.did().cloned()) {
@@ -148,7 +148,7 @@ impl Connection {
         self.blocked = self.blocked.take().and_then(|frame| self.workers.feed(frame, now));
     }
 
-    pub fn answered(
+    pub fn receive_status(
         &mut self,
         now: u64,
         did: &Did,

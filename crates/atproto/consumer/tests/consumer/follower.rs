@@ -20,9 +20,9 @@ pub fn read(follower: &mut Follower, server: &mut Server, message: Bytes) -> Vec
 /// Feeds the follower everything after its cursor.
 pub fn read_all(follower: &mut Follower, server: &mut Server) -> Vec<Output> {
     let cursor = follower.cursor().unwrap_or_default();
-    let behind: Vec<Bytes> =
+    let unread: Vec<Bytes> =
         server.sent.iter().filter(|(sequence, _)| *sequence > cursor).map(|(_, message)| message.clone()).collect();
-    behind.into_iter().flat_map(|message| read(follower, server, message)).collect()
+    unread.into_iter().flat_map(|message| read(follower, server, message)).collect()
 }
 
 /// Asserts that the follower's records and revisions match the server's.

@@ -177,9 +177,9 @@ fn other_messages_decode() {
 #[test]
 fn truncated_or_extended_messages_are_rejected() {
     for parts in [commit(), sync(), identity(), account(), info(), error()] {
-        let whole = with(parts.clone(), &[]);
-        for cut in 0..whole.len() {
-            assert!(Frame::decode(whole.slice(..cut)).is_err(), "{:?} is whole at {cut}", Frame::decode(whole));
+        let intact = with(parts.clone(), &[]);
+        for cut in 0..intact.len() {
+            assert!(Frame::decode(intact.slice(..cut)).is_err(), "{:?} is whole at {cut}", Frame::decode(intact));
         }
         let error = Frame::decode(with(parts, &[("end", b"\xf6")])).expect_err("something follows");
         assert!(error.to_string().ends_with("1 bytes follow the value"), "{error}");

@@ -328,14 +328,14 @@ fn incomplete_or_stale_export_is_detected() {
     };
     follower.step(BEGIN, Input::Message(message));
     assert_violation(&step(&mut follower, &old), &format!("but the firehose announced {}", commit.rev));
-    let whole = server.export(&did("one")).expect("an export");
-    assert_violation(&step(&mut follower, &whole[..whole.len() - 1]), "the CAR file is truncated");
-    let mut blocks = crate::stream::blocks_of(&whole);
+    let intact = server.export(&did("one")).expect("an export");
+    assert_violation(&step(&mut follower, &intact[..intact.len() - 1]), "the CAR file is truncated");
+    let mut blocks = crate::stream::blocks_of(&intact);
     blocks.swap_remove(9);
     let holed = car::archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
     assert_eq!(broken(&step(&mut follower, &holed)).len(), 1);
     assert!(!follower.account(&did("one")).expect("held").is_synchronized());
-    assert!(matches!(step(&mut follower, &whole)[..], [Output::Resynchronized { .. }]));
+    assert!(matches!(step(&mut follower, &intact)[..], [Output::Resynchronized { .. }]));
     assert_matches(&follower, &server);
 }
 

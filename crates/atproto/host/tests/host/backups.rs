@@ -77,8 +77,8 @@ fn verify_works_on_a_read_only_disk() {
 fn verify_reports_undecryptable_secrets() {
     let right = key(1);
     let disk = stopped(2, Some(right.clone()));
-    let whole = verify(options(), dependencies(&disk, Some(right.clone()))).expect("it opens");
-    assert_eq!((whole.faults, whole.secrets), (Vec::new(), Secrets::Opened(3)));
+    let intact = verify(options(), dependencies(&disk, Some(right.clone()))).expect("it opens");
+    assert_eq!((intact.faults, intact.secrets), (Vec::new(), Secrets::Opened(3)));
     let unknown = verify(options(), dependencies(&disk, None)).expect("it opens");
     assert_eq!((unknown.faults, unknown.secrets), (Vec::new(), Secrets::Unchecked), "and says so");
     let wrong = verify(options(), dependencies(&disk, Some(key(2)))).expect_err("another key").to_string();
@@ -138,10 +138,10 @@ fn newer_version_is_not_reported_as_corrupt() {
         }
         for error in refused {
             assert!(matches!(error, OpenError::Layout { layout: 9, .. }) && error.is_later_version(), "{error}");
-            let words = error.to_string();
+            let message = error.to_string();
             assert!(
-                words.contains("newer version of Highwater") && words.contains("unsupported format version"),
-                "{words}"
+                message.contains("newer version of Highwater") && message.contains("unsupported format version"),
+                "{message}"
             );
         }
     }

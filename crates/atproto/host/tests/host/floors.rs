@@ -170,9 +170,9 @@ fn missing_directory_is_not_silently_recreated() {
         let operations = disk.operations();
         let refused = try_open(&disk, &clock, options.clone(), 1).err().expect("it does not open");
         assert!(matches!(refused, OpenError::AccountsGone { .. }), "{refused}");
-        let words = refused.to_string();
+        let message = refused.to_string();
         for word in ["records 1 accounts", "nothing was changed", "pds restore", "pds forget", "Mount"] {
-            assert!(words.contains(word), "{word}: {words}");
+            assert!(message.contains(word), "{word}: {message}");
         }
         assert!(
             disk.list(Path::new(DATA)).expect("listed").is_empty(),

@@ -44,9 +44,9 @@ fn fill(server: &mut Server, account: AccountId, bytes: usize) {
     for round in 0..10_000 {
         let mut writing = submit_four_writes(server, account, round, bytes);
         server.worker.run_once();
-        let answers: Vec<_> = writing.iter_mut().map(|write| write.try_take().expect("a response")).collect();
-        if answers.iter().all(Result::is_err) {
-            assert!(answers.contains(&Err(WriteRefused::Unsettled(CommitError::Full))), "{answers:?}");
+        let outcomes: Vec<_> = writing.iter_mut().map(|write| write.try_take().expect("a response")).collect();
+        if outcomes.iter().all(Result::is_err) {
+            assert!(outcomes.contains(&Err(WriteRefused::Unsettled(CommitError::Full))), "{outcomes:?}");
             return;
         }
     }
@@ -79,15 +79,15 @@ fn lock_succeeds_on_full_disk_with_writes_in_flight() {
             fill(&mut server, accounts[0], 9_000);
             let mut writing = submit_four_writes(&server, agent, 0, 9_000);
             let mut locking = server.host.change(agent, change);
-            let mut answer = None;
+            let mut outcome = None;
             for round in 1..50 {
                 server.worker.run_once();
                 // Rejected writes retry immediately.
                 writing.retain_mut(|write| write.try_take().is_none());
                 writing.extend(submit_four_writes(&server, agent, round, 9_000));
-                answer = answer.or_else(|| locking.try_take());
+                outcome = outcome.or_else(|| locking.try_take());
             }
-            assert_eq!(answer, Some(Ok(true)), "{shortage:?}, {change:?}");
+            assert_eq!(outcome, Some(Ok(true)), "{shortage:?}, {change:?}");
             assert!(server.host.head(agent).is_err());
         }
     }

@@ -92,11 +92,11 @@ fn check(mut server: Server, legacy: &Legacy) {
 fn migration_survives_a_power_cut_at_every_operation() {
     let legacy = legacy();
     let clock = SetClock::new();
-    let whole = legacy.disk.fork(0);
-    let first = whole.operations();
-    let mut server = Server::with(&whole, &clock, options());
+    let intact = legacy.disk.fork(0);
+    let first = intact.operations();
+    let mut server = Server::with(&intact, &clock, options());
     server.worker.run_once();
-    let last = whole.operations();
+    let last = intact.operations();
     check(server, &legacy);
     for stop in first..last {
         let disk = legacy.disk.fork(stop);

@@ -33,8 +33,8 @@ fn settle<T>(server: &mut Server, mut pending: Pending<T>, seen: &mut Seen, live
         while let Some(highwater_host::Delivery::Frames(frames)) = live.take() {
             seen.frames.extend(frames);
         }
-        if let Some(answer) = pending.try_take() {
-            return Some(answer);
+        if let Some(outcome) = pending.try_take() {
+            return Some(outcome);
         }
     }
     None
@@ -100,14 +100,14 @@ fn check(server: &mut Server, seen: &Seen) {
 
 #[test]
 fn acknowledged_writes_survive_power_loss() {
-    let whole = SimDisk::new(7);
-    let mut server = Server::with(&whole, &SetClock::new(), small());
-    let begun = whole.operations();
+    let intact = SimDisk::new(7);
+    let mut server = Server::with(&intact, &SetClock::new(), small());
+    let begun = intact.operations();
     let mut seen = Seen::default();
     run(&mut server, &mut seen);
     assert_eq!((seen.written.len(), server.host.status().checkpoints > 2), (48, true));
     check(&mut server, &seen);
-    let end = whole.operations();
+    let end = intact.operations();
     drop(server);
     for stop in begun..end {
         let (disk, clock) = (SimDisk::new(7 + stop), SetClock::new());

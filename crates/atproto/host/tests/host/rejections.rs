@@ -9,22 +9,22 @@ use highwater_pds::{AccountId, Fact, Status, credentials};
 type Request = fn(&Host, AccountId) -> Waiting;
 
 /// Polls for a pending response.
-type Waiting = Box<dyn FnMut() -> Option<Answer>>;
+type Waiting = Box<dyn FnMut() -> Option<Outcome>>;
 
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum Outcome {
     Changed(Result<bool, Refused>),
     Fact(Result<(), Refused>),
     Written(Result<bool, WriteRefused>),
 }
 
-fn waiting<T: 'static>(mut pending: Pending<T>, answer: fn(T) -> Answer) -> Waiting {
-    Box::new(move || pending.try_take().map(answer))
+fn waiting<T: 'static>(mut pending: Pending<T>, outcome: fn(T) -> Outcome) -> Waiting {
+    Box::new(move || pending.try_take().map(outcome))
 }
 
 fn change<const N: usize>(host: &Host, account: AccountId) -> Waiting {
     const CHANGES: [Change; 4] = [Change::Lock, Change::Deactivate, Change::Erase, Change::Decommission];
-    waiting(host.change(account, CHANGES[N]), Answer::Changed)
+    waiting(host.change(account, CHANGES[N]), Outcome::Changed)
 }
 
 const LOCK: usize = 0;
@@ -34,16 +34,16 @@ const DECOMMISSION: usize = 3;
 
 fn password(host: &Host, account: AccountId) -> Waiting {
     let change = credentials::Change::Password("hash".into());
-    waiting(host.fact(account, Fact::Credentials(account, change)), Answer::Fact)
+    waiting(host.fact(account, Fact::Credentials(account, change)), Outcome::Fact)
 }
 
 fn resync(host: &Host, account: AccountId) -> Waiting {
-    waiting(host.resync(account), Answer::Fact)
+    waiting(host.resync(account), Outcome::Fact)
 }
 
 fn write(host: &Host, account: AccountId) -> Waiting {
     waiting(host.write(account, batch(vec![put("b", "two")])), |written| {
-        Answer::Written(written.map(|written| written.commit.is_some()))
+        Outcome::Written(written.map(|written| written.commit.is_some()))
     })
 }
 
@@ -51,7 +51,7 @@ fn write(host: &Host, account: AccountId) -> Waiting {
 fn swapping(host: &Host, account: AccountId) -> Waiting {
     let swap_commit = host.head(account).ok().map(|head| head.commit);
     let pending = host.write(account, WriteBatch { writes: vec![put("c", "three")], swap_commit });
-    waiting(pending, |written| Answer::Written(written.map(|written| written.commit.is_some()).map_err(hide)))
+    waiting(pending, |written| Outcome::Written(written.map(|written| written.commit.is_some()).map_err(hide)))
 }
 
 /// Clears the commit, which these tests do not compare.
@@ -62,32 +62,32 @@ fn hide(refused: WriteRefused) -> WriteRefused {
     }
 }
 
-fn cases() -> Vec<(&'static str, Request, Request, Answer)> {
+fn cases() -> Vec<(&'static str, Request, Request, Outcome)> {
     let turn = |refused| Refused::Turn(refused);
     vec![
-        ("lock, erased", change::<ERASE>, change::<LOCK>, Answer::Changed(Err(turn(highwater_pds::Refused::Erased)))),
-        ("fact, erased", change::<ERASE>, password, Answer::Fact(Err(turn(highwater_pds::Refused::Erased)))),
+        ("lock, erased", change::<ERASE>, change::<LOCK>, Outcome::Changed(Err(turn(highwater_pds::Refused::Erased)))),
+        ("fact, erased", change::<ERASE>, password, Outcome::Fact(Err(turn(highwater_pds::Refused::Erased)))),
         (
             "resync, locked",
             change::<LOCK>,
             resync,
-            Answer::Fact(Err(turn(highwater_pds::Refused::Inactive(Status::Suspended)))),
+            Outcome::Fact(Err(turn(highwater_pds::Refused::Inactive(Status::Suspended)))),
         ),
         (
             "deactivate, decommissioned",
             change::<DECOMMISSION>,
             change::<DEACTIVATE>,
-            Answer::Changed(Err(turn(highwater_pds::Refused::Decommissioned))),
+            Outcome::Changed(Err(turn(highwater_pds::Refused::Decommissioned))),
         ),
-        ("lock, locked", change::<LOCK>, change::<LOCK>, Answer::Changed(Ok(false))),
+        ("lock, locked", change::<LOCK>, change::<LOCK>, Outcome::Changed(Ok(false))),
         (
             "write, locked",
             change::<LOCK>,
             write,
-            Answer::Written(Err(WriteRefused::Account(Unserved::Inactive(Status::Suspended)))),
+            Outcome::Written(Err(WriteRefused::Account(Unserved::Inactive(Status::Suspended)))),
         ),
-        ("write, written", write, write, Answer::Written(Ok(false))),
-        ("swap, written", write, swapping, Answer::Written(Err(WriteRefused::SwapCommit { commit: None }))),
+        ("write, written", write, write, Outcome::Written(Ok(false))),
+        ("swap, written", write, swapping, Outcome::Written(Err(WriteRefused::SwapCommit { commit: None }))),
     ]
 }
 
@@ -116,13 +116,13 @@ fn rejection_is_not_sent_if_its_cause_is_lost() {
         let (_first, mut then) = (first(&server.host, account), then(&server.host, account));
         server.disk.fail_next(Operation::Sync, "/log/");
         server.worker.run_once();
-        let answer = then().expect("a response");
-        let stopped = match &answer {
-            Answer::Changed(Err(Refused::Unsettled(why))) | Answer::Fact(Err(Refused::Unsettled(why))) => Some(why),
-            Answer::Written(Err(WriteRefused::Unsettled(why))) => Some(why),
+        let outcome = then().expect("a response");
+        let stopped = match &outcome {
+            Outcome::Changed(Err(Refused::Unsettled(why))) | Outcome::Fact(Err(Refused::Unsettled(why))) => Some(why),
+            Outcome::Written(Err(WriteRefused::Unsettled(why))) => Some(why),
             _ => None,
         };
-        assert!(matches!(stopped, Some(CommitError::Stopped(_))), "{name}: {answer:?} rather than {expected:?}");
+        assert!(matches!(stopped, Some(CommitError::Stopped(_))), "{name}: {outcome:?} rather than {expected:?}");
         assert_eq!(server.host.state(|state| state.accounts[&account].clone()), row, "{name}");
     }
 }

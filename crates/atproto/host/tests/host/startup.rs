@@ -64,8 +64,8 @@ fn startup_in_another_zone_is_rejected() {
         drop(server);
         for other in others {
             let refused = try_open(&disk, &clock, settings(other), 3).err().expect("it is refused").to_string();
-            for words in ["1 accounts", &theirs.replace("4437", "PORT"), other, "nothing was changed", "pds.zone"] {
-                assert!(refused.contains(words), "{words}: {refused}");
+            for phrase in ["1 accounts", &theirs.replace("4437", "PORT"), other, "nothing was changed", "pds.zone"] {
+                assert!(refused.contains(phrase), "{phrase}: {refused}");
             }
             assert_eq!(refused.contains("a listener on 127.0.0.1:PORT"), theirs == "localhost:4437", "{refused}");
         }
@@ -99,8 +99,8 @@ fn rollback_is_detected_by_witness_and_clock() {
     assert!(restored.boot.warnings.iter().any(|warning| warning.contains("mark-restored")), "{:?}", restored.boot);
     assert_eq!(restored.boot.frames, 0);
     clock.0.fetch_sub(600_000, std::sync::atomic::Ordering::Relaxed);
-    let behind = try_open(&copy.fork(6), &clock, options(), 10).expect("it opens");
-    assert!(behind.boot.warnings.iter().any(|warning| warning.contains("behind")), "{:?}", behind.boot);
+    let slow_clock = try_open(&copy.fork(6), &clock, options(), 10).expect("it opens");
+    assert!(slow_clock.boot.warnings.iter().any(|warning| warning.contains("behind")), "{:?}", slow_clock.boot);
     clock.advance(30 * 3_600_000);
     let away = try_open(&copy.fork(7), &clock, options(), 11).expect("it opens");
     assert!(away.boot.warnings.iter().any(|warning| warning.contains("the newest PDS write is")), "{:?}", away.boot);

@@ -53,11 +53,11 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
             .map(|n| server.host.write(account, batch(vec![put(&format!("k{}", written + n), &"z".repeat(2_000))])))
             .collect();
         server.worker.run_once();
-        let answers: Vec<_> = pending.into_iter().map(|mut pending| pending.try_take().expect("a response")).collect();
-        let good = answers.iter().take_while(|answer| answer.is_ok()).count();
+        let outcomes: Vec<_> = pending.into_iter().map(|mut pending| pending.try_take().expect("a response")).collect();
+        let good = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
         written += good;
         if good < 3 {
-            break answers[good..].to_vec();
+            break outcomes[good..].to_vec();
         }
         assert!(written < 10_000, "the disk never filled");
     };
@@ -65,7 +65,7 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
     assert!(
         full[1..]
             .iter()
-            .all(|answer| matches!(answer, Err(WriteRefused::Unsettled(CommitError::Overtaken | CommitError::Full))))
+            .all(|outcome| matches!(outcome, Err(WriteRefused::Unsettled(CommitError::Overtaken | CommitError::Full))))
     );
     let (head, frames) = (server.host.head(account), server.frames());
     assert_eq!(server.text(account, &format!("k{}", written - 1)), Some(record(&"z".repeat(2_000))));

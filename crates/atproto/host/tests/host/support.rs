@@ -107,8 +107,8 @@ impl Server {
     /// Drives the writer until the result is available.
     pub fn settle<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..1_000 {
-            if let Some(answer) = pending.try_take() {
-                return answer;
+            if let Some(outcome) = pending.try_take() {
+                return outcome;
             }
             self.worker.run_once();
         }

@@ -35,15 +35,15 @@ fn only_cursors_before_the_window_are_outdated() {
     let oldest = server.state.events.oldest().expect("frames").seq.0;
     assert!((1_000..2_000).contains(&oldest), "{oldest}");
     let start = |cursor| start(cursor, &server.state.events, &server.state.sequence);
-    let behind = |seq, outdated| Start::Behind { seq, outdated };
+    let replay_after = |seq, outdated| Start::Behind { seq, outdated };
     for (cursor, expected) in [
         (None, Start::Live),
-        (Some(0), behind(0, false)),
-        (Some(1), behind(0, true)),
-        (Some(oldest - 2), behind(0, true)),
-        (Some(oldest - 1), behind(oldest - 1, false)),
-        (Some(oldest), behind(oldest, false)),
-        (Some(newest - 1), behind(newest - 1, false)),
+        (Some(0), replay_after(0, false)),
+        (Some(1), replay_after(0, true)),
+        (Some(oldest - 2), replay_after(0, true)),
+        (Some(oldest - 1), replay_after(oldest - 1, false)),
+        (Some(oldest), replay_after(oldest, false)),
+        (Some(newest - 1), replay_after(newest - 1, false)),
         (Some(newest), Start::Live),
         (Some(newest + 1), Start::Future { ceiling: newest }),
         (Some(u64::MAX), Start::Future { ceiling: newest }),

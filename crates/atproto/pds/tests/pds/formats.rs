@@ -150,8 +150,8 @@ fn unknown_version_is_rejected() {
 fn truncated_or_inconsistent_bytes_are_rejected() {
     for (name, bytes) in records() {
         // A record may end after any complete entry, because the WAL frame holds its length.
-        let whole = (10..bytes.len()).filter(|cut| Record::decode(bytes.slice(..*cut)).is_ok()).count();
-        assert!(whole < 16, "{name}: {whole}");
+        let decodable = (10..bytes.len()).filter(|cut| Record::decode(bytes.slice(..*cut)).is_ok()).count();
+        assert!(decodable < 16, "{name}: {decodable}");
     }
     let rest = state().encode_rest();
     assert!((0..rest.len()).all(|cut| State::decode_rest(rest.slice(..cut)).is_err()));

@@ -170,11 +170,11 @@ fn export_is_pre_order_and_retries_missing_blocks() {
     let repository = repository(2_000);
     let (cid, block) = repository.commit.clone().expect("a commit");
     let mut export = Export::new(&cid, &block, &repository.tree);
-    let (mut whole, mut chunks) = (Vec::new(), 0);
+    let (mut archive_bytes, mut chunks) = (Vec::new(), 0);
     loop {
         let mut chunk = Vec::new();
         let more = export.fill(&mut chunk, 1_000, &repository.blocks).expect("intact");
-        whole.extend(chunk);
+        archive_bytes.extend(chunk);
         chunks += 1;
         if !more {
             break;
@@ -191,10 +191,10 @@ fn export_is_pre_order_and_retries_missing_blocks() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(failures > 1_000 && again == whole, "{failures} failures");
+    assert!(failures > 1_000 && again == archive_bytes, "{failures} failures");
 
     // A reader learns each block's CID before the block arrives.
-    let blocks = read(&whole);
+    let blocks = read(&archive_bytes);
     let commit = Commit::decode(blocks[0].1.clone()).expect("a commit");
     let read: BTreeMap<_, _> = blocks.iter().cloned().collect();
     let mut walk = Walk::new(&Tree::open(commit.data, &read).expect("a root"));
@@ -225,8 +225,8 @@ fn proofs_show_presence_and_absence() {
         assert!(blocks.len() < 20, "a path, not a tree");
         let commit = Commit::decode(blocks[0].1.clone()).expect("a commit");
         let known: BTreeMap<_, _> = blocks.iter().cloned().collect();
-        let there = Tree::open(commit.data, &known).and_then(|tree| tree.get(&key, &known));
-        assert_eq!(there, Ok(repository.records.get(&key).copied()), "{key}");
+        let lookup = Tree::open(commit.data, &known).and_then(|tree| tree.get(&key, &known));
+        assert_eq!(lookup, Ok(repository.records.get(&key).copied()), "{key}");
         if let Some(cid) = repository.records.get(&key) {
             assert_eq!(known[cid], repository.blocks[cid]);
         }

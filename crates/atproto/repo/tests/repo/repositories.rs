@@ -81,8 +81,8 @@ proptest! {
             let mut writes = BTreeMap::new();
             for step in batch {
                 let (number, value) = match step { Edit::Put(key, value) => (key, Some(value)), Edit::Delete(key) => (key, None) };
-                let there = repository.records.contains_key(&path(number));
-                let change = match (value, there) {
+                let exists = repository.records.contains_key(&path(number));
+                let change = match (value, exists) {
                     (Some(value), true) => Change::Update(record(value)),
                     (Some(value), false) => Change::Create(record(value)),
                     (None, true) => Change::Delete,

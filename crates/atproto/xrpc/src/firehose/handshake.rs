@@ -37,11 +37,11 @@ pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let upgrade =
         upgrade.ok_or_else(|| Error::new(Name::UpgradeRequired, "cannot upgrade this connection to a WebSocket"))?;
-    let answer = Response::builder()
+    let response = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, "upgrade")
         .header(header::UPGRADE, "websocket")
         .header(header::SEC_WEBSOCKET_ACCEPT, accepted)
         .body(Body::empty());
-    Ok((upgrade, answer.map_err(|_| Error::new(Name::InternalServerError, "cannot build the handshake response"))?))
+    Ok((upgrade, response.map_err(|_| Error::new(Name::InternalServerError, "cannot build the handshake response"))?))
 }

@@ -113,9 +113,9 @@ async fn slow_reader_is_not_a_stall() {
 async fn idle_socket_is_pinged_every_30_seconds() {
     let (_frames, mut peer, serving) = start();
     let begun = Instant::now();
-    for turn in 1..=10 {
+    for ping in 1..=10 {
         assert_eq!(read(&mut peer).await, (0x80 | Kind::Ping as u8, Vec::new()));
-        assert_eq!(begun.elapsed().as_secs(), turn * 30);
+        assert_eq!(begun.elapsed().as_secs(), ping * 30);
     }
     assert!(!serving.is_finished());
 }

@@ -90,7 +90,7 @@ pub async fn get_record(call: Call) -> Result {
         to_json(&record_view(&account.did, &path, &cid, record))
     });
     let read = read.await?;
-    response_budget::answer(&call, JSON, read)
+    response_budget::respond(&call, JSON, read)
 }
 
 /// `com.atproto.repo.listRecords`
@@ -121,7 +121,7 @@ pub async fn list_records(call: Call) -> Result {
         to_json(&Page { records: records.collect(), cursor })
     });
     let read = read.await?;
-    response_budget::answer(&call, JSON, read)
+    response_budget::respond(&call, JSON, read)
 }
 
 /// `com.atproto.repo.describeRepo`
@@ -141,5 +141,5 @@ pub async fn describe_repo(call: Call) -> Result {
         "collections": collections,
         "handleIsCorrect": correct,
     });
-    response_budget::answer(&call, JSON, to_json(&body)?)
+    response_budget::respond(&call, JSON, to_json(&body)?)
 }

@@ -46,9 +46,9 @@ pub async fn create_record(mut call: Call) -> Result {
     let access = call.access_for(Need::Session)?;
     let request = read(&mut call, CreateRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
-    let mut answer = result(&repo, &written, 0);
-    answer["commit"] = commit_meta(&written);
-    rated(&answer, rate)
+    let mut body = result(&repo, &written, 0);
+    body["commit"] = commit_meta(&written);
+    rated(&body, rate)
 }
 
 /// `com.atproto.repo.putRecord`
@@ -56,11 +56,11 @@ pub async fn put_record(mut call: Call) -> Result {
     let access = call.access_for(Need::Session)?;
     let request = read(&mut call, PutRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
-    let mut answer = result(&repo, &written, 0);
+    let mut body = result(&repo, &written, 0);
     if written.commit.is_some() {
-        answer["commit"] = commit_meta(&written);
+        body["commit"] = commit_meta(&written);
     }
-    rated(&answer, rate)
+    rated(&body, rate)
 }
 
 /// `com.atproto.repo.deleteRecord`
@@ -86,11 +86,11 @@ pub async fn apply_writes(mut call: Call) -> Result {
         result["$type"] = format!("{APPLY_WRITES}{kind}").into();
         result
     });
-    let mut answer = json!({ "results": results.collect::<Vec<_>>() });
+    let mut body = json!({ "results": results.collect::<Vec<_>>() });
     if written.commit.is_some() {
-        answer["commit"] = commit_meta(&written);
+        body["commit"] = commit_meta(&written);
     }
-    rated(&answer, rate)
+    rated(&body, rate)
 }
 
 /// Commits a write request.
@@ -122,8 +122,8 @@ async fn commit(
 }
 
 /// A response whose rate-limit headers report the account's write points instead of the address's requests.
-fn rated(answer: &Json, rate: Option<Rate>) -> Result {
-    let mut response = response::json(answer)?;
+fn rated(body: &Json, rate: Option<Rate>) -> Result {
+    let mut response = response::json(body)?;
     response.headers_mut().extend(rate.iter().flat_map(Rate::headers));
     Ok(response)
 }

@@ -55,7 +55,7 @@ pub struct Context {
     /// Permits for storage reads.
     pub(crate) reads: Arc<Semaphore>,
     /// The memory budget for unsent responses, in KiB.
-    pub(crate) answers: Pool,
+    pub(crate) responses: Pool,
     /// Permits to start an export.
     pub(crate) exports: Pool,
     /// Permits for uploads.
@@ -100,7 +100,7 @@ impl Context {
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
             parsing: Arc::new(Semaphore::new(options.parsed_at_once_max)),
             reads: Arc::new(Semaphore::new(options.reads_max)),
-            answers: Pool::new(options.answers_bytes_max >> 10, "large responses"),
+            responses: Pool::new(options.answers_bytes_max >> 10, "large responses"),
             exports: Pool::new(options.exports_begun_max, "exports"),
             services: Services::default(),
             identities: Cache::new(),

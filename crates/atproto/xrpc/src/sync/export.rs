@@ -77,7 +77,7 @@ pub async fn get_record(call: Call) -> Result {
     }
     let (id, path) = (account.id, format!("{collection}/{rkey}"));
     let proof = call::reading(&call.context, move || Ok(host.proof(id, &path)?)).await?;
-    response_budget::answer(&call, response::CAR, proof)
+    response_budget::respond(&call, response::CAR, proof)
 }
 
 /// `com.atproto.sync.getBlocks`
@@ -104,5 +104,5 @@ pub async fn get_blocks(call: Call) -> Result {
         Ok(car::archive(&head.commit, blocks.iter().map(|(cid, block)| (cid, block))))
     });
     let read = read.await?;
-    response_budget::answer(&call, response::CAR, read)
+    response_budget::respond(&call, response::CAR, read)
 }

@@ -330,7 +330,7 @@ fn missing_blobs_are_listed_until_uploaded_again() {
     for (number, blob) in blobs.iter().enumerate() {
         uploader.put(&format!("key{number}"), &[blob]).ok();
     }
-    let _temporary = uploader.upload("text/plain", b"nobody refers to it");
+    let _temporary = uploader.upload("text/plain", b"an unreferenced one");
     let missing = |query: &str| {
         let method = format!("com.atproto.repo.listMissingBlobs{query}");
         uploader.home.call(&method, &uploader.token, None).ok()

@@ -114,7 +114,7 @@ fn errors_do_not_echo_large_input() {
 fn large(server: &Server, account: &Account, count: usize) -> Vec<String> {
     (0..count)
         .map(|number| server.post(account, &format!("k{number}"), &format!("{number}").repeat(900_000)))
-        .map(|made| made["cid"].as_str().expect("a CID").to_owned())
+        .map(|created| created["cid"].as_str().expect("a CID").to_owned())
         .collect()
 }
 
@@ -153,16 +153,16 @@ fn oversized_get_blocks_is_rejected() {
     let server = Server::start();
     let account = server.account();
     let cids = large(&server, &account, 5);
-    let request_once = |cids: &[String]| {
+    let get_blocks = |cids: &[String]| {
         let cids: String = cids.iter().map(|cid| format!("&cids={cid}")).collect();
         server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did))
     };
-    let refused = request_once(&cids);
+    let refused = get_blocks(&cids);
     assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
     let message = refused.json()["message"].as_str().expect("text").to_owned();
     assert!(message.contains("bytes") && message.contains("fewer"), "{message}");
     for some in cids.chunks(2) {
-        let response = request_once(some);
+        let response = get_blocks(some);
         assert_eq!(response.status, 200);
         assert!(response.body.len() > some.len() * 900_000);
     }

@@ -108,13 +108,13 @@ fn required_methods_are_served_or_documented() {
         ("com.atproto.moderation", &["createReport"]),
         ("", &["_health"]),
     ];
-    let (_, said) = PAGE.split_once("\n## Not offered\n").expect("the page has the section");
-    let said = said.split("\n## ").next().unwrap_or_default();
+    let (_, section) = PAGE.split_once("\n## Not offered\n").expect("the page has the section");
+    let section = section.split("\n## ").next().unwrap_or_default();
     for (group, names) in METHODS_OF_THE_PROTOCOL {
         for name in names {
             let nsid = if group.is_empty() { (*name).to_owned() } else { format!("{group}.{name}") };
             let served = METHODS.iter().any(|method| method.nsid == nsid);
-            assert!(served || said.contains(&format!("`{name}`")), "{nsid} is neither served nor said not to be");
+            assert!(served || section.contains(&format!("`{name}`")), "{nsid} is neither served nor said not to be");
         }
     }
 }

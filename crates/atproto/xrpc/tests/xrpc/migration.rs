@@ -76,40 +76,43 @@ fn servers(network: &Network) -> (AuthServer, AuthServer) {
 fn account_moves_away_and_returns() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
-    let blob = upload(&old, &there, "uploadBlob", b"a blob").ok()["blob"].clone();
-    put(&old, &there, "one", &json!({ "file": blob }));
-    let rev = text(&put(&old, &there, "two", &json!({ "file": blob }))["commit"]["rev"]);
-    let here = arrive(&old, &new, &there);
+    let at_old = old.sign_up("alice");
+    let blob = upload(&old, &at_old, "uploadBlob", b"a blob").ok()["blob"].clone();
+    put(&old, &at_old, "one", &json!({ "file": blob }));
+    let rev = text(&put(&old, &at_old, "two", &json!({ "file": blob }))["commit"]["rev"]);
+    let at_new = arrive(&old, &new, &at_old);
     for _ in 0..2 {
-        upload(&new, &here, "importRepo", &export(&old, &there, "")).ok_empty();
+        upload(&new, &at_new, "importRepo", &export(&old, &at_old, "")).ok_empty();
     }
-    put(&old, &there, "three", &json!({ "text": "late" }));
-    upload(&new, &here, "importRepo", &export(&old, &there, &rev)).ok_empty();
+    put(&old, &at_old, "three", &json!({ "text": "late" }));
+    upload(&new, &at_new, "importRepo", &export(&old, &at_old, &rev)).ok_empty();
     let counts = |status: Value| {
         json!([status["validDid"], status["indexedRecords"], status["expectedBlobs"], status["importedBlobs"]])
     };
-    assert_eq!(counts(status(&new, &here)), json!([false, 3, 1, 0]));
+    assert_eq!(counts(status(&new, &at_new)), json!([false, 3, 1, 0]));
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.server.boot.warnings, [""; 0], "an awaited blob is not a lost one");
-    assert_eq!(new.call_as(&here, "repo.listMissingBlobs", Value::Null).ok()["blobs"][0]["cid"], blob["ref"]["$link"]);
-    upload(&new, &here, "uploadBlob", b"a blob").ok();
-    assert_eq!(new.events(&here.did), [""; 0]);
-    switch((&old, &there), (&new, &here));
-    assert_eq!(counts(status(&new, &here)), json!([true, 3, 1, 1]));
-    assert_eq!(new.events(&here.did), ["#identity", "#account", "#sync"]);
-    let heads = [&old, &new].map(|home| home.row(&here.did).head.expect("a head"));
+    assert_eq!(
+        new.call_as(&at_new, "repo.listMissingBlobs", Value::Null).ok()["blobs"][0]["cid"],
+        blob["ref"]["$link"]
+    );
+    upload(&new, &at_new, "uploadBlob", b"a blob").ok();
+    assert_eq!(new.events(&at_new.did), [""; 0]);
+    switch((&old, &at_old), (&new, &at_new));
+    assert_eq!(counts(status(&new, &at_new)), json!([true, 3, 1, 1]));
+    assert_eq!(new.events(&at_new.did), ["#identity", "#account", "#sync"]);
+    let heads = [&old, &new].map(|home| home.row(&at_new.did).head.expect("a head"));
     assert!(heads[0].data == heads[1].data && heads[0].rev < heads[1].rev);
-    assert!(is_signed_by_published_key(&network, &new, &here.did));
-    assert_eq!(old.call_as(&there, "server.activateAccount", json!({})).status, 400);
-    assert_eq!(upload(&new, &here, "importRepo", &export(&old, &there, "")).status, 400, "it is active");
+    assert!(is_signed_by_published_key(&network, &new, &at_new.did));
+    assert_eq!(old.call_as(&at_old, "server.activateAccount", json!({})).status, 400);
+    assert_eq!(upload(&new, &at_new, "importRepo", &export(&old, &at_old, "")).status, 400, "it is active");
 
     for rkey in ["one", "two"] {
-        put(&new, &here, rkey, &json!({ "text": "no file" }));
+        put(&new, &at_new, rkey, &json!({ "text": "no file" }));
     }
-    let back = arrive(&new, &old, &here);
-    upload(&old, &back, "importRepo", &export(&new, &here, "")).ok_empty();
-    switch((&new, &here), (&old, &back));
+    let back = arrive(&new, &old, &at_new);
+    upload(&old, &back, "importRepo", &export(&new, &at_new, "")).ok_empty();
+    switch((&new, &at_new), (&old, &back));
     assert_eq!(counts(status(&old, &back)), json!([true, 3, 0, 0]));
     assert_eq!(old.row(&back.did).head.map(|head| head.data), new.row(&back.did).head.map(|head| head.data));
     assert!(is_signed_by_published_key(&network, &old, &back.did));
@@ -119,10 +122,10 @@ fn account_moves_away_and_returns() {
 fn erased_did_can_return() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
-    arrive(&old, &new, &there);
-    new.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": there.did }))).ok_empty();
-    let again = arrive(&old, &new, &there);
+    let at_old = old.sign_up("alice");
+    arrive(&old, &new, &at_old);
+    new.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": at_old.did }))).ok_empty();
+    let again = arrive(&old, &new, &at_old);
     new.server.host.checkpoint().expect("a checkpoint");
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.try_login("mover.pds.test", PASSWORD).ok()["did"], again.did);
@@ -161,28 +164,28 @@ fn archive(root: &Cid, blocks: &[(Cid, Bytes)]) -> Vec<u8> {
 fn import_is_atomic_and_counts_legacy_blobs() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
-    let here = arrive(&old, &new, &there);
+    let at_old = old.sign_up("alice");
+    let at_new = arrive(&old, &new, &at_old);
     let record = json!({ "$type": COLLECTION, "image": { "cid": Cid::of(Codec::Raw, b"legacy").to_string(), "mimeType": "text/plain" } });
     let ((root, blocks), (other_root, other)) =
-        (repository(&here.did, record.clone()), repository("did:web:other.test", json!({})));
-    let (whole, before) = (archive(&root, &blocks), new.row(&here.did).head);
-    let mut flipped = whole.clone();
-    flipped[whole.len() / 2] ^= 1;
+        (repository(&at_new.did, record.clone()), repository("did:web:other.test", json!({})));
+    let (intact, before) = (archive(&root, &blocks), new.row(&at_new.did).head);
+    let mut flipped = intact.clone();
+    flipped[intact.len() / 2] ^= 1;
     let without = |index: usize| archive(&root, &[&blocks[..index], &blocks[index + 1..]].concat());
     for bad in
-        [without(0), archive(&other_root, &other), flipped, whole[..whole.len() - 1].to_vec(), without(2), Vec::new()]
+        [without(0), archive(&other_root, &other), flipped, intact[..intact.len() - 1].to_vec(), without(2), Vec::new()]
     {
-        assert_eq!(upload(&new, &here, "importRepo", &bad).refused(), refused(400, "InvalidRequest"));
-        assert_eq!(new.row(&here.did).head, before);
+        assert_eq!(upload(&new, &at_new, "importRepo", &bad).refused(), refused(400, "InvalidRequest"));
+        assert_eq!(new.row(&at_new.did).head, before);
     }
-    upload(&new, &here, "importRepo", &whole).ok_empty();
-    assert_eq!(status(&new, &here)["expectedBlobs"], 1);
-    upload(&new, &here, "uploadBlob", b"legacy").ok();
-    switch((&old, &there), (&new, &here));
-    let query = format!("repo={}&collection={COLLECTION}&rkey=old", here.did);
+    upload(&new, &at_new, "importRepo", &intact).ok_empty();
+    assert_eq!(status(&new, &at_new)["expectedBlobs"], 1);
+    upload(&new, &at_new, "uploadBlob", b"legacy").ok();
+    switch((&old, &at_old), (&new, &at_new));
+    let query = format!("repo={}&collection={COLLECTION}&rkey=old", at_new.did);
     assert_eq!(new.server.query("com.atproto.repo.getRecord", &query).ok()["value"], record);
-    put(&new, &here, "old", &json!({ "text": "no image" }));
+    put(&new, &at_new, "old", &json!({ "text": "no image" }));
     assert!(new.server.host.state(|state| state.blobs.values().all(|blobs| blobs.0.is_empty())));
 }
 
@@ -194,15 +197,15 @@ fn reserve(home: &AuthServer, input: Value) -> Value {
 fn account_that_moves_here_gets_the_key_reserved_for_its_did() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
-    let key = reserve(&new, json!({ "did": there.did }));
+    let at_old = old.sign_up("alice");
+    let key = reserve(&new, json!({ "did": at_old.did }));
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
-    assert_eq!(reserve(&new, json!({ "did": there.did })), key);
-    let here = arrive(&old, &new, &there);
-    assert_eq!(reserve(&new, json!({ "did": there.did })), key);
-    switch((&old, &there), (&new, &here));
-    assert_eq!(network.document(&here.did)["verificationMethods"]["atproto"], key);
-    assert!(is_signed_by_published_key(&network, &new, &here.did));
+    assert_eq!(reserve(&new, json!({ "did": at_old.did })), key);
+    let at_new = arrive(&old, &new, &at_old);
+    assert_eq!(reserve(&new, json!({ "did": at_old.did })), key);
+    switch((&old, &at_old), (&new, &at_new));
+    assert_eq!(network.document(&at_new.did)["verificationMethods"]["atproto"], key);
+    assert!(is_signed_by_published_key(&network, &new, &at_new.did));
     assert_eq!(new.send("com.atproto.server.reserveSigningKey", &[], Some(json!({ "did": "x" }))).status, 400);
 }
 
@@ -210,46 +213,46 @@ fn account_that_moves_here_gets_the_key_reserved_for_its_did() {
 fn sign_up_publishes_an_operation_with_a_reserved_key() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
+    let at_old = old.sign_up("alice");
     let wanted = json!({
-        "token": old.token(&there.did, "plc-operation"),
+        "token": old.token(&at_old.did, "plc-operation"),
         "rotationKeys": [rotation_key(2).public().did_key()],
         "verificationMethods": { "atproto": reserve(&new, json!({})) },
         "alsoKnownAs": ["at://mover.pds.test"],
         "services": { "atproto_pds": { "type": "AtprotoPersonalDataServer", "endpoint": "https://new.test" } },
     });
-    let operation = old.call_as(&there, "identity.signPlcOperation", wanted).ok()["operation"].clone();
+    let operation = old.call_as(&at_old, "identity.signPlcOperation", wanted).ok()["operation"].clone();
     let query = format!("server.getServiceAuth?aud={}&lxm=com.atproto.server.createAccount", audience());
-    let (token, code) = (text(&old.call_as(&there, &query, Value::Null).ok()["token"]), new.invite());
+    let (token, code) = (text(&old.call_as(&at_old, &query, Value::Null).ok()["token"]), new.invite());
     let create = |operation: &Value| {
-        let input = json!({ "did": there.did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": code, "plcOp": operation });
+        let input = json!({ "did": at_old.did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": code, "plcOp": operation });
         new.call("com.atproto.server.createAccount", &token, Some(input))
     };
     let mut unreserved = operation.clone();
     unreserved["verificationMethods"]["atproto"] = rotation_key(3).public().did_key().into();
     assert_eq!(create(&unreserved).refused(), refused(400, "IncompatibleDidDoc"));
     create(&operation).ok();
-    let here = Person::of(&create(&operation));
-    assert_eq!(network.document(&here.did), operation);
-    new.call_as(&here, "server.activateAccount", json!({})).ok_empty();
-    assert!(is_signed_by_published_key(&network, &new, &here.did));
+    let at_new = Person::of(&create(&operation));
+    assert_eq!(network.document(&at_new.did), operation);
+    new.call_as(&at_new, "server.activateAccount", json!({})).ok_empty();
+    assert!(is_signed_by_published_key(&network, &new, &at_new.did));
 }
 
 #[test]
 fn operator_resumes_an_unfinished_move_without_its_password() {
     let network = Network::start();
     let (old, new) = servers(&network);
-    let there = old.sign_up("alice");
-    let here = arrive(&old, &new, &there);
-    let mut wanted = new.call_as(&here, "identity.getRecommendedDidCredentials", Value::Null).ok();
-    wanted["token"] = old.token(&there.did, "plc-operation").into();
-    new.call_as(&here, "identity.submitPlcOperation", old.call_as(&there, "identity.signPlcOperation", wanted).ok())
+    let at_old = old.sign_up("alice");
+    let at_new = arrive(&old, &new, &at_old);
+    let mut wanted = new.call_as(&at_new, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    wanted["token"] = old.token(&at_old.did, "plc-operation").into();
+    new.call_as(&at_new, "identity.submitPlcOperation", old.call_as(&at_old, "identity.signPlcOperation", wanted).ok())
         .ok_empty();
     let resume =
-        |from| new.manage("reclaim", &json!({ "did": here.did, "from": from, "password": "another password" }));
+        |from| new.manage("reclaim", &json!({ "did": at_new.did, "from": from, "password": "another password" }));
     assert_eq!(resume("https://other.test").status, 400);
     let token = text(&resume("https://pds.test").ok()["session"]["accessJwt"]);
     new.call("com.atproto.server.activateAccount", &token, Some(json!({}))).ok_empty();
-    new.login(&here.did, PASSWORD);
+    new.login(&at_new.did, PASSWORD);
     assert_eq!(resume("https://pds.test").status, 409, "the move is finished");
 }

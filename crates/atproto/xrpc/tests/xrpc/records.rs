@@ -12,14 +12,14 @@ fn a_record_is_created_read_listed_and_deleted() {
     let server = Server::start();
     let account = server.account();
     let did = account.did.as_str();
-    let made = server.post(&account, "one", "first");
-    assert_eq!(made["uri"], format!("at://{did}/{COLLECTION}/one"));
-    assert_eq!(made["validationStatus"], "unknown");
+    let created = server.post(&account, "one", "first");
+    assert_eq!(created["uri"], format!("at://{did}/{COLLECTION}/one"));
+    assert_eq!(created["validationStatus"], "unknown");
     let head = server.row(account.id).head.expect("a head");
-    assert_eq!(made["commit"], json!({ "cid": head.commit.to_string(), "rev": head.rev.to_string() }));
+    assert_eq!(created["commit"], json!({ "cid": head.commit.to_string(), "rev": head.rev.to_string() }));
     for repo in [did, account.handle.as_str()] {
         let read = server.query("com.atproto.repo.getRecord", &format!("repo={repo}&collection={COLLECTION}&rkey=one"));
-        assert_eq!(read.ok(), json!({ "uri": made["uri"], "cid": made["cid"], "value": record("first") }));
+        assert_eq!(read.ok(), json!({ "uri": created["uri"], "cid": created["cid"], "value": record("first") }));
     }
     let output = server.query("com.atproto.repo.describeRepo", &format!("repo={did}")).ok();
     assert_eq!(output["collections"], json!([COLLECTION]));
@@ -57,8 +57,8 @@ fn failed_swap_writes_nothing() {
     let server = Server::start();
     let account = server.account();
     let did = account.did.as_str();
-    let made = server.post(&account, "one", "first");
-    let (commit, cid) = (made["commit"]["cid"].clone(), made["cid"].clone());
+    let created = server.post(&account, "one", "first");
+    let (commit, cid) = (created["commit"]["cid"].clone(), created["cid"].clone());
     let put = |more: Value| {
         let mut input = json!({ "repo": did, "collection": COLLECTION, "rkey": "one", "record": record("new") });
         for (key, value) in more.as_object().expect("an object") {
@@ -148,14 +148,14 @@ fn validation_without_a_lexicon_is_never_claimed() {
     assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
     assert!(refused.json()["message"].as_str().expect("text").contains("no lexicon"));
     for validate in [json!(false), json!(null)] {
-        let made = create(validate).ok();
-        assert_eq!(made["validationStatus"], "unknown");
-        let rkey = made["uri"].as_str().and_then(|uri| uri.rsplit('/').next()).expect("a key").to_owned();
+        let created = create(validate).ok();
+        assert_eq!(created["validationStatus"], "unknown");
+        let rkey = created["uri"].as_str().and_then(|uri| uri.rsplit('/').next()).expect("a key").to_owned();
         assert_eq!(rkey.len(), 13, "a TID was drawn");
         let query = format!(
             "repo={}&collection={COLLECTION}&rkey={rkey}&cid={}",
             account.did,
-            made["cid"].as_str().expect("text")
+            created["cid"].as_str().expect("text")
         );
         assert_eq!(server.query("com.atproto.repo.getRecord", &query).ok()["value"]["$type"], COLLECTION, "added");
     }

@@ -74,13 +74,13 @@ fn export_since_completes_an_older_copy() {
             _ => drop(server.post(&account, &format!("other{number}"), "x")),
         }
     }
-    let whole = server.get(&path).body;
-    let (head, all) = (server.row(account.id).head.expect("a head"), blocks(&whole).1);
+    let intact = server.get(&path).body;
+    let (head, all) = (server.row(account.id).head.expect("a head"), blocks(&intact).1);
     for (rev, mut blocks_held) in held {
         let since = server.get(&format!("{path}&since={rev}"));
         let (roots, newer) = blocks(&since.body);
         assert_eq!(roots, [head.commit]);
-        assert!(since.body.len() < whole.len() / 3, "{} of {} bytes since {rev}", since.body.len(), whole.len());
+        assert!(since.body.len() < intact.len() / 3, "{} of {} bytes since {rev}", since.body.len(), intact.len());
         blocks_held.extend(newer);
         assert!(all.iter().all(|(cid, block)| blocks_held.get(cid) == Some(block)), "incomplete since {rev}");
         let tree = Tree::open(head.data, &blocks_held).expect("a tree");
@@ -92,7 +92,7 @@ fn export_since_completes_an_older_copy() {
     // An unknown revision gives a full export.
     for unknown in ["2222222222222", "3jzfcijpj2z2a", "3zzzzzzzzzzzz"] {
         let response = server.get(&format!("{path}&since={unknown}"));
-        assert!(response.status == 200 && response.body == whole, "{unknown}: {}", response.status);
+        assert!(response.status == 200 && response.body == intact, "{unknown}: {}", response.status);
     }
 }
 
@@ -119,15 +119,15 @@ fn proof_shows_presence_or_absence() {
 fn get_blocks_returns_or_names_missing_blocks() {
     let server = Server::start();
     let account = server.account();
-    let made = server.post(&account, "one", "x");
-    let (cid, commit) = (made["cid"].as_str().expect("text"), made["commit"]["cid"].as_str().expect("text"));
+    let created = server.post(&account, "one", "x");
+    let (cid, commit) = (created["cid"].as_str().expect("text"), created["commit"]["cid"].as_str().expect("text"));
     let response = server.query("com.atproto.sync.getBlocks", &format!("did={}&cids={cid}&cids={commit}", account.did));
     let found: Vec<String> = blocks(&response.body).1.keys().map(ToString::to_string).collect();
     assert!(found.len() == 2 && found.iter().any(|found| found == cid) && found.iter().any(|found| found == commit));
     let other = "bafyreidfayvfuwqa7qlnopdjiqrxzs6blmoeu4rujcjtnci5beludirz2a";
-    let request_once =
+    let get_blocks =
         |cids: &str| server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did)).refused();
-    assert_eq!(request_once(&format!("&cids={other}")), (400, "BlockNotFound".to_owned()));
-    assert_eq!(request_once(""), (400, "InvalidRequest".to_owned()));
-    assert_eq!(request_once("&cids=x"), (400, "InvalidRequest".to_owned()));
+    assert_eq!(get_blocks(&format!("&cids={other}")), (400, "BlockNotFound".to_owned()));
+    assert_eq!(get_blocks(""), (400, "InvalidRequest".to_owned()));
+    assert_eq!(get_blocks("&cids=x"), (400, "InvalidRequest".to_owned()));
 }

@@ -160,9 +160,9 @@ fn app_password_revocation_rejects_only_its_requests() {
     for method in ["repo.createRecord", "repo.applyWrites", "repo.uploadBlob"] {
         let account = home.account();
         let owner = home.login(account.did.as_str(), PASSWORD);
-        let made =
+        let created =
             home.call("com.atproto.server.createAppPassword", &owner.access, Some(json!({ "name": "bot" }))).ok();
-        let bot = home.login(account.did.as_str(), made["password"].as_str().expect("a password"));
+        let bot = home.login(account.did.as_str(), created["password"].as_str().expect("a password"));
         let revoke = credentials(|_| credentials::Change::AppPasswordRevoked("bot".into()));
         *meanwhile.lock().expect("no panic") = Some(revoke(&account));
         assert_eq!(send_request(&home, &account, &bot, method).refused(), refused(400, "ExpiredToken"), "{method}");

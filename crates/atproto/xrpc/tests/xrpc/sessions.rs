@@ -108,8 +108,8 @@ fn no_session_outlives_its_password() {
         let opened: Vec<Session> = std::thread::scope(|scope| {
             let logins: Vec<_> = (0..8).map(|_| scope.spawn(|| home.try_login(account.did.as_str(), &old))).collect();
             set(&new);
-            let answers = logins.into_iter().map(|login| login.join().expect("no panic"));
-            answers.filter(|response| response.status == 200).map(|response| Session::of(&response.ok())).collect()
+            let responses = logins.into_iter().map(|login| login.join().expect("no panic"));
+            responses.filter(|response| response.status == 200).map(|response| Session::of(&response.ok())).collect()
         });
         for session in opened {
             let response = home.call("com.atproto.server.getSession", &session.access, None);
@@ -308,9 +308,9 @@ fn app_password_logs_in_but_cannot_manage() {
     let create = |token: &str, name: &str| {
         home.call("com.atproto.server.createAppPassword", token, Some(json!({ "name": name })))
     };
-    let made = create(&owner.access, "bot").ok();
-    let password = made["password"].as_str().expect("a password");
-    assert!(password.len() == 19 && made["privileged"] == false, "{made}");
+    let created = create(&owner.access, "bot").ok();
+    let password = created["password"].as_str().expect("a password");
+    assert!(password.len() == 19 && created["privileged"] == false, "{created}");
     assert_eq!(create(&owner.access, "bot").refused(), refused(400, "InvalidRequest"), "names are unique");
     for name in ["", "a\nb", &"x".repeat(65)] {
         assert_eq!(create(&owner.access, name).refused().0, 400);
@@ -346,9 +346,9 @@ fn app_passwords_and_sessions_are_limited() {
     let mut last = String::new();
     for number in 0..=APP_PASSWORDS_MAX {
         let input = json!({ "name": format!("bot {number}") });
-        let made = home.call("com.atproto.server.createAppPassword", &owner.access, Some(input));
-        assert_eq!(made.status, if number < APP_PASSWORDS_MAX { 200 } else { 400 });
-        last = made.json()["password"].as_str().map_or(last, str::to_owned);
+        let created = home.call("com.atproto.server.createAppPassword", &owner.access, Some(input));
+        assert_eq!(created.status, if number < APP_PASSWORDS_MAX { 200 } else { 400 });
+        last = created.json()["password"].as_str().map_or(last, str::to_owned);
     }
     home.clock.advance_seconds(1);
     let owner = Session::of(&home.try_refresh(&owner.refresh).ok());

@@ -138,8 +138,8 @@ fn service_token_cannot_exceed_session_scope() {
     let owner = home.login(account.handle.as_str(), PASSWORD);
     let app = |name: &str, privileged: bool| {
         let input = json!({ "name": name, "privileged": privileged });
-        let made = home.call("com.atproto.server.createAppPassword", &owner.access, Some(input)).ok();
-        home.login(account.handle.as_str(), made["password"].as_str().expect("a password"))
+        let created = home.call("com.atproto.server.createAppPassword", &owner.access, Some(input)).ok();
+        home.login(account.handle.as_str(), created["password"].as_str().expect("a password"))
     };
     let (plain, privileged) = (app("plain", false), app("privileged", true));
     let status = |session: &crate::auth_server::Session, lxm: &str| {

@@ -27,9 +27,9 @@ fn follow_exits_6_if_a_key_is_unavailable() {
     assert_eq!((&printed_events[2]["sequence"], &printed_events[3]["sequence"]), (&3.into(), &4.into()), "{text}");
     let end = &printed_events[4];
     assert_eq!((&end["messages"], &end["unverified"], &end["violations"]), (&4.into(), &2.into(), &0.into()), "{end}");
-    let words = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4"]);
-    words.fails(6, &["were not verified"]);
-    assert!(String::from_utf8_lossy(&words.stdout).contains("unverified"), "events are printed as they arrive");
+    let plain_output = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4"]);
+    plain_output.fails(6, &["were not verified"]);
+    assert!(String::from_utf8_lossy(&plain_output.stdout).contains("unverified"), "events are printed as they arrive");
 }
 
 /// Regression: the command retried forever without saying so.

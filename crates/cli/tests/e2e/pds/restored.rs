@@ -183,9 +183,9 @@ fn startup_events_beyond_the_ring_are_replayed() {
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
     let newest = newest(&server);
-    let behind = before.to_string();
+    let old_cursor = before.to_string();
     let read =
-        highwater(["pds", "follow", &base(&server), "--cursor", &behind, "--until", &newest.to_string(), "--json"])
+        highwater(["pds", "follow", &base(&server), "--cursor", &old_cursor, "--until", &newest.to_string(), "--json"])
             .ok();
     let count = |event: &str| read.lines().filter(|line| line.contains(&format!("\"event\":\"{event}\""))).count();
     assert_eq!(count("account"), ACCOUNTS);

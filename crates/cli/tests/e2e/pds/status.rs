@@ -164,8 +164,8 @@ fn create_prints_the_public_login_url() {
     let ran: Ran = highwater(["pds", "account", "create", "--url", &base(&server)]);
     ran.ok();
     assert!(ran.stderr.contains(&format!("http://localhost:{clients}")), "{}", ran.stderr);
-    let made: Value = operate(&server, &["account", "create"]);
-    assert_eq!(made["service"], format!("http://localhost:{clients}"));
+    let created: Value = operate(&server, &["account", "create"]);
+    assert_eq!(created["service"], format!("http://localhost:{clients}"));
 }
 
 /// Regression: after a restore the status advised `announce`, even with no relay configured.

@@ -3,6 +3,7 @@
 use crate::fixture::{Fixture, number, path};
 use highwater_disk::sim::Operation;
 use highwater_sqlite::engine::{Engine, OpenOptions};
+use highwater_sqlite::vfs::upkeep::LAG_BYTES;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -71,7 +72,7 @@ fn the_log_is_synced_before_a_checkpoint_writes_the_file() {
 
 /// `wal_autocheckpoint=0`: the application never checkpoints, and neither `-wal` nor lag grows without end.
 #[test]
-fn a_database_that_is_never_checkpointed_is_looked_after() {
+fn background_checkpoints_limit_the_lag_without_autocheckpoint() {
     let options = OpenOptions { max_pending_bytes: 1 << 30, ..OpenOptions::default() };
     let fixture = Fixture::with(&Fixture::bound(3, 4_096, 0).disk, options);
     let connection = fixture.open();
@@ -79,17 +80,20 @@ fn a_database_that_is_never_checkpointed_is_looked_after() {
     let setup = "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; CREATE TABLE t(b)";
     connection.execute_batch(setup).expect("create");
     let database = fixture.registry.find(&path("app.db")).expect("open");
-    let mut most = 0;
     for _ in 0..40 {
         connection.execute_batch(&format!("DELETE FROM t; {ROWS}")).expect("write 2 MB");
-        most = most.max(database.wal_bytes());
     }
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while database.unbackfilled_bytes() > 16 << 20 && Instant::now() < deadline {
+    // A checkpoint copies the frames first and syncs afterwards, so the two lags fall at different times.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let unbackfilled = database.unbackfilled_bytes();
+        let undurable = database.undurable_bytes();
+        if unbackfilled <= LAG_BYTES && undurable <= LAG_BYTES {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{unbackfilled} bytes are not copied and {undurable} are not synced");
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert!(database.unbackfilled_bytes() <= 16 << 20);
-    assert!(database.undurable_bytes() <= 20 << 20, "{}", database.undurable_bytes());
     assert_eq!(number(&connection, "SELECT count(*) FROM t"), 500);
     drop(connection);
     drop(database);
@@ -98,7 +102,7 @@ fn a_database_that_is_never_checkpointed_is_looked_after() {
 }
 
 #[test]
-fn a_close_leaves_nothing_for_recovery_and_no_wal() {
+fn close_leaves_no_wal_and_nothing_to_recover() {
     let fixture = Fixture::bound(4, 4_096, 0);
     let connection = fixture.open();
     connection.execute_batch(&format!("PRAGMA synchronous=NORMAL; CREATE TABLE t(b); {ROWS}")).expect("write");

@@ -88,7 +88,11 @@ fn messages_path() -> PathBuf {
 
 /// Returns cargo's JSON messages, which name the test binaries.
 fn compile(selection: &[&str]) -> Result<Vec<u8>> {
-    let output = command("cargo")
+    let mut cargo = command("cargo");
+    if std::env::var_os("RUSTC_WRAPPER").is_none() {
+        cargo.env("RUSTC_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
+    }
+    let output = cargo
         .args(["build", "--bins", "--tests", "--message-format=json-render-diagnostics"])
         .args(selection)
         .stderr(Stdio::inherit())

@@ -5,7 +5,6 @@
 mod output;
 
 mod addresses;
-mod allocator;
 mod arguments;
 mod backup;
 mod check_config;
@@ -53,7 +52,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
         Tool::Serve(settings) => {
-            allocator::disable_huge_pages();
+            highwater_allocator::disable_huge_pages();
             serve::run(&settings)
         }
         Tool::Health { url, wait, json } => health::run(&url, wait, json),

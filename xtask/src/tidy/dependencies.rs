@@ -37,7 +37,7 @@ const PURE: [(&str, &[&str]); 10] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 25] = [
+const LAYERS: [&str; 26] = [
     "highwater-base",
     "highwater-disk",
     "highwater-stream",
@@ -59,6 +59,7 @@ const LAYERS: [&str; 25] = [
     "highwater-http",
     "highwater-xrpc",
     "highwater-sim",
+    "highwater-allocator",
     "highwater",
     "highwater-bench",
     "highwater-fuzz",

@@ -1,7 +1,19 @@
-//! The global allocator: mimalloc for small blocks, the system's for large ones.
+//! # Purpose
+//! The global allocator of the `highwater` binary: mimalloc for small blocks, the system's for large ones.
 //!
 //! A request makes dozens of small allocations and frees some on another thread, which glibc handles slowly. mimalloc
 //! keeps freed memory for a while, so large buffers would push the process past its memory budgets.
+//!
+//! It is a crate of its own so that it is optimized in builds that do not optimize the command line.
+//!
+//! # Modules
+//! None.
+//!
+//! # Invariants
+//! A block's size alone decides which allocator owns it.
+//!
+//! # Must not depend on
+//! Any other crate of the workspace. Only the binary may depend on this one, because linking it replaces the allocator.
 
 use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -17,7 +29,7 @@ const WORD_BYTES: usize = align_of::<usize>();
 static ALLOCATOR: BySize = BySize;
 
 /// Where transparent huge pages are always on, they would multiply the memory of mimalloc's sparse arenas.
-pub(crate) fn disable_huge_pages() {
+pub fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     // SAFETY: the call takes only integers. If it fails, nothing changes.
     unsafe {

@@ -85,10 +85,13 @@ impl Machine {
         let kept = || self.object_at(path).map(|object| &*self.streams[&object]).filter(|stream| stream.forks() > 0);
         let stream =
             self.find(path, at).map(|(_, stream)| stream).or_else(kept).ok_or(StreamRejection::StreamNotFound)?;
-        let forks = stream.lineage().into_iter().flat_map(|lineage| lineage.holds.keys());
+        let holds = stream.lineage().into_iter().flat_map(|lineage| lineage.holds.keys());
+        let mut forks = Vec::from_iter(holds.map(|fork| fork.path.clone()));
+        // An interrupted request and its retry each have a hold, until the sweep releases the first.
+        forks.dedup();
         Ok(Family {
             source: stream.origin().map(|origin| origin.source.clone()),
-            forks: forks.map(|fork| fork.path.clone()).collect(),
+            forks,
             stored_bytes: stream.held_bytes(),
         })
     }

@@ -97,3 +97,13 @@ fn a_chain_has_a_depth_limit() {
     assert!((0..depth).all(|source| group.fork(source, source + 1).is_ok()));
     assert_eq!(group.fork(depth, depth + 1), Err(ForkError::Limit.into()));
 }
+
+#[test]
+fn fork_with_the_hold_of_an_interrupted_attempt_is_listed_once() {
+    let mut group = Group::with_root();
+    let interrupted = ForkId { object: 77, ..id(1) };
+    let hold = Step::Hold { fork: interrupted, offset: None, incarnation: None, content_type: None };
+    group.apply("0", hold).result.unwrap();
+    group.fork(0, 1).unwrap();
+    assert_eq!(group.machine.family("0", Millis(1)).unwrap().forks, ["1"]);
+}

@@ -5,6 +5,7 @@ use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
 use highwater_sqlite::bind::{BindOptions, Bound};
+use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::{self, StreamError};
 use serde_json::json;
@@ -34,6 +35,13 @@ pub fn run(
     let bound =
         replicator::bind_with(&disk(), file, url, options, client, &mut report).map_err(exit::of(StreamError::code))?;
     drop(progress);
+    if matches!(bound, Bound::Existing { .. }) && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
+        eprintln!(
+            "highwater: {} has an outbox, and sends the rows in it when it is next opened. Jobs that it sent earlier are \
+             not sent again, so a server that was restored from a backup lacks those since the backup",
+            file.display()
+        );
+    }
     let (state, pages) = match bound {
         Bound::Already => ("already", None),
         Bound::Created => ("created", None),

@@ -4,6 +4,7 @@ use super::disk;
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
+use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::StreamError;
 use highwater_sqlite::restore::{self, RestoreMode};
@@ -20,6 +21,13 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         restore::restore_as(&disk(), url, file, mode, client, &mut report).map_err(exit::of(StreamError::code))?;
     drop(progress);
     let seconds = begun.elapsed().as_secs_f64();
+    if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
+        eprintln!(
+            "highwater: {} has an outbox. Once the file is bound or adopted it sends its unsent rows, even those that a \
+             branch was holding. To drop them, first run DELETE FROM highwater_outbox on it with sqlite3",
+            file.display()
+        );
+    }
     if json {
         return output::json(&json!({
             "path": file, "url": url, "commit": restored.lsn, "epoch": restored.epoch,

@@ -72,7 +72,7 @@ pub(super) fn new_binding(stream: &BoundStream, page_size: u32, lineage: Lineage
 }
 
 /// 128 bits of the system's entropy.
-pub(super) fn random_lineage() -> io::Result<Lineage> {
+pub(crate) fn random_lineage() -> io::Result<Lineage> {
     let mut bytes = [0u8; 16];
     // SAFETY: the buffer has the length that is passed.
     match unsafe { libc::getentropy(bytes.as_mut_ptr().cast(), bytes.len()) } {

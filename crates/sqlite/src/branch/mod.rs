@@ -1,8 +1,10 @@
 //! Branches: writable copies of a database that share its history and its snapshot on the server.
 
 mod create;
+mod lineage;
 mod marker;
 
 pub use create::{BranchError, BranchPoint, Created, create};
+pub(crate) use lineage::{LINEAGE_PREFIX_BYTES, new_lineage, split_url};
 pub(crate) use marker::record;
 pub use marker::source;

@@ -1,9 +1,11 @@
 //! The outbox's SQL functions: those that the application calls, and those that the table's triggers call.
 
 use super::{Arguments, FunctionResult};
+use crate::branch::LINEAGE_PREFIX_BYTES;
 use crate::engine::wall;
 use crate::ffi::api::{OwnConnection, SqlError};
 use crate::ffi::{SqlValue, code};
+use crate::host;
 use crate::outbox::message::{Invalid, Message};
 use crate::outbox::schema::{self, ID_MAX, Stamp};
 use crate::relay::{Outbox, table};
@@ -28,12 +30,28 @@ pub(super) fn enable(arguments: &Arguments<'_>) -> Result<FunctionResult, Failur
         "CREATE TABLE IF NOT EXISTS main.highwater_outbox_enabled (stream TEXT PRIMARY KEY, stamp TEXT);
          INSERT OR REPLACE INTO main.highwater_outbox_enabled VALUES ('{stream}', highwater_stamp());"
     );
-    if !table::is_enabled(&connection, outbox.branch_path().as_deref()).map_err(failed)? {
-        // Inherited rows carry the source's identity. Sending some would make its queues drop earlier ones as duplicates.
-        sql += schema::CREATE;
-        sql += "DELETE FROM main.highwater_outbox WHERE substr(stamp, 1, 32) != substr(highwater_stamp(), 1, 32);";
+    if table::is_enabled(&connection, outbox.branch_path().as_deref()).map_err(failed)? {
+        return atomically(&connection, &sql);
     }
-    atomically(&connection, &sql)
+    // Inherited rows carry the source's identity. Sending some would make its queues drop earlier ones as duplicates.
+    let digits = 2 * LINEAGE_PREFIX_BYTES;
+    sql += schema::CREATE;
+    sql += &format!(
+        "DELETE FROM main.highwater_outbox WHERE substr(stamp, 1, {digits}) != substr(highwater_stamp(), 1, {digits});"
+    );
+    let result = atomically(&connection, &sql)?;
+    let deleted = changed_rows(&connection).map_err(failed)?;
+    if deleted > 0 {
+        let text = format!("enabling the outbox deleted {deleted} inherited row(s), which only the source sends");
+        host::registry().add_notice(outbox.database_path(), &text);
+    }
+    Ok(result)
+}
+
+fn changed_rows(connection: &OwnConnection) -> Result<i64, SqlError> {
+    let mut query = connection.prepare(c"SELECT changes()")?;
+    query.step()?;
+    Ok(query.column(0).integer().unwrap_or(0))
 }
 
 /// `highwater_outbox_is_enabled()`.

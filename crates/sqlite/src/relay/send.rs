@@ -1,5 +1,6 @@
 //! Sends outbox messages to the queues of the server that holds the database's stream.
 
+use crate::branch::split_url;
 use crate::engine::Engine;
 use crate::outbox::machine::Cause;
 use crate::replicator::ConnectOptions;
@@ -15,12 +16,6 @@ const ERROR_CHARS_MAX: usize = 400;
 
 /// The options for a new client.
 pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
-
-/// Splits a stream's URL into the server's and the stream's path, such as `/v1/stream/shops/one`.
-pub(super) fn split_url(url: &str) -> (&str, &str) {
-    let end_of_host = || url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
-    url.split_at(url.find("/v1/stream/").unwrap_or_else(end_of_host))
-}
 
 /// A connection, and the stream URL for which it was opened.
 #[derive(Default)]

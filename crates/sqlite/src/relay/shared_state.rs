@@ -7,6 +7,7 @@ use crate::outbox::machine::{Machine, View};
 use crate::outbox::schema::{PRUNE_EVERY, Stamp};
 use crate::outbox::state;
 use crate::shared::Word;
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
@@ -36,9 +37,14 @@ impl Outbox {
         Stamp::text(&self.source, commit)
     }
 
+    /// The database file.
+    pub fn database_path(&self) -> &Path {
+        &self.engine.layout().database
+    }
+
     /// The path of the database's stream on its server.
     pub fn stream_path(&self) -> String {
-        super::send::split_url(&self.engine.binding().url).1.to_owned()
+        branch::split_url(&self.engine.binding().url).1.to_owned()
     }
 
     /// That path, if the stream is a branch.

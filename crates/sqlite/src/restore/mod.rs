@@ -135,5 +135,9 @@ pub(crate) fn finish_bound(
     set_retention_ms(disk, &layout.database, window)?;
     crate::branch::record(disk, layout, source.snapshot.forked_from.as_deref())?;
     resume::save(disk, layout, reader)?;
-    restoring.finish(&source.remote.bound(&source.found, reader.offset()))
+    let stream = source.remote.bound(&source.found, reader.offset());
+    match source.snapshot.forked_from {
+        Some(_) => restoring.finish_as(&stream, crate::branch::new_lineage(&stream.url)?),
+        None => restoring.finish(&stream),
+    }
 }

@@ -1,5 +1,6 @@
 //! The outbox on real processes. Each order has one job, so a queue must equal the orders of the restored database.
 
+mod branches;
 mod faults;
 mod proxy;
 mod table;

@@ -264,7 +264,7 @@ fn crash_after_first_account_leaves_a_witness() {
     empty(&disk);
     assert!(matches!(try_open(&disk, &clock, beside(), 1).err(), Some(OpenError::AccountsGone { .. })));
     // An unreadable witness file does not permit a fresh start.
-    files::replace(&disk, Path::new(BESIDE), b"invalid").expect("written");
+    files::replace(&disk, Path::new(BESIDE), b"rubbish").expect("written");
     let refused = try_open(&disk, &clock, beside(), 2).err().expect("it does not open").to_string();
     assert!(refused.contains("is invalid") && refused.contains("accounts may have existed"), "{refused}");
 }

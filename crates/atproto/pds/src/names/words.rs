@@ -16,7 +16,7 @@ pub const ADJECTIVES: &[&str] = &[
     "patient", "pearly", "placid", "plain", "polar", "polite", "prime", "proper", "proud", "pure", "quick", "quiet",
     "rapid", "rare", "ready", "real", "rich", "ripe", "robust", "rosy", "royal", "ruby", "rustic", "sage", "sandy",
     "scenic", "serene", "sharp", "shiny", "silent", "silver", "simple", "sleek", "smooth", "snowy", "social", "solar",
-    "solid", "valid", "south", "spare", "stable", "starry", "steady", "still", "sturdy", "subtle", "sunny", "sure",
+    "solid", "sound", "south", "spare", "stable", "starry", "steady", "still", "sturdy", "subtle", "sunny", "sure",
     "swift", "tall", "tidy", "timely", "topaz", "true", "upbeat", "urban", "useful", "valid", "vast",
 ];
 

@@ -186,10 +186,10 @@ mod tests {
         out.extend_from_slice(&outgoing.next().expect("the message")[..10]);
         outgoing.wrote(10);
         outgoing.pong(b"first");
-        outgoing.pong(b"exists");
+        outgoing.pong(b"there");
         outgoing.ping();
         out.extend(written(&mut outgoing, 4_096));
-        let pong = message::short(Kind::Pong, b"exists");
+        let pong = message::short(Kind::Pong, b"there");
         let ping = message::short(Kind::Ping, b"");
         let expected = [encoded(std::slice::from_ref(&large)).as_slice(), &pong, &ping, &encoded(&[large])].concat();
         assert!(out == expected);

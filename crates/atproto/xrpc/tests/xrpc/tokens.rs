@@ -190,7 +190,7 @@ fn service_token_authorizes_only_uploads() {
             "POST",
             "/xrpc/com.atproto.repo.uploadBlob",
             &headers,
-            Some(b"created"),
+            Some(b"made"),
         )
     };
     let own = key(&home, &account);

@@ -1,8 +1,8 @@
 //! The benchmark runner. Each result is reported with its durability, and with the machine's physical limits as
 //! measured in the same run.
 //!
-//! `highwater-bench all [--seconds N] [--json FILE]` measures every cell; `smoke` runs each for a moment and only says
-//! that it works. Figures are ratios: an absolute time on a shared machine says little.
+//! `highwater-bench all [--seconds N] [--json FILE]` runs every benchmark (a [`Cell`]); `smoke` runs each briefly, only
+//! to check that it works. Results are ratios: an absolute time on a shared machine says little.
 
 mod against;
 mod appends;
@@ -39,7 +39,7 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ struct Options {
     /// Seconds for each measurement; below 1, data sets shrink to a smoke test
     #[arg(long, default_value = "5", value_parser = seconds)]
     seconds: Duration,
-    /// Only cells whose name contains this
+    /// Only benchmarks whose name contains this
     #[arg(long)]
     only: Option<String>,
     /// Where the results go as JSON, besides standard output as Markdown
@@ -59,7 +59,7 @@ struct Options {
 }
 
 #[derive(Debug, Args)]
-struct Table {
+struct TableOptions {
     #[command(flatten)]
     options: Options,
     /// The highwater binary [default: the one next to this program]
@@ -74,7 +74,7 @@ fn seconds(text: &str) -> Result<Duration> {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Measure streams, databases and the PDS on one node
     All(Options),
     /// Measure `highwater serve` against the durable-streams server, in alternating runs
@@ -85,21 +85,21 @@ enum What {
         servers: streams::Servers,
     },
     /// Measure the cost of an append at 100,000 and at 1,000,000 streams
-    Growth(Table),
+    Growth(TableOptions),
     /// Measure snapshots, restores and branches of a large database, beside Litestream if it is on PATH
     Large {
         #[command(flatten)]
-        table: Table,
+        table: TableOptions,
         /// The size of the database; the disk needs three times as much free, and 1 GB
         #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
         megabytes: u64,
     },
     /// Measure three nodes against one
-    Cluster(Table),
+    Cluster(TableOptions),
     /// Measure queues against the brokers that are on PATH
-    Queues(Table),
+    Queues(TableOptions),
     /// Measure what the outbox adds to a commit, and how fast it delivers
-    Outbox(Table),
+    Outbox(TableOptions),
     /// Measure what lexicon validation, blob references and proxying cost the PDS
     Pds {
         #[command(flatten)]
@@ -108,29 +108,29 @@ enum What {
         #[arg(long)]
         baseline: Option<PathBuf>,
     },
-    /// Run every cell for a moment, to see that it works
+    /// Run every benchmark briefly, to check that it works
     Smoke,
     /// Measure the physical limits alone
     Calibrate,
-    /// Measure a server that runs already, of whatever make, and print its figures as JSON
+    /// Measure any running stream server, and print the results as JSON
     Against(against::Arguments),
-    /// Measure a server of repositories that runs already, of whatever make, and print its figures as JSON
+    /// Measure any running PDS, and print the results as JSON
     AgainstRepositories(repositories::Arguments),
-    /// Serve a directory until standard input ends; the cells run it as a process of its own
+    /// Serve a directory until standard input ends; the benchmarks run it as a child process
     #[command(hide = true)]
     ServeChild {
         /// The directory
         directory: PathBuf,
     },
-    /// Write to many accounts and print what they cost; the memory cell runs it as a process of its own
+    /// Write to many accounts and print their memory use; the memory benchmark runs it as a child process
     #[command(hide = true)]
     AccountsChild {
         /// The directory
         directory: PathBuf,
-        /// How many
+        /// The number of accounts
         count: usize,
     },
-    /// Restore a database and print the peak memory; the restore cell runs it as a process of its own
+    /// Restore a database and print the peak memory; the restore benchmark runs it as a child process
     #[command(hide = true)]
     RestoreChild {
         /// The stream
@@ -141,9 +141,9 @@ enum What {
 }
 
 fn main() -> Result<()> {
-    match Arguments::parse().what {
-        What::All(options) => measure(cells(), options, Duration::from_secs(2)),
-        What::Streams { options: Options { seconds, only, json, directory }, servers } => {
+    match Arguments::parse().command {
+        Command::All(options) => measure(cells(), options, Duration::from_secs(2)),
+        Command::Streams { options: Options { seconds, only, json, directory }, servers } => {
             let directory = directory.unwrap_or_else(std::env::temp_dir);
             let rows = serde_json::to_string_pretty(&streams::compare(
                 servers,
@@ -153,8 +153,8 @@ fn main() -> Result<()> {
             )?)?;
             json.map_or(Ok(()), |path| std::fs::write(path, rows).context("cannot write the results"))
         }
-        What::Growth(arguments) => table(&growth::TABLE, arguments),
-        What::Large { table: Table { options, binary }, megabytes } => {
+        Command::Growth(arguments) => table(&growth::TABLE, arguments),
+        Command::Large { table: TableOptions { options, binary }, megabytes } => {
             let binary = highwater_binary(binary)?;
             let cell = Cell {
                 name: format!("database of {megabytes} MB"),
@@ -165,19 +165,19 @@ fn main() -> Result<()> {
             };
             measure(vec![cell], options, Duration::from_millis(500))
         }
-        What::Cluster(arguments) => table(&cluster::TABLE, arguments),
-        What::Queues(arguments) => table(&queues::TABLE, arguments),
-        What::Outbox(arguments) => table(&outbox::TABLE, arguments),
-        What::Pds { options, baseline } => {
+        Command::Cluster(arguments) => table(&cluster::TABLE, arguments),
+        Command::Queues(arguments) => table(&queues::TABLE, arguments),
+        Command::Outbox(arguments) => table(&outbox::TABLE, arguments),
+        Command::Pds { options, baseline } => {
             measure(repositories::bots::cells(baseline), options, Duration::from_millis(500))
         }
-        What::Smoke => smoke(),
-        What::Against(arguments) => against::run(&arguments),
-        What::AgainstRepositories(arguments) => repositories::against(&arguments),
-        What::ServeChild { directory } => server::child(&directory),
-        What::AccountsChild { directory, count } => repositories::accounts_child(&directory, count),
-        What::RestoreChild { url, target } => database::restore_child(&url, &target),
-        What::Calibrate => {
+        Command::Smoke => smoke(),
+        Command::Against(arguments) => against::run(&arguments),
+        Command::AgainstRepositories(arguments) => repositories::against(&arguments),
+        Command::ServeChild { directory } => server::child(&directory),
+        Command::AccountsChild { directory, count } => repositories::accounts_child(&directory, count),
+        Command::RestoreChild { url, target } => database::restore_child(&url, &target),
+        Command::Calibrate => {
             let folder = tempfile::tempdir()?;
             let calibration = Calibration::measure(folder.path(), Duration::from_secs(2))?;
             println!("{}", serde_json::to_string_pretty(&calibration)?);
@@ -199,7 +199,7 @@ fn highwater_binary(given: Option<PathBuf>) -> Result<PathBuf> {
     Ok(binary)
 }
 
-fn table(workloads: &[nodes::Workload], Table { options, binary }: Table) -> Result<()> {
+fn table(workloads: &[nodes::Workload], TableOptions { options, binary }: TableOptions) -> Result<()> {
     let binary = highwater_binary(binary)?;
     let cells = workloads.iter().map(|&(name, durability, run)| {
         let binary = binary.clone();

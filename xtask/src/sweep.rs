@@ -1,10 +1,10 @@
-//! Runs the seeded and stress tests for longer than the gate does.
+//! Runs the seeded and stress tests for longer than `cargo xtask test` does.
 
 use crate::process::command;
 use anyhow::{Result, ensure};
 
 /// The variables that lengthen the tests. One that is already set keeps its value.
-const LENGTHS: [(&str, &str); 4] = [
+const LONG_RUN_VARIABLES: [(&str, &str); 4] = [
     ("HIGHWATER_SIM_SECONDS", "120"),
     ("HIGHWATER_SIM_CLUSTER_SEEDS", "300"),
     ("HIGHWATER_SEEDS", "32"),
@@ -12,7 +12,7 @@ const LENGTHS: [(&str, &str); 4] = [
 ];
 
 /// Arguments of `cargo test` that select the tests which read those variables.
-const SELECTIONS: [&str; 2] = [
+const TEST_SELECTIONS: [&str; 2] = [
     "--package highwater-sim --package highwater-sqlite --package highwater-store --package highwater-fuzz",
     "--package highwater --test e2e -- stress:: processes::workers_killed_at_random",
 ];
@@ -20,10 +20,10 @@ const SELECTIONS: [&str; 2] = [
 /// Runs every selection, even after a failure.
 pub fn run() -> Result<()> {
     let mut failed = Vec::new();
-    for selection in SELECTIONS {
+    for selection in TEST_SELECTIONS {
         let mut cargo = command("cargo");
         cargo.args(["test", "--locked", "--no-fail-fast"]).args(selection.split(' '));
-        for (name, value) in LENGTHS {
+        for (name, value) in LONG_RUN_VARIABLES {
             cargo.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
         }
         if !cargo.status()?.success() {

@@ -31,17 +31,17 @@ const COMMITS: [usize; 11] = [1, 1, 1, 1, 1, 90, 1, 1, 1, 1, 1];
 /// The number of accounts in a full run of the memory benchmark.
 const MEMORY: [usize; 3] = [100, 1_000, 10_000];
 
-fn is_measurement(duration: Duration) -> bool {
+fn is_full_run(duration: Duration) -> bool {
     duration >= Duration::from_secs(1)
 }
 
 /// An in-process PDS.
-struct Inside {
+struct EmbeddedPds {
     host: highwater_host::Host,
     running: Running,
 }
 
-impl Inside {
+impl EmbeddedPds {
     fn open(directory: &Path, zone: &str) -> Result<Self> {
         let dependencies = Dependencies {
             disk: Arc::new(OsDisk::new()),
@@ -105,14 +105,14 @@ fn record(number: usize) -> Bytes {
 
 /// The time from process start to the first response, with a thousand accounts and a million records.
 pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
-    let (accounts, commits) = if is_measurement(duration) { (1_000, 5) } else { (20, 1) };
+    let (accounts, commits) = if is_full_run(duration) { (1_000, 5) } else { (20, 1) };
     let address = free_address()?;
-    let inside = Inside::open(&directory.join("server/pds"), &format!("localhost:{}", address.port()))?;
+    let embedded = EmbeddedPds::open(&directory.join("server/pds"), &format!("localhost:{}", address.port()))?;
     let begun = Instant::now();
-    let made = inside.accounts(accounts)?;
-    inside.write(&made, &vec![BATCH; commits])?;
+    let made = embedded.accounts(accounts)?;
+    embedded.write(&made, &vec![BATCH; commits])?;
     let built = begun.elapsed();
-    inside.stop()?;
+    embedded.stop()?;
     let begun = Instant::now();
     let host = Host::start_at(directory, address)?;
     let took = begun.elapsed().as_secs_f64();
@@ -131,13 +131,13 @@ pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Ve
 
 /// Startup time with and without a restore marker, with a thousand accounts of ten records.
 pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
-    let accounts = if is_measurement(duration) { 1_000 } else { 20 };
+    let accounts = if is_full_run(duration) { 1_000 } else { 20 };
     let address = free_address()?;
     let pds = directory.join("server/pds");
-    let inside = Inside::open(&pds, &format!("localhost:{}", address.port()))?;
-    let made = inside.accounts(accounts)?;
-    inside.write(&made, &[10])?;
-    inside.stop()?;
+    let embedded = EmbeddedPds::open(&pds, &format!("localhost:{}", address.port()))?;
+    let made = embedded.accounts(accounts)?;
+    embedded.write(&made, &[10])?;
+    embedded.stop()?;
     let start = || -> Result<f64> {
         let begun = Instant::now();
         let host = Host::start_at(directory, address)?;
@@ -162,7 +162,7 @@ pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<
 
 /// Memory per active account. Each measurement runs in a child process.
 pub fn memory(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
-    let counts = if is_measurement(duration) { &MEMORY[..] } else { &[20][..] };
+    let counts = if is_full_run(duration) { &MEMORY[..] } else { &[20][..] };
     let mut rows = Vec::new();
     for count in counts {
         let folder = directory.join(count.to_string());
@@ -195,21 +195,21 @@ struct Costs {
 
 /// The child process: writes to many accounts and prints its memory use.
 pub fn child(directory: &Path, count: usize) -> Result<()> {
-    let inside = Inside::open(directory, "pds.example")?;
+    let embedded = EmbeddedPds::open(directory, "pds.example")?;
     // Cached frames, WAL buffers and threads are a fixed cost, independent of the accounts.
-    let other = inside.accounts(CONCURRENCY)?;
-    inside.write(&other, &[1; 85])?;
-    inside.write(&other, &COMMITS)?;
+    let other = embedded.accounts(CONCURRENCY)?;
+    embedded.write(&other, &[1; 85])?;
+    embedded.write(&other, &COMMITS)?;
     let memory = || Ok::<_, anyhow::Error>(Usage::of(std::process::id())?.memory_bytes as f64);
     let before = memory()?;
-    let accounts = inside.accounts(count)?;
-    inside.write(&accounts, &COMMITS)?;
+    let accounts = embedded.accounts(count)?;
+    embedded.write(&accounts, &COMMITS)?;
     let loaded = memory()?;
     std::thread::sleep(Duration::from_secs(3));
-    let Status { memory_bytes, .. } = inside.host.status();
+    let Status { memory_bytes, .. } = embedded.host.status();
     let each = |bytes: f64| bytes / count as f64;
     let costs =
         Costs { loaded: each(loaded - before), rested: each(memory()? - before), counted: each(memory_bytes as f64) };
     println!("{}", serde_json::to_string(&costs)?);
-    inside.stop()
+    embedded.stop()
 }

@@ -47,14 +47,14 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The sides take turns, and each reports its median.
+/// The configurations alternate, and each reports its median rate.
 pub fn throughput(setup: Setup) -> Result<Vec<Row>> {
     let (one, three) = (Subject::start(setup, 1)?, Subject::start(setup, 3)?);
     let leader = three.nodes.all[three.leader()?].address;
-    let sides = [(&one, one.nodes.addresses()), (&three, vec![leader]), (&three, three.nodes.addresses())];
+    let targets = [(&one, one.nodes.addresses()), (&three, vec![leader]), (&three, three.nodes.addresses())];
     let mut rates = [Vec::new(), Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
-        for ((subject, through), rates) in sides.iter().zip(&mut rates) {
+        for ((subject, through), rates) in targets.iter().zip(&mut rates) {
             let until = Until::Elapsed(setup.duration / ROUNDS as u32);
             rates.push(drive(through, subject.posts(CLIENTS), until)?.per_second);
         }
@@ -69,9 +69,9 @@ pub fn throughput(setup: Setup) -> Result<Vec<Row>> {
 }
 
 /// A write that is repeated after any server error, as when its leader is killed.
-struct Insist(Vec<u8>);
+struct RetryingWrite(Vec<u8>);
 
-impl Client for Insist {
+impl Client for RetryingWrite {
     async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
         loop {
             wire.send(&self.0).await?;
@@ -108,7 +108,7 @@ pub fn failover(setup: Setup) -> Result<Vec<Row>> {
     for _ in 0..3 {
         let victim = subject.leader()?;
         let survivor = subject.nodes.all[(victim + 1) % 3].address;
-        let clients = subject.posts(CLIENTS).into_iter().map(|Repeat(request)| Insist(request)).collect();
+        let clients = subject.posts(CLIENTS).into_iter().map(|Repeat(request)| RetryingWrite(request)).collect();
         let done = AtomicBool::new(false);
         let (write_gap, silence) = std::thread::scope(|scope| {
             let reader = scope.spawn(|| longest_silence(survivor, &done));

@@ -344,8 +344,7 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
     let path = head.uri.path();
     if is_xrpc(path) || is_operator(path) {
         let arrival = Arrival::of(&head.extensions);
-        return Box::pin(mount::answer(app.mounted.as_deref(), &arrival, Request::from_parts(head.clone(), body)))
-            .await;
+        return Box::pin(mount::serve(app.mounted.as_deref(), &arrival, Request::from_parts(head.clone(), body))).await;
     }
     if paths::is_databases(path) {
         let served = databases::serve(app.context.of_node(), app.databases.as_ref(), head, body);

@@ -41,7 +41,7 @@ impl World {
         }
         let limit = self.swarm.request_bytes_max;
         if matches!(from, Party::Database(_)) && request.body_bytes() > limit {
-            self.trace.meet("a request was too large");
+            self.trace.cover("a request was too large");
             let reply = Reply::Written(wire::too_large(request.kind(), limit));
             let plain = returns == ReplyDelivery::Plain;
             let (party, kept) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
@@ -100,12 +100,12 @@ impl World {
         let now_ms = self.schedule.now_ms();
         self.observe_replies(&answers)?;
         // Inspect the streams before the replies are sent: what they acknowledge must already be there.
-        self.oracle.look(&mut self.server, now_ms)?;
+        self.oracle.observe(&mut self.server, now_ms)?;
         if self.oracle.take_ended() {
-            self.trace.meet("a stream expired");
+            self.trace.cover("a stream expired");
         }
-        if let Some(death) = self.server.must_die() {
-            return self.server_dies(death, "its disk or its log failed");
+        if let Some(crash_kind) = self.server.pending_crash() {
+            return self.handle_server_crash(crash_kind, "its disk or its log failed");
         }
         for (token, answer) in answers {
             let Some(execution) = self.executions.get(&token) else { continue };
@@ -173,7 +173,7 @@ impl World {
                 Ok(None)
             }
             Ok(Some(earlier)) => {
-                self.trace.meet("a write was answered early");
+                self.trace.cover("a write was answered early");
                 if let Ok(outcome) = &earlier.result {
                     let was_applied = self.oracle.register.get(write).is_some_and(|record| record.place.is_some());
                     hold(Invariant::RepeatHasTheReceipt, was_applied, || {
@@ -205,7 +205,7 @@ impl World {
                 self.send_reply(token, Reply::Read(wire::read_response(Ok(Ok(answer)))));
             }
             Some(Err(ReadError::Moved)) => {
-                self.trace.meet("a read's bytes had moved");
+                self.trace.cover("a read's bytes had moved");
                 self.plan_turn();
             }
             Some(Err(error @ ReadError::Damaged { .. })) => {
@@ -294,5 +294,5 @@ pub(crate) fn count_coverage(trace: &mut Trace, answer: &Result<WriteAnswer, Una
         Err(Unavailable::WalDiskPressure) => "the server's log had no space",
         Err(_) => return,
     };
-    trace.meet(what);
+    trace.cover(what);
 }

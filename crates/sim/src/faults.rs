@@ -4,7 +4,7 @@ use crate::database::Database;
 use crate::database::retention::check_nothing_expires;
 use crate::invariants::Checked;
 use crate::message::Party;
-use crate::server::Death;
+use crate::server::CrashKind;
 use crate::swarm::{FaultKind, REQUEST_LIMITS};
 use crate::world::{Event, World};
 use highwater_base::Random;
@@ -49,8 +49,8 @@ impl World {
         let kind = self.swarm.kinds[self.random.below(self.swarm.kinds.len() as u64) as usize];
         self.trace.note(self.schedule.now_ms(), format_args!("fault: {kind:?}"));
         match kind {
-            FaultKind::ServerCrash => self.server_crash(Death::Process),
-            FaultKind::ServerPowerLoss => self.server_crash(Death::Power),
+            FaultKind::ServerCrash => self.server_crash(CrashKind::Process),
+            FaultKind::ServerPowerLoss => self.server_crash(CrashKind::Power),
             FaultKind::ServerStop => {
                 if self.server.is_up() {
                     self.server.stop();
@@ -88,12 +88,12 @@ impl World {
         }
     }
 
-    fn server_crash(&mut self, death: Death) -> Checked {
+    fn server_crash(&mut self, crash_kind: CrashKind) -> Checked {
         if self.server.is_up() && self.random.below(3) == 0 {
-            return self.server_dies(death, "now");
+            return self.handle_server_crash(crash_kind, "now");
         }
         // Dies during an upcoming write, sync or rename. If the server is down, that is during its next start.
-        self.server.death_at_stop = death;
+        self.server.death_at_stop = crash_kind;
         let operation = self.server.disk.operations() + 1 + self.random.below(30);
         self.server.disk.stop_at(operation);
         Ok(())
@@ -106,7 +106,7 @@ impl World {
             _ => {
                 // The oracle's state must match the files.
                 if self.oracle.is_settled() && !self.verify_due && !self.server.disk.stopped() {
-                    self.copy = Some((self.server.copy(), self.oracle.remember()));
+                    self.copy = Some((self.server.copy(), self.oracle.save_state()));
                 }
                 return Ok(());
             }
@@ -114,7 +114,7 @@ impl World {
         self.trace.mix(self.server.disk.trace_hash());
         self.server.restore(&taken.0)?;
         self.oracle.rewind(&taken.1);
-        self.trace.meet("the server's files were old");
+        self.trace.cover("the server's files were old");
         self.trace.note(self.schedule.now_ms(), format_args!("the server's files are those of before"));
         self.server_is_down();
         Ok(())
@@ -127,8 +127,8 @@ impl World {
         }
         let index = self.random.below(count) as usize;
         match kind {
-            FaultKind::DatabaseCrash => self.database_crash(index, Death::Process),
-            FaultKind::DatabasePowerLoss => self.database_crash(index, Death::Power),
+            FaultKind::DatabaseCrash => self.database_crash(index, CrashKind::Process),
+            FaultKind::DatabasePowerLoss => self.database_crash(index, CrashKind::Power),
             FaultKind::DatabaseEio => self.eio(Some(index)),
             FaultKind::DatabaseFull => self.fill(Some(index)),
             FaultKind::DatabasePause => {
@@ -136,10 +136,10 @@ impl World {
             }
             FaultKind::DatabaseOldFiles => {
                 let database = &mut self.databases[index];
-                database.die(Death::Process);
+                database.crash(CrashKind::Process);
                 let old = database.restore_backup(&mut self.oracle);
                 if old {
-                    self.trace.meet("a database's files were old");
+                    self.trace.cover("a database's files were old");
                 }
                 self.trace.note(self.schedule.now_ms(), format_args!("database {index}: old files {old}"));
                 self.database_is_down(index);
@@ -150,14 +150,14 @@ impl World {
         Ok(())
     }
 
-    fn database_crash(&mut self, index: usize, death: Death) {
+    fn database_crash(&mut self, index: usize, crash_kind: CrashKind) {
         let database = &mut self.databases[index];
         match self.random.below(4) {
             0 | 1 if !database.is_up() => return,
-            0 if death == Death::Process => database.close(&mut self.oracle),
-            0 | 1 => database.die(death),
+            0 if crash_kind == CrashKind::Process => database.close(&mut self.oracle),
+            0 | 1 => database.crash(crash_kind),
             _ => {
-                database.death_at_stop = death;
+                database.death_at_stop = crash_kind;
                 let operation = database.disk.operations() + 1 + self.random.below(20);
                 database.disk.stop_at(operation);
                 return;
@@ -199,7 +199,7 @@ impl World {
             asks: &mut requests,
         };
         if let Some(database) = Database::restored(shape, &bound, &mut self.server, &mut context)? {
-            self.trace.meet("a database was restored");
+            self.trace.cover("a database was restored");
             self.trace.note(self.schedule.now_ms(), format_args!("database {number} is restored from {stream}"));
             self.databases.push(database);
             // In a rolling deploy, write traffic leaves the old instance first.

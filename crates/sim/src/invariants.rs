@@ -43,16 +43,16 @@ pub enum Invariant {
     /// A database stops only if another process took over its stream.
     StopHasACause,
     /// A file whose commits are all in the stream catches up with it.
-    BehindCatchesUp,
+    StandbyCatchesUp,
     /// A process that has nothing to send does not claim the stream.
     OnlyWritersClaim,
     /// A wrong application clock expires no history.
-    HistoryIsKept,
+    NoEarlyHistoryExpiry,
     /// Once the faults stop, everything converges: writes succeed, replicators drain, `synced()` resolves, and the PDS
     /// restarts after any disk fault.
     Heals,
     /// A node with a stalled or full disk or a broken link has given its work to others within ten seconds.
-    WorkMoves,
+    ImpairedNodeFailsOver,
     /// A disk that is slow and works causes no election.
     LeadershipIsStable,
     /// A frame that a consumer saw is unchanged, and at the same position, in every later replay of its window.
@@ -113,7 +113,7 @@ pub enum Invariant {
     /// Firehose sequence numbers are consecutive, except across a restore.
     SequenceHasNoGap,
     /// An acknowledged blob keeps its bytes until its last record is deleted.
-    BlobsAreThere,
+    BlobsAreReadable,
 }
 
 impl Invariant {
@@ -133,7 +133,7 @@ impl Invariant {
             Self::JobsArrive => "every outbox row of the stream reaches its queue",
             Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
-            Self::BlobsAreThere => "an acknowledged blob can be downloaded with its bytes",
+            Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",
             Self::OneLease => "a message has at most one live lease",
             Self::AckIsFinal => "an acked message is not delivered again",
             Self::DeliveryInOrder => "messages are delivered in order",
@@ -159,11 +159,11 @@ impl Invariant {
             Self::SyncedIsOwned => "commits that synced() confirmed are in the stream, and its caller was the owner",
             Self::ConfirmedSurvives => "synced or sent commits survive a power loss",
             Self::StopHasACause => "a database stops only if another process took over its stream",
-            Self::BehindCatchesUp => "a file whose commits are all in the stream catches up with it",
+            Self::StandbyCatchesUp => "a file whose commits are all in the stream catches up with it",
             Self::OnlyWritersClaim => "a process that has nothing to send does not claim the stream",
-            Self::HistoryIsKept => "a wrong application clock expires no history",
+            Self::NoEarlyHistoryExpiry => "a wrong application clock expires no history",
             Self::Heals => "once the faults are over everything converges",
-            Self::WorkMoves => "a node that cannot work gives its work to others within ten seconds",
+            Self::ImpairedNodeFailsOver => "a node that cannot work gives its work to others within ten seconds",
             Self::LeadershipIsStable => "a disk that is slow and works causes no election",
             Self::FramesStay => "a published frame is unchanged in every later replay of its window",
             Self::AccountsStay => "acknowledged account changes survive restarts",

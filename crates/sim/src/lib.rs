@@ -22,7 +22,8 @@
 //!
 //! # Invariants
 //! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own or depends on
-//! an order of addresses or hashes. The PDS's blocking code has threads, but only one thread runs at a time. The oracle sees what clients see, and no machine's insides.
+//! an order of addresses or hashes. The PDS's blocking code has threads, but only one thread runs at a time.
+//! The oracle sees what clients see, and no internal state.
 //!
 //! This crate's tests enable `highwater-base/planted` to plant one bug in their own thread. Only dev-dependencies
 //! enable that feature, so a build without tests contains no planted bug.
@@ -54,4 +55,6 @@ pub mod world;
 
 pub use invariants::{Invariant, Violation};
 pub use run::{Failure, Report, run};
+pub use trace::COVERAGE_EVENTS;
+#[doc(hidden)]
 pub use trace::MEETINGS;

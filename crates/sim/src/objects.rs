@@ -55,10 +55,10 @@ impl World {
             }
             Ok(Err(rejection)) => {
                 if let ClientRequest::Commit { path, parts, .. } = &execution.request {
-                    self.oracle.refused_parts(path, parts, &rejection)?;
+                    self.oracle.check_part_rejection(path, parts, &rejection)?;
                 }
                 if matches!(rejection, StreamRejection::UnknownPart { .. }) {
-                    self.trace.meet("a part was gone when a snapshot was made of it");
+                    self.trace.cover("a part was gone when a snapshot was made of it");
                 }
                 Some(text_reply(false, rejection))
             }
@@ -71,7 +71,7 @@ impl World {
         let Some(Execution { request, located, .. }) = self.executions.get(&token) else { return Ok(None) };
         match (request.clone(), located.clone()) {
             (ClientRequest::Snapshot { path, .. }, Some(SnapshotAnswer::Latest(scope))) => {
-                self.trace.meet("a snapshot was read");
+                self.trace.cover("a snapshot was read");
                 match self.fetch_parts(&path, &scope.parts)? {
                     Fetched::Unknown => Ok(Some(text_reply(false, "the bytes could not be read"))),
                     Fetched::Gone => {
@@ -129,7 +129,7 @@ impl World {
         if let (ClientRequest::Commit { path, parts, .. }, Ok(WriteAnswer { result: Err(rejection), .. })) =
             (request, answer)
         {
-            self.oracle.refused_parts(path, parts, rejection)?;
+            self.oracle.check_part_rejection(path, parts, rejection)?;
         }
         Ok(match answer {
             Ok(WriteAnswer { result: Ok(outcome), .. }) => text_reply(true, format_args!("{outcome:?}")),
@@ -148,7 +148,7 @@ impl World {
             (request, answer)
         {
             if matches!(operation, highwater_control::Operation::RevokeKey { .. }) {
-                self.trace.meet("a key was revoked");
+                self.trace.cover("a key was revoked");
             }
             self.oracle.control.acknowledged(*order)?;
         }

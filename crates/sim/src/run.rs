@@ -2,7 +2,7 @@
 
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::Party;
-use crate::server::Death;
+use crate::server::CrashKind;
 use crate::world::{Event, World};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +30,7 @@ pub struct Report {
     pub elapsed_ms: u64,
     /// Complete commits in the databases' streams.
     pub commits: u64,
-    /// How often each of [`crate::MEETINGS`] occurred.
+    /// How often each of [`crate::COVERAGE_EVENTS`] occurred.
     pub met: BTreeMap<&'static str, u64>,
     /// Bytes that were compared again after restarts.
     pub verified_bytes: u64,
@@ -89,7 +89,7 @@ pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
             events: world.trace.events(),
             elapsed_ms: world.now_ms(),
             commits: world.bound.iter().filter_map(|b| world.oracle.batches(&b.url)).map(|b| b.lsn()).sum(),
-            met: world.trace.met().clone(),
+            met: world.trace.coverage().clone(),
             verified_bytes: world.oracle.verified_bytes,
         }),
         Err(violation) => Err(failed(violation, world.trace.lines())),
@@ -190,7 +190,7 @@ fn converged(world: &World) -> bool {
 /// Cuts the power everywhere, then checks all acknowledged data.
 fn scan(world: &mut World) -> Checked {
     world.trace.note(world.schedule.now_ms(), format_args!("the durability scan"));
-    world.server_dies(Death::Power, "the durability scan")?;
+    world.handle_server_crash(CrashKind::Power, "the durability scan")?;
     let started = world.server.start()?;
     hold(Invariant::Heals, started.is_ok(), || format!("the server does not start: {started:?}"))?;
     world.server.sync();
@@ -198,7 +198,7 @@ fn scan(world: &mut World) -> Checked {
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
     hold(Invariant::AcknowledgedIsThere, verified, || "the server does not give what it has".to_owned())?;
     for index in 0..world.databases.len() {
-        world.databases[index].die(Death::Power);
+        world.databases[index].crash(CrashKind::Power);
         world.with_database(index, |database, context| database.start(context))?;
         let database = &world.databases[index];
         hold(Invariant::Heals, database.is_up() || database.retired().is_some(), || database.describe())?;

@@ -27,7 +27,7 @@ const TICK_MS: u64 = 100;
 
 /// How the server goes down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Death {
+pub enum CrashKind {
     /// The process dies; what it wrote stays in the page cache.
     Process,
     /// The machine dies; what was not synced may be gone.
@@ -39,7 +39,7 @@ pub struct Server {
     /// Its disk.
     pub disk: SimDisk,
     /// The kind of crash to simulate when the disk stops at a chosen operation.
-    pub death_at_stop: Death,
+    pub death_at_stop: CrashKind,
     config: Config,
     random: SplitMix,
     node: Option<ThreadlessNode<u64>>,
@@ -70,7 +70,7 @@ impl Server {
         config.hot_metadata_bytes = [0, 4 << 10, 64 << 20][(seed % 3) as usize];
         Self {
             disk: SimDisk::new(seed),
-            death_at_stop: Death::Power,
+            death_at_stop: CrashKind::Power,
             config,
             random: SplitMix::new(seed ^ 0x5e7e),
             node: None,
@@ -120,12 +120,14 @@ impl Server {
         let checked = self.check_groups();
         if checked.is_err() && !self.disk.stopped() {
             // A failed read is not corruption: the files must pass validation once the disk works.
-            self.die(Death::Process);
+            self.crash(CrashKind::Process);
             self.disk.clear_faults();
             let again = ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall);
             self.node = Some(match again {
                 Ok(node) => node,
-                Err(error) => return violated(Invariant::RestartAgrees, format!("a second start failed: {error}")),
+                Err(error) => {
+                    return violated(Invariant::RestartAgrees, format!("a second start failed: {error}"));
+                }
             });
             self.check_groups()?;
         }
@@ -141,14 +143,14 @@ impl Server {
     }
 
     /// Crashes the process or the machine. Requests in flight have an unknown outcome.
-    pub fn die(&mut self, death: Death) {
+    pub fn crash(&mut self, crash_kind: CrashKind) {
         self.node = None;
         self.inbox.clear();
         self.fetches.clear();
         self.kept.clear();
-        match death {
-            Death::Process => self.disk.crash_process(),
-            Death::Power => self.disk.power_loss(),
+        match crash_kind {
+            CrashKind::Process => self.disk.crash_process(),
+            CrashKind::Power => self.disk.power_loss(),
         }
     }
 
@@ -158,16 +160,16 @@ impl Server {
             // A failed WAL is also reported at the next start.
             drop(node.close());
         }
-        self.die(Death::Process);
+        self.crash(CrashKind::Process);
     }
 
     /// Why the process must end now, if so: the disk stopped, or the log failed.
     #[must_use]
-    pub fn must_die(&self) -> Option<Death> {
+    pub fn pending_crash(&self) -> Option<CrashKind> {
         let node = self.node.as_ref()?;
         match (self.disk.stopped(), node.failed()) {
             (true, _) => Some(self.death_at_stop),
-            (false, Some(_)) => Some(Death::Process),
+            (false, Some(_)) => Some(CrashKind::Process),
             (false, None) => None,
         }
     }
@@ -270,7 +272,7 @@ impl Server {
     /// # Errors
     /// `RestoreIsTold` if marking fails.
     pub fn restore(&mut self, copy: &SimDisk) -> Checked {
-        self.die(Death::Process);
+        self.crash(CrashKind::Process);
         self.disk = copy.fork(self.random.next_u64());
         self.disk.set_capacity(None);
         match restored::mark(&self.disk, Path::new(DATA), &mut self.random) {
@@ -300,7 +302,7 @@ impl Server {
             node.set_wall(Millis(wall.0.saturating_sub(TICK_MS)));
             node.pass(TICK_MS);
         }
-        if self.must_die().is_none() { self.check_groups() } else { Ok(()) }
+        if self.pending_crash().is_none() { self.check_groups() } else { Ok(()) }
     }
 
     /// Takes the responses that are ready. Reads have no bytes yet: see [`Server::fetch`].
@@ -326,3 +328,6 @@ impl Server {
         Some(fetched)
     }
 }
+
+#[doc(hidden)]
+pub use self::CrashKind as Death;

@@ -7,7 +7,7 @@ use std::fmt;
 const LINES_MAX: usize = 400;
 
 /// Coverage events. Runs that never reach one prove nothing about it.
-pub const MEETINGS: [&str; 40] = [
+pub const COVERAGE_EVENTS: [&str; 40] = [
     "the server died in the middle of a write",
     "the server's machine lost power",
     "the server's log failed",
@@ -58,7 +58,7 @@ pub struct Trace {
     hash: u64,
     lines: VecDeque<String>,
     events: u64,
-    met: BTreeMap<&'static str, u64>,
+    coverage: BTreeMap<&'static str, u64>,
     /// Whether to print each line, when a seed is replayed.
     print: bool,
 }
@@ -89,22 +89,22 @@ impl Trace {
         self.events += 1;
     }
 
-    /// Counts a coverage event, one of [`MEETINGS`] or [`crate::pds::MEETINGS`].
-    pub fn meet(&mut self, what: &'static str) {
-        let listed = MEETINGS.contains(&what) || crate::pds::MEETINGS.contains(&what);
+    /// Counts a coverage event, one of [`COVERAGE_EVENTS`] or [`crate::pds::COVERAGE_EVENTS`].
+    pub fn cover(&mut self, what: &'static str) {
+        let listed = COVERAGE_EVENTS.contains(&what) || crate::pds::COVERAGE_EVENTS.contains(&what);
         debug_assert!(listed, "{what} is not listed");
         self.count(what);
     }
 
     /// Counts a coverage event of a world whose tests keep their own list.
     pub(crate) fn count(&mut self, what: &'static str) {
-        *self.met.entry(what).or_default() += 1;
+        *self.coverage.entry(what).or_default() += 1;
     }
 
     /// How often each coverage event occurred.
     #[must_use]
-    pub fn met(&self) -> &BTreeMap<&'static str, u64> {
-        &self.met
+    pub fn coverage(&self) -> &BTreeMap<&'static str, u64> {
+        &self.coverage
     }
 
     /// Mixes a number into the hash without adding a line.
@@ -131,3 +131,6 @@ impl Trace {
         self.lines.iter().cloned().collect()
     }
 }
+
+#[doc(hidden)]
+pub use self::COVERAGE_EVENTS as MEETINGS;

@@ -6,7 +6,7 @@ use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::{ClientRequest, Party, Reply, WriteId};
 use crate::network::{Network, ReplyDelivery};
 use crate::ops::Draft;
-use crate::oracle::{Memory, Oracle};
+use crate::oracle::{Oracle, SavedState};
 use crate::schedule::Schedule;
 use crate::server::Server;
 use crate::swarm::Swarm;
@@ -104,7 +104,7 @@ pub struct World {
     pub(crate) next: u64,
     pub(crate) turn_due: bool,
     /// A backup of the server's files, with the oracle's state at that time.
-    pub(crate) copy: Option<(SimDisk, Memory)>,
+    pub(crate) copy: Option<(SimDisk, SavedState)>,
     sync_due: bool,
 }
 
@@ -201,7 +201,7 @@ impl World {
                 self.oracle.answered(write, &answer)?;
             }
         }
-        self.oracle.look(&mut self.server, 0)?;
+        self.oracle.observe(&mut self.server, 0)?;
         let token = self.oracle.token(path);
         hold(Invariant::Heals, token == Some(new_incarnation), || format!("{path} was not made: {token:?}"))?;
         let stream = BoundStream {
@@ -256,7 +256,7 @@ impl World {
             Event::ServerCheckpoint => {
                 let done = self.server.checkpoint();
                 if done > 0 {
-                    self.trace.meet("a checkpoint moved payload");
+                    self.trace.cover("a checkpoint moved payload");
                     self.trace.note(self.schedule.now_ms(), format_args!("{done} checkpoints"));
                 }
                 self.after_server()?;
@@ -289,8 +289,8 @@ impl World {
 
     /// Runs after each server event: handles a crash, inspects the streams and sends replies.
     pub(crate) fn after_server(&mut self) -> Checked {
-        if let Some(death) = self.server.must_die() {
-            return self.server_dies(death, "its disk or its log failed");
+        if let Some(crash_kind) = self.server.pending_crash() {
+            return self.handle_server_crash(crash_kind, "its disk or its log failed");
         }
         let answers = self.server.answers();
         self.take_answers(answers)?;
@@ -370,9 +370,9 @@ impl World {
         if now_ms >= database.paused_until_ms && !database.disk.stopped() {
             database.perform(&mut context)?;
         }
-        if let Some(death) = database.must_die() {
-            context.trace.note(now_ms, format_args!("{} dies: {death:?}", database.name()));
-            database.die(death);
+        if let Some(crash_kind) = database.pending_crash() {
+            context.trace.note(now_ms, format_args!("{} dies: {crash_kind:?}", database.name()));
+            database.crash(crash_kind);
         }
         let wait_ms = match database.deadline_ms() {
             _ if now_ms < database.paused_until_ms => Some(database.paused_until_ms - now_ms),
@@ -394,27 +394,27 @@ impl World {
     }
 
     /// The server goes down, and comes up again after a while.
-    pub(crate) fn server_dies(&mut self, death: crate::server::Death, why: &str) -> Checked {
-        self.trace.note(self.schedule.now_ms(), format_args!("the server dies ({death:?}): {why}"));
+    pub(crate) fn handle_server_crash(&mut self, crash_kind: crate::server::CrashKind, why: &str) -> Checked {
+        self.trace.note(self.schedule.now_ms(), format_args!("the server dies ({crash_kind:?}): {why}"));
         if self.server.disk.stopped() {
-            self.trace.meet("the server died in the middle of a write");
-        } else if self.server.must_die().is_some() {
-            self.trace.meet("the server's log failed");
+            self.trace.cover("the server died in the middle of a write");
+        } else if self.server.pending_crash().is_some() {
+            self.trace.cover("the server's log failed");
         }
-        if death == crate::server::Death::Power {
-            self.trace.meet("the server's machine lost power");
+        if crash_kind == crate::server::CrashKind::Power {
+            self.trace.cover("the server's machine lost power");
         }
-        self.server.die(death);
+        self.server.crash(crash_kind);
         self.server_is_down();
         Ok(())
     }
 
     pub(crate) fn server_is_down(&mut self) {
         self.verify_due = true;
-        self.oracle.server_died();
+        self.oracle.server_crashed();
         for (_, execution) in std::mem::take(&mut self.executions) {
             if execution.write.is_some() {
-                self.trace.meet("a write's outcome was unknown");
+                self.trace.cover("a write's outcome was unknown");
             }
             // The client may notice the broken connection after a delay.
             if self.random.below(2) == 0 && execution.returns == ReplyDelivery::Plain {
@@ -434,11 +434,11 @@ impl World {
         let now_ms = self.schedule.now_ms();
         self.trace.note(now_ms, format_args!("the server starts: {started:?}"));
         if started.is_err() {
-            self.trace.meet("the server did not start at once");
+            self.trace.cover("the server did not start at once");
             if self.server.disk.stopped() {
-                self.server.die(self.server.death_at_stop);
+                self.server.crash(self.server.death_at_stop);
             } else {
-                self.server.die(crate::server::Death::Process);
+                self.server.crash(crate::server::CrashKind::Process);
             }
             self.schedule.after(100, Event::ServerStart);
             return Ok(());

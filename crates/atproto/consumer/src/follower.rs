@@ -257,9 +257,11 @@ impl Follower {
         match input {
             Input::Connected { cursor } => self.connected(cursor),
             Input::Message(message) => self.message(now, message, &mut out),
-            Input::Key { did, key } => self.of(now, did, |account, context| account.key(context, key, &mut out)),
+            Input::Key { did, key } => {
+                self.with_account(now, did, |account, context| account.key(context, key, &mut out))
+            }
             Input::Repo { did, archive } => {
-                self.of(now, did, |account, context| account.repo(context, archive, &mut out));
+                self.with_account(now, did, |account, context| account.repo(context, archive, &mut out));
             }
         }
         out
@@ -285,16 +287,16 @@ impl Follower {
         self.has_ended = false;
         if cursor.is_none() {
             // Events between the two connections will not be sent.
-            self.missed();
+            self.record_gap();
         }
     }
 
     /// Records a gap, after which a broken chain is not the server's fault.
-    fn missed(&mut self) {
-        self.accounts.values_mut().for_each(Account::missed);
+    fn record_gap(&mut self) {
+        self.accounts.values_mut().for_each(Account::record_gap);
     }
 
-    fn of(&mut self, now: Millis, did: Did, act: impl FnOnce(&mut Account, &Context<'_>)) {
+    fn with_account(&mut self, now: Millis, did: Did, act: impl FnOnce(&mut Account, &Context<'_>)) {
         let options = self.options;
         let account = self.accounts.entry(did.clone()).or_default();
         act(account, &Context { did: &did, now, options });
@@ -318,7 +320,7 @@ impl Follower {
         }
         match frame {
             Frame::Outdated(_) => {
-                self.missed();
+                self.record_gap();
                 out.push(Output::Outdated);
             }
             Frame::Error(error) => {
@@ -327,7 +329,7 @@ impl Follower {
             }
             event => {
                 if let Some(did) = did {
-                    self.of(now, did, |account, context| account.take(context, event, out));
+                    self.with_account(now, did, |account, context| account.take(context, event, out));
                 }
             }
         }

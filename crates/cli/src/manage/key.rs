@@ -20,8 +20,8 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
     match command {
         KeyCommand::Create { scopes, prefix, account, expires_in, note, data, target } => {
             let expires_in_s = expires_in.as_deref().map(seconds).transpose().map_err(exit::usage_error)?;
-            let scopes = known(scopes)?;
-            let new = New { scopes, prefixes: prefix, account, expires_in_s, note };
+            let scopes = validate_scopes(scopes)?;
+            let new = NewKey { scopes, prefixes: prefix, account, expires_in_s, note };
             match data {
                 Some(data) => show(&new.create_offline(&data)?, target.json),
                 None => create(&new, &target, nodes),
@@ -56,7 +56,7 @@ fn id_of(text: &str) -> &str {
 }
 
 /// Validates the scope names.
-fn known(scopes: Vec<String>) -> Result<Vec<String>> {
+fn validate_scopes(scopes: Vec<String>) -> Result<Vec<String>> {
     if let Some(unknown) = scopes.iter().find(|scope| Scopes::parse(scope).is_none()) {
         let all: Vec<&str> = Scope::ALL.iter().map(|scope| scope.name()).collect();
         let words = format!("--scopes: unknown scope {unknown:?}; the scopes are {}", all.join(", "));
@@ -66,7 +66,7 @@ fn known(scopes: Vec<String>) -> Result<Vec<String>> {
 }
 
 /// A key to create.
-struct New {
+struct NewKey {
     scopes: Vec<String>,
     prefixes: Vec<String>,
     account: Option<String>,
@@ -74,7 +74,7 @@ struct New {
     note: String,
 }
 
-impl New {
+impl NewKey {
     fn body(&self) -> Value {
         json!({
             "scopes": self.scopes,
@@ -85,8 +85,8 @@ impl New {
         })
     }
 
-    /// Draws the key's secret and returns it with the request that creates the key.
-    fn draw(&self, now: Millis) -> Result<(Credential, CreateKey)> {
+    /// Generates the key's secret and returns it with the request that creates the key.
+    fn generate(&self, now: Millis) -> Result<(Credential, CreateKey)> {
         let names = self.scopes.join(",");
         let scopes = Scopes::parse(&names).with_context(|| format!("--scopes {names} includes an unknown scope"))?;
         let mut random = SystemRandom;
@@ -116,7 +116,7 @@ impl New {
         runtime.block_on(async {
             let node = serve::open(config, data).await?;
             let handle = node.handle();
-            let (credential, request) = self.draw(handle.wall())?;
+            let (credential, request) = self.generate(handle.wall())?;
             let answer = handle.control(Operation::CreateKey(request)).await;
             serve::stop(node).await?;
             describe(&credential, answer.context("cannot create the key")?.result?)
@@ -137,7 +137,7 @@ impl New {
             return Err(exit::with(Status::Later, format!("{} is in use. Stop its server first", data.display())));
         }
         let at = SystemClock::new().wall();
-        let (credential, request) = self.draw(at)?;
+        let (credential, request) = self.generate(at)?;
         // A trial run rejects now what the cluster would reject later.
         let outcome = Machine::new().apply(&Command { at, operation: Operation::CreateKey(request.clone()) }).result?;
         pending_keys::add(&OsDisk::private_in(data), data, request)?;
@@ -158,25 +158,25 @@ fn describe(credential: &Credential, outcome: Outcome) -> Result<Value> {
     }))
 }
 
-fn create(new: &New, target: &Target, nodes: &Nodes) -> Result<()> {
+fn create(new: &NewKey, target: &Target, nodes: &Nodes) -> Result<()> {
     let mut random = SystemRandom;
     let request_id = format!("cli-{:016x}{:016x}", random.next_u64(), random.next_u64());
     let server = Server::new(target)?.with_nodes(nodes);
-    let made = server.request(Verb::Post, "/v1/keys", Some(&request_id), Some(&new.body()))?;
-    show(&made, target.json)
+    let created = server.request(Verb::Post, "/v1/keys", Some(&request_id), Some(&new.body()))?;
+    show(&created, target.json)
 }
 
 /// Prints a new key alone on standard output, so that a script can keep it.
-fn show(made: &Value, json: bool) -> Result<()> {
+fn show(created: &Value, json: bool) -> Result<()> {
     if json {
-        return output::json(made);
+        return output::json(created);
     }
-    println!("{}", text(&made["key"]));
+    println!("{}", text(&created["key"]));
     eprintln!(
         "highwater: the key {} may {} {}; it is shown only once",
-        text(&made["id"]),
-        joined(&made["scopes"], "nothing"),
-        describe_paths(made)
+        text(&created["id"]),
+        joined(&created["scopes"], "nothing"),
+        describe_paths(created)
     );
     Ok(())
 }

@@ -97,7 +97,7 @@ impl fmt::Debug for Mounted {
 }
 
 /// Serves a request for a mounted path.
-pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut request: Request) -> Response {
+pub(crate) async fn serve(mounted: Option<&Mounted>, arrival: &Arrival, mut request: Request) -> Response {
     let xrpc = is_xrpc(request.uri().path());
     let Some(mounted) = mounted else {
         let error = Error::new(Code::NotFound, "the PDS is disabled on this server (pds.enabled is false)");

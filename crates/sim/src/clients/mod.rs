@@ -1,4 +1,4 @@
-//! Clients of raw streams. Each has one request in flight at a time.
+//! Simulated clients of plain byte streams (not databases) and of the control plane. Each has one request in flight at a time.
 
 mod administrator;
 mod keyless;
@@ -38,7 +38,7 @@ impl Client {
         }
     }
 
-    /// Takes the reply to its request.
+    /// Handles the reply to its request.
     pub fn answered(&mut self, reply: &Reply) {
         match self {
             Self::Producer(producer) => producer.answered(reply),

@@ -1,4 +1,4 @@
-//! Failovers of a spool whose timing random faults rarely get.
+//! Failovers of a spool with timings that random faults rarely produce.
 
 use super::faults::{change, grow, heal, isolate};
 use super::world::{Cluster, GROUPS, Workload};
@@ -20,7 +20,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
             cluster.run_for(100, workload)?;
             if let Some(successor) = cluster.leader(PARTITION).filter(|node| *node != old) {
                 cluster.run_for(400, workload)?;
-                cluster.cuts.clear();
+                cluster.blocked_links.clear();
                 isolate(cluster, successor);
                 cluster.run_for(6_000, workload)?;
                 break;
@@ -52,15 +52,15 @@ pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mu
         let others = Vec::from_iter(cluster.disks.keys().copied().filter(|node| *node != old));
         for other in &others {
             if !hears {
-                cluster.cuts.insert((*other, old));
+                cluster.blocked_links.insert((*other, old));
             }
             if !is_heard {
-                cluster.cuts.insert((old, *other));
+                cluster.blocked_links.insert((old, *other));
             }
         }
         cluster.run_for(10_000, workload)?;
         let primary = cluster.up[&others[0]].solo.core().routes().leaders.get(&ASYNCHRONOUS).copied();
-        hold(Invariant::WorkMoves, primary.is_some_and(|node| node != old), || {
+        hold(Invariant::ImpairedNodeFailsOver, primary.is_some_and(|node| node != old), || {
             format!("node {old} (hears: {hears}, is heard: {is_heard}) was followed by {primary:?}")
         })?;
         heal(cluster, workload)?;

@@ -1,4 +1,4 @@
-//! What happens to a cluster. It loses at most one disk between two healthy states.
+//! Fault injection for a cluster. It loses at most one disk between two healthy states.
 
 use super::world::{Cluster, DATA, Event, GROUPS, PDS, Workload};
 use crate::invariants::{Checked, Invariant, Violation};
@@ -86,7 +86,7 @@ pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
     initialize(cluster, workload)?;
     (1..cluster.size).try_for_each(|_| join(cluster, workload))?;
     if cluster.chance(50) {
-        disturb(cluster, workload)?;
+        inject_transient_faults(cluster, workload)?;
     }
     heal(cluster, workload)
 }
@@ -104,7 +104,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
                 node,
                 victim(cluster),
             ]);
-            cluster.cuts.insert((holder, lagging));
+            cluster.blocked_links.insert((holder, lagging));
             cluster.run_for(1_000, workload)?;
             cluster.note("disk wiped", node);
             cluster.crash(node, true, 1);
@@ -154,7 +154,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             let partition = if cluster.chance(70) { GROUPS + 1 } else { GROUPS + 2 };
             for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
                 let leader = cluster.leader(cluster.target(partition)).unwrap_or(node);
-                cluster.cuts.clear();
+                cluster.blocked_links.clear();
                 isolate(cluster, leader);
                 cluster.run_for(duration_ms, workload)?;
             }
@@ -163,15 +163,15 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             // A primary is deposed without hearing of it, and still reaches its copies.
             let [control, primary] =
                 [GROUPS, cluster.target(GROUPS + 1)].map(|partition| cluster.leader(partition).unwrap_or(node));
-            cluster.cuts.extend([(control, primary), (primary, control)]);
+            cluster.blocked_links.extend([(control, primary), (primary, control)]);
             cluster.run_for(3_500, workload)?;
         }
     }
-    disturb(cluster, workload)?;
+    inject_transient_faults(cluster, workload)?;
     heal(cluster, workload)
 }
 
-/// Half of the time a leader.
+/// Picks the node for a fault: a leader half of the time.
 pub(super) fn victim(cluster: &mut Cluster) -> u64 {
     let partition = cluster.random.below(u64::from(GROUPS) + 2) as u32;
     // The stream groups of a PDS run are idle.
@@ -182,11 +182,11 @@ pub(super) fn victim(cluster: &mut Cluster) -> u64 {
 
 pub(super) fn isolate(cluster: &mut Cluster, node: u64) {
     cluster.note("isolated", node);
-    cluster.cuts.extend(cluster.disks.keys().flat_map(|other| [(node, *other), (*other, node)]));
+    cluster.blocked_links.extend(cluster.disks.keys().flat_map(|other| [(node, *other), (*other, node)]));
 }
 
-pub(super) fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    cluster.chaos = [0, 2, 10, 20][cluster.random.below(4) as usize];
+pub(super) fn inject_transient_faults(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.fault_percent = [0, 2, 10, 20][cluster.random.below(4) as usize];
     for _ in 0..2 + cluster.random.below(5) {
         let (node, other, duration_ms) = (victim(cluster), victim(cluster), cluster.random.below(6_000));
         let (disk, now) = (cluster.disks[&node].clone(), cluster.now());
@@ -199,18 +199,18 @@ pub(super) fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
                 cluster.note("paused", node);
             }
             (4 | 5, _) => {
-                cluster.cuts.clear();
+                cluster.blocked_links.clear();
                 isolate(cluster, node);
             }
             (6 | 7, _) => {
                 cluster.note("one-way partition", node * 100 + other);
-                cluster.cuts.insert((node, other));
+                cluster.blocked_links.insert((node, other));
             }
             (8, Some(_)) => {
                 cluster.note("disk full", node);
                 disk.set_capacity(Some(disk.used_bytes()));
             }
-            _ => cluster.cuts.clear(),
+            _ => cluster.blocked_links.clear(),
         }
         let calm_ms = cluster.random.below(3_000);
         cluster.run_for(calm_ms, workload)?;
@@ -247,15 +247,15 @@ pub(super) fn shut_down(cluster: &mut Cluster, workload: &mut dyn Workload, node
     Ok(())
 }
 
-pub(super) fn black_out(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn cut_all_power(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     Vec::from_iter(cluster.disks.keys().copied()).into_iter().for_each(|node| cluster.crash(node, true, 10));
     heal(cluster, workload)
 }
 
 pub(super) fn end_faults(cluster: &mut Cluster) {
     cluster.note("faults end", 0);
-    cluster.chaos = 0;
-    cluster.cuts = Default::default();
+    cluster.fault_percent = 0;
+    cluster.blocked_links = Default::default();
     for (node, disk) in cluster.disks.clone() {
         if disk.stopped() || cluster.failing.contains(&node) {
             cluster.crash(node, true, 1);

@@ -1,6 +1,6 @@
 //! Forks are created and deleted by drivers that stall, die and repeat themselves, on top of the cluster's faults.
 //!
-//! At the end every surviving fork must read back whole, with every chunk of its snapshot, and deleting all streams
+//! At the end every surviving fork must read back intact, with every chunk of its snapshot, and deleting all streams
 //! must leave no record.
 
 use super::manifests::Manifests;
@@ -22,7 +22,7 @@ const PATHS: u64 = 64;
 
 /// A stream that a client tried to create. Its own bytes are the eight of its object key.
 #[derive(Clone)]
-struct Planned {
+struct PlannedStream {
     path: String,
     source: Option<u64>,
     bytes: Vec<u8>,
@@ -31,7 +31,7 @@ struct Planned {
 /// The fork workload.
 #[derive(Default)]
 pub struct Forks {
-    planned: BTreeMap<u64, Planned>,
+    planned: BTreeMap<u64, PlannedStream>,
     /// Acknowledged, and no delete was sent.
     alive: BTreeSet<u64>,
     /// Writes to send: when, and for which stream's creation.
@@ -99,7 +99,7 @@ impl Forks {
         };
         bytes.extend(own_bytes(object));
         self.post(cluster, Some(object), &path, operation);
-        self.planned.insert(object, Planned { path, source: chosen, bytes });
+        self.planned.insert(object, PlannedStream { path, source: chosen, bytes });
     }
 
     fn start_snapshot(&mut self, cluster: &mut Cluster) {
@@ -117,7 +117,7 @@ impl Forks {
         result: &Result<Outcome, StreamRejection>,
     ) -> bool {
         let Some(manifests) = &mut self.manifests else { return false };
-        let Planned { path, source, bytes } = self.planned[&object].clone();
+        let PlannedStream { path, source, bytes } = self.planned[&object].clone();
         match (result, source) {
             (Ok(Outcome::PartStaged { .. }), _) => {
                 let publish = manifests.publish(object, &mut cluster.random);
@@ -306,13 +306,16 @@ impl Workload for Forks {
             }
             (
                 Ok(Outcome::Fork(Progress::Pending(_))),
-                Some((object, Planned { path, source: Some(source), bytes })),
+                Some((object, PlannedStream { path, source: Some(source), bytes })),
             ) => {
                 let (offset, incarnation) = (Some(Offset(bytes.len() as u64 - 8)), Incarnation::new(source));
                 let step = Step::Hold { fork: ForkId { path, object }, offset, incarnation, content_type: None };
                 self.post(cluster, Some(object), &self.request(source).source, step.into());
             }
-            (Ok(Outcome::Fork(Progress::Held(grant))), Some((object, Planned { path, source: Some(source), .. }))) => {
+            (
+                Ok(Outcome::Fork(Progress::Held(grant))),
+                Some((object, PlannedStream { path, source: Some(source), .. })),
+            ) => {
                 let step = Box::new(Step::Commit(object, self.request(source), grant));
                 self.post(cluster, Some(object), &path, Operation::Fork { step, body: own_bytes(object) });
             }

@@ -1,6 +1,6 @@
-//! A single node with messages in its default spool becomes a cluster, under faults and while clients go on.
+//! A single node with messages in its default spool becomes a cluster, under faults and while clients keep running.
 
-use super::faults::{black_out, change, disturb, heal, info, initialize, isolate, provision};
+use super::faults::{change, cut_all_power, heal, info, initialize, inject_transient_faults, isolate, provision};
 use super::world::{Cluster, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
@@ -27,27 +27,27 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
         provision(cluster, *node);
     }
     interrupt(cluster, workload, 1)?;
-    check_numbers(cluster, DEFAULT, 3, 1)?;
+    check_replication(cluster, DEFAULT, 3, 1)?;
     if cluster.size == 5 {
         // As for an account whose plan has five replicas.
         change(cluster, workload, &Change::GrowSpool { number: DEFAULT, replicas: 5, running: nodes })?;
         interrupt(cluster, workload, 3)?;
-        check_numbers(cluster, DEFAULT, 5, 3)?;
+        check_replication(cluster, DEFAULT, 5, 3)?;
     }
-    check_numbers(cluster, USER_CREATED, 1, 0)?;
-    black_out(cluster, workload)?;
+    check_replication(cluster, USER_CREATED, 1, 0)?;
+    cut_all_power(cluster, workload)?;
     workload.finish(cluster)
 }
 
-/// Injects faults while the spool grows towards `sync`, and then lets the cluster heal.
+/// Injects faults while the spool gains replicas and its `numSync` rises to `sync`, and then lets the cluster heal.
 fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) -> Checked {
     if cluster.chance(30) {
         cluster.trace.count("random faults during growth");
-        disturb(cluster, workload)?;
+        inject_transient_faults(cluster, workload)?;
         return heal(cluster, workload);
     }
     // Lost and late packets make the new copies lag.
-    cluster.chaos = 20;
+    cluster.fault_percent = 20;
     let at_raise = cluster.chance(50);
     for _ in 0..1_000 {
         cluster.run_for(10, workload)?;
@@ -62,7 +62,7 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
     }
     if let Some(primary) = cluster.leader(GROUPS + DEFAULT) {
         cluster.trace.count(if at_raise { "primary lost as numSync rose" } else { "primary lost before numSync rose" });
-        cluster.chaos = 0;
+        cluster.fault_percent = 0;
         if cluster.chance(50) {
             isolate(cluster, primary);
         } else {
@@ -73,7 +73,7 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
     heal(cluster, workload)
 }
 
-fn check_numbers(cluster: &Cluster, number: u32, replicas: usize, sync: usize) -> Checked {
+fn check_replication(cluster: &Cluster, number: u32, replicas: usize, sync: usize) -> Checked {
     for process in cluster.up.values() {
         let spool = &process.solo.core().routes().topology.spools.by_number[&number];
         let is_expected = spool.replicas == replicas && spool.copies.len() == replicas && spool.sync == sync;

@@ -66,7 +66,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
         cluster.impairments.stalled.clear();
         heal(cluster, workload)?;
     }
-    faults::black_out(cluster, workload)?;
+    faults::cut_all_power(cluster, workload)?;
     workload.finish(cluster)?;
     time.and(check_time(cluster))
 }
@@ -127,7 +127,7 @@ fn inject(cluster: &mut Cluster, affected: &mut Affected) {
         3 => {
             let other = cluster.pick(others).expect("a cluster has several nodes");
             cluster.note("one-way link", node * 100 + other);
-            cluster.cuts.insert((node, other));
+            cluster.blocked_links.insert((node, other));
             return affected.link_ends.extend([node, other]);
         }
         4 | 5 => {
@@ -141,11 +141,11 @@ fn inject(cluster: &mut Cluster, affected: &mut Affected) {
         }
         7 => {
             cluster.note("hears nothing", node);
-            cluster.cuts.extend(others.iter().map(|other| (*other, node)));
+            cluster.blocked_links.extend(others.iter().map(|other| (*other, node)));
         }
         8 => {
             cluster.note("is not heard", node);
-            cluster.cuts.extend(others.iter().map(|other| (node, *other)));
+            cluster.blocked_links.extend(others.iter().map(|other| (node, *other)));
         }
         _ => {
             let down_ms = cluster.random.below(2 * HANDOVER_MS);
@@ -204,7 +204,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
         };
         // A node that was restarted may have come back in time.
         let moved = leader.is_some_and(|node| unaffected(node) || is_restored(cluster, *node) && !impaired(node));
-        hold(Invariant::WorkMoves, moved, || {
+        hold(Invariant::ImpairedNodeFailsOver, moved, || {
             let reports = Vec::from_iter(
                 cluster.disks.keys().map(|node| (core.peers().health(*node), core.peers().replica(*node, number))),
             );
@@ -218,7 +218,8 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
 /// Whether a node has none of the faults, apart from a clock.
 fn is_restored(cluster: &Cluster, node: u64) -> bool {
     let full = cluster.disks[&node].free_bytes(DATA.as_ref()).is_ok_and(|free| free < NEARLY_FULL_BYTES);
-    let cut = cluster.cuts.iter().filter(|(from, to)| *from == node || *to == node).count() + 1 >= cluster.size;
+    let cut =
+        cluster.blocked_links.iter().filter(|(from, to)| *from == node || *to == node).count() + 1 >= cluster.size;
     !(full || cut || cluster.impairments.stalled.contains(&node))
 }
 

@@ -154,7 +154,7 @@ fn run_workload<W: Workload + Default>(
         events: trace.events(),
         elapsed_ms,
         commits: 0,
-        met: trace.met().clone(),
+        met: trace.coverage().clone(),
         verified_bytes: 0,
     })
 }
@@ -165,6 +165,6 @@ fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     for _ in 0..EPISODES {
         faults::episode(cluster, workload)?;
     }
-    faults::black_out(cluster, workload)?;
+    faults::cut_all_power(cluster, workload)?;
     workload.finish(cluster)
 }

@@ -1,6 +1,6 @@
 //! Runs with the faults that only the PDS has: restores of its backups, and a writer that outlives its term.
 
-use super::faults::{disturb, end_faults, episode, fail_disk, grow, heal, isolate, shut_down, victim};
+use super::faults::{end_faults, episode, fail_disk, grow, heal, inject_transient_faults, isolate, shut_down, victim};
 use super::pds_workload::Pds;
 use super::world::{Cluster, DATA, PDS, Workload as _};
 use crate::invariants::{Checked, Invariant, hold};
@@ -103,7 +103,7 @@ fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
 fn crash_soon(cluster: &mut Cluster, power: bool) {
     let disk = &cluster.disks[&1];
     disk.stop_at(disk.operations() + cluster.random.below(OPERATIONS_MAX));
-    cluster.stop_cuts_power = power;
+    cluster.disk_stop_is_power_loss = power;
 }
 
 /// Stops a node in any way. It starts again as soon as the cluster runs.
@@ -215,7 +215,7 @@ fn restore_alone(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     cluster.pds.clock_lag_ms = clock_lag_ms;
     if clock_lag_ms > 0 {
         pds.clients.clock_error_ms = DISORDER_MS;
-        cluster.trace.meet("clock behind after a restore");
+        cluster.trace.cover("clock behind after a restore");
     }
     if cluster.chance(60) {
         let power = cluster.chance(50);
@@ -240,7 +240,7 @@ fn restore_in_cluster(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
         disk.stop_at(disk.operations() + cluster.random.below(3 * OPERATIONS_MAX));
     }
     if cluster.chance(50) {
-        disturb(cluster, pds)?;
+        inject_transient_faults(cluster, pds)?;
     }
     heal(cluster, pds)?;
     hold(Invariant::RestoreTellsOnce, !pds.clients.restoring, || "the restored PDS does not serve".to_owned())

@@ -43,7 +43,7 @@ pub(super) enum PdsEvent {
 }
 
 /// A node as its PDS sees it. It holds the process only while PDS code runs.
-struct LentNode {
+struct BorrowedNode {
     id: u64,
     process: Mutex<Option<Process>>,
     wall_ms: AtomicU64,
@@ -51,13 +51,13 @@ struct LentNode {
     is_stopping: AtomicBool,
 }
 
-impl LentNode {
+impl BorrowedNode {
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Clock for LentNode {
+impl Clock for BorrowedNode {
     fn wall(&self) -> Millis {
         Millis(self.wall_ms.load(Ordering::Relaxed))
     }
@@ -67,7 +67,7 @@ impl Clock for LentNode {
     }
 }
 
-impl SimulatedNode for LentNode {
+impl SimulatedNode for BorrowedNode {
     fn id(&self) -> u64 {
         self.id
     }
@@ -100,7 +100,7 @@ impl SimulatedNode for LentNode {
 
 /// Follows the node's leadership, as the server's supervisor does.
 struct Supervisor {
-    node: Arc<LentNode>,
+    node: Arc<BorrowedNode>,
     link: Link,
     options: Options,
     disk: SimDisk,
@@ -187,7 +187,7 @@ struct Thread {
 pub(super) struct PdsServer {
     /// The supervisor is first, so that it is killed first and fails the requests that the others wait for.
     threads: Vec<Thread>,
-    node: Arc<LentNode>,
+    node: Arc<BorrowedNode>,
     events: mpsc::Receiver<PdsEvent>,
     /// Whether its threads get no CPU time, while the node goes on.
     pub is_stalled: bool,
@@ -239,7 +239,7 @@ impl Cluster {
 
     pub(super) fn start_pds(&mut self, node: u64) {
         let Some(options) = self.pds.options.clone() else { return };
-        let lent = Arc::new(LentNode {
+        let lent = Arc::new(BorrowedNode {
             id: node,
             process: Mutex::default(),
             wall_ms: AtomicU64::default(),
@@ -263,7 +263,7 @@ impl Cluster {
     }
 
     /// Calls `run` while the PDS code of a node can see that node.
-    pub(super) fn lend<R>(&mut self, node: u64, run: impl FnOnce(&mut Trace) -> R) -> R {
+    pub(super) fn with_node<R>(&mut self, node: u64, run: impl FnOnce(&mut Trace) -> R) -> R {
         let Some(lent) = self.pds.running.get(&node).map(|server| Arc::clone(&server.node)) else {
             return run(&mut self.trace);
         };
@@ -295,7 +295,9 @@ impl Cluster {
             return self.later(POLL_MS, node, Local::Resume(token, response));
         }
         let mut thread = server.threads.remove(index);
-        let Some(wait) = self.lend(node, |_| thread.fiber.resume(response.map(|response| *response))) else { return };
+        let Some(wait) = self.with_node(node, |_| thread.fiber.resume(response.map(|response| *response))) else {
+            return;
+        };
         let token = self.next_token();
         thread.token = token;
         thread.waits_for_work = matches!(wait, Wait::Work(_));
@@ -322,7 +324,7 @@ impl Cluster {
 
     fn forward_change(&mut self, node: u64, token: u64, change: &Change) {
         let leader = self.up[&node].solo.core().routes().leaders.get(&GROUPS).copied();
-        if let Some(leader) = leader.filter(|leader| !self.cuts.contains(&(node, *leader))) {
+        if let Some(leader) = leader.filter(|leader| !self.blocked_links.contains(&(node, *leader))) {
             self.later(1, leader, Local::Input(Box::new(Input::Write { token, proposal: Proposal::topology(change) })));
         }
     }

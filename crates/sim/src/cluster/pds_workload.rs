@@ -1,6 +1,6 @@
 //! Connects the clients and oracles of [`crate::pds`] to whichever node serves the PDS.
 
-use super::faults::{black_out, heal};
+use super::faults::{cut_all_power, heal};
 use super::pds_server::{PdsEvent, Session};
 use super::world::{Cluster, DATA, PDS, Workload};
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -71,7 +71,7 @@ impl Pds {
         act: impl FnOnce(&mut Clients, &mut Trace) -> R,
     ) -> R {
         self.clients.now = cluster.pds_time();
-        cluster.lend(self.node, |trace| act(&mut self.clients, trace))
+        cluster.with_node(self.node, |trace| act(&mut self.clients, trace))
     }
 
     /// Disconnects the clients until the next session starts.
@@ -82,7 +82,7 @@ impl Pds {
 
     fn begin_session(&mut self, cluster: &mut Cluster, node: u64, session: &Session) -> Checked {
         let is_outdated = session.began_ms < self.began_ms || self.lost_lineages.contains(&session.lineage);
-        if is_outdated || cluster.disks[&node].stopped() || !cluster.lend(node, |_| session.host.is_current()) {
+        if is_outdated || cluster.disks[&node].stopped() || !cluster.with_node(node, |_| session.host.is_current()) {
             return Ok(());
         }
         if cluster.failing.contains(&node) {
@@ -103,7 +103,7 @@ impl Pds {
             cluster.trace.count("start interrupted");
         } else if cluster.size == 1 {
             if matches!(error, OpenError::Restore(_)) && cluster.pds.clock_lag_ms > 0 {
-                cluster.trace.meet("restore rejected for the clock");
+                cluster.trace.cover("restore rejected for the clock");
                 cluster.pds.clock_lag_ms = 0;
             }
             cluster.crash(node, false, 50);
@@ -124,13 +124,15 @@ impl Pds {
 
     /// Checks that every replica has the leader's state and bytes.
     fn check_replicas(&self, cluster: &mut Cluster) -> Checked {
-        let Some(host) = self.clients.serving() else { return violated(Invariant::Heals, "the PDS does not serve") };
+        let Some(host) = self.clients.serving() else {
+            return violated(Invariant::Heals, "the PDS does not serve");
+        };
         let expected = host.state(State::clone);
         let voters = cluster.up[&self.node].solo.core().placement(PDS).voters;
         let mut first = None;
         for node in if cluster.size == 1 { vec![self.node] } else { voters } {
             let link = cluster.pds.running[&node].link();
-            let objects = cluster.lend(node, |_| read_replica(&link, &expected));
+            let objects = cluster.with_node(node, |_| read_replica(&link, &expected));
             let objects = objects.map_err(|why| Invariant::ReplicasAgree.broken(format!("node {node}: {why}")))?;
             let is_same = *first.get_or_insert_with(|| objects.clone()) == objects;
             hold(Invariant::ReplicasAgree, is_same, || format!("node {node} stores other bytes"))?;
@@ -250,7 +252,7 @@ impl Workload for Pds {
         converge(&mut Running(cluster, self))?;
         cluster.run_for(500, self)?;
         self.clients.expects_idle_start = true;
-        black_out(cluster, self)?;
+        cut_all_power(cluster, self)?;
         settle(&mut Running(cluster, self))?;
         cluster.run_for(500, self)?;
         self.check_replicas(cluster)

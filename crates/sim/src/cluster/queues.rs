@@ -16,7 +16,7 @@ const LEASE_SECONDS: u64 = 2;
 
 /// One message. Its number is its body and its dedup key.
 #[derive(Debug, Default)]
-struct Known {
+struct MessageState {
     /// Its ID, and the epoch that first acknowledged its send.
     sent: Option<(u64, u64)>,
     /// Sends of it that were not certainly rejected.
@@ -35,12 +35,12 @@ struct Spool {
     /// Whether an election may give up acknowledged writes.
     may_lose: bool,
     ordered: bool,
-    messages: Vec<Known>,
+    messages: Vec<MessageState>,
     leases: Vec<(usize, String)>,
     /// The latest epoch that has delivered, and the latest that has acknowledged a write.
     delivering: u64,
     writing: u64,
-    /// Messages delivered in the former, by ID.
+    /// Messages delivered in the latest epoch that has delivered, by ID.
     delivered: BTreeSet<u64>,
 }
 
@@ -74,7 +74,7 @@ fn receive(max: usize) -> Request {
     Request::Receive(Receive { max, ..Receive::default() })
 }
 
-/// The latest epoch of a spool that began with possible loss. Promises of earlier epochs are void.
+/// The latest epoch of a spool that began with possible loss. Guarantees from earlier epochs no longer apply.
 fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
     let spools =
         cluster.up.values().filter_map(|process| process.solo.core().routes().topology.spools.by_number.get(&spool));
@@ -101,7 +101,7 @@ impl Spool {
 
     fn deliver(&mut self, delivery: Delivery, epoch: u64, lossy: u64, now: u64) -> Checked {
         let number = self.check_stored(&delivery, lossy)?;
-        let held = |known: &Known| known.lease.is_some_and(|(of, until)| of == epoch && now < until);
+        let held = |known: &MessageState| known.lease.is_some_and(|(of, until)| of == epoch && now < until);
         let seen = || {
             format!(
                 "epoch {epoch} delivers ID {} after epoch {}: {:?}",
@@ -110,7 +110,7 @@ impl Spool {
         };
         hold(Invariant::OneLease, epoch >= self.delivering && !held(&self.messages[number]), seen)?;
         let in_order = if self.ordered {
-            let earlier = |known: &Known| {
+            let earlier = |known: &MessageState| {
                 known.sent.is_some_and(|(id, of)| id < delivery.id && of >= lossy) && !known.ack_requested
             };
             !self.messages.iter().skip(number % 8).step_by(8).any(|known| held(known) || earlier(known))
@@ -153,7 +153,7 @@ impl Queues {
         isolate(cluster, other);
         let messages = &mut self.spools.entry(spool).or_default().messages;
         let number = messages.len();
-        messages.push(Known { possible: 1, ..Known::default() });
+        messages.push(MessageState { possible: 1, ..MessageState::default() });
         self.pending.insert(
             cluster.request(primary, |token| input(token, spool, send(number))),
             (spool, PendingRequest::Send(number, 0)),
@@ -211,7 +211,7 @@ impl Workload for Queues {
                 // One in four repeats a recent send, whatever became of it.
                 let number =
                     spool.messages.len().saturating_sub(if kind == 0 { cluster.random.below(30) as usize } else { 0 });
-                spool.messages.resize_with(spool.messages.len().max(number + 1), Known::default);
+                spool.messages.resize_with(spool.messages.len().max(number + 1), MessageState::default);
                 spool.messages[number].possible += 1;
                 (PendingRequest::Send(number, spool.writing), send(number))
             }

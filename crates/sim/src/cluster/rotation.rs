@@ -1,4 +1,4 @@
-//! Rotations of the cluster secret that overlap, lose power, are abandoned, and meet the replacement of a node.
+//! Rotations of the cluster secret that overlap, lose power, are abandoned, and coincide with the replacement of a node.
 //!
 //! The members take production's steps on their simulated disks. The simulated network has no TLS, so the run checks what a
 //! handshake would: that each member accepts the secret of every other.

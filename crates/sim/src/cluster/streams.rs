@@ -38,7 +38,7 @@ impl Streams {
         Some(self.known.get(path)?.keys().last().map_or(0, |offset| offset + 8))
     }
 
-    fn learn(&mut self, path: &'static str, offset: u64, token: u64) -> Checked {
+    fn observe_record(&mut self, path: &'static str, offset: u64, token: u64) -> Checked {
         let what = || format!("{path} has append {token} at {offset}");
         match self.known.entry(path).or_default().insert(offset, token) {
             Some(before) => hold(Invariant::AcknowledgedIsThere, before == token, what),
@@ -46,9 +46,9 @@ impl Streams {
         }
     }
 
-    fn learn_read(&mut self, path: &'static str, read: &ReadAnswer) -> Checked {
+    fn observe_read(&mut self, path: &'static str, read: &ReadAnswer) -> Checked {
         let mut records = (read.start.0..).step_by(8).zip(read.body.as_chunks().0);
-        records.try_for_each(|(offset, token)| self.learn(path, offset, u64::from_le_bytes(*token)))
+        records.try_for_each(|(offset, token)| self.observe_record(path, offset, u64::from_le_bytes(*token)))
     }
 }
 
@@ -81,7 +81,7 @@ impl Workload for Streams {
             Answer::Write(Ok(written)) => match written.result {
                 Ok(Outcome::Appended { start, .. }) => {
                     cluster.trace.count("append acknowledged");
-                    self.learn(path, start.0, token)?;
+                    self.observe_record(path, start.0, token)?;
                 }
                 Ok(_) => _ = self.known.entry(path).or_default(),
                 Err(rejection) => return Err(Invariant::AcknowledgedIsThere.broken(format!("{path}: {rejection}"))),
@@ -94,7 +94,7 @@ impl Workload for Streams {
                     format!("node {node}: {path} had reached {end}: {located:?}")
                 })?;
                 if let Some(read) = located.ok().and_then(|located| cluster.up[&node].solo.fetch(located).ok()) {
-                    self.learn_read(path, &read)?;
+                    self.observe_read(path, &read)?;
                 }
             }
             _ => {}
@@ -117,7 +117,7 @@ impl Workload for Streams {
                     _ => None,
                 },
             )?;
-            self.learn_read(path, &whole)?;
+            self.observe_read(path, &whole)?;
             hold(Invariant::AcknowledgedIsThere, Some(whole.next.0) == self.end(path), || {
                 format!("{path} ends at {:?}", whole.next)
             })?;

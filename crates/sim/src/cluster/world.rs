@@ -100,7 +100,7 @@ pub(super) struct Process {
     pub id: u64,
     pub paused_until: u64,
     syncing: bool,
-    /// Its clock's milliseconds in a thousand true ones, and its last reading.
+    /// Its clock rate, in milliseconds per true second, and its last reading.
     clock: (u64, u64),
     answers: Vec<(u64, Answer)>,
 }
@@ -114,16 +114,16 @@ pub struct Cluster {
     pub(super) disks: BTreeMap<u64, SimDisk>,
     pub(super) pds: PdsServers,
     pub(super) up: BTreeMap<u64, Process>,
-    /// Directions in which nothing arrives.
-    pub(super) cuts: BTreeSet<(u64, u64)>,
+    /// Links, as (from, to), that drop every packet.
+    pub(super) blocked_links: BTreeSet<(u64, u64)>,
     /// The percentage of packets that are lost, of those that are late, and of syncs that are slow.
-    pub(super) chaos: u64,
+    pub(super) fault_percent: u64,
     /// Nodes whose replicas may be found corrupt or rolled back.
     pub(super) tampered: BTreeSet<u64>,
     /// Nodes whose disks may have returned an error since their process started.
     pub(super) failing: BTreeSet<u64>,
     /// Whether a disk that stops at a scheduled operation means a power cut, or else a killed process.
-    pub(super) stop_cuts_power: bool,
+    pub(super) disk_stop_is_power_loss: bool,
     pub(super) impairments: Impairments,
     pub(super) size: usize,
     token: u64,
@@ -139,7 +139,7 @@ impl Cluster {
         let (mut schedule, disks) = (Schedule::default(), [(1, SimDisk::new(seed))].into());
         schedule.after(0, Event::Start(1));
         schedule.after(0, Event::Client);
-        let (up, cuts, tampered, leaders, votes) = Default::default();
+        let (up, blocked_links, tampered, leaders, votes) = Default::default();
         let (random, trace, size) =
             (SplitMix::new(seed), Trace::new(print), if seed.is_multiple_of(3) { 5 } else { 3 });
         Self {
@@ -150,10 +150,10 @@ impl Cluster {
             disks,
             pds: PdsServers::default(),
             failing: BTreeSet::new(),
-            stop_cuts_power: true,
+            disk_stop_is_power_loss: true,
             up,
-            cuts,
-            chaos: 0,
+            blocked_links,
+            fault_percent: 0,
             impairments: Impairments::default(),
             tampered,
             size,
@@ -269,7 +269,7 @@ impl Cluster {
             Ok(solo) => solo,
             Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) => {
                 self.note("start interrupted", node);
-                self.crash(node, self.stop_cuts_power && self.disks[&node].stopped(), 10);
+                self.crash(node, self.disk_stop_is_power_loss && self.disks[&node].stopped(), 10);
                 return Ok(());
             }
             Err(error) => return Err(Invariant::RestartAgrees.broken(format!("node {node}: {error}"))),
@@ -312,7 +312,7 @@ impl Cluster {
         let now = self.now();
         let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
         if process.paused_until > now {
-            // Clients get to a resumed node first, while it still believes what it did before.
+            // Clients get to a resumed node first, while its view of the cluster is still stale.
             let news = matches!(&event, Local::Input(input) if matches!(**input, Input::Peer(..)));
             let delay_ms = process.paused_until - now + self.random.below(5) + if news { 3 } else { 0 };
             self.later(delay_ms, node, event);
@@ -355,7 +355,7 @@ impl Cluster {
             let source = self
                 .up
                 .get_mut(&from)
-                .filter(|_| !self.cuts.contains(&(from, node)))
+                .filter(|_| !self.blocked_links.contains(&(from, node)))
                 .ok_or(io::ErrorKind::NotConnected)?;
             source.solo.turn([Input::Export { token: 0, group }]);
             source.solo.checkpoint();
@@ -377,7 +377,7 @@ impl Cluster {
     }
 
     fn delay(&mut self, usual_ms: u64, slow_ms: u64) -> u64 {
-        let limit = if self.chance(self.chaos) { slow_ms } else { usual_ms };
+        let limit = if self.chance(self.fault_percent) { slow_ms } else { usual_ms };
         1 + self.random.below(limit)
     }
 
@@ -387,7 +387,7 @@ impl Cluster {
         if self.disks[&node].stopped() {
             self.trace.count("crash in a disk operation");
             // A single node's runs are short.
-            self.crash(node, self.stop_cuts_power, if self.size == 1 { 10 } else { 300 });
+            self.crash(node, self.disk_stop_is_power_loss, if self.size == 1 { 10 } else { 300 });
             return Ok(());
         }
         if self.failing.contains(&node) && process.solo.failed().is_some() {
@@ -410,8 +410,8 @@ impl Cluster {
                 voted |=
                     self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
             }
-            let lost = self.cuts.contains(&(node, to)) || self.chance(self.chaos);
-            for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.chaos / 2)) } {
+            let lost = self.blocked_links.contains(&(node, to)) || self.chance(self.fault_percent);
+            for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.fault_percent / 2)) } {
                 let (delay_ms, bytes) = (self.delay(2, 800), packet.encode(|| Some(version::NEWEST)));
                 self.trace.mix(bytes.len() as u64);
                 self.schedule.after(delay_ms, Event::Packet { from: node, to, bytes });
@@ -426,7 +426,7 @@ impl Cluster {
                 },
             }
         }
-        if voted && self.chance(self.chaos * 2) {
+        if voted && self.chance(self.fault_percent * 2) {
             self.crash(node, true, 1);
         }
         Ok(())

@@ -18,7 +18,7 @@ impl Database {
         let Some(engine) = self.engine.clone() else { return };
         if let Err(refused) = engine.admit_write() {
             if matches!(refused, Refused::BacklogFull { .. }) {
-                context.trace.meet("a backlog was full");
+                context.trace.cover("a backlog was full");
             }
             context.trace.note(context.now_ms, format_args!("{} may not write: {}", self.name(), refused.code()));
             return;
@@ -40,7 +40,7 @@ impl Database {
         if let Err(failed) = engine.append_commit(shape, &mut read_page) {
             context.trace.note(context.now_ms, format_args!("{} failed to commit: {failed}", self.name()));
             if matches!(failed, AppendFailed::Full) {
-                context.trace.meet("a database's disk was full");
+                context.trace.cover("a database's disk was full");
             }
             if matches!(failed, AppendFailed::Stopped(_)) {
                 // The truncation failed too. The next start determines whether the record is committed.
@@ -60,7 +60,7 @@ impl Database {
         if chance(&mut self.random, 10) {
             // The process dies between the record and its confirmation.
             context.trace.note(context.now_ms, format_args!("{} stops before it confirms {lsn}", self.name()));
-            self.die(crate::server::Death::Process);
+            self.crash(crate::server::CrashKind::Process);
             return;
         }
         engine.confirm();
@@ -97,7 +97,7 @@ impl Database {
     fn write_file(&mut self, engine: &Arc<Engine>, context: &mut Context<'_>) -> io::Result<()> {
         let image = self.model(context.oracle).current();
         let (file, size) = (engine.database(), u64::from(self.page_size));
-        let held = self.on_file.take();
+        let held = self.file_image.take();
         for (index, page) in image.iter().enumerate() {
             let same = held.as_ref().and_then(|held| held.get(index)).is_some_and(|held| Arc::ptr_eq(held, page));
             if !same {
@@ -111,7 +111,7 @@ impl Database {
         }
         sync_file(&*file, engine)?;
         engine.checkpointed(engine.confirmed_end())?;
-        self.on_file = Some(image);
+        self.file_image = Some(image);
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use crate::invariants::{Checked, Invariant, hold};
 use crate::message::ClientRequest;
 use crate::oracle::Oracle;
 use crate::oracle::batches::Lineage;
-use crate::server::Death;
+use crate::server::CrashKind;
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Millis, Random};
@@ -60,8 +60,8 @@ pub struct Database {
     pub stream: String,
     /// Its disk.
     pub disk: SimDisk,
-    /// How the machine dies when its disk stops at a chosen operation.
-    pub death_at_stop: Death,
+    /// The kind of crash when its disk stops at a chosen operation.
+    pub death_at_stop: CrashKind,
     /// The process is paused until this time.
     pub paused_until_ms: u64,
     random: SplitMix,
@@ -70,7 +70,7 @@ pub struct Database {
     engine: Option<Arc<Engine>>,
     replicator: Option<Replicator>,
     /// What the database file is known to hold, so that a checkpoint writes only what changed.
-    on_file: Option<Image>,
+    file_image: Option<Image>,
     lost_power: bool,
     retired: Option<StopReason>,
     backup: Option<Backup>,
@@ -129,14 +129,14 @@ impl Database {
             index,
             stream: stream.to_owned(),
             disk: SimDisk::new(seed),
-            death_at_stop: Death::Power,
+            death_at_stop: CrashKind::Power,
             paused_until_ms: 0,
             random: SplitMix::new(seed ^ 0xdb),
             page_size,
             lineage: Lineage::default(),
             engine: None,
             replicator: None,
-            on_file: None,
+            file_image: None,
             lost_power: false,
             retired: None,
             backup: None,
@@ -169,7 +169,7 @@ impl Database {
         self.lineage
     }
 
-    /// The stream's token as it was bound, while its process runs.
+    /// The incarnation ID of the stream that it is bound to, while its process runs.
     #[must_use]
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.engine.as_ref().map(|engine| engine.binding().incarnation)
@@ -213,7 +213,7 @@ impl Database {
             };
             context.trace.note(context.now_ms, format_args!("{} does not start: {error}", self.name()));
             if self.disk.stopped() {
-                self.die(self.death_at_stop);
+                self.crash(self.death_at_stop);
                 return Ok(None);
             }
             self.disk.crash_process();
@@ -250,17 +250,17 @@ impl Database {
         let before = self.model(context.oracle).last;
         self.model(context.oracle).recovered(&name, progress.last_lsn, lost_power, &image)?;
         if lost_power {
-            context.trace.meet("a database was recovered after a loss of power");
+            context.trace.cover("a database was recovered after a loss of power");
         }
         if progress.last_lsn < before {
-            context.trace.meet("a database lost unsynced, unsent commits");
+            context.trace.cover("a database lost unsynced, unsent commits");
         }
         if progress.last_lsn > before {
-            context.trace.meet("an unconfirmed commit survived");
+            context.trace.cover("an unconfirmed commit survived");
         }
-        self.check_ahead(context.oracle, progress.last_lsn)?;
+        self.check_log_covers_stream(context.oracle, progress.last_lsn)?;
         self.lost_power = false;
-        self.on_file = Some(image);
+        self.file_image = Some(image);
         self.standby = engine.is_standby() || (self.redeployed && progress.epoch == 0);
         self.has_written = progress.acknowledged_lsn < progress.last_lsn;
         self.reads_only = false;
@@ -291,7 +291,7 @@ impl Database {
     }
 
     /// The local log must still have every commit that it sent to the stream.
-    fn check_ahead(&self, oracle: &Oracle, last: u64) -> Checked {
+    fn check_log_covers_stream(&self, oracle: &Oracle, last: u64) -> Checked {
         let Some(batches) = oracle.batches(&self.stream) else { return Ok(()) };
         let model = oracle.databases.get(&self.lineage);
         if model.is_none_or(|model| model.rewound) || batches.owner_of(batches.lsn()) != Some(self.lineage) {
@@ -302,14 +302,14 @@ impl Database {
         })
     }
 
-    /// The process or the machine dies.
-    pub fn die(&mut self, death: Death) {
+    /// Kills the process or cuts the power.
+    pub fn crash(&mut self, crash_kind: CrashKind) {
         self.engine = None;
         self.replicator = None;
-        self.on_file = None;
-        match death {
-            Death::Process => self.disk.crash_process(),
-            Death::Power => {
+        self.file_image = None;
+        match crash_kind {
+            CrashKind::Process => self.disk.crash_process(),
+            CrashKind::Power => {
                 self.disk.power_loss();
                 self.lost_power = true;
             }
@@ -318,11 +318,11 @@ impl Database {
 
     /// Whether the process must exit: the disk stopped, or the engine needs to be reopened.
     #[must_use]
-    pub fn must_die(&self) -> Option<Death> {
+    pub fn pending_crash(&self) -> Option<CrashKind> {
         let engine = self.engine.as_ref()?;
         match (self.disk.stopped(), engine.stop_reason()) {
             (true, _) => Some(self.death_at_stop),
-            (false, Some(reason)) if !reason.code.is_reset() => Some(Death::Process),
+            (false, Some(reason)) if !reason.code.is_reset() => Some(CrashKind::Process),
             (false, _) => None,
         }
     }
@@ -337,7 +337,7 @@ impl Database {
                 self.model(oracle).cut();
             }
         }
-        self.die(Death::Process);
+        self.crash(CrashKind::Process);
     }
 
     /// Takes a copy of the files, as a backup program would of a database that is closed or crashed.
@@ -366,7 +366,7 @@ impl Database {
     pub fn is_drained(&self) -> bool {
         let (Some(engine), Some(replicator)) = (&self.engine, &self.replicator) else { return false };
         let progress = engine.progress();
-        progress.acknowledged_lsn == progress.last_lsn && replicator.promises() == 0
+        progress.acknowledged_lsn == progress.last_lsn && replicator.sync_waiters() == 0
     }
 
     /// A one-line summary for the trace.

@@ -50,9 +50,9 @@ struct Sent {
 pub struct Replicator {
     machine: Machine,
     random: SplitMix,
-    todo: VecDeque<Action>,
+    pending_actions: VecDeque<Action>,
     blocked_until_ms: Option<u64>,
-    promises: BTreeMap<WaiterId, SyncWaiter>,
+    sync_waiters: BTreeMap<WaiterId, SyncWaiter>,
     next_waiter: u64,
     sent: Sent,
     stop_reported: bool,
@@ -65,9 +65,9 @@ impl Replicator {
         Self {
             machine,
             random: SplitMix::new(seed),
-            todo: VecDeque::new(),
+            pending_actions: VecDeque::new(),
             blocked_until_ms: None,
-            promises: BTreeMap::new(),
+            sync_waiters: BTreeMap::new(),
             next_waiter: 0,
             sent: Sent::default(),
             stop_reported: false,
@@ -76,8 +76,8 @@ impl Replicator {
 
     /// Callers that wait in `synced()`.
     #[must_use]
-    pub fn promises(&self) -> usize {
-        self.promises.len()
+    pub fn sync_waiters(&self) -> usize {
+        self.sync_waiters.len()
     }
 
     /// Its next timer, in virtual milliseconds.
@@ -89,7 +89,7 @@ impl Replicator {
     /// A one-line summary for the trace.
     #[must_use]
     pub fn describe(&self) -> String {
-        format!("{:?}, {} to do", self.machine.snapshot(), self.todo.len())
+        format!("{:?}, {} to do", self.machine.snapshot(), self.pending_actions.len())
     }
 }
 
@@ -103,13 +103,13 @@ impl Database {
     /// `synced()` is called.
     pub fn synced(&mut self, context: &mut Context<'_>) {
         let (Some(engine), Some(replicator)) = (&self.engine, &mut self.replicator) else { return };
-        if self.standby || replicator.promises.len() >= 8 {
+        if self.standby || replicator.sync_waiters.len() >= 8 {
             return;
         }
         replicator.next_waiter += 1;
         let (id, target_lsn) = (WaiterId(replicator.next_waiter), engine.progress().last_lsn);
         let claims = context.oracle.batches(&self.stream).map_or(0, |batches| batches.claims().len());
-        replicator.promises.insert(id, SyncWaiter { target_lsn, claims });
+        replicator.sync_waiters.insert(id, SyncWaiter { target_lsn, claims });
         context.trace.note(context.now_ms, format_args!("{} synced() {} for {target_lsn}", self.name(), id.0));
         self.step(Event::Synced { id, target_lsn }, context);
     }
@@ -139,7 +139,8 @@ impl Database {
             return Ok(());
         }
         replicator.blocked_until_ms = None;
-        while let Some(action) = self.replicator.as_mut().and_then(|replicator| replicator.todo.pop_front()) {
+        while let Some(action) = self.replicator.as_mut().and_then(|replicator| replicator.pending_actions.pop_front())
+        {
             if let Action::Send(request) = &action {
                 self.send(request, &engine, context);
                 continue;
@@ -147,7 +148,7 @@ impl Database {
             if let Err(error) = self.perform_local(&action, &engine, context)? {
                 context.trace.note(context.now_ms, format_args!("{} cannot note {action:?}: {error}", self.name()));
                 if let Some(replicator) = &mut self.replicator {
-                    replicator.todo.push_front(action);
+                    replicator.pending_actions.push_front(action);
                     replicator.blocked_until_ms = Some(context.now_ms + LOCAL_RETRY_MS);
                 }
                 return Ok(());
@@ -175,8 +176,8 @@ impl Database {
             }
             Action::Stop(reason) => {
                 context.trace.note(context.now_ms, format_args!("{} stops: {reason}", self.name()));
-                context.trace.meet("a database was fenced");
-                self.check_cause(reason, context.oracle)?;
+                context.trace.cover("a database was fenced");
+                self.check_stop_reason(reason, context.oracle)?;
                 engine.stop(reason.clone());
                 Ok(())
             }
@@ -185,23 +186,24 @@ impl Database {
     }
 
     fn resolved(&mut self, id: WaiterId, result: &Result<(), StopReason>, context: &mut Context<'_>) -> Checked {
-        let Some(promise) = self.replicator.as_mut().and_then(|replicator| replicator.promises.remove(&id)) else {
+        let Some(sync_waiter) = self.replicator.as_mut().and_then(|replicator| replicator.sync_waiters.remove(&id))
+        else {
             return Ok(());
         };
         context
             .trace
             .note(context.now_ms, format_args!("{} synced() {} is over: {}", self.name(), id.0, result.is_ok()));
         if result.is_err() {
-            context.trace.meet("synced() was refused");
+            context.trace.cover("synced() was refused");
             return Ok(());
         }
-        context.trace.meet("synced() answered");
+        context.trace.cover("synced() answered");
         if self.is_renamed(context.oracle) {
             // The server's files were restored, and this owner has not heard of it yet.
             return Ok(());
         }
         let Some(batches) = context.oracle.batches(&self.stream) else { return Ok(()) };
-        let target = promise.target_lsn;
+        let target = sync_waiter.target_lsn;
         hold(Invariant::SyncedIsOwned, target <= batches.lsn(), || {
             format!("{}: synced() answered for {target}, the stream has {}", self.name(), batches.lsn())
         })?;
@@ -212,7 +214,7 @@ impl Database {
             format!("{}: synced() answered for {target}, which another owner wrote", self.name())
         })?;
         let claims = batches.claims();
-        let owned = claims[promise.claims.saturating_sub(1)..].iter().any(|claim| claim.lineage == self.lineage);
+        let owned = claims[sync_waiter.claims.saturating_sub(1)..].iter().any(|claim| claim.lineage == self.lineage);
         hold(Invariant::SyncedIsOwned, owned, || {
             format!(
                 "{}: synced() answered for {target}, and it was not the owner from the call on: {claims:?}",
@@ -230,7 +232,7 @@ impl Database {
     }
 
     /// Only another owner's later claim or commits, or outdated files, may stop a database.
-    fn check_cause(&self, reason: &StopReason, oracle: &Oracle) -> Checked {
+    fn check_stop_reason(&self, reason: &StopReason, oracle: &Oracle) -> Checked {
         let claims = oracle.batches(&self.stream).map(|batches| batches.claims().to_vec()).unwrap_or_default();
         let foreign = |claim: &Claimed| claim.lineage != self.lineage;
         let RestoredFrom { claims: known, end } = self.restored_from;
@@ -317,7 +319,7 @@ impl Database {
         let below = engine.lsn_below(to).unwrap_or(0);
         let inside = engine.record_start(to).is_some_and(|start| start < to);
         if inside {
-            context.trace.meet("a commit was sent in parts");
+            context.trace.cover("a commit was sent in parts");
         }
         let model = self.model(context.oracle);
         model.durable = model.durable.max(below + u64::from(inside));
@@ -382,5 +384,5 @@ fn step(replicator: &mut Replicator, engine: &Arc<Engine>, event: Event, now_ms:
     let mut out = Vec::new();
     let mut environment = Environment { now_ms, log: &**engine, random: &mut replicator.random };
     replicator.machine.step(event, &mut environment, &mut out);
-    replicator.todo.extend(out);
+    replicator.pending_actions.extend(out);
 }

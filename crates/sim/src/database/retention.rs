@@ -27,7 +27,7 @@ impl Sink for Discard {
 
 /// Checks that no application would delete any of the stream while the server's clock is right.
 /// # Errors
-/// `HistoryIsKept`.
+/// `NoEarlyHistoryExpiry`.
 pub fn check_nothing_expires(stream: &[u8], server_time: Millis) -> Checked {
     let mut reader = StreamReader::new();
     for chunk in stream.chunks(5_000) {
@@ -45,7 +45,7 @@ pub fn check_nothing_expires(stream: &[u8], server_time: Millis) -> Checked {
                 database_bytes: 0,
             };
             let expired = input.agreed_with(Some(server_time)).has_expired(reader.boundary());
-            hold(Invariant::HistoryIsKept, !expired, || {
+            hold(Invariant::NoEarlyHistoryExpiry, !expired, || {
                 format!("{:?} expires at {server_time:?} for a clock that is off by {error_ms} ms", reader.boundary())
             })?;
         }

@@ -4,7 +4,7 @@ use super::{Context, Database, FILE, RestoredFrom};
 use crate::database::model::difference;
 use crate::invariants::{Checked, Invariant, hold};
 use crate::oracle::Oracle;
-use crate::server::Death;
+use crate::server::CrashKind;
 use crate::swarm::chance;
 use highwater_base::{Offset, Random};
 use highwater_sqlite::batch::StreamFault;
@@ -26,7 +26,7 @@ impl Database {
         if reason.is_none_or(|reason| reason.code != StopCode::Fenced) || self.disk.stopped() {
             return false;
         }
-        self.die(Death::Process);
+        self.crash(CrashKind::Process);
         // After a failure the start finds out which state the files have.
         drop(become_standby(&self.disk, Path::new(FILE)));
         self.retired = None;
@@ -36,7 +36,7 @@ impl Database {
 
     /// Applies a part of the stream, or all of it. `stream` is `None` while the server cannot be read.
     /// # Errors
-    /// `BehindCatchesUp`.
+    /// `StandbyCatchesUp`.
     pub fn follow(&mut self, stream: Option<&[u8]>, context: &mut Context<'_>) -> Checked {
         let Some(engine) = self.engine.clone() else { return Ok(()) };
         if self.is_renamed(context.oracle) {
@@ -63,12 +63,12 @@ impl Database {
             Err(_) => true,
             Ok(()) => complete && (after.acknowledged_lsn, after.last_lsn) != (stream_lsn, stream_lsn),
         };
-        hold(Invariant::BehindCatchesUp, !(diverged && is_lagging), || format!("{} at {after:?}", self.name()))?;
+        hold(Invariant::StandbyCatchesUp, !(diverged && is_lagging), || format!("{} at {after:?}", self.name()))?;
         if diverged {
-            context.trace.meet("a returning database had commits of its own");
+            context.trace.cover("a returning database had commits of its own");
             engine.stop(StopReason::new(StopCode::Fenced, "the stream does not continue the file"));
         } else if after.last_lsn > before.last_lsn {
-            context.trace.meet(if self.redeployed { "a fenced database caught up" } else { "a standby caught up" });
+            context.trace.cover(if self.redeployed { "a fenced database caught up" } else { "a standby caught up" });
         }
         Ok(())
     }

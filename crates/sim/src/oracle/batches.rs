@@ -112,7 +112,7 @@ impl Batches {
         self.commits.get(index).map(|(_, image)| image.clone())
     }
 
-    /// Takes one whole batch.
+    /// Parses one complete batch.
     /// # Errors
     /// `StreamIsLogPrefix` and `EpochsInOrder`.
     pub fn push(&mut self, offset: u64, bytes: &[u8], databases: &Databases) -> Checked {

@@ -107,7 +107,7 @@ impl Control {
     }
 
     /// Records a crash. Pending orders are resolved after the restart.
-    pub fn server_died(&mut self) {
+    pub fn server_crashed(&mut self) {
         self.server_run += 1;
         self.seen = None;
         self.restarted = true;
@@ -126,7 +126,7 @@ impl Control {
     /// # Errors
     /// `RevokedStaysRevoked`, `AcknowledgedIsThere` for lost fields, `NothingUnwritten` for changes that no order
     /// explains.
-    pub fn look(&mut self, view: Option<&Arc<View>>, wall: Millis) -> Checked {
+    pub fn observe(&mut self, view: Option<&Arc<View>>, wall: Millis) -> Checked {
         let Some(view) = view else { return Ok(()) };
         if !self.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, view)) {
             self.compare(view, wall)?;

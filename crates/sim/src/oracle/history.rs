@@ -71,14 +71,20 @@ impl History {
 
     /// Whether this is its current or an earlier incarnation ID.
     #[must_use]
-    pub fn is_named(&self, token: Incarnation) -> bool {
+    pub fn has_incarnation(&self, token: Incarnation) -> bool {
         self.token == token || self.names.iter().any(|(name, _)| *name == token)
     }
 
     /// Records the new incarnation ID after a server restore.
     /// # Errors
     /// `RestoreIsTold` if the reported shared prefix is wrong.
-    pub fn renew(&mut self, path: &str, token: Incarnation, before: (Incarnation, Offset), restores: u64) -> Checked {
+    pub fn change_incarnation(
+        &mut self,
+        path: &str,
+        token: Incarnation,
+        before: (Incarnation, Offset),
+        restores: u64,
+    ) -> Checked {
         let (named, inherited) = before;
         let end = self.end();
         // Writes with an unknown outcome may be included too.
@@ -179,7 +185,7 @@ impl History {
             let write = self.identify(path, start..start + length, register)?;
             let (start_offset, end) = (Offset(start as u64), Offset((start + length) as u64));
             let location = WriteLocation { token: self.token_at(start_offset), start: start_offset, end };
-            register.found(write, location)?;
+            register.record_location(write, location)?;
             if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|record| record.deed.clone()) {
                 self.key(path, &key, start_offset)?;
             }

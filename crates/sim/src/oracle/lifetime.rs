@@ -14,18 +14,18 @@ pub struct Lifetime {
 impl Lifetime {
     /// The lifetime of a stream created at `at`.
     #[must_use]
-    pub fn begun(expiry: Expiry, at: Millis) -> Self {
+    pub fn starting_at(expiry: Expiry, at: Millis) -> Self {
         let earliest = match expiry {
             Expiry::Sliding { .. } => Millis(0),
             Expiry::At(end) => end,
         };
         let mut begun = Self { expiry, earliest };
-        begun.reached(at);
+        begun.record_write(at);
         begun
     }
 
     /// Records a write, which restarts a sliding expiry. Reads are ignored, since they only extend it.
-    pub fn reached(&mut self, at: Millis) {
+    pub fn record_write(&mut self, at: Millis) {
         if let Expiry::Sliding { ttl_s } = self.expiry {
             self.earliest = self.earliest.max(at.plus(ttl_s * 1_000));
         }
@@ -33,13 +33,13 @@ impl Lifetime {
 
     /// Whether the stream may have expired.
     #[must_use]
-    pub fn may_be_over(self, wall: Millis) -> bool {
+    pub fn may_have_expired(self, wall: Millis) -> bool {
         wall >= self.earliest
     }
 
     /// Whether the stream must have expired.
     #[must_use]
-    pub fn must_be_over(self, wall: Millis) -> bool {
+    pub fn must_have_expired(self, wall: Millis) -> bool {
         matches!(self.expiry, Expiry::At(end) if wall >= end)
     }
 }

@@ -14,8 +14,10 @@ mod usage;
 
 pub use batches::Batches;
 pub use history::History;
-pub use paths::{Memory, Oracle};
+pub use paths::{Oracle, SavedState};
 pub use register::{Key, Register, WriteRecord};
 
 #[doc(hidden)]
 pub use self::WriteRecord as Fact;
+#[doc(hidden)]
+pub use paths::Memory;

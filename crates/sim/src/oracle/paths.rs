@@ -33,7 +33,7 @@ pub(super) struct Path {
 
 /// The oracle's state at the time of a server backup.
 #[derive(Debug, Clone)]
-pub struct Memory {
+pub struct SavedState {
     register: Register,
     paths: BTreeMap<String, Path>,
     control: Control,
@@ -98,8 +98,8 @@ impl Oracle {
 
     /// Saves the oracle's state for a server backup.
     #[must_use]
-    pub fn remember(&self) -> Memory {
-        Memory { register: self.register.clone(), paths: self.paths.clone(), control: self.control.clone() }
+    pub fn save_state(&self) -> SavedState {
+        SavedState { register: self.register.clone(), paths: self.paths.clone(), control: self.control.clone() }
     }
 
     /// Whether a stream expired since the last call.
@@ -108,7 +108,7 @@ impl Oracle {
     }
 
     /// Rolls back to `memory` when the server's files are restored.
-    pub fn rewind(&mut self, memory: &Memory) {
+    pub fn rewind(&mut self, memory: &SavedState) {
         self.restores += 1;
         self.register.rewind(&memory.register);
         self.control.rewind(&memory.control);
@@ -121,16 +121,16 @@ impl Oracle {
                 known.dead_incarnations.union(&earlier.dead_incarnations).copied().collect();
             dead_incarnations.extend(named(known).into_iter().chain(named(earlier)));
             *known = Path { dead_incarnations, ..earlier.clone() };
-            // Time went on since the copy was taken.
-            known.current.iter_mut().for_each(|history| history.snapshots.age());
+            // Time went on since the backup was taken.
+            known.current.iter_mut().for_each(|history| history.snapshots.mark_possibly_expired());
         }
-        self.server_died();
+        self.server_crashed();
     }
 
     /// Records a crash. Writes without a reply may have been applied.
-    pub fn server_died(&mut self) {
+    pub fn server_crashed(&mut self) {
         self.server_run += 1;
-        self.control.server_died();
+        self.control.server_crashed();
         for (path, known) in &mut self.paths {
             let Some(history) = &mut known.current else { continue };
             for record in self.register.of_path(path).filter(|record| record.undecided > 0) {
@@ -145,7 +145,10 @@ impl Oracle {
 
     /// The wall clock moved, and parts may have become too old.
     pub fn clock_jumped(&mut self) {
-        self.paths.values_mut().filter_map(|known| known.current.as_mut()).for_each(|h| h.snapshots.age());
+        self.paths
+            .values_mut()
+            .filter_map(|known| known.current.as_mut())
+            .for_each(|h| h.snapshots.mark_possibly_expired());
     }
 
     /// A request with a write reached the server.
@@ -189,7 +192,7 @@ impl Oracle {
         self.keep_alive(write, outcome);
         let Some(record) = self.register.get(write) else { return Ok(()) };
         let check_stored = |token: Incarnation, start: Offset, end: Offset| {
-            // A delete in the same turn may have removed the stream.
+            // A delete in the same event-loop iteration may have removed the stream.
             let Some(history) = self.history(&record.path).filter(|_| self.token(&record.path) == Some(token)) else {
                 return Ok(());
             };
@@ -207,7 +210,7 @@ impl Oracle {
                 check_stored(*incarnation, *start, Offset(start.0 + record.body.len() as u64))
             }
             Outcome::Created(created) => check_stored(created.incarnation, Offset(0), Offset(record.body.len() as u64)),
-            _ => self.kept(write, outcome),
+            _ => self.check_snapshot_outcome(write, outcome),
         }
     }
 
@@ -221,7 +224,7 @@ impl Oracle {
         let Some((path, Some(at))) = self.register.get(write).map(|record| (&record.path, record.at)) else { return };
         let Some(known) = self.paths.get_mut(path).filter(|known| known.token == Some(token)) else { return };
         if let Some(lifetime) = known.current.as_mut().and_then(|history| history.lifetime.as_mut()) {
-            lifetime.reached(at);
+            lifetime.record_write(at);
         }
     }
 
@@ -232,7 +235,7 @@ impl Oracle {
         let Some(known) = self.paths.get(path) else { return Ok(()) };
         if known.token != Some(answer.incarnation) {
             // The read was located before the stream was deleted; its bytes were checked when they were written.
-            let over = known.expired.as_ref().is_some_and(|history| history.is_named(answer.incarnation));
+            let over = known.expired.as_ref().is_some_and(|history| history.has_incarnation(answer.incarnation));
             return hold(
                 Invariant::DeletedStaysDeleted,
                 over || known.dead_incarnations.contains(&answer.incarnation),
@@ -248,11 +251,11 @@ impl Oracle {
     /// Inspects every stream. Does nothing while the server is unavailable.
     /// # Errors
     /// Any invariant violation.
-    pub fn look(&mut self, server: &mut Server, now_ms: u64) -> Checked {
+    pub fn observe(&mut self, server: &mut Server, now_ms: u64) -> Checked {
         for path in self.paths() {
             self.observe_path(&path, server, now_ms)?;
         }
-        self.control.look(server.view(), server.wall(now_ms))
+        self.control.observe(server.view(), server.wall(now_ms))
     }
 
     fn observe_path(&mut self, path: &str, server: &mut Server, now_ms: u64) -> Checked {
@@ -273,7 +276,9 @@ impl Oracle {
         if known.token != Some(head.incarnation) {
             let before = head.previous.filter(|_| known.awaits_restore(restores));
             match before {
-                Some(before) => known.renew(path, head.incarnation, before, (wall, restores), &self.register)?,
+                Some(before) => {
+                    known.change_incarnation(path, head.incarnation, before, (wall, restores), &self.register)?
+                }
                 None => known.stream_appeared(path, head.incarnation, (wall, restores), &self.register)?,
             }
         }
@@ -281,7 +286,7 @@ impl Oracle {
         hold(Invariant::RestoreIsTold, history.restores() == restores, || {
             format!("{path} still has the incarnation ID {} after a restore of the server's files", head.incarnation)
         })?;
-        let over = history.lifetime.is_some_and(|lifetime| lifetime.must_be_over(wall));
+        let over = history.lifetime.is_some_and(|lifetime| lifetime.must_have_expired(wall));
         hold(Invariant::TimeIsKept, !over, || format!("{path} exists at {wall:?}, after its expiry"))?;
         history.check_head(path, head.next, head.closed)?;
         while history.end() < head.next {
@@ -304,14 +309,14 @@ impl Oracle {
             history.close();
         }
         let stream = StreamRef { path, token: head.incarnation };
-        history.snapshots.look(stream, &head, &self.register, server)
+        history.snapshots.observe(stream, &head, &self.register, server)
     }
 
     /// Rereads all observed data. Returns `false` if the server is unavailable.
     /// # Errors
     /// `AcknowledgedIsThere`.
     pub fn verify(&mut self, server: &mut Server, now_ms: u64) -> Checked<bool> {
-        self.look(server, now_ms)?;
+        self.observe(server, now_ms)?;
         for (path, known) in &mut self.paths {
             let (Some(history), Some(token)) = (&mut known.current, known.token) else { continue };
             let stream = StreamRef { path, token };
@@ -352,7 +357,7 @@ impl Path {
     /// Handles the disappearance of the known history.
     fn stream_disappeared(&mut self, path: &str, successor: Option<Incarnation>, wall: Millis) -> Checked {
         let (Some(token), Some(history)) = (self.token.take(), self.current.take()) else { return Ok(()) };
-        if history.lifetime.is_some_and(|lifetime| lifetime.may_be_over(wall)) {
+        if history.lifetime.is_some_and(|lifetime| lifetime.may_have_expired(wall)) {
             self.expired = Some(history);
             return Ok(());
         }
@@ -394,13 +399,13 @@ impl Path {
         };
         self.token = Some(token);
         let content = if self.batches { Content::Batches(Box::default()) } else { Content::Raw };
-        let lifetime = expiry.zip(at).map(|(expiry, at)| Lifetime::begun(expiry, at));
+        let lifetime = expiry.zip(at).map(|(expiry, at)| Lifetime::starting_at(expiry, at));
         self.current = Some(History::new(token, restores, content, lifetime));
         Ok(())
     }
 
     /// Handles a stream that reports a new incarnation ID after a server restore.
-    fn renew(
+    fn change_incarnation(
         &mut self,
         path: &str,
         token: Incarnation,
@@ -408,10 +413,10 @@ impl Path {
         (wall, restores): (Millis, u64),
         register: &Register,
     ) -> Checked {
-        if self.expired.as_ref().is_some_and(|history| history.is_named(before.0)) {
+        if self.expired.as_ref().is_some_and(|history| history.has_incarnation(before.0)) {
             self.token = Some(before.0);
             self.current = self.expired.take();
-        } else if !self.current.as_ref().is_some_and(|history| history.is_named(before.0)) {
+        } else if !self.current.as_ref().is_some_and(|history| history.has_incarnation(before.0)) {
             // It was created by a write whose outcome was unknown when the backup was taken.
             self.dead_incarnations.remove(&before.0);
             self.stream_appeared(path, before.0, (wall, restores - 1), register)?;
@@ -423,7 +428,7 @@ impl Path {
         })?;
         self.token = Some(token);
         match &mut self.current {
-            Some(history) => history.renew(path, token, before, restores),
+            Some(history) => history.change_incarnation(path, token, before, restores),
             None => Ok(()),
         }
     }
@@ -436,3 +441,6 @@ impl Oracle {
         self.history(path)?.batches()
     }
 }
+
+#[doc(hidden)]
+pub use self::SavedState as Memory;

@@ -209,7 +209,7 @@ impl Register {
     /// # Errors
     /// `NothingUnwritten` if it cannot have been applied; `RepeatHasTheReceipt` if it is there twice;
     /// `DeletedStaysDeleted` if it was meant for another history.
-    pub fn found(&mut self, id: WriteId, place: WriteLocation) -> Checked {
+    pub fn record_location(&mut self, id: WriteId, place: WriteLocation) -> Checked {
         let record = &mut self.writes[id.0];
         let what = || format!("write {} ({:?}) at {} of {}", id.0, record.deed, place.start, record.path);
         let appended = record.possible() && record.deed.appends();

@@ -20,16 +20,16 @@ pub struct Part {
     /// Its bytes.
     pub bytes: Bytes,
     /// Whether an operation with an unknown outcome may have removed it.
-    doubtful: bool,
+    maybe_removed: bool,
     /// Whether it may have expired.
-    aged: bool,
+    maybe_expired: bool,
 }
 
 impl Part {
     /// Whether it must be there.
     #[must_use]
     pub fn must_exist(&self) -> bool {
-        !self.doubtful && !self.aged
+        !self.maybe_removed && !self.maybe_expired
     }
 }
 
@@ -77,11 +77,11 @@ impl Snapshots {
 
     /// Records a staged part.
     pub fn staged(&mut self, part: Incarnation, bytes: Bytes) {
-        self.parts.insert(part.get(), Part { bytes, doubtful: false, aged: false });
+        self.parts.insert(part.get(), Part { bytes, maybe_removed: false, maybe_expired: false });
     }
 
     /// Removes parts that were committed to a snapshot.
-    pub fn taken(&mut self, parts: &[Incarnation]) {
+    pub fn remove_parts(&mut self, parts: &[Incarnation]) {
         parts.iter().for_each(|part| drop(self.parts.remove(&part.get())));
     }
 
@@ -94,18 +94,18 @@ impl Snapshots {
     pub fn mark_uncertain(&mut self, parts: Option<&[Incarnation]>) {
         let named = |number: u64| parts.is_none_or(|parts| parts.iter().any(|part| part.get() == number));
         let hit = self.parts.iter_mut().filter(|(number, _)| named(**number));
-        hit.for_each(|(_, part)| part.doubtful = true);
+        hit.for_each(|(_, part)| part.maybe_removed = true);
     }
 
     /// Marks every part as possibly expired, after a clock jump.
-    pub fn age(&mut self) {
-        self.parts.values_mut().for_each(|part| part.aged = true);
+    pub fn mark_possibly_expired(&mut self) {
+        self.parts.values_mut().for_each(|part| part.maybe_expired = true);
     }
 
     /// Checks the stream's metadata against the known state, and records the changes.
     /// # Errors
     /// `RetainedNeverGoesBack`, `SnapshotIsWhole`, `NothingUnwritten`.
-    pub fn look(&mut self, at: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
+    pub fn observe(&mut self, at: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
         let path = at.path;
         if head.retained != self.retained {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
@@ -153,7 +153,7 @@ impl Snapshots {
         let Some((record, parts)) = published else {
             return violated(Invariant::NothingUnwritten, format!("no client published {named:?} of {path}"));
         };
-        self.taken(parts);
+        self.remove_parts(parts);
         self.latest = Some((named, record.body.clone()));
         self.verify_latest(at, server).map(|_| ())
     }
@@ -211,7 +211,7 @@ impl Snapshots {
     pub fn verify_parts(&mut self, at: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
         let undecided = register.of_path(at.path).filter_map(|record| match record.deed {
             WriteIntent::Stage(drawn) if record.undecided > 0 => {
-                Some((drawn.get(), Part { bytes: record.body.clone(), doubtful: true, aged: true }))
+                Some((drawn.get(), Part { bytes: record.body.clone(), maybe_removed: true, maybe_expired: true }))
             }
             _ => None,
         });
@@ -223,7 +223,7 @@ impl Snapshots {
                     hold(Invariant::SnapshotIsWhole, chunk == part.bytes, || {
                         format!("{}: the part {number} has other bytes", at.path)
                     })?;
-                    found.insert(number, Part { doubtful: false, ..part });
+                    found.insert(number, Part { maybe_removed: false, ..part });
                 }
                 Some(Ok(None)) => hold(Invariant::SnapshotIsWhole, !part.must_exist(), || {
                     format!("{}: the part {number} is gone", at.path)

@@ -15,7 +15,7 @@ impl Oracle {
     /// Checks the outcome of a snapshot operation against the stream, and records its effects.
     /// # Errors
     /// `SnapshotIsWhole`, `RetainedNeverGoesBack`.
-    pub(super) fn kept(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
+    pub(super) fn check_snapshot_outcome(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
         let Some(WriteRecord { path, deed, body, .. }) = self.register.get(write).cloned() else { return Ok(()) };
         let token = match outcome {
             Outcome::PartStaged { incarnation, .. }
@@ -24,7 +24,7 @@ impl Oracle {
             | Outcome::Retained { incarnation, .. } => *incarnation,
             _ => return Ok(()),
         };
-        // A delete in the same turn may have removed the stream.
+        // A delete in the same event-loop iteration may have removed the stream.
         let Some(history) = self.history_mut(&path).filter(|history| history.token() == token) else { return Ok(()) };
         let snapshots = &mut history.snapshots;
         match outcome {
@@ -32,7 +32,7 @@ impl Oracle {
             Outcome::PartsDiscarded { .. } => snapshots.discarded(),
             Outcome::Published { snapshot, .. } => {
                 if let WriteIntent::Publish { parts, honest, .. } = &deed {
-                    snapshots.taken(parts);
+                    snapshots.remove_parts(parts);
                     hold(Invariant::SnapshotIsWhole, *honest, || {
                         format!("{path}: {snapshot:?} was published with bytes of another digest")
                     })?;
@@ -58,7 +58,7 @@ impl Oracle {
     /// Checks a rejection for an unknown part.
     /// # Errors
     /// `SnapshotIsWhole` if all parts exist.
-    pub fn refused_parts(&self, path: &str, parts: &[Incarnation], rejection: &StreamRejection) -> Checked {
+    pub fn check_part_rejection(&self, path: &str, parts: &[Incarnation], rejection: &StreamRejection) -> Checked {
         let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
@@ -116,9 +116,9 @@ impl Oracle {
             let (least, most) = buckets.entry(bucket_of(path)).or_default();
             if let Some(history) = &known.current {
                 let parts = history.snapshots.parts().values();
-                let (sure, doubtful): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
+                let (sure, maybe_removed): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
                 *least += history.held_bytes() + sure.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
-                let parts = doubtful.iter().chain(&sure).map(|part| part.bytes.len() as u64);
+                let parts = maybe_removed.iter().chain(&sure).map(|part| part.bytes.len() as u64);
                 *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.

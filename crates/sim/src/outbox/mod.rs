@@ -26,7 +26,7 @@ const HELD_STEPS: u64 = 60;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Coverage events.
-pub const MEETINGS: [&str; 10] = [
+pub const COVERAGE_EVENTS: [&str; 10] = [
     "a row was pruned",
     "a row was cancelled",
     "a duplicate was dropped",
@@ -83,7 +83,7 @@ pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
         events: world.trace.events(),
         elapsed_ms: world.now_ms,
         commits: world.stream.len() as u64 - 1,
-        met: world.trace.met().clone(),
+        met: world.trace.coverage().clone(),
         verified_bytes: 0,
     })
 }

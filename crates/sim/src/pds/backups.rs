@@ -107,9 +107,9 @@ impl Clients {
     pub fn begin_restore(&mut self, index: usize, trace: &mut Trace) -> Files {
         let Backup { number, files, contents } = &self.backups.kept[index];
         if self.backups.restored.iter().any(|earlier| earlier > number) {
-            trace.meet("older backup restored after a newer one");
+            trace.cover("older backup restored after a newer one");
         }
-        trace.meet(if self.backups.restored.contains(number) {
+        trace.cover(if self.backups.restored.contains(number) {
             "same backup restored again"
         } else {
             "backup restored"

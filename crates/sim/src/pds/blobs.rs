@@ -96,11 +96,11 @@ impl Clients {
             if account.records.contains_key(&blob.path()) {
                 trace.count("blob downloaded");
                 let downloaded = blob.download(host).map(|bytes| bytes == blob.bytes);
-                hold(Invariant::BlobsAreThere, downloaded == Ok(true), || format!("{cid} matches: {downloaded:?}"))?;
+                hold(Invariant::BlobsAreReadable, downloaded == Ok(true), || format!("{cid} matches: {downloaded:?}"))?;
             } else if !blob.is_released {
                 let has_row =
                     host.state(|state| state.blobs.get(&blob.account).is_some_and(|blobs| blobs.0.contains_key(&cid)));
-                hold(Invariant::BlobsAreThere, has_row, || format!("{cid} of account {} is gone", blob.account.0))?;
+                hold(Invariant::BlobsAreReadable, has_row, || format!("{cid} of account {} is gone", blob.account.0))?;
             }
         }
         Ok(())

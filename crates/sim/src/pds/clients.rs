@@ -223,7 +223,7 @@ impl Clients {
                     self.creating.push((expected, pending))
                 }
                 Some(Err(Refused::Unsettled(CommitError::Full))) => {
-                    trace.meet("transaction rejected for lack of space")
+                    trace.cover("transaction rejected for lack of space")
                 }
                 Some(Err(_)) => {}
             }
@@ -241,7 +241,7 @@ impl Clients {
             (status.checkpoints > 0, "PDS checkpoint"),
         ] {
             if met {
-                trace.meet(what);
+                trace.cover(what);
             }
         }
     }
@@ -386,10 +386,10 @@ impl Clients {
     pub fn submit_change(&mut self, trace: &mut Trace, id: AccountId, change: Change) -> Checked {
         let Some(host) = self.serving() else { return Ok(()) };
         if change == Change::Lift && self.accounts[&id].ahead().standing.suspended {
-            trace.meet("lock lifted");
+            trace.cover("lock lifted");
         }
         if change == Change::Erase {
-            trace.meet("account erased");
+            trace.cover("account erased");
         }
         self.note(trace, format_args!("account {}: {change:?}", id.0));
         let waiting = PendingResult::Change(host.change(id, change));
@@ -440,10 +440,10 @@ impl Clients {
             _ => observer.read_from(Some(&host), self.now, most)?,
         };
         if observer.outdated > outdated {
-            trace.meet("outdated cursor");
+            trace.cover("outdated cursor");
         }
         if observer.fetched > fetched {
-            trace.meet("repository fetched");
+            trace.cover("repository fetched");
         }
         let cursor = observer.follower.cursor();
         self.note(trace, format_args!("consumer {index} read {read} and is at {cursor:?}"));

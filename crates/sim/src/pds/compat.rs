@@ -3,8 +3,10 @@
 use highwater_pds::Account;
 
 use super::model::{AccountModel, AccountState};
-pub use super::{scenarios as stories, startup as starts};
+use super::server::Server;
+pub use super::{COVERAGE_EVENTS as MEETINGS, scenarios as stories, startup as starts};
 use crate::invariants::Checked;
+use crate::server::CrashKind;
 
 #[doc(hidden)]
 impl AccountState {
@@ -25,5 +27,18 @@ impl AccountModel {
 
     pub fn lose_answers(&mut self) {
         self.mark_results_lost();
+    }
+}
+
+impl Server {
+    #[doc(hidden)]
+    pub fn die(&mut self, crash_kind: CrashKind) {
+        self.crash(crash_kind)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn must_die(&self) -> Option<CrashKind> {
+        self.pending_crash()
     }
 }

@@ -66,7 +66,7 @@ pub(crate) fn converge(driver: &mut impl Driver) -> Checked {
 fn activate_all(clients: &mut Clients, trace: &mut Trace) -> Checked {
     for row in clients.rows().iter().filter(|row| row.position().is_none()) {
         if clients.observers.iter().any(|observer| observer.chained_rev(&row.did).is_some()) {
-            trace.meet("account announced only by a lost run");
+            trace.cover("account announced only by a lost run");
         }
         clients.submit_change(trace, row.id, Change::Activate(clients.swarm.announce))?;
     }

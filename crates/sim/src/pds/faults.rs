@@ -4,18 +4,21 @@ use super::clients::Clients;
 use super::convergence::Driver as _;
 use super::world::World;
 use crate::invariants::{Checked, Invariant, violated};
-use crate::server::Death;
+use crate::server::CrashKind;
 
 impl World {
     /// Ends the process if its disk has stopped or its WAL has failed.
     pub(super) fn end_if_failed(&mut self) -> Checked {
-        self.server.must_die().filter(|_| self.server.process.is_some()).map_or(Ok(()), |death| self.die(death))
+        self.server
+            .pending_crash()
+            .filter(|_| self.server.process.is_some())
+            .map_or(Ok(()), |crash_kind| self.crash(crash_kind))
     }
 
     /// The process or its machine dies.
-    pub(super) fn die(&mut self, death: Death) -> Checked {
+    pub(super) fn crash(&mut self, crash_kind: CrashKind) -> Checked {
         self.with_clients(Clients::leave)?;
-        self.server.die(death);
+        self.server.crash(crash_kind);
         Ok(())
     }
 
@@ -29,7 +32,7 @@ impl World {
     pub(super) fn start(&mut self) -> Checked {
         let started = self.server.start();
         if self.server.disk.stopped() {
-            return self.die(self.server.death_at_stop);
+            return self.crash(self.server.death_at_stop);
         }
         match (started, self.server.host().cloned()) {
             (Ok(boot), Some(host)) => self.with_clients(|clients, trace| clients.begin_session(&host, &boot, trace)),
@@ -38,8 +41,8 @@ impl World {
     }
 
     /// Crashes an idle server. The start that follows must write and send nothing.
-    pub(super) fn restart_idle(&mut self, death: Death) -> Checked {
-        self.die(death)?;
+    pub(super) fn restart_idle(&mut self, crash_kind: CrashKind) -> Checked {
+        self.crash(crash_kind)?;
         self.clients.expects_idle_start = true;
         self.start()
     }

@@ -32,7 +32,7 @@ pub use phases::run;
 
 /// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve
 /// fits a lock with its event for every account here. Compaction is covered by a scenario instead.
-pub const MEETINGS: [&str; 22] = [
+pub const COVERAGE_EVENTS: [&str; 22] = [
     "crash in a disk operation",
     "power cut",
     "start interrupted",

@@ -6,7 +6,7 @@ use super::convergence::{Driver as _, converge, settle, write_everywhere};
 use super::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
 use super::world::World;
 use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::server::Death;
+use crate::server::CrashKind;
 use highwater_host::files;
 use highwater_pds::AccountId;
 use highwater_pds::lifecycle::{Announce, Change};
@@ -69,7 +69,7 @@ impl World {
         self.server.disk.clear_faults();
         self.ensure_started(None)?;
         converge(self)?;
-        self.restart_idle(Death::Power)
+        self.restart_idle(CrashKind::Power)
     }
 
     fn stop_at(&mut self, last: Option<u64>) {
@@ -83,9 +83,9 @@ impl World {
 /// its first startup, and continues. Returns the number of operations.
 /// # Errors
 /// A violated invariant.
-pub fn mixed_workload(last: Option<u64>, death: Death) -> Checked<u64> {
+pub fn mixed_workload(last: Option<u64>, crash_kind: CrashKind) -> Checked<u64> {
     let mut world = World::with(fault_free(3, false), 5, false);
-    world.server.death_at_stop = death;
+    world.server.death_at_stop = crash_kind;
     let begin = world.server.disk.operations();
     let last = last.map(|last| begin + last);
     for round in 0..ROUNDS {
@@ -114,10 +114,10 @@ pub fn mixed_workload(last: Option<u64>, death: Death) -> Checked<u64> {
 /// operations.
 /// # Errors
 /// A violated invariant.
-pub fn compaction(last: Option<u64>, death: Death) -> Checked<u64> {
+pub fn compaction(last: Option<u64>, crash_kind: CrashKind) -> Checked<u64> {
     let swarm = Swarm { record_bytes_max: 60 << 10, segment_bytes: 512 << 10, ..fault_free(1, false) };
     let mut world = World::with(swarm, 7, false);
-    world.server.death_at_stop = death;
+    world.server.death_at_stop = crash_kind;
     let begin = world.server.disk.operations();
     let last = last.map(|last| begin + last);
     let (mut compacted_at, mut left) = (None, WRITES_AFTER);
@@ -149,7 +149,7 @@ pub fn compaction(last: Option<u64>, death: Death) -> Checked<u64> {
 /// again before any consumer reads. Returns the number of operations of the successful startup.
 /// # Errors
 /// A violated invariant.
-pub fn restore(active: u64, crash_points: &[u64], death: Death) -> Checked<u64> {
+pub fn restore(active: u64, crash_points: &[u64], crash_kind: CrashKind) -> Checked<u64> {
     let mut world = World::with(fault_free(active as usize + 4, true), 9, false);
     world.start()?;
     accounts(&mut world, active)?;
@@ -160,14 +160,14 @@ pub fn restore(active: u64, crash_points: &[u64], death: Death) -> Checked<u64> 
     world.start()?;
     lost_run(&mut world)?;
     world.with_clients(|clients, _| clients.read_everything())?;
-    world.die(Death::Power)?;
+    world.crash(CrashKind::Power)?;
     world.with_clients(|clients, trace| clients.begin_restore(0, trace));
     world.server.restore_backup(&volume).expect("a healthy disk");
     world.server.clocks.pass(RESTORE_MS);
     files::replace(&world.server.disk, &world.server.options().directory.join(MARKER_NAME), b"")
         .expect("a healthy disk");
     for operation in crash_points {
-        world.server.death_at_stop = death;
+        world.server.death_at_stop = crash_kind;
         world.server.disk.stop_at(world.server.disk.operations() + operation);
         world.start()?;
         hold(Invariant::Heals, world.server.process.is_none(), || {
@@ -176,7 +176,7 @@ pub fn restore(active: u64, crash_points: &[u64], death: Death) -> Checked<u64> 
     }
     world.start()?;
     let operations = world.server.start_operations;
-    world.restart_idle(death)?;
+    world.restart_idle(crash_kind)?;
     world.finish()?;
     Ok(operations)
 }

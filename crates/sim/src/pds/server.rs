@@ -1,7 +1,7 @@
 //! A PDS on a simulated disk, with a manually driven writer.
 
 use super::swarm::Swarm;
-use crate::server::Death;
+use crate::server::CrashKind;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis, Random};
 use highwater_disk::{SimDisk, create_directory_durably};
@@ -77,7 +77,7 @@ pub struct Server {
     /// Its clocks.
     pub clocks: Arc<Clocks>,
     /// The kind of crash when the disk stops at a scheduled operation.
-    pub death_at_stop: Death,
+    pub death_at_stop: CrashKind,
     /// The process, while it runs.
     pub process: Option<Process>,
     /// Disk operations used by the last startup.
@@ -98,7 +98,7 @@ impl Server {
         Self {
             disk,
             clocks: Arc::new(Clocks { true_ms: AtomicU64::new(EPOCH_MS), clock_lag_ms: AtomicU64::new(0) }),
-            death_at_stop: Death::Power,
+            death_at_stop: CrashKind::Power,
             process: None,
             start_operations: 0,
             options,
@@ -136,11 +136,11 @@ impl Server {
     }
 
     /// The process or the machine dies.
-    pub fn die(&mut self, death: Death) {
+    pub fn crash(&mut self, crash_kind: CrashKind) {
         self.process = None;
-        match death {
-            Death::Process => self.disk.crash_process(),
-            Death::Power => self.disk.power_loss(),
+        match crash_kind {
+            CrashKind::Process => self.disk.crash_process(),
+            CrashKind::Power => self.disk.power_loss(),
         }
     }
 
@@ -166,11 +166,11 @@ impl Server {
 
     /// Whether the process must end now: the disk stopped, or the log failed.
     #[must_use]
-    pub fn must_die(&self) -> Option<Death> {
+    pub fn pending_crash(&self) -> Option<CrashKind> {
         let failed = self.host().is_some_and(|host| host.ended().is_some());
         match self.disk.stopped() {
             true => Some(self.death_at_stop),
-            false => failed.then_some(Death::Process),
+            false => failed.then_some(CrashKind::Process),
         }
     }
 

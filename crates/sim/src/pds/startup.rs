@@ -38,7 +38,9 @@ pub fn consumer_position(position: Position) -> ConsumerPosition {
 pub fn events_after(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     let mut subscription = match host.subscribe(Some(cursor)) {
         Ok(subscription) => subscription,
-        Err(error @ CursorRefused::Future { .. }) => return violated(Invariant::CursorsAreKnown, error.to_string()),
+        Err(error @ CursorRefused::Future { .. }) => {
+            return violated(Invariant::CursorsAreKnown, error.to_string());
+        }
         Err(CursorRefused::Stopped(_)) => return Ok(Vec::new()),
     };
     let mut all = Vec::new();
@@ -103,7 +105,7 @@ impl Clients {
         self.check_cursors(host, newest_in_backup, marked)?;
         if marked {
             if boot.restored.as_ref().is_some_and(|restored| restored.resumed) {
-                trace.meet("restore resumed");
+                trace.cover("restore resumed");
             }
             self.check_restore(host, newest_ever, trace)?;
         } else {
@@ -154,9 +156,9 @@ impl Clients {
                 let pending = known.asked.len();
                 let survived = known.resolve(row)?;
                 if survived > 0 {
-                    trace.meet("unacknowledged transaction committed");
+                    trace.cover("unacknowledged transaction committed");
                 } else if pending > 0 {
-                    trace.meet("unacknowledged transaction lost");
+                    trace.cover("unacknowledged transaction lost");
                 }
                 continue;
             }
@@ -233,7 +235,7 @@ impl Clients {
                 ));
             }
             if row.position().is_some() && !active {
-                trace.meet("inactive account announced by a restore");
+                trace.cover("inactive account announced by a restore");
             }
             if row.standing.decommissioned {
                 trace.count("decommissioned account restored");
@@ -333,7 +335,7 @@ impl Clients {
     fn check_restart_is_silent(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
         let Some(previous) = self.previous.take().filter(|previous| !previous.may_owe_events) else { return Ok(()) };
         hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
-        trace.meet("silent start");
+        trace.cover("silent start");
         // With a witness, a start logs its nonce. That changes the latest timestamp but adds no event.
         let must_not_write = std::mem::take(&mut self.expects_idle_start) && !self.swarm.witness;
         let (before, now) = (previous.state, StateSummary::of(host));

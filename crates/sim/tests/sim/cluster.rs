@@ -76,7 +76,7 @@ pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
 }
 
 /// The search begins at `first`, a seed that is known to find the bug, to keep the test short.
-pub fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
+pub fn assert_detected(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
     plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.
     let mut failures = (first..first + SEARCH_SEEDS_MAX).filter_map(|seed| run(seed, false).err());
@@ -127,7 +127,7 @@ fn operations_lose_no_message_and_any_majority_restarts() {
 
 #[test]
 fn an_unpersisted_promotion_is_found() {
-    found(run_operations::<Streams>, Bug::UnpersistedMembership, 229, &[MajorityServes]);
+    assert_detected(run_operations::<Streams>, Bug::UnpersistedMembership, 229, &[MajorityServes]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn recovery_keeps_what_any_intact_survivor_holds() {
 
 #[test]
 fn a_recovery_that_omits_spools_is_found() {
-    found(run_recovery, Bug::RecoverOmitsSpools, 2, &[AcknowledgedIsThere]);
+    assert_detected(run_recovery, Bug::RecoverOmitsSpools, 2, &[AcknowledgedIsThere]);
 }
 
 #[test]
@@ -153,22 +153,22 @@ fn rotation_of_the_secret_locks_out_no_member() {
 
 #[test]
 fn silent_divergence_is_found() {
-    found(run_rollback, Bug::UncheckedHistory, 1, &[LostWritesAreKept]);
+    assert_detected(run_rollback, Bug::UncheckedHistory, 1, &[LostWritesAreKept]);
 }
 
 #[test]
 fn a_commit_on_a_minority_is_found() {
-    found(run::<Streams>, Bug::MinorityCommit, 1, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    assert_detected(run::<Streams>, Bug::MinorityCommit, 1, &[AcknowledgedIsThere, ReadsAreCurrent]);
 }
 
 #[test]
 fn an_unsynced_vote_is_found() {
-    found(run::<Streams>, Bug::UnsyncedVote, 2, &[VotesAreDurable]);
+    assert_detected(run::<Streams>, Bug::UnsyncedVote, 2, &[VotesAreDurable]);
 }
 
 #[test]
 fn a_stale_leader_read_is_found() {
-    found(run::<Streams>, Bug::StaleLeaderRead, 7, &[ReadsAreCurrent]);
+    assert_detected(run::<Streams>, Bug::StaleLeaderRead, 7, &[ReadsAreCurrent]);
 }
 
 #[test]
@@ -188,12 +188,12 @@ fn growth_of_a_default_spool_loses_no_message() {
 
 #[test]
 fn weakened_seal_count_is_found() {
-    found(run::<Queues>, Bug::TooFewSeals, 1, &[OneLeader, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    assert_detected(run::<Queues>, Bug::TooFewSeals, 1, &[OneLeader, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 42, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    assert_detected(run::<Queues>, Bug::SealIgnored, 42, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]
@@ -208,17 +208,22 @@ fn isolation_of_an_asynchronous_primary_ends_within_ten_seconds() {
 
 #[test]
 fn weakened_log_comparison_is_found() {
-    found(run_failovers, Bug::FurthestByLsn, 6, &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    assert_detected(
+        run_failovers,
+        Bug::FurthestByLsn,
+        6,
+        &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder],
+    );
 }
 
 #[test]
 fn weakened_copy_identity_is_found() {
-    found(run::<Queues>, Bug::EmptyCopyVotes, 93, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    assert_detected(run::<Queues>, Bug::EmptyCopyVotes, 93, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_restart_rule_is_found() {
-    found(run::<Queues>, Bug::ResumeEpoch, 1, &[OneLeader]);
+    assert_detected(run::<Queues>, Bug::ResumeEpoch, 1, &[OneLeader]);
 }
 
 #[test]
@@ -233,11 +238,11 @@ fn impaired_nodes_lose_no_message_and_give_up_their_spools() {
 
 #[test]
 fn deletion_by_a_wrong_clock_is_found() {
-    found(run_impaired::<Streams>, Bug::TrustOwnClock, 3, &[AcknowledgedIsThere, ReadsAreCurrent]);
-    found(run_impaired::<Queues>, Bug::TrustOwnClock, 4, &[AcknowledgedIsThere]);
+    assert_detected(run_impaired::<Streams>, Bug::TrustOwnClock, 3, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    assert_detected(run_impaired::<Queues>, Bug::TrustOwnClock, 4, &[AcknowledgedIsThere]);
 }
 
 #[test]
 fn an_impaired_node_that_keeps_its_work_is_found() {
-    found(run_impaired::<Queues>, Bug::IgnoreImpairment, 3, &[WorkMoves]);
+    assert_detected(run_impaired::<Queues>, Bug::IgnoreImpairment, 3, &[ImpairedNodeFailsOver]);
 }

@@ -8,7 +8,7 @@ fn corpus_violates_no_invariant() {
         let seeds = world.corpus();
         assert!(!seeds.is_empty(), "{}", world.name);
         for seed in seeds {
-            world.keeps(seed, false);
+            world.run_checked(seed, false);
         }
     }
 }

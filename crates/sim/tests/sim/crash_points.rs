@@ -3,10 +3,10 @@
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
 use highwater_sim::pds::scenarios::{compaction, mixed_workload, restore};
-use highwater_sim::server::Death;
+use highwater_sim::server::CrashKind;
 use std::ops::RangeInclusive;
 
-const DEATHS: [Death; 2] = [Death::Process, Death::Power];
+const CRASH_KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
 
 /// Every `stride`th crash point, or all of them in a sweep, which sets `HIGHWATER_SEEDS`.
 fn points(all: RangeInclusive<u64>, stride: usize) -> impl Iterator<Item = u64> {
@@ -14,19 +14,19 @@ fn points(all: RangeInclusive<u64>, stride: usize) -> impl Iterator<Item = u64> 
 }
 
 /// A process crash loses less than a power failure, so fewer crash points are enough.
-fn stride(death: Death) -> usize {
-    if death == Death::Power { 2 } else { 5 }
+fn stride(crash_kind: CrashKind) -> usize {
+    if crash_kind == CrashKind::Power { 2 } else { 5 }
 }
 
 /// Published and acknowledged data survives, and all consumers agree with the server.
 #[test]
 fn pds_survives_a_crash_at_any_operation() {
-    for death in DEATHS {
-        let operations = mixed_workload(None, death).unwrap_or_else(|broken| panic!("{broken}"));
+    for crash_kind in CRASH_KINDS {
+        let operations = mixed_workload(None, crash_kind).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 80, "{operations} operations");
-        for last in points(1..=operations, stride(death)) {
-            mixed_workload(Some(last), death)
-                .unwrap_or_else(|broken| panic!("{death:?} at operation {last}: {broken}"));
+        for last in points(1..=operations, stride(crash_kind)) {
+            mixed_workload(Some(last), crash_kind)
+                .unwrap_or_else(|broken| panic!("{crash_kind:?} at operation {last}: {broken}"));
         }
     }
 }
@@ -37,9 +37,9 @@ const COMPACTION_OPERATIONS_MAX: u64 = 24;
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
 fn compaction_survives_a_crash_at_any_operation() {
-    let operations = compaction(None, Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    let operations = compaction(None, CrashKind::Power).unwrap_or_else(|broken| panic!("{broken}"));
     for last in points(operations - COMPACTION_OPERATIONS_MAX..=operations + 2, 4) {
-        compaction(Some(last), Death::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
+        compaction(Some(last), CrashKind::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
     }
 }
 
@@ -48,11 +48,12 @@ fn compaction_survives_a_crash_at_any_operation() {
 /// been read yet.
 #[test]
 fn restore_survives_a_crash_at_any_operation() {
-    for death in DEATHS {
-        let operations = restore(3, &[], death).unwrap_or_else(|broken| panic!("{broken}"));
+    for crash_kind in CRASH_KINDS {
+        let operations = restore(3, &[], crash_kind).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 20, "{operations} operations");
-        for last in points(1..=operations, stride(death)) {
-            restore(3, &[last], death).unwrap_or_else(|broken| panic!("{death:?} at operation {last}: {broken}"));
+        for last in points(1..=operations, stride(crash_kind)) {
+            restore(3, &[last], crash_kind)
+                .unwrap_or_else(|broken| panic!("{crash_kind:?} at operation {last}: {broken}"));
         }
     }
 }
@@ -63,12 +64,12 @@ const STRIDE: usize = 9;
 /// Crashes a restore, and then also crashes the startup that resumes it.
 #[test]
 fn resumed_restore_survives_a_second_crash() {
-    let operations = restore(1, &[], Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    let operations = restore(1, &[], CrashKind::Power).unwrap_or_else(|broken| panic!("{broken}"));
     let mut pairs = 0;
     for first in points(1..=operations, STRIDE) {
-        let left = restore(1, &[first], Death::Power).unwrap_or_else(|broken| panic!("died at {first}: {broken}"));
+        let left = restore(1, &[first], CrashKind::Power).unwrap_or_else(|broken| panic!("died at {first}: {broken}"));
         for second in points(1 + first % 7..=left, STRIDE) {
-            let ended = restore(1, &[first, second], Death::Power);
+            let ended = restore(1, &[first, second], CrashKind::Power);
             ended.unwrap_or_else(|broken| panic!("died at {first}, then at {second}: {broken}"));
             pairs += 1;
         }

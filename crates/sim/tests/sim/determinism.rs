@@ -9,7 +9,7 @@ fn the_same_seed_twice_gives_the_same_trace() {
     for world in WORLDS {
         let mut hashes = BTreeSet::new();
         for seed in 0..world.repeated {
-            let (first, second) = (world.keeps(seed, false), world.keeps(seed, false));
+            let (first, second) = (world.run_checked(seed, false), world.run_checked(seed, false));
             assert_eq!(first, second, "seed {seed} of {}", world.name);
             hashes.insert(first.hash);
         }

@@ -1,6 +1,6 @@
 //! The outbox world: random seeds, and a planted bug for each invariant.
 
-use crate::planted::found;
+use crate::planted::assert_detected;
 use crate::worlds::OUTBOX;
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant;
@@ -13,51 +13,51 @@ fn number(variable: &str) -> Option<u64> {
 #[test]
 fn random_runs_keep_the_invariants() {
     if let Some(seed) = number(OUTBOX.seed_variable) {
-        println!("{:#?}", OUTBOX.keeps(seed, true));
+        println!("{:#?}", OUTBOX.run_checked(seed, true));
         return;
     }
     let mut met = BTreeSet::new();
     for seed in 1..=200 * number("HIGHWATER_SEEDS").unwrap_or(1) {
-        met.extend(OUTBOX.keeps(seed, false).met.into_keys());
+        met.extend(OUTBOX.run_checked(seed, false).met.into_keys());
     }
-    assert_eq!(met, BTreeSet::from_iter(OUTBOX.meetings.iter().copied()));
+    assert_eq!(met, BTreeSet::from_iter(OUTBOX.coverage_events.iter().copied()));
     for seed in 0..OUTBOX.repeated {
-        assert_eq!(OUTBOX.keeps(seed, false), OUTBOX.keeps(seed, false));
+        assert_eq!(OUTBOX.run_checked(seed, false), OUTBOX.run_checked(seed, false));
     }
 }
 
 #[test]
 fn sending_before_replication_is_found() {
-    found(&OUTBOX, Bug::RelayUnacknowledged, 20, &[Invariant::JobsAreReplicated]);
+    assert_detected(&OUTBOX, Bug::RelayUnacknowledged, 20, &[Invariant::JobsAreReplicated]);
 }
 
 #[test]
 fn storing_a_repeat_is_found() {
-    found(&OUTBOX, Bug::WatermarkOffByOne, 20, &[Invariant::JobsOnceInOrder]);
+    assert_detected(&OUTBOX, Bug::WatermarkOffByOne, 20, &[Invariant::JobsOnceInOrder]);
 }
 
 #[test]
 fn pruning_an_unconfirmed_row_is_found() {
-    found(&OUTBOX, Bug::RelayForgetsFailure, 20, &[Invariant::PrunedIsStored]);
+    assert_detected(&OUTBOX, Bug::RelayForgetsFailure, 20, &[Invariant::PrunedIsStored]);
 }
 
 #[test]
 fn giving_up_on_a_rejected_row_is_found() {
-    found(&OUTBOX, Bug::RelayGivesUp, 20, &[Invariant::JobsArrive]);
+    assert_detected(&OUTBOX, Bug::RelayGivesUp, 20, &[Invariant::JobsArrive]);
 }
 
 #[test]
 fn trusting_reused_row_ids_is_found() {
     let by = [Invariant::JobsArrive, Invariant::JobsAreReplicated, Invariant::PrunedIsStored];
-    found(&OUTBOX, Bug::RelayTrustsRowIds, 100, &by);
+    assert_detected(&OUTBOX, Bug::RelayTrustsRowIds, 100, &by);
 }
 
 #[test]
 fn a_claim_by_a_standbys_relay_is_found() {
-    found(&OUTBOX, Bug::RelayClaims, 20, &[Invariant::OnlyWritersClaim]);
+    assert_detected(&OUTBOX, Bug::RelayClaims, 20, &[Invariant::OnlyWritersClaim]);
 }
 
 #[test]
 fn acking_a_duplicate_before_replication_is_found() {
-    found(&OUTBOX, Bug::AckUnsyncedDuplicate, 50, &[Invariant::AckFollowsMarker]);
+    assert_detected(&OUTBOX, Bug::AckUnsyncedDuplicate, 50, &[Invariant::AckFollowsMarker]);
 }

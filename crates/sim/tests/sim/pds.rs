@@ -1,6 +1,6 @@
 //! The PDS in clusters. The seed variables are those of the other cluster tests.
 
-use crate::cluster::{explore, found};
+use crate::cluster::{assert_detected, explore};
 use crate::worlds::parse_corpus;
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant::*;
@@ -36,16 +36,16 @@ fn cluster_corpus_breaks_no_invariant() {
 /// The replicas notice the repeated sequence number, or else the consumers do.
 #[test]
 fn a_commit_from_an_old_term_is_found() {
-    found(run_pds, Bug::AcceptStaleSession, 1, &[RestartAgrees, NumbersOnce, FramesStay]);
+    assert_detected(run_pds, Bug::AcceptStaleSession, 1, &[RestartAgrees, NumbersOnce, FramesStay]);
 }
 
 #[test]
 fn an_event_that_is_published_before_its_commit_is_found() {
-    found(run_pds, Bug::PublishUncommitted, 1, &[FramesStay]);
+    assert_detected(run_pds, Bug::PublishUncommitted, 1, &[FramesStay]);
 }
 
 /// The bug also makes a node repeat its terms, and the search goes on past the seeds that fail on that.
 #[test]
 fn an_event_that_is_published_before_the_sync_is_found() {
-    found(highwater_sim::pds::run, Bug::AcknowledgeBeforeSync, 2, &[FramesStay, AccountsStay]);
+    assert_detected(highwater_sim::pds::run, Bug::AcknowledgeBeforeSync, 2, &[FramesStay, AccountsStay]);
 }

@@ -4,20 +4,20 @@ use crate::worlds::{ACCOUNTS, STREAMS, World};
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant;
 
-pub fn found(world: &World, bug: Bug, seeds_max: u64, by: &[Invariant]) {
-    found_from(world, bug, 1, seeds_max, by);
+pub fn assert_detected(world: &World, bug: Bug, seeds_max: u64, by: &[Invariant]) {
+    assert_detected_from(world, bug, 1, seeds_max, by);
 }
 
 /// Plants a bug and runs seeds from `first`. A seed within the budget must violate one of these invariants, and must pass
 /// without the bug.
-fn found_from(world: &World, bug: Bug, first: u64, seeds_max: u64, by: &[Invariant]) {
+fn assert_detected_from(world: &World, bug: Bug, first: u64, seeds_max: u64, by: &[Invariant]) {
     plant(Some(bug));
     let failure = (first..first + seeds_max).find_map(|seed| (world.run)(seed, false).err());
     plant(None);
     let Some(failure) = failure else { panic!("{bug:?} was not found in {seeds_max} seeds") };
     println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
     assert!(by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
-    world.keeps(failure.seed, false);
+    world.run_checked(failure.seed, false);
 }
 
 /// A test for each fault: its world, the fault, the budget in seeds, and the invariants that detect it.
@@ -26,7 +26,7 @@ macro_rules! planted {
     ($($(#[$why:meta])* $name:ident: $world:ident, $bug:ident, $seeds_max:literal $(from $first:literal)?, [$($by:ident),*];)*) => {
         $($(#[$why])* #[test]
         fn $name() {
-            found_from(&$world, Bug::$bug, 1u64$(.max($first))?, $seeds_max, &[$(Invariant::$by),*]);
+            assert_detected_from(&$world, Bug::$bug, 1u64$(.max($first))?, $seeds_max, &[$(Invariant::$by),*]);
         })*
     };
 }
@@ -36,10 +36,10 @@ planted! {
     a_skipped_directory_sync_is_found: STREAMS, SkipDirectorySync, 60, [AcknowledgedIsThere, RestartAgrees, ConfirmedSurvives];
     a_forgotten_epoch_check_is_found: STREAMS, ForgetEpochCheck, 60, [EpochsInOrder, RepeatHasTheReceipt];
     reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, 60, [StopHasACause];
-    a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [BehindCatchesUp];
+    a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [StandbyCatchesUp];
     a_claim_without_a_write_is_found: STREAMS, IdleClaim, 60, [OnlyWritersClaim];
-    expiry_by_a_clock_that_is_ahead_is_found: STREAMS, TrustLocalClock, 60, [HistoryIsKept];
-    expiry_by_a_slow_commit_clock_is_found: STREAMS, TrustCommitTime, 60, [HistoryIsKept];
+    expiry_by_a_clock_that_is_ahead_is_found: STREAMS, TrustLocalClock, 60, [NoEarlyHistoryExpiry];
+    expiry_by_a_slow_commit_clock_is_found: STREAMS, TrustCommitTime, 60, [NoEarlyHistoryExpiry];
     an_unpersisted_retention_offset_is_found: STREAMS, ForgetRetained, 100, [RetainedNeverGoesBack];
     a_revocation_that_is_not_stored_is_found: STREAMS, ForgetRevocation, 100, [RevokedStaysRevoked];
     a_snapshot_with_another_digest_is_found: STREAMS, SkipSnapshotDigest, 60, [SnapshotIsWhole, NothingUnwritten];

@@ -33,7 +33,7 @@ impl Runs {
 
     fn next(&mut self, first: u64) {
         let started = Instant::now();
-        let report = self.world.keeps(first + self.seeds, false);
+        let report = self.world.run_checked(first + self.seeds, false);
         self.spent += started.elapsed();
         self.seeds += 1;
         self.events += report.events;
@@ -56,7 +56,7 @@ impl Runs {
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        self.world.meetings.iter().copied().filter(|what| !self.met.contains_key(what)).collect()
+        self.world.coverage_events.iter().copied().filter(|what| !self.met.contains_key(what)).collect()
     }
 }
 
@@ -64,7 +64,7 @@ impl Runs {
 fn random_runs_violate_no_invariant() {
     for world in WORLDS {
         if let Some(seed) = number(world.seed_variable) {
-            println!("{:#?}", world.keeps(seed, true));
+            println!("{:#?}", world.run_checked(seed, true));
             return;
         }
     }

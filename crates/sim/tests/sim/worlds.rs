@@ -14,7 +14,7 @@ pub struct World {
     /// The variable that names one seed to be replayed.
     pub seed_variable: &'static str,
     /// The coverage events that its runs should reach.
-    pub meetings: &'static [&'static str],
+    pub coverage_events: &'static [&'static str],
     /// Its share of the time budget for random runs, in thirds.
     pub share: u32,
     /// Seeds that are run twice.
@@ -28,7 +28,7 @@ pub const STREAMS: World = World {
     name: "streams",
     run,
     seed_variable: "HIGHWATER_SIM_SEED",
-    meetings: &highwater_sim::MEETINGS,
+    coverage_events: &highwater_sim::COVERAGE_EVENTS,
     share: 2,
     repeated: 12,
     corpus: include_str!("../../corpus/seeds.txt"),
@@ -39,7 +39,7 @@ pub const ACCOUNTS: World = World {
     name: "accounts",
     run: pds::run,
     seed_variable: "HIGHWATER_SIM_PDS_SEED",
-    meetings: &pds::MEETINGS,
+    coverage_events: &pds::COVERAGE_EVENTS,
     share: 1,
     repeated: 3,
     corpus: include_str!("../../corpus/pds.txt"),
@@ -50,7 +50,7 @@ pub const OUTBOX: World = World {
     name: "outbox",
     run: outbox::run,
     seed_variable: "HIGHWATER_SIM_OUTBOX_SEED",
-    meetings: &outbox::MEETINGS,
+    coverage_events: &outbox::COVERAGE_EVENTS,
     share: 0,
     repeated: 4,
     corpus: "",
@@ -61,7 +61,7 @@ pub const WORLDS: [&World; 2] = [&STREAMS, &ACCOUNTS];
 
 impl World {
     /// Runs a seed, which must violate no invariant.
-    pub fn keeps(&self, seed: u64, print: bool) -> Report {
+    pub fn run_checked(&self, seed: u64, print: bool) -> Report {
         (self.run)(seed, print).unwrap_or_else(|failure| panic!("{failure}"))
     }
 

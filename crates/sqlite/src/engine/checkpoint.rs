@@ -51,7 +51,7 @@ impl Engine {
     /// As [`Engine::checkpointed`].
     pub fn backfilled(&self, upto: LogPosition) -> io::Result<()> {
         self.shared.raise(Word::Backfilled, upto.0);
-        // SQLite cut the file to size.
+        // SQLite truncated the file.
         self.shared.set(Word::Reserved, self.database.length()?);
         if upto.since(self.meta().checkpoint.position) < UNSYNCED_LOG_BYTES_MAX {
             return Ok(());

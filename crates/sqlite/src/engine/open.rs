@@ -70,7 +70,7 @@ pub(crate) fn open_meta(disk: &dyn Disk, layout: &Layout) -> Result<(MetaFile, M
     MetaFile::open(file).map_err(wrap)
 }
 
-/// Finishes the last step of a bind or a restore if it was cut short.
+/// Finishes the last step of a bind or a restore if it was interrupted.
 fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     let io_error = OpenError::io(layout);
     let unfinished = disk.exists(&layout.database_new).map_err(&io_error)?;

@@ -95,7 +95,7 @@ pub enum StopCode {
     Expired,
     /// Something else wrote to the stream.
     ForeignWrite,
-    /// The local log cannot be written any more: a write, cut or sync failed and its outcome is unknown.
+    /// The local log cannot be written any more: a write, truncation or sync failed and its outcome is unknown.
     LogFailed,
     /// The database was closed, or the process forked.
     Closed,

@@ -43,7 +43,7 @@ pub const IOERR_SHORT_READ: c_int = IOERR | (2 << 8);
 pub const IOERR_WRITE: c_int = IOERR | (3 << 8);
 /// A sync failed.
 pub const IOERR_FSYNC: c_int = IOERR | (4 << 8);
-/// A file could not be cut.
+/// A file could not be truncated.
 pub const IOERR_TRUNCATE: c_int = IOERR | (6 << 8);
 /// A file's length could not be read.
 pub const IOERR_FSTAT: c_int = IOERR | (7 << 8);

@@ -230,7 +230,7 @@ impl Log {
         self.shared.set_position(Position::Written, written);
     }
 
-    /// Cuts off what was written of a record that failed.
+    /// Truncates the partial bytes of a failed record.
     /// # Errors
     /// Any I/O error; where the log ends is then unknown.
     pub fn abandon(&self, record: &Appending) -> io::Result<()> {
@@ -259,7 +259,7 @@ impl Log {
         self.written().position > self.confirmed().position
     }
 
-    /// Cuts the unconfirmed record off and makes the cut durable.
+    /// Durably truncates the unconfirmed record.
     /// # Errors
     /// Any I/O error; the record may come back then, and the caller must stop.
     pub fn cut(&self) -> io::Result<()> {
@@ -316,7 +316,7 @@ impl Log {
         if first < tail && !active(Bug::SkipDirectorySync) {
             self.disk.sync_directory(&self.layout.log)?;
         }
-        // A cut takes the same lock, so `upto` is still valid.
+        // A truncation takes the same lock, so `upto` is still valid.
         self.shared.set(Word::SyncedSegment, tail);
         self.shared.set(Word::Synced, upto.0);
         Ok(())

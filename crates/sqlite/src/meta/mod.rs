@@ -17,7 +17,7 @@ use highwater_base::{Digest, Incarnation, Offset};
 pub const URL_BYTES_MAX: usize = 2_048;
 /// Bytes of a cluster id.
 pub const CLUSTER_ID_BYTES_MAX: usize = 64;
-/// Bytes of a stop reason's text; longer ones are cut.
+/// Bytes of a stop reason's text; longer ones are truncated.
 pub const STOP_TEXT_BYTES_MAX: usize = 512;
 /// Bytes of the database header that the fingerprint holds: from the change counter to the end.
 pub const FINGERPRINT_HEADER_BYTES: usize = 76;

@@ -76,7 +76,7 @@ impl Index {
     }
 
     /// The last frame of the published header; `None` while no valid header is published, as before a recovery.
-    /// Exact only for a caller under the writer's slot.
+    /// Exact only for a caller under the WAL write lock.
     #[must_use]
     pub fn frame_max(&self) -> Option<u32> {
         let words = self.first_region();

@@ -19,7 +19,7 @@ const POSITIONS_KEPT: usize = 1_024;
 /// A write to the `-wal` that SQLite does not make in the course of a captured transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unexpected {
-    /// The writer's slot is not held: `locking_mode=EXCLUSIVE` does without it.
+    /// The WAL write lock is not held: `locking_mode=EXCLUSIVE` does without it.
     #[error("a write to the -wal outside of a transaction; PRAGMA locking_mode=EXCLUSIVE is not supported")]
     NoTransaction,
     /// The write is not an aligned frame header or page.
@@ -113,7 +113,7 @@ impl Capture {
         Self { page_size, frames: Vec::new(), transaction: None, positions: Vec::new(), backfilled: end }
     }
 
-    /// The writer's slot was taken; `published` is the last frame of the wal-index.
+    /// The WAL write lock was taken; `published` is the last frame of the wal-index.
     /// # Errors
     /// `Lost`.
     pub fn begin(&mut self, connection: ConnectionId, published: u32) -> Result<(), Unexpected> {
@@ -265,7 +265,7 @@ impl Capture {
         }
     }
 
-    /// The `-wal` was cut to `length` bytes.
+    /// The `-wal` was truncated to `length` bytes.
     pub fn cut(&mut self, length: u64) {
         let complete_frames = length.saturating_sub(HEADER_BYTES) / (FRAME_HEADER_BYTES + u64::from(self.page_size));
         self.frames.truncate(usize::try_from(complete_frames).unwrap_or(usize::MAX));

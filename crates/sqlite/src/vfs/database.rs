@@ -359,7 +359,7 @@ impl Database {
         self.lock_shared(connection, slots)
     }
 
-    /// Takes exclusive locks on wal-index slots. Taking the writer's slot begins a transaction.
+    /// Takes exclusive locks on wal-index slots. Taking the WAL write lock begins a transaction.
     /// # Errors
     /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; or why the database is stopped.
     pub fn lock_exclusive(
@@ -379,7 +379,7 @@ impl Database {
 
     /// Like [`Self::lock_exclusive`], for the extension's own connections, which must not make the application busy.
     ///
-    /// A reader that sees the wal-index header half written takes the writer's slot to read it again. By the time the
+    /// A reader that sees the wal-index header half written takes the WAL write lock to read it again. By the time the
     /// slot is free the header is valid, and SQLite's retry needs no lock.
     pub(super) fn lock_exclusive_in_background(
         &self,
@@ -459,7 +459,7 @@ impl Database {
         capture.begin(connection, published).map_err(|error| self.unsupported(&error))
     }
 
-    /// Releases wal-index slots. Releasing the writer's slot decides its transaction.
+    /// Releases wal-index slots. Releasing the WAL write lock decides its transaction.
     pub fn release(&self, connection: ConnectionId, slots: Slots) {
         if !self.is_ours() {
             return;

@@ -19,7 +19,7 @@ pub trait VfsFile: Send + Sync {
     /// SQLite rolls the transaction back.
     fn write(&self, bytes: &[u8], offset: u64) -> Result<(), Failure>;
 
-    /// Cuts the file.
+    /// Truncates the file.
     /// # Errors
     /// Any I/O error.
     fn truncate(&self, length: u64) -> Result<(), Failure>;

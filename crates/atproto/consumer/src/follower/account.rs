@@ -140,7 +140,7 @@ impl Account {
         Some(Unverified { lacks: Lacks::Repository, events: (lost.waiting.len() as u64).max(1) })
     }
 
-    pub(super) fn missed(&mut self) {
+    pub(super) fn record_gap(&mut self) {
         self.gap = true;
     }
 
@@ -186,7 +186,7 @@ impl Account {
         }
         // Record the gap only now, because the queued events were contiguous.
         if std::mem::take(&mut self.dropped) > 0 {
-            self.missed();
+            self.record_gap();
         }
     }
 

@@ -1,4 +1,5 @@
-//! Spools and queues, for the front ends. An account's name is empty for callers without one.
+//! Queue and spool operations for the front ends. A spool is a replicated log that stores queues.
+//! An account's name is empty for callers without one.
 //!
 //! The control group lists each queue's spool; the spool holds everything else. A queue is written to its spool before it
 //! is listed, so an interrupted creation leaves nothing visible, and repeating it finishes it.

@@ -24,7 +24,7 @@ pub struct SpoolStatus {
     pub primary: Option<u64>,
     /// The copies that must be up for writes or, without a primary, for an election.
     pub need_copies: usize,
-    /// The counted copies that are up.
+    /// The copies that are up and count towards a quorum.
     pub have_copies: usize,
     /// Whether it still waits for copies, or for a `numSync`, that the cluster has the nodes for.
     pub growing: bool,
@@ -93,7 +93,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// The change that gives a spool its copies, on nodes whose limit on open files allows another.
-    fn activation(&self, number: u32) -> Result<SpoolChange, Rejection> {
+    fn activation_change(&self, number: u32) -> Result<SpoolChange, Rejection> {
         let topology = &self.routes().topology;
         let limit_reached = |node: &u64| {
             let max = self.peers().get(*node)?.health()?.spools_max?;
@@ -160,11 +160,11 @@ impl Handle {
         }
     }
 
-    async fn record_spool(&self, Spool { account, name, replicas, sync, .. }: Spool) -> Result<u32, ClusterError> {
+    async fn register_spool(&self, Spool { account, name, replicas, sync, .. }: Spool) -> Result<u32, ClusterError> {
         self.change_spool(SpoolChange::Create { account, name, replicas, sync }).await
     }
 
-    /// The number of a spool. The default spool is recorded if it was not yet.
+    /// The number of a spool. The default spool is registered on first use.
     /// # Errors
     /// `SpoolNotFound`, or the control group's.
     pub async fn spool_number(&self, account: &str, name: &str) -> Result<u32, QueueError> {
@@ -178,20 +178,20 @@ impl Handle {
         match found {
             Some(number) => Ok(number),
             None if name != DEFAULT_SPOOL => Err(Rejection::SpoolNotFound.into()),
-            None => match self.record_spool(self.default_spool(account)).await {
+            None => match self.register_spool(self.default_spool(account)).await {
                 Ok(number) | Err(ClusterError::Rejected(Rejection::SpoolExists(number))) => Ok(number),
                 Err(error) => Err(error.into()),
             },
         }
     }
 
-    /// The same, after giving the spool its copies if it had none.
+    /// Like [`Self::spool_number`], but first assigns replicas to a spool that has none.
     pub(super) async fn active_spool(&self, account: &str, name: &str) -> Result<u32, QueueError> {
         let number = self.spool_number(account, name).await?;
         if self.routes().topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
             let guard = self.shared.spool_activation.lock().await;
-            let activation = self.query_core(move |core| core.activation(number)).await??;
-            self.change_spool(activation).await?;
+            let activation_change = self.query_core(move |core| core.activation_change(number)).await??;
+            self.change_spool(activation_change).await?;
             drop(guard);
             let partition = self.number_of(PartitionId::Spool(number));
             let mut routes = self.shared.routes.subscribe();
@@ -224,7 +224,7 @@ impl Handle {
             self.spool_number(account, DEFAULT_SPOOL).await?;
         }
         let number = self
-            .record_spool(Spool {
+            .register_spool(Spool {
                 account: account.to_owned(),
                 name: name.to_owned(),
                 replicas,

@@ -54,7 +54,7 @@ impl Database {
         self.engine.backfilled(self.engine.confirmed_end()).map_err(failed)
     }
 
-    /// Cuts the `-wal`.
+    /// Truncates the `-wal`.
     /// # Errors
     /// Any I/O error.
     pub fn truncate_wal(&self, wal: &Arc<dyn File>, length: u64) -> Result<(), Failure> {

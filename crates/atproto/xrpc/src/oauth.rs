@@ -1,6 +1,6 @@
 //! The OAuth authorization server. `request::oauth` checks its tokens on XRPC requests.
 //!
-//! Nothing is stored until the owner has logged in: a pushed request travels, signed, in its `request_uri`.
+//! A pushed request is not stored until the owner has logged in: it travels, signed, in its `request_uri`.
 //!
 //! Source: atproto OAuth specification; RFC 6749, 7009, 7523, 7636, 9126, 9207.
 
@@ -30,21 +30,41 @@ pub(crate) struct Failure {
     status: StatusCode,
     code: &'static str,
     description: String,
+    /// Whether the same request may succeed later, although the status does not say so.
+    is_temporary: bool,
+}
+
+impl Failure {
+    fn temporary(self) -> Self {
+        Self { is_temporary: true, ..self }
+    }
+
+    /// Turns a temporary failure into a 503. Clients drop their session when the token endpoint rejects them.
+    fn for_token_endpoint(self) -> Self {
+        if !self.is_temporary {
+            return self;
+        }
+        Self { status: StatusCode::SERVICE_UNAVAILABLE, code: "temporarily_unavailable", ..self }
+    }
 }
 
 type Outcome<T = Response> = Result<T, Failure>;
 
 fn failure(code: &'static str, description: impl Into<String>) -> Failure {
-    Failure { status: StatusCode::BAD_REQUEST, code, description: description.into() }
+    Failure { status: StatusCode::BAD_REQUEST, code, description: description.into(), is_temporary: false }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let status = StatusCode::from_u16(error.name().row().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         match error.name() {
-            Name::ExpiredToken | Name::AuthenticationRequired | Name::AccountTakedown | Name::AccountDeactivated => {
+            // A lock or a takedown can be lifted, and keeps the sessions.
+            Name::AccountTakedown => failure("invalid_grant", error.message()).temporary(),
+            // An account that is only deactivated can use its sessions, so this one was decommissioned.
+            Name::ExpiredToken | Name::AuthenticationRequired | Name::AccountDeactivated => {
                 failure("invalid_grant", error.message())
             }
+            Name::RequestTimeout => failure("invalid_request", error.message()).temporary(),
             _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                 Self { status, ..failure("temporarily_unavailable", error.message()) }
             }

@@ -1,12 +1,16 @@
 //! Client metadata, redirect URIs and client authentication.
 
 use super::{Failure, Outcome, failure};
-use crate::call::Received;
+use crate::call::{self, Received};
+use crate::context::Context;
 use crate::dpop::SKEW_SECONDS;
+use crate::error::Error;
 use crate::identity;
-use crate::jose::ClientToken;
+use crate::jose::{self, ClientToken};
 use crate::query::Query;
 use crate::request::oauth::ClientKey;
+use crate::request::values;
+use crate::response;
 use axum::http::{StatusCode, Uri};
 use highwater_repo::syntax::is_handle;
 use serde::Deserialize;
@@ -14,6 +18,20 @@ use serde_json::Value;
 
 const LOOPBACK_CLIENT: &str = "http://localhost";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+/// Starts the names of the server values that record used assertions.
+const ASSERTION_PREFIX: &str = "assertion.";
+/// An assertion is accepted from `SKEW_SECONDS` before its `iat` through the whole second that long after it.
+const ASSERTION_SECONDS: u64 = 2 * SKEW_SECONDS + 1;
+/// Anyone can push a request. Beyond this many stored assertions, those of pushed requests stay in memory, so that a flood
+/// neither fills the state nor locks other clients out.
+const PUSH_ASSERTIONS_MAX: usize = 10_000;
+
+/// Where a client authenticates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    Push,
+    Token,
+}
 
 /// The parts of a client's metadata document that the server uses. Its name and logo are unverified, and never shown.
 #[derive(Debug, Default, Deserialize)]
@@ -37,7 +55,8 @@ fn invalid(why: impl Into<String>) -> Failure {
 /// Fetches a JSON document that a client names. A failure may pass, so it must not make the client drop its session.
 async fn fetch(call: &Received, url: &str) -> Outcome<Value> {
     let _permit = call.context.lookups.take(call.party, 1)?;
-    let unavailable = |why: String| failure("invalid_client_metadata", format!("cannot fetch {url}: {why}"));
+    let unavailable =
+        |why: String| failure("invalid_client_metadata", format!("cannot fetch {url}: {why}")).temporary();
     if !url.starts_with("https://") {
         return Err(invalid(format!("{url} is not an HTTPS URL")));
     }
@@ -148,11 +167,19 @@ impl Client {
             (None, Some(url)) => fetch(call, url).await?,
             _ => return Err(failure("invalid_client_metadata", "a confidential client needs either jwks or jwks_uri")),
         };
-        Ok(Some(set["keys"].as_array().cloned().unwrap_or_default()))
+        // An error page in JSON must not count as the withdrawal of every key.
+        let no_list = || failure("invalid_client_metadata", "the client's key set has no list of keys").temporary();
+        Ok(Some(set["keys"].as_array().cloned().ok_or_else(no_list)?))
     }
 
     /// Verifies a confidential client's assertion against its `keys`, and returns the key that signed it.
-    pub fn authenticate(&self, call: &Received, form: &Query, keys: Option<&[Value]>) -> Outcome<Option<ClientKey>> {
+    pub async fn authenticate(
+        &self,
+        call: &Received,
+        form: &Query,
+        keys: Option<&[Value]>,
+        endpoint: Endpoint,
+    ) -> Outcome<Option<ClientKey>> {
         let Some(keys) = keys else { return Ok(None) };
         let context = &call.context;
         let has_type = form.optional("client_assertion_type")? == Some(ASSERTION_TYPE);
@@ -170,9 +197,28 @@ impl Client {
             return Err(invalid("the client assertion has expired, or has the wrong iss, sub or aud"));
         }
         let id = claims["jti"].as_str().ok_or_else(|| invalid("the client assertion has no jti"))?;
-        if context.assertions.insert((&self.client_id, id), context.clock.monotonic()) != Some(true) {
+        self.spend_assertion(context, id, endpoint).await?;
+        Ok(Some(ClientKey { kid: kid.to_owned(), thumbprint }))
+    }
+
+    /// Accepts an assertion's ID once. Unlike a DPoP proof, an assertion has no nonce that a new leader would void, so its
+    /// ID is stored in the replicated state.
+    async fn spend_assertion(&self, context: &Context, id: &str, endpoint: Endpoint) -> Outcome<()> {
+        // The check in memory is atomic, which the one against the state is not.
+        let is_new = context.assertions.insert((&self.client_id, id), context.clock.monotonic());
+        let is_new = is_new.ok_or_else(|| response::busy("too many client assertions; try again later".into()))?;
+        let name = format!("{ASSERTION_PREFIX}{}", jose::digest(&format!("{} {id}", self.client_id)));
+        if !is_new || context.value::<bool>(&name).is_some() {
             return Err(invalid("the client assertion was used before"));
         }
-        Ok(Some(ClientKey { kid: kid.to_owned(), thumbprint }))
+        let now = context.host.now();
+        let stored_count = || context.host.state(|state| state.values.with_prefix(ASSERTION_PREFIX, now).count());
+        if endpoint == Endpoint::Push && stored_count() >= PUSH_ASSERTIONS_MAX {
+            return Ok(());
+        }
+        let spent = values::stored(name, &true, Some(now.plus_seconds(ASSERTION_SECONDS)));
+        let host = context.host.clone();
+        let stored = call::blocking(move || host.store_values(vec![spent])).await?;
+        Ok(stored.map_err(Error::from)?)
     }
 }

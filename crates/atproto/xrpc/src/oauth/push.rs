@@ -1,6 +1,6 @@
 //! Pushed authorization requests.
 
-use super::client::Client;
+use super::client::{Client, Endpoint};
 use super::{Outcome, failure, json_response, proof_key, sets};
 use crate::call::Call;
 use crate::context::Context;
@@ -103,9 +103,10 @@ pub(super) async fn push(mut call: Call) -> Outcome {
     let client_id = form.required("client_id")?;
     let client = Client::load(&call, client_id).await?;
     let keys = client.keys(&call).await?;
+    let client_key = client.authenticate(&call, &form, keys.as_deref(), Endpoint::Push).await?;
     let request = Pushed {
         client_id: client_id.to_owned(),
-        client_key: client.authenticate(&call, &form, keys.as_deref())?,
+        client_key,
         dpop_key: proven.or(named),
         redirect_uri: client.redirect_uri(form.optional("redirect_uri")?)?,
         in_fragment,

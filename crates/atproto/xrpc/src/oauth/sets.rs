@@ -32,8 +32,8 @@ pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<String> {
         let resolving =
             async { Ok(granted(&nsid, audience.as_deref(), &schema(&context.services, &nsid).await?)?.join(" ")) };
         let found = context.identities.get(scope, context.clock.monotonic(), resolving).await;
-        let found = found
-            .map_err(|why| failure("invalid_scope", format!("cannot resolve the permission set {nsid}: {why}")))?;
+        let unresolved = |why| failure("invalid_scope", format!("cannot resolve the permission set {nsid}: {why}"));
+        let found = found.map_err(|why| unresolved(why).temporary())?;
         expanded.extend(found.split_whitespace().map(str::to_owned));
     }
     let expanded = expanded.join(" ");

@@ -1,6 +1,6 @@
 //! The token and revocation endpoints.
 
-use super::client::Client;
+use super::client::{Client, Endpoint};
 use super::push::Pushed;
 use super::{Failure, Outcome, failure, json_response, proof_key, sets};
 use crate::call::{Call, Received};
@@ -70,7 +70,11 @@ fn reused() -> Error {
 }
 
 /// `POST /oauth/token`
-pub(super) async fn exchange(mut call: Call) -> Outcome {
+pub(super) async fn exchange(call: Call) -> Outcome {
+    grant_tokens(call).await.map_err(Failure::for_token_endpoint)
+}
+
+async fn grant_tokens(mut call: Call) -> Outcome {
     let form = call.form().await?;
     let call = call.received();
     let dpop_key = proof_key(&call)?;
@@ -102,7 +106,7 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
     if request.client_key.is_some() {
         let client = Client::load(call, &request.client_id).await?;
         let keys = client.keys(call).await?;
-        if client.authenticate(call, form, keys.as_deref())? != request.client_key {
+        if client.authenticate(call, form, keys.as_deref(), Endpoint::Token).await? != request.client_key {
             return Err(invalid_grant("the code is bound to another key of the client"));
         }
     }
@@ -148,7 +152,7 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
             end_session(call, handle).await?;
             return Err(invalid_grant("the client no longer publishes the key of this session, which has ended"));
         }
-        if client.authenticate(call, form, keys.as_deref())?.as_ref() != Some(bound) {
+        if client.authenticate(call, form, keys.as_deref(), Endpoint::Token).await?.as_ref() != Some(bound) {
             return Err(invalid_grant("the refresh token is bound to another key of the client"));
         }
         expires = context.seconds() + REFRESH_SECONDS;

@@ -70,7 +70,7 @@ pub struct Context {
     /// One of these is held while an account's DID document changes.
     pub(super) publishing: [tokio::sync::Mutex<()>; 32],
     pub(crate) proofs: dpop::Verifier,
-    /// The IDs of recent client assertions.
+    /// The IDs of recent client assertions. They are also in the PDS state, for the next leader.
     pub(crate) assertions: Seen,
     /// The PKCE challenges of recent requests. Those of granted requests are also in the PDS state.
     pub(crate) challenges: Seen,

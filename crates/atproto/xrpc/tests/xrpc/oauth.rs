@@ -6,6 +6,7 @@ use crate::oauth_client::{Client, ISSUER, digest, jwk, jwt, key, returned, with}
 use crate::wire::Response;
 use highwater_http::outbound::Outbound;
 use highwater_pds::lifecycle::Change;
+use highwater_xrpc::Services;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::sync::{Arc, Mutex};
@@ -163,7 +164,7 @@ fn refresh_rotates_survives_a_restart_and_reuse_revokes() {
 }
 
 #[test]
-fn sessions_end_by_revocation_lock_password_and_age() {
+fn sessions_end_by_revocation_password_and_age() {
     let (_network, home, alice) = home();
     let client = Client::local(&home, GENERIC);
     for kind in ["access_token", "refresh_token"] {
@@ -178,7 +179,7 @@ fn sessions_end_by_revocation_lock_password_and_age() {
     assert_eq!(error(&client.refresh(&tokens)), refused(400, "invalid_grant"), "two weeks in total");
     let (tokens, code) = (client.log_in(), client.code(&Value::Null));
     home.change(&home.row(&alice.did), Change::Lock);
-    assert_eq!([client.session(&tokens).status, client.refresh(&tokens).status], [401, 400]);
+    assert_eq!([client.session(&tokens).status, client.refresh(&tokens).status], [401, 503]);
     home.change(&home.row(&alice.did), Change::Lift);
     home.admin(
         "com.atproto.admin.updateAccountPassword",
@@ -238,6 +239,14 @@ fn each_method_needs_its_scope() {
 
 /// A server for which `https://app.example.test` serves the JSON in `document`, or a redirect to it from `/moved`.
 fn with_client_site(network: &Network, document: &Arc<Mutex<Value>>) -> AuthServer {
+    let directory = tempfile::tempdir().expect("a directory");
+    let home = AuthServer::in_directory(directory, ISSUER, client_site(network, document));
+    home.sign_up("alice");
+    home
+}
+
+/// The services of such a server. The site is down while `document` is null.
+fn client_site(network: &Network, document: &Arc<Mutex<Value>>) -> Services {
     let issued = rcgen::generate_simple_self_signed(["app.example.test".to_owned()]).expect("a certificate");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(issued.cert.der().clone()).expect("a root");
@@ -252,6 +261,7 @@ fn with_client_site(network: &Network, document: &Arc<Mutex<Value>>) -> AuthServ
             while stream.read_line(&mut head).is_ok_and(|bytes| bytes > 2) {}
             let status = if head.contains("/moved") { "302 Found\r\nlocation: /client.json" } else { "200 OK" };
             let body = document.lock().expect("a lock").to_string();
+            let status = if body == "null" { "502 Bad Gateway" } else { status };
             let response =
                 format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             stream.get_mut().write_all(response.as_bytes()).and_then(|()| stream.get_mut().flush()).ok();
@@ -259,9 +269,7 @@ fn with_client_site(network: &Network, document: &Arc<Mutex<Value>>) -> AuthServ
     });
     let mut services = network.services(&[1]);
     services.outbound = Outbound::with_resolver(highwater_http::Network::LOOPBACK.to_vec(), resolver).trusting(roots);
-    let home = AuthServer::in_directory(tempfile::tempdir().expect("a directory"), ISSUER, services);
-    home.sign_up("alice");
-    home
+    services
 }
 
 fn metadata(change: &Value) -> Value {
@@ -271,6 +279,10 @@ fn metadata(change: &Value) -> Value {
         "grant_types": ["authorization_code", "refresh_token"], "dpop_bound_access_tokens": true,
     });
     with(metadata, change)
+}
+
+fn confidential(seed: u8) -> Value {
+    metadata(&json!({ "token_endpoint_auth_method": "private_key_jwt", "jwks": { "keys": [jwk(&key(seed))] } }))
 }
 
 fn web_client(home: &AuthServer) -> Client<'_> {
@@ -301,9 +313,6 @@ fn client_metadata_is_checked() {
 
 #[test]
 fn confidential_session_is_bound_to_its_key() {
-    let confidential = |seed| {
-        metadata(&json!({ "token_endpoint_auth_method": "private_key_jwt", "jwks": { "keys": [jwk(&key(seed))] } }))
-    };
     let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
     let home = with_client_site(&network, &document);
     let client = Client { secret: Some(key(3)), ..web_client(&home) };
@@ -323,4 +332,62 @@ fn confidential_session_is_bound_to_its_key() {
     *document.lock().expect("a lock") = confidential(4);
     assert_eq!(error(&impostor.refresh(&tokens)), refused(400, "invalid_grant"));
     assert_eq!(client.session(&tokens).status, 401);
+}
+
+#[test]
+fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
+    let (_network, home, alice) = home();
+    let client = Client::local(&home, GENERIC);
+    for (restrict, undo) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
+        let (tokens, code) = (client.log_in(), client.code(&Value::Null));
+        home.change(&home.row(&alice.did), restrict);
+        assert_eq!(error(&client.refresh(&tokens)), refused(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.proven("/oauth/token", &code)), refused(503, "temporarily_unavailable"));
+        home.change(&home.row(&alice.did), undo);
+        client.session(&client.refresh(&tokens).ok()).ok();
+        client.session(&client.proven("/oauth/token", &code).ok()).ok();
+    }
+    // An account that waits for the PLC directory is stored as deactivated too.
+    let tokens = client.log_in();
+    home.call_as(&alice, "server.deactivateAccount", json!({})).ok_empty();
+    let tokens = client.refresh(&tokens).ok();
+    home.change(&home.row(&alice.did), Change::Decommission);
+    assert_eq!(error(&client.refresh(&tokens)), refused(400, "invalid_grant"), "that is final");
+}
+
+#[test]
+fn outage_of_the_client_site_delays_token_requests_and_spends_nothing() {
+    let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
+    let home = with_client_site(&network, &document);
+    let client = Client { secret: Some(key(3)), ..web_client(&home) };
+    let (tokens, code) = (client.log_in(), client.code(&Value::Null));
+    for outage in [Value::Null, with(confidential(3), &json!({ "jwks": { "error": "try again" } }))] {
+        *document.lock().expect("a lock") = outage;
+        assert_eq!(error(&client.refresh(&tokens)), refused(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.proven("/oauth/token", &code)), refused(503, "temporarily_unavailable"));
+    }
+    *document.lock().expect("a lock") = confidential(3);
+    client.refresh(&tokens).ok();
+    client.proven("/oauth/token", &code).ok();
+}
+
+#[test]
+fn used_assertions_stay_used_after_a_restart() {
+    let (network, document) = (Network::start(), Arc::new(Mutex::new(confidential(3))));
+    let home = with_client_site(&network, &document);
+    let client = Client { secret: Some(key(3)), ..web_client(&home) };
+    // The second is from a client whose clock is ahead, so it still looks new after the restart.
+    let used = [Value::Null, json!({ "iat": home.clock.seconds() + 200 })].map(|change| client.assertion(&change));
+    let code = client.code(&json!({ "client_assertion": used[0] }));
+    let tokens = client.proven("/oauth/token", &with(code, &json!({ "client_assertion": used[1] }))).ok();
+
+    let home = AuthServer::in_directory(home.server.stop(), ISSUER, client_site(&network, &document));
+    let client = Client { secret: Some(key(3)), ..web_client(&home) };
+    for assertion in used {
+        let replay = json!({
+            "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"], "client_assertion": assertion,
+        });
+        assert_eq!(error(&client.proven("/oauth/token", &replay)), refused(400, "invalid_client"));
+    }
+    client.refresh(&tokens).ok();
 }

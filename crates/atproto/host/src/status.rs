@@ -105,7 +105,7 @@ impl Host {
         let mut status = Status::default();
         {
             let state = shared.state();
-            for account in state.accounts.values() {
+            for account in state.by_did_order() {
                 let word = match account.position() {
                     None => "none",
                     Some(Position::Active) => "active",

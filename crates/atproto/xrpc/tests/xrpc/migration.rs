@@ -129,6 +129,10 @@ fn erased_did_can_return() {
     new.server.host.checkpoint().expect("a checkpoint");
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.try_login("mover.pds.test", PASSWORD).ok()["did"], again.did);
+    let listed = new.management_request("GET", "accounts", None).ok();
+    let states = Vec::from_iter(listed["accounts"].as_array().expect("a list").iter().map(|row| text(&row["state"])));
+    assert_eq!(states, ["deactivated"]);
+    assert_eq!(new.server.host.status().accounts.values().sum::<u64>(), 1);
 }
 
 #[test]

@@ -179,11 +179,15 @@ impl AuthServer {
 
     /// Posts to `/v1/pds/{path}`.
     pub fn manage(&self, path: &str, input: &Value) -> Response {
+        self.management_request("POST", path, Some(input.to_string().as_bytes()))
+    }
+
+    pub fn management_request(&self, method: &str, path: &str, body: Option<&[u8]>) -> Response {
         let listener = self.server.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
         let address = listener.local_addr().expect("an address");
         let routes = operator::router(Arc::clone(&self.server.context), Arc::new(NoRelays));
         self.server.runtime.spawn(async move { axum::serve(listener, routes).await });
-        crate::wire::request_once(address, "POST", &format!("/v1/pds/{path}"), &[], Some(input.to_string().as_bytes()))
+        crate::wire::request_once(address, method, &format!("/v1/pds/{path}"), &[], body)
     }
 
     pub fn unannounced(&self) -> Value {

@@ -20,7 +20,11 @@ use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
 use highwater_control::{Command, Machine, View};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// How long a drain waits for a running node to give up its replicas. A faulty node must not hold the drain back.
+const DRAIN_CLEANUP_MS_MAX: u64 = 5_000;
 
 /// The `replicas` limit of an account's plan, if it has one.
 pub(crate) fn plan_replicas(view: &View, account: &str) -> Option<usize> {
@@ -98,6 +102,8 @@ pub(crate) struct Control<T> {
     pub granter: Granter,
     granted: bool,
     absences: AbsenceWatch,
+    /// On the leader: since when no partition has needed each draining node.
+    vacated_at: BTreeMap<u64, u64>,
     /// The applied index and the running nodes for which no default spool had to grow. Saves a pass over all accounts.
     growth_checked: Option<(u64, Vec<u64>)>,
 }
@@ -112,6 +118,7 @@ impl<T> Control<T> {
             granter: Granter::default(),
             granted: false,
             absences: AbsenceWatch::default(),
+            vacated_at: BTreeMap::new(),
             growth_checked: None,
         }
     }
@@ -151,7 +158,18 @@ impl<T> Control<T> {
             PartitionId::permanent(groups).chain(topology.replicates_pds().then_some(PartitionId::Pds)).all(has_left)
                 && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
         };
-        let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
+        let vacated = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
+        let since = |node: u64| self.vacated_at.get(&node).copied().unwrap_or(now.monotonic);
+        self.vacated_at = vacated.map(|(node, _)| (node, since(node))).collect();
+        // A node deletes a replica only when it hears from the leader that the replica has moved. Once it is removed, nobody
+        // talks to it.
+        let holds_replicas = |node: u64| {
+            let reported = peers.get(node).into_iter().flat_map(|peer| peer.report.replicas.keys());
+            let mut partitions = reported.map(|number| PartitionId::from_number(*number, groups));
+            peers.is_up(node) && partitions.any(|id| id != PartitionId::Control)
+        };
+        let is_done = |node: u64, since: u64| !holds_replicas(node) || now.monotonic >= since + DRAIN_CLEANUP_MS_MAX;
+        let drained = self.vacated_at.iter().filter(|(node, since)| is_done(**node, **since));
         let absence = self.absences.next_change(topology, peers, now.monotonic);
         if let Some(Change::SetAbsent(node, true)) = absence {
             tracing::warn!(
@@ -161,7 +179,7 @@ impl<T> Control<T> {
             );
         }
         let upkeep = [topology.upgrade(peers), topology.address_change(peers), absence];
-        drained.map(|(id, _)| Change::Drained(id)).chain(upkeep.into_iter().flatten()).collect()
+        drained.map(|(node, _)| Change::Drained(*node)).chain(upkeep.into_iter().flatten()).collect()
     }
 
     fn growth_changes(&mut self, peers: &Peers) -> Vec<Change> {

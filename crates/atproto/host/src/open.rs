@@ -107,7 +107,7 @@ impl Host {
     }
 }
 
-/// Makes the restored directory the only replica of a new lineage. The other nodes then delete theirs.
+/// Makes the restored directory the only replica of a new lineage. The other nodes then set theirs aside.
 fn replace_in_cluster(
     link: &Link,
     options: &Options,

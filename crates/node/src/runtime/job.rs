@@ -79,7 +79,7 @@ pub(crate) enum Task {
     },
 }
 
-/// What goes into `divergent/` before a replica is replaced or removed.
+/// What is copied before a replica is replaced or removed. It goes into `divergent/`, unless it is of the PDS.
 #[derive(Debug, Clone)]
 pub(crate) enum Keep {
     Nothing,
@@ -87,6 +87,12 @@ pub(crate) enum Keep {
     Checkpoint(Arc<Pin>, String),
     /// The closed store of this spool, if the spool gave up writes that it may hold.
     IfDropped(Box<Spool>),
+    /// The closed store of the PDS, if a restore has replaced its lineage.
+    IfReplaced {
+        current: Lineage,
+        /// Reads the lineage from the machine's bytes in a checkpoint.
+        lineage_of: fn(&[u8]) -> Option<Lineage>,
+    },
 }
 
 pub(crate) enum Outcome {
@@ -208,7 +214,29 @@ impl Job {
             Keep::Nothing => Ok(()),
             Keep::Checkpoint(pin, name) => self.keep_checkpoint(pin, name),
             Keep::IfDropped(spool) => self.keep_if_dropped(spool),
+            Keep::IfReplaced { current, lineage_of } => self.keep_if_replaced(*current, *lineage_of),
         }
+    }
+
+    /// Keeps this node's replica from before a restore of the PDS, which may be newer than the backup.
+    fn keep_if_replaced(&self, current: Lineage, lineage_of: fn(&[u8]) -> Option<Lineage>) -> io::Result<()> {
+        let stores = &self.opener.stores;
+        let Some(path) = stores.current(self.number)? else { return Ok(()) };
+        // `keep_foreign_pds` keeps the others.
+        if !stores.is_own_pds(&path).unwrap_or(false) {
+            return Ok(());
+        }
+        let stored = self.opener.pds_meta(&path).ok().and_then(|meta| lineage_of(&meta.machine));
+        let Some(lineage) = stored.filter(|lineage| *lineage != current) else { return Ok(()) };
+        // Generations start again once a node has no replica, so they could name an earlier copy.
+        let kept = stores.pds_directory().join(format!("replaced-{}", lineage.wire_number()));
+        stores.copy(&path, &kept, &mut |_, _| {})?;
+        tracing::warn!(
+            event = "pds_store_replaced",
+            kept = %kept.display(),
+            "kept this node's replica from before the restore of the PDS; delete it once you have checked the restore"
+        );
+        Ok(())
     }
 
     fn keep_checkpoint(&self, pin: &Pin, name: &str) -> io::Result<()> {

@@ -269,7 +269,7 @@ impl<T: Token> ShardCore<T> {
         self.publish_routes(out);
         let current = self.check_control(now, out);
         if current {
-            self.retire_replaced_pds(out);
+            self.retire_replaced_pds();
         }
         self.reconcile_partitions(current, now, out);
         self.plan_rebuilds(current, now, out);

@@ -3,7 +3,6 @@
 use super::{Output, ShardCore, Slot, Token};
 use crate::api::pds::{Session, Summary};
 use crate::api::{GroupState, Unavailable};
-use crate::runtime::job::{Keep, Task};
 use crate::services::pds::Pds;
 use crate::services::pds::machine::PdsState;
 use highwater_cluster::{Lineage, NodeReport, PartitionId, Placement};
@@ -189,12 +188,13 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Gives up a replica whose lineage the cluster has replaced. The topology must be current.
-    pub(super) fn retire_replaced_pds(&mut self, out: &mut Vec<Output<T>>) {
+    pub(super) fn retire_replaced_pds(&mut self) {
         let number = self.pds_number();
         let is_replaced = self.routes().topology.replicates_pds() && self.shared_pds().is_none();
-        if is_replaced && self.running(number).is_some() && !self.rebuilds.is_busy_with(number) {
+        if is_replaced && self.running(number).is_some_and(|partition| partition.leaving.is_none()) {
             tracing::warn!(event = "pds_replica_replaced", "{REPLACED}");
-            self.close_for(number, Task::Retire { keep: Keep::Nothing }, GroupState::Damaged(REPLACED.to_owned()), out);
+            // This moves the end of its log into its store, of which the rebuild keeps a copy.
+            self.begin_leaving(number, REPLACED, None);
         }
     }
 

@@ -7,6 +7,7 @@ use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
 use crate::api::{GroupState, Unavailable};
 use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
+use crate::services::pds::machine::PdsState;
 use highwater_base::random::SplitMix;
 use highwater_base::{GroupId, NodeId, Random as _};
 use highwater_cluster::{Lineage, PartitionId, ReplicaId};
@@ -183,8 +184,12 @@ impl<T: Token> ShardCore<T> {
         self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
     }
 
-    /// What to keep of a spool's files that are not open and are about to be replaced or removed.
+    /// What to keep of a spool's or the PDS's files that are not open and are about to be replaced or removed.
     fn closed_copy(&self, number: u32) -> Keep {
+        if number == self.pds_number() && self.running(number).is_none() {
+            let current = self.cluster.routes.topology.pds;
+            return Keep::IfReplaced { current, lineage_of: PdsState::stored_lineage };
+        }
         match self.spool_of(number) {
             Some(spool) if self.running(number).is_none() => Keep::IfDropped(Box::new(spool.clone())),
             _ => Keep::Nothing,

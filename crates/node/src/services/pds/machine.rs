@@ -110,6 +110,12 @@ impl PdsState {
         Ok(Self { state: State::decode_rest(Bytes::copy_from_slice(rest))?, group, ..Self::default() })
     }
 
+    /// The lineage in the machine's bytes of a checkpoint, if they are intact and have one.
+    pub(crate) fn stored_lineage(machine: &[u8]) -> Option<Lineage> {
+        let (group, _) = wire::decode_prefix::<Group>(machine.strip_prefix(&TAG)?).ok()?;
+        Some(group.lineage)
+    }
+
     fn load_object(&mut self, Visited { key, state: bytes, .. }: Visited) -> Result<(), String> {
         // Copy the bytes, because keeping a slice would pin the whole index block in memory.
         let bytes = Bytes::copy_from_slice(&bytes);
@@ -313,5 +319,21 @@ impl StateMachine for PdsState {
     fn detach(&mut self, _: NodeId) {
         self.adopt(Lineage::NONE);
         self.group.needs_restore = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_metadata_keeps_its_bytes() {
+        let golden = Bytes::from_static(include_bytes!("../../../golden/pds-meta-1.bin"));
+        let mut machine = PdsState::decode(&golden).expect("readable");
+        let Group { lineage, identity, is_ready, needs_restore } = machine.group.clone();
+        assert_eq!((lineage, is_ready, needs_restore), (Lineage::new(6), true, false));
+        assert_eq!(identity, Some(Identity { zone: "z".to_owned(), key: Some(3) }));
+        assert_eq!(PdsState::stored_lineage(&golden), Some(lineage));
+        assert_eq!(machine.checkpoint().0, golden);
     }
 }

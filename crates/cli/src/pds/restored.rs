@@ -2,9 +2,10 @@
 
 use crate::exit::{self, Status};
 use crate::output;
+use crate::serve::data::is_member;
 use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Random as _};
-use highwater_disk::{Disk as _, OsDisk, SystemClock, SystemRandom};
+use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom};
 use highwater_host::MarkError;
 use highwater_host::layout::Paths;
 use highwater_pds::restore::REV_AHEAD_MICROS_MAX;
@@ -13,6 +14,7 @@ use highwater_repo::Tid;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -86,7 +88,7 @@ pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
 /// # Errors
 /// The file cannot be written.
 pub fn replace_in_cluster(data: &Path, effect: &str) -> Result<()> {
-    if !crate::serve::data::is_member(data) {
+    if !is_member(data) {
         return Ok(());
     }
     let path = Paths::new(&data.join(crate::serve::pds::DIRECTORY)).replace();
@@ -122,12 +124,37 @@ fn revision(text: Option<&str>) -> Result<Option<Tid>> {
     text.map(parse).transpose()
 }
 
+/// Rejects `--min-rev` and `--min-seq` on a member whose mark the other replicas would override.
+fn check_minimums_apply(data: &Path, lost: &Lost) -> Result<()> {
+    let root = data.parent().filter(|_| data.ends_with(crate::serve::pds::DIRECTORY) && !is_member(data));
+    let root = root.unwrap_or(data);
+    let directory = root.join(crate::serve::pds::DIRECTORY);
+    let has_minimum = lost.min_rev.is_some() || lost.min_seq.is_some();
+    if !has_minimum || !is_member(root) || Paths::new(&directory).replace().exists() {
+        return Ok(());
+    }
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(root));
+    if highwater_node::pds::is_replicated(&disk, root) != Some(true) {
+        return Ok(());
+    }
+    let min_rev = lost.min_rev.map(|rev| format!(" --min-rev {rev}")).unwrap_or_default();
+    let min_seq = lost.min_seq.map(|seq| format!(" --min-seq {seq}")).unwrap_or_default();
+    let (root, directory) = (root.display(), directory.display());
+    let message = format!(
+        "nothing was changed: the cluster replicates the PDS, so a mark on one member has no effect. Stop the PDS's \
+         writers, back it up through a running node, and restore it here:\n  highwater backup URL BACKUP\n  \
+         mv {directory} {directory}.old\n  highwater pds restore BACKUP/pds --data {root}{min_rev}{min_seq}\n\
+         Then start this node. See docs/pds/cluster.md"
+    );
+    Err(exit::with(Status::Failed, message))
+}
+
 /// Marks the directory and explains what happens next.
 pub fn run(data: &Path, lost: &Lost, json: bool) -> Result<()> {
+    check_minimums_apply(data, lost)?;
     let directory = directory(data)?;
     let (id, replaced) = mark(&directory, lost)?;
-    let is_member = directory.parent().is_some_and(crate::serve::data::is_member);
-    if is_member && !Paths::new(&directory).replace().exists() {
+    if directory.parent().is_some_and(is_member) && !Paths::new(&directory).replace().exists() {
         eprintln!(
             "highwater: this node is a cluster member. If the cluster replicates the PDS, the mark and its --min-seq \
              change nothing, because the other replicas are current. Use `highwater pds restore` with a new backup; \

@@ -3,6 +3,7 @@
 mod embedded;
 mod error;
 mod link;
+mod replicated;
 mod simulated;
 mod stopped;
 
@@ -14,5 +15,6 @@ pub use crate::threads::PeerHandler;
 pub use error::{LinkError, LoadError};
 pub use highwater_cluster::Lineage;
 pub use link::{Link, PeerError};
+pub use replicated::is_replicated;
 pub use simulated::{BuildRequest, SimulatedNode};
 pub use stopped::{Stopped, is_continued_by, store_directory};

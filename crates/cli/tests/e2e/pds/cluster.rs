@@ -6,6 +6,7 @@ use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use highwater_consumer::follower::Output;
 use serde_json::json;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// A node of the lab, for the helpers that take a server.
@@ -117,6 +118,11 @@ fn only_a_restore_of_the_pds_is_announced() {
     let seq = newest(&follower);
 
     lab.act("stop", leader);
+    for minimum in [["--min-seq", "5000000"], ["--min-rev", "3k2aaaaaaaaaa"]] {
+        let marked = highwater(["pds", "mark-restored", "--data", text(&lab.data(leader)), minimum[0], minimum[1]]);
+        marked.fails(1, &["nothing was changed", "highwater pds restore", &minimum.join(" ")]);
+        assert!(!lab.data(leader).join("pds/pds.restored").exists());
+    }
     highwater(["mark-restored", "--data", text(&lab.data(leader))]).ok();
     lab.act("start", leader);
     replicated(&lab, follower_id);
@@ -135,6 +141,47 @@ fn only_a_restore_of_the_pds_is_announced() {
     wait_for("a write", || (account.try_write(&other, "after", "text").0 == 200).then_some(()));
     assert_eq!((account.note(&other, "kept").as_deref(), account.note(&other, "lost")), (Some("kept"), None));
     assert!(newest(&other) > seq + 1_000_000);
+
+    // The third node never stopped, so the lost record was only in its WAL.
+    let third = lab.data(6 - leader - follower_id);
+    let kept = entries_named(&third.join("pds"), "replaced-");
+    assert_eq!(kept.len(), 1);
+    let log = std::fs::read_to_string(third.with_extension("log")).expect("a log");
+    assert!(log.contains(text(&kept[0])));
+    let rescued = folder.path().join("rescued");
+    std::fs::create_dir(&rescued).expect("created");
+    std::fs::rename(&kept[0], rescued.join("store")).expect("moved");
+    std::fs::copy(backup.join("pds/pds.layout"), rescued.join("pds.layout")).expect("copied");
+    let restored = highwater(["pds", "restore", text(&rescued), "--data", text(&folder.path().join("new")), "--json"]);
+    assert_eq!(restored.json()["records"], 2);
+}
+
+/// The entries of a directory whose names start with `prefix`.
+fn entries_named(directory: &Path, prefix: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).expect("a directory").flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path()).collect()
+}
+
+#[test]
+fn a_drained_node_deletes_its_replicas() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "4"], &[]);
+    let leader = wait_for("three replicas of the PDS", || {
+        let pds = lab.run(1, &["cluster", "status", "--json"]).json()["pds"].take();
+        let has_three = pds["voters"].as_array().is_some_and(|voters| voters.len() == 3);
+        pds["leader"].as_u64().filter(|_| has_three && pds["healthy"] == true)
+    });
+    let other_id = leader % 4 + 1;
+    let other = node(&lab, other_id);
+    let account = create(&other, &[]);
+    account.write(&other, "kept", "kept");
+
+    lab.run(other_id, &["cluster", "drain", &leader.to_string()]).ok();
+    let data = lab.data(leader);
+    let stores = || [entries_named(&data.join("pds"), "store"), entries_named(&data.join("store"), "g")].concat();
+    wait_for("the deletion", || stores().is_empty().then_some(()));
+    assert!(entries_named(&data.join("pds"), "replaced-").is_empty());
+    assert_eq!(account.note(&other, "kept").as_deref(), Some("kept"));
 }
 
 /// The wrong backup must not cost the cluster its accounts.

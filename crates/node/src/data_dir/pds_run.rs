@@ -50,3 +50,20 @@ pub(crate) fn renew(disk: &dyn Disk, store: &Path, home: &Path, random: u64) -> 
     write_ids(disk, store, NAME_INSIDE, [new, new])?;
     write_ids(disk, home, NAME_BESIDE, [new, new])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_keeps_its_bytes_and_corruption_is_an_error() {
+        let golden = include_bytes!("../../golden/pds-run-1.bin");
+        let (disk, home) = (highwater_disk::SimDisk::new(1), Path::new("/"));
+        let ids = [0x0123_4567_89ab_cdef, 0xfedc_ba98_7654_3210];
+        write_ids(&disk, home, NAME_BESIDE, ids).expect("written");
+        assert_eq!(disk.files()[0].1, golden);
+        assert_eq!(read_ids(&disk, &home.join(NAME_BESIDE)).expect("readable"), Some(ids));
+        write(&disk, home, "new", NAME_BESIDE, &golden[..golden.len() - 1]).expect("written");
+        assert!(read_ids(&disk, &home.join(NAME_BESIDE)).is_err());
+    }
+}

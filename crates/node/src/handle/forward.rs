@@ -259,3 +259,24 @@ pub(crate) fn block_on<R: Send + 'static>(
         Ok(Err(_)) | Err(_) => Err(io::Error::other(format!("node {node} is unreachable"))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::pds::{Identity, Summary};
+    use highwater_base::wire;
+
+    #[test]
+    fn pds_summary_call_keeps_its_bytes() {
+        // The request, and then the response.
+        let golden = include_bytes!("../../golden/pds-summary-6.bin");
+        let identity = Some(Identity { zone: "z".to_owned(), key: Some(3) });
+        let summary = Some(Summary { identity, applied: 300, seq: 5 });
+        let request = wire::encode(&[], &Request::PdsSummary);
+        assert_eq!(wire::encode(&request, &Ok::<_, Unavailable>(&summary)), golden);
+        let (request, response) = wire::decode_prefix(golden).expect("a request");
+        assert!(matches!(request, Request::PdsSummary));
+        let response: Result<Option<Summary>, Unavailable> = wire::decode(response).expect("a response");
+        assert_eq!(response.expect("a success"), summary);
+    }
+}

@@ -8,6 +8,7 @@ use crate::readers::{clock_shim, slow_restore};
 use crate::session::{PYTHON, Session, uri};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const COMMITS_PER_OWNER: usize = 20;
@@ -16,6 +17,7 @@ const STREAM: &str = "chaos/db";
 const CLOCK_ERRORS: [&str; 3] = ["0", "432000", "-432000"];
 /// Exit status of a command that can be repeated, because the cluster is unavailable for now.
 const UNAVAILABLE: i32 = 5;
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(120);
 const FORK_ROW: usize = 1 << 40;
 
 /// In the order in which they happened. Owners are numbered in the order in which they took over.
@@ -108,12 +110,30 @@ impl Owner {
         self.session.status(&self.machine.file)["commits"]["acknowledged"].as_u64().expect("a commit number")
     }
 
+    /// Returns `false` if the database has stopped, as it does when it is fenced.
+    ///
+    /// A standby's first write is rolled back while the cluster is unavailable, and must be repeated. Otherwise it would stay a
+    /// standby, whose `synced()` succeeds without fencing the owner.
+    fn insert(&mut self, row: usize) -> bool {
+        let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        loop {
+            let Err(failed) = self.session.run(&format!("INSERT INTO t VALUES ({row})")) else { return true };
+            if !failed.name.starts_with("SQLITE_BUSY") {
+                return false;
+            }
+            assert!(Instant::now() < deadline, "owner {}: {failed:?}", self.number);
+            println!("         owner {} repeats its write after {}", self.number, failed.name);
+        }
+    }
+
     fn sync(&mut self, commit: bool, history: &mut Vec<Event>) {
         let (owner, row) = (self.number, history.len());
-        if commit && self.session.run(&format!("INSERT INTO t VALUES ({row})")).is_ok() {
+        let committed = commit && self.insert(row);
+        if committed {
             history.push(Event::Committed { owner, row });
         }
         history.push(match self.session.run(&synced(&self.machine.file)) {
+            Ok(_) if commit && !committed => panic!("owner {owner} cannot write although it is not fenced"),
             Ok(_) => Event::Synced { owner },
             Err(failed) if failed.message.contains("fenced") => Event::Fenced { owner },
             Err(failed) => panic!("owner {owner}: {failed:?}"),
@@ -207,10 +227,12 @@ pub fn summary(history: &[Event]) -> String {
 /// Owners sync every commit before a restore begins, so it must hold exactly the synced rows.
 pub fn check(history: &[Event]) -> Vec<String> {
     let (mut violations, mut current, mut pending, mut synced) = (Vec::new(), 0, Vec::new(), BTreeSet::new());
-    for event in history {
+    for (index, event) in history.iter().enumerate() {
         match *event {
             Event::Committed { owner, row } => pending.push((owner, row)),
-            Event::Synced { owner } if owner < current => violations.push(format!("synced while fenced: {event:?}")),
+            Event::Synced { owner } if owner < current => {
+                violations.push(format!("synced while fenced: {:?}", &history[index.saturating_sub(3)..=index]));
+            }
             Event::Synced { owner } => {
                 current = owner;
                 synced.extend(pending.extract_if(.., |(by, _)| *by == owner).map(|(_, row)| row));

@@ -6,7 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use highwater_base::Random as _;
 use highwater_disk::SystemRandom;
 use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
 use std::fs;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
@@ -54,6 +56,25 @@ pub fn bind(port: u16) -> Result<TcpListener> {
     TcpListener::bind(loopback(port)).with_context(|| format!("cannot listen on {}", loopback(port)))
 }
 
+/// Keeps other labs from choosing `port` while its node is stopped. Connections to it are still refused.
+///
+/// Linux lets the node bind the port too, because both sockets reuse the address and this one never listens.
+pub fn reserve(port: u16) -> Option<Socket> {
+    if cfg!(target_os = "linux") { bind_without_listening(port, true).ok() } else { None }
+}
+
+/// Whether no socket has bound or reserved `port`.
+fn is_free(port: u16) -> bool {
+    bind_without_listening(port, false).is_ok()
+}
+
+fn bind_without_listening(port: u16, reuse_address: bool) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(reuse_address)?;
+    socket.bind(&loopback(port).into())?;
+    Ok(socket)
+}
+
 /// Reads the nodes of the lab in `dir`, or records those of a new one.
 pub fn load_or_create(dir: &Path, up: &Up) -> Result<Vec<Node>> {
     let path = dir.join(NAME);
@@ -80,9 +101,12 @@ pub fn load_or_create(dir: &Path, up: &Up) -> Result<Vec<Node>> {
 fn allocate(up: &Up) -> Result<Vec<Node>> {
     let (count, first) = (up.nodes.unwrap_or(3), up.port.unwrap_or(4437));
     let mut held = Vec::new();
-    let mut reserve = |port: Option<u16>| {
+    let mut choose = |port: Option<u16>| {
         // Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
-        let random = |_| bind(10_000 + (SystemRandom.next_u64() % 10_000) as u16).ok();
+        let random = |_| {
+            let port = 10_000 + (SystemRandom.next_u64() % 10_000) as u16;
+            if is_free(port) { bind(port).ok() } else { None }
+        };
         let listener = match port {
             Some(port) => bind(port).context("choose another --port, or 0 for free ports")?,
             None => (0..1_000).find_map(random).context("no free port on 127.0.0.1")?,
@@ -95,10 +119,26 @@ fn allocate(up: &Up) -> Result<Vec<Node>> {
         Ok(Node {
             id: u64::from(index) + 1,
             witness: index >= count,
-            http_port: reserve((first > 0).then_some(first + index))?,
-            peer_port: reserve(None)?,
-            proxy_port: reserve(None)?,
+            http_port: choose((first > 0).then_some(first + index))?,
+            peer_port: choose(None)?,
+            proxy_port: choose(None)?,
         })
     };
     (0..count + up.witnesses.unwrap_or(0)).map(node).collect()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use std::net::TcpStream;
+
+    #[test]
+    fn reserved_port_refuses_connections_and_other_labs_but_not_its_node() {
+        let reservation = reserve(0).expect("a port");
+        let address = reservation.local_addr().expect("bound").as_socket().expect("an IP address");
+        assert!(!is_free(address.port()));
+        assert!(TcpStream::connect(address).is_err());
+        let _node = bind(address.port()).expect("the node can listen");
+        assert!(TcpStream::connect(address).is_ok());
+    }
 }

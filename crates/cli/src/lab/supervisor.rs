@@ -2,10 +2,11 @@
 
 use super::arguments::Action;
 use super::control::{State, States};
-use super::layout::{Node, bind, loopback};
+use super::layout::{Node, bind, loopback, reserve};
 use super::proxy::Network;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use socket2::Socket;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -38,13 +39,17 @@ pub struct Supervisor {
     nodes: Vec<Node>,
     network: Network,
     processes: BTreeMap<u64, Process>,
+    _reserved_ports: Vec<Socket>,
 }
 
 impl Supervisor {
     pub fn new(dir: &Path, nodes: Vec<Node>, flags: Vec<String>) -> Result<Self> {
         let (network, program) = (Network::default(), std::env::current_exe()?);
         nodes.iter().try_for_each(|node| network.attach(*node))?;
-        Ok(Self { dir: dir.to_owned(), program, flags, nodes, network, processes: BTreeMap::new() })
+        // A port that is in use is reported when its node starts.
+        let _reserved_ports =
+            nodes.iter().flat_map(|node| [node.http_port, node.peer_port]).filter_map(reserve).collect();
+        Ok(Self { dir: dir.to_owned(), program, flags, nodes, network, processes: BTreeMap::new(), _reserved_ports })
     }
 
     /// Serves requests until `down`. The nodes die with the calling thread.

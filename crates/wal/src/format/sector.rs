@@ -71,7 +71,7 @@ pub(crate) fn classify(segment_id: SegmentId, sector: u64, bytes: &[u8]) -> Sect
     }
     // A write that failed inside the sector left the old mark: an earlier segment's, or zeros in a new file.
     let cut_short = found.count_ones() <= 1 || is_earlier(segment_id, sector, found);
-    if set(bytes) <= 2 || cut_short { SectorState::Unwritten } else { SectorState::Garbage }
+    if cut_short || set(bytes) <= 2 { SectorState::Unwritten } else { SectorState::Garbage }
 }
 
 /// Whether a mark is an earlier segment's, with at most one flipped bit.

@@ -52,7 +52,7 @@ impl Events {
     pub fn next(&mut self) -> Option<Event> {
         let start = Instant::now();
         loop {
-            if let Some(at) = self.text.windows(2).position(|pair| pair == b"\n\n") {
+            if let Some(at) = memchr::memmem::find(&self.text, b"\n\n") {
                 let rest = self.text.split_off(at + 2);
                 let text = std::mem::replace(&mut self.text, rest);
                 return Some(event(&text[..at]));
@@ -85,7 +85,7 @@ impl Events {
         let count = self.stream.read(&mut buffer).expect("bytes, or the end");
         assert!(count > 0, "the connection ended inside an answer");
         self.chunked.extend_from_slice(&buffer[..count]);
-        while let Some(at) = self.chunked.windows(2).position(|pair| pair == b"\r\n") {
+        while let Some(at) = memchr::memmem::find(&self.chunked, b"\r\n") {
             let digits = std::str::from_utf8(&self.chunked[..at]).expect("a length");
             let length = usize::from_str_radix(digits, 16).expect("a length");
             if self.chunked.len() < at + 2 + length + 2 {

@@ -29,7 +29,7 @@ pub enum Verdict {
     /// It was dropped.
     Dropped(Dropped),
     /// It was an informational message.
-    Informational,
+    Noted,
     /// It was `FutureCursor`, so the relay unsubscribes.
     Cancelled,
 }
@@ -116,9 +116,9 @@ impl Accounts {
                 self.entry(&frame.did);
                 Verdict::Forwarded
             }
-            Frame::Outdated(_) => Verdict::Informational,
+            Frame::Outdated(_) => Verdict::Noted,
             Frame::Error(error) if error.error == "FutureCursor" => Verdict::Cancelled,
-            Frame::Error(_) => Verdict::Informational,
+            Frame::Error(_) => Verdict::Noted,
             Frame::Commit(CommitFrame { did, .. }) | Frame::Sync(SyncFrame { did, .. }) => {
                 let held = self.entry(did);
                 if !held.throttled && !held.position.is_active() {
@@ -148,7 +148,7 @@ impl Held {
         let (rev, blocks) = match frame {
             Frame::Commit(frame) => (frame.rev, &frame.blocks),
             Frame::Sync(frame) => (frame.rev, &frame.blocks),
-            _ => return Ok(Verdict::Informational),
+            _ => return Ok(Verdict::Noted),
         };
         // A #sync is accepted at any revision.
         if matches!(frame, Frame::Commit(_)) && self.rev.is_some_and(|held| rev <= held) {

@@ -71,8 +71,9 @@ impl Limits {
     }
 }
 
-#[doc(hidden)]
 impl Limits {
+    #[doc(hidden)]
+    #[deprecated = "renamed to `per_window`"]
     pub fn most(account_limit: u64) -> [u64; 3] {
         Self::per_window(account_limit)
     }

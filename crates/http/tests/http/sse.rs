@@ -241,7 +241,8 @@ fn slow_reader_blocks_no_one_and_loses_nothing() {
             next = quick.pair().1.says().0;
         }
     }
-    assert_eq!(fake.waiting(), 1, "the slow one does not wait: it has what it did not take");
+    // Only the quick reader waits for more. The slow one still has data to take.
+    until(&fake, 1);
     server.request("POST", PATH, &[CLOSES], b"");
     let bytes: usize = slow.rest().iter().filter(|event| event.kind == "data").map(|event| event.data.len()).sum();
     assert_eq!(bytes, 20 << 20);

@@ -4,7 +4,7 @@ use super::{BindError, BindProgress, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;
 use crate::engine::open::{fingerprint, is_hot};
 use crate::meta::{Checkpoint, Meta};
-use crate::record::{Sink, encode_image, is_page_size};
+use crate::record::{Sink, encode_image, header_page_size, is_page_size};
 use highwater_base::Millis;
 use highwater_disk::{Disk, File};
 use std::io;
@@ -103,10 +103,7 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
         return Err("it does not begin with SQLite's header; an encrypted database cannot be bound".into());
     }
     let number = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    let page_size = match u16::from_be_bytes([header[16], header[17]]) {
-        1 => 65_536,
-        size => u32::from(size),
-    };
+    let page_size = header_page_size(&header[..]);
     if !is_page_size(page_size) {
         return Err(format!("its page size is {page_size}"));
     }

@@ -3,6 +3,7 @@
 //! Asking SQLite would take a connection, whose locks could make the application's statements busy. A database without
 //! an outbox must not pay that price. A false positive costs one query.
 
+use crate::record::header_page_size;
 use highwater_disk::{Disk, File, OpenMode};
 use std::collections::BTreeSet;
 use std::io;
@@ -15,8 +16,6 @@ const SCHEMA_ROW_UTF16: &[u8] = b"t\0a\0b\0l\0e\0h\0i\0g\0h\0w\0a\0t\0e";
 
 /// Bytes of the file header, which precedes the b-tree header on page 1.
 const FILE_HEADER_BYTES: usize = 100;
-/// Where the file header has the page size, in two bytes. The value 1 stands for 65,536.
-const PAGE_SIZE_OFFSET: u64 = 16;
 const INTERIOR_PAGE: u8 = 5;
 const LEAF_PAGE: u8 = 13;
 const INTERIOR_HEADER_BYTES: usize = 12;
@@ -57,13 +56,9 @@ pub fn may_have_outbox(file: &dyn File, page_size: u32) -> io::Result<bool> {
 /// Any I/O error.
 pub fn file_may_have_outbox(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     let file = disk.open(path, OpenMode::Read)?;
-    let mut field = [0; 2];
-    file.read_exact_at(&mut field, PAGE_SIZE_OFFSET)?;
-    let page_size = match u16::from_be_bytes(field) {
-        1 => 1 << 16,
-        bytes => u32::from(bytes),
-    };
-    may_have_outbox(&*file, page_size)
+    let mut header = [0; FILE_HEADER_BYTES];
+    file.read_exact_at(&mut header, 0)?;
+    may_have_outbox(&*file, header_page_size(&header))
 }
 
 /// The pages below an interior page. `None` if it is malformed.

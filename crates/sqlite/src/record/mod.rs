@@ -152,3 +152,11 @@ impl Header {
 pub fn is_page_size(bytes: u32) -> bool {
     bytes.is_power_of_two() && (512..=65_536).contains(&bytes)
 }
+
+/// The page size that the start of a database file states, which may be invalid. The value 1 stands for 65,536.
+pub(crate) fn header_page_size(header: &[u8]) -> u32 {
+    match u16::from_be_bytes([header[16], header[17]]) {
+        1 => 65_536,
+        size => u32::from(size),
+    }
+}

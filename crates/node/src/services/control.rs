@@ -161,8 +161,7 @@ impl<T> Control<T> {
         let vacated = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
         let since = |node: u64| self.vacated_at.get(&node).copied().unwrap_or(now.monotonic);
         self.vacated_at = vacated.map(|(node, _)| (node, since(node))).collect();
-        // A node deletes a replica only when it hears from the leader that the replica has moved. Once it is removed, nobody
-        // talks to it.
+        // A node deletes a replica only after the leader reports its move, and a removed node receives no more messages.
         let holds_replicas = |node: u64| {
             let reported = peers.get(node).into_iter().flat_map(|peer| peer.report.replicas.keys());
             let mut partitions = reported.map(|number| PartitionId::from_number(*number, groups));

@@ -2,27 +2,36 @@
 
 use crate::fixture::{Fixture, integrity, number, path};
 use crate::mirror::Mirror;
+use crate::script::Random;
 use highwater_disk::{Disk, OpenMode};
 use highwater_sqlite::engine::Engine;
 use rusqlite::Connection;
 use std::sync::Arc;
 
 const PAGE: usize = 4_096;
-const INSERT: &str = "INSERT INTO t (key, text) VALUES (hex(randomblob(8)), hex(randomblob(43)))";
 
 fn engine(fixture: &Fixture) -> Arc<Engine> {
     fixture.registry.find(&path("app.db")).expect("open").engine.clone()
+}
+
+/// Inserts 110 bytes. They are seeded, because the keys decide how many pages split, and so how much is logged.
+fn insert(connection: &Connection, random: &mut Random) {
+    let key = format!("{:016X}", random.next());
+    let mut text = String::from_iter((0..6).map(|_| format!("{:016X}", random.next())));
+    text.truncate(86);
+    connection.execute("INSERT INTO t (key, text) VALUES (?1, ?2)", [key, text]).expect("insert");
 }
 
 /// A checkpointed table with an index on a random key.
 fn filled() -> (Fixture, Connection) {
     let fixture = Fixture::bound(1, PAGE as u32, 0);
     let connection = fixture.open();
-    let sql = "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, text);
-        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 4000)
-        INSERT INTO t SELECT x, hex(randomblob(8)), hex(randomblob(43)) FROM c;
-        PRAGMA wal_checkpoint(TRUNCATE)";
-    connection.execute_batch(sql).expect("filled");
+    connection.execute_batch("BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, text)").expect("create");
+    let mut random = Random::new(1);
+    for _ in 0..4_000 {
+        insert(&connection, &mut random);
+    }
+    connection.execute_batch("COMMIT; PRAGMA wal_checkpoint(TRUNCATE)").expect("filled");
     (fixture, connection)
 }
 
@@ -33,8 +42,9 @@ fn a_small_row_logs_under_1000_bytes_wherever_its_pages_are() {
     let peer = Fixture::on(&fixture.disk);
     let second = peer.open();
     let start = engine(&fixture).confirmed_end();
+    let mut random = Random::new(2);
     for row in 0..300 {
-        [&first, &first, &second][row % 3].execute_batch(INSERT).expect("insert");
+        insert([&first, &first, &second][row % 3], &mut random);
         if row % 50 == 49 {
             first.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
         }
@@ -86,8 +96,9 @@ fn interrupted_checkpoint() -> (Fixture, Vec<u8>, Vec<u8>) {
     let (fixture, connection) = filled();
     let before = fixture.bytes("app.db");
     let meta = fixture.bytes("app.db-highwater/meta");
+    let mut random = Random::new(2);
     for _ in 0..60 {
-        connection.execute_batch(INSERT).expect("insert");
+        insert(&connection, &mut random);
     }
     connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
     let after = fixture.bytes("app.db");
@@ -133,9 +144,10 @@ fn a_process_that_joins_an_older_release_writes_its_formats_until_all_have_close
     let (older, first) = filled();
     engine(&older).use_old_formats();
     let newer = Fixture::on(&older.disk);
-    let next_record_version = |connection: &Connection| {
+    let mut random = Random::new(2);
+    let mut next_record_version = |connection: &Connection| {
         let start = engine(&newer).confirmed_end();
-        connection.execute_batch(INSERT).expect("insert");
+        insert(connection, &mut random);
         let mut header = Vec::new();
         engine(&newer).read_log(start, 6, &mut header).expect("in the log");
         header[4]

@@ -136,8 +136,10 @@ fn a_held_queue_holds_only_its_own_rows_and_sent_rows_are_pruned() {
     assert_eq!(super::matching_jobs(&shop.api, &shop.url, "jobs").len(), 4_000);
     order_until_pruned(&shop, &mut session, "queue = 'jobs' AND body != 'later'");
 
-    held(&shop.file, "queue_not_found");
-    let outbox = held(&shop.file, "queue_full");
+    // `jobs` is listed too while its last row is in flight.
+    let outbox = outbox_until(&shop.file, "only the held queues", |outbox| {
+        outbox.is_object() && column(&outbox["queues"], "condition") == ["queue_not_found", "queue_full"]
+    });
     assert_eq!(column(&outbox["queues"], "pending"), [600, 2]);
     assert_eq!(column(&outbox["queues"], "oldest_id"), [1, 604]);
     assert!(outbox["oldest_age_ms"].is_u64(), "{outbox}");

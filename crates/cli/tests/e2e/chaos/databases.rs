@@ -164,7 +164,11 @@ impl Owner {
     fn fork(&self, clients: &Clients, folder: &Path) -> Event {
         let (machine, name) = (Machine::new(clients, folder, 0), format!("chaos/fork-{}", self.number));
         machine.run(&["stream", "fork", &machine.url(STREAM), &machine.url(&name)]).ok();
-        machine.start(&name).all(&[&format!("INSERT INTO t VALUES ({FORK_ROW})"), &synced(&machine.file)]);
+        let mut fork = Self { number: self.number, session: machine.start(&name), machine };
+        assert!(fork.insert(FORK_ROW), "{name} cannot be written");
+        let Self { mut session, machine, .. } = fork;
+        session.all(&[&synced(&machine.file)]);
+        session.kill();
         let copy = machine.folder.path().join("copy.db");
         machine.run(&["db", "restore", "--detached", &machine.url(&name), text(&copy)]).ok();
         Event::Forked { rows: rows_of(&copy) }

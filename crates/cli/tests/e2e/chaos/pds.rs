@@ -117,7 +117,7 @@ pub fn run(clients: &Clients, accounts: &Accounts) -> History {
         for (key, record) in &records {
             let Some(cid) = record["file"]["ref"]["$link"].as_str() else { continue };
             let path = format!("/xrpc/com.atproto.sync.getBlob?did={}&cid={cid}", account.query());
-            if clients.send(below(3), "GET", &path, &[], "").body != blob(key) {
+            if clients.insist(below(3), "GET", &path, &[], "").body != blob(key) {
                 history.broken_blobs.push(key.clone());
             }
         }

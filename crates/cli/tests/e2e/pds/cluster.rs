@@ -275,7 +275,10 @@ fn cluster_status_shows_when_no_node_can_open_the_pds() {
     std::fs::remove_file(&password).expect("removed");
     lab.act("kill", leader);
     wait_for("the failure", || has_failed().then_some(()));
-    assert!(lab.run(survivor, &["cluster", "status"]).ok().contains("cannot open the PDS"));
+    // The report is absent while the leadership changes.
+    wait_for("its report", || {
+        lab.run(survivor, &["cluster", "status"]).ok().contains("cannot open the PDS").then_some(())
+    });
 
     std::fs::write(&password, "a long admin password").expect("written");
     wait_for("the recovery", || (!has_failed()).then_some(()));

@@ -85,7 +85,7 @@ pub fn replay(subject: &Subject) -> Result<Replayed> {
     let begun = Instant::now();
     let mut socket = follow(subject, Some(0))?;
     let mut replayed = Replayed { events: 0, bytes: 0, took: Duration::ZERO };
-    while let Some(bytes) = frame(&mut socket, CAUGHT_UP_AFTER)? {
+    while let Some(bytes) = frame(&mut socket, if replayed.events == 0 { TIMEOUT } else { CAUGHT_UP_AFTER })? {
         replayed.events += 1;
         replayed.bytes += bytes as u64;
         replayed.took = begun.elapsed();

@@ -205,7 +205,10 @@ pub fn child(directory: &Path, count: usize) -> Result<()> {
     let accounts = embedded.accounts(count)?;
     embedded.write(&accounts, &COMMITS)?;
     let loaded = memory()?;
-    std::thread::sleep(Duration::from_secs(3));
+    // A smoke test does not need the memory to settle.
+    if MEMORY.contains(&count) {
+        std::thread::sleep(Duration::from_secs(3));
+    }
     let Status { memory_bytes, .. } = embedded.host.status();
     let each = |bytes: f64| bytes / count as f64;
     let costs =

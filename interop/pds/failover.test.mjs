@@ -116,7 +116,7 @@ test("bots and consumers on every node continue when the leader is killed", asyn
   }
 
   await morePosts()
-  const victim = await leader()
+  const victim = await until("a healthy leader", leader)
   await act("kill", victim)
   const survivor = { baseUrl: lab.urls[victim % 3] }
   const seqAfterKill = (await operate(survivor, "status")).stream.newest

@@ -111,10 +111,12 @@ test("a queue is paused, configured and scheduled, and one message is retried or
   };
   const [first, second] = [await kill("receipt 17"), await kill("receipt 18")];
   await fill("Schedule name", "nightly");
-  await fill("Cron", "30 2 * * *");
+  // Half an hour from now at the earliest, because a tick would change the counts below.
+  const minute = (new Date().getUTCMinutes() + 30) % 60;
+  await fill("Cron", `${minute} 2 * * *`);
   await fill("Scheduled body", MARKUP);
   await click("Save schedule");
-  await page.getByRole("row", { name: /nightly 30 2/ }).waitFor();
+  await page.getByRole("row", { name: new RegExp(`nightly ${minute} 2`) }).waitFor();
   await fill("Max attempts", "3");
   await fill("First retry after (s)", "5");
   await click("Pause");

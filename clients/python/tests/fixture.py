@@ -51,8 +51,8 @@ class Case(unittest.TestCase):
         self.name = uuid.uuid4().hex
         self.url = f"{SERVER}/v1/stream/tests/{self.name}"
 
-    def open(self, name="app.db", **options):
-        db = highwater_db.open(self.url, path=self.folder / name, **{"token": TOKEN, **options})
+    def open(self, name="app.db", url=None, **options):
+        db = highwater_db.open(url or self.url, path=self.folder / name, **{"token": TOKEN, **options})
         # Otherwise the process stays attached, and logs about the database during later tests.
         self.addCleanup(call, "SELECT highwater_detach(?)", db.path)
         self.addCleanup(db.close)

@@ -18,8 +18,7 @@ class Branches(Case):
         by_time = highwater_db.branch(self.url, self.url + "-time", at=first.time, token=TOKEN)
         self.assertEqual([by_commit.commit, by_time.commit], [first.commit] * 2)
 
-        preview = highwater_db.open(by_time.url, self.folder / "preview.db", token=TOKEN, isolation_level=None)
-        self.addCleanup(preview.close)
+        preview = self.open("preview.db", by_time.url, isolation_level=None)
         preview.execute("UPDATE t SET x = x + 10")
         preview.synced(30)
         db.synced(30)
@@ -38,8 +37,7 @@ class Branches(Case):
         db.enqueue(self.name, "production")
         eventually(queue.browse)
         url = highwater_db.branch(self.url, self.url + "-preview", token=TOKEN).url
-        preview = highwater_db.open(url, self.folder / "preview.db", token=TOKEN, isolation_level=None)
-        self.addCleanup(preview.close)
+        preview = self.open("preview.db", url, isolation_level=None)
         preview.enqueue(self.name, "preview")
         preview.synced(30)
         eventually(lambda: (preview.status()["outbox"] or {}).get("enabled") is False)

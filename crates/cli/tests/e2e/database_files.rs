@@ -75,8 +75,11 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
     let server = Server::start(folder.path());
     let url = &server.url("apps/log");
     let file = &bound(folder.path(), url);
+    // Opening starts to send the first commit, and reads its record once the server has accepted the claim.
+    server.pause();
     let mut session = Session::on(file);
     flip(&Layout::of(file).segment(Default::default()), highwater_sqlite::log::SEGMENT_HEADER_BYTES + 70);
+    server.resume();
     let failed = session.run(&format!("SELECT highwater_synced('{}', 30000)", file.display())).expect_err("corrupt");
     assert!(failed.message.contains("the log is corrupt"), "{failed:?}");
     highwater(["db", "restore", url, text(&folder.path().join("copy.db"))]).fails(3, &["holds no commit"]);

@@ -1,7 +1,7 @@
 //! Runs the shell snippets of the README and the docs, page by page, as a reader would.
 
+use crate::fixture::{Ran, free_port, program};
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -21,11 +21,6 @@ fn script(page: &str) -> String {
     blocks.filter(|block| !block.starts_with("cargo ")).collect()
 }
 
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-    listener.local_addr().expect("it is bound").port()
-}
-
 /// Nothing but the port is changed, and the server starts late, as it does on a slow machine.
 fn run_page(page: &str) {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -33,7 +28,8 @@ fn run_page(page: &str) {
     let built = binary.parent().expect("the binary has a parent directory");
     let programs = tempfile::tempdir().expect("a temporary folder");
     let slow = format!("#!/bin/sh\n[ \"$1\" = serve ] && sleep 0.3\nexec '{}' \"$@\"\n", binary.display());
-    fs::write(programs.path().join("highwater"), slow).expect("written");
+    // If this process wrote the script, another test's fork could keep it open for writing, and it would not run.
+    Ran::of(program("sh").args(["-c", "cat > highwater"]).current_dir(programs.path()), slow.as_bytes()).ok();
     fs::set_permissions(programs.path().join("highwater"), fs::Permissions::from_mode(0o755)).expect("permitted");
     std::os::unix::fs::symlink(crate::session::PYTHON, programs.path().join("python3")).expect("linked");
     let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap_or_default());
@@ -50,7 +46,7 @@ fn run_page(page: &str) {
     );
     let log = folder.path().join("page.log");
     let file = fs::File::create(&log).expect("the log can be written");
-    let mut child = crate::fixture::program("bash")
+    let mut child = program("bash")
         .args(["-c", &shell])
         .env("HIGHWATER_LISTEN", &address)
         .env("HIGHWATER_URL", format!("http://{address}"))

@@ -5,7 +5,7 @@ use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -111,8 +111,9 @@ pub fn copy_folder(from: &Path, to: &Path) {
         let target = to.join(path.file_name().expect("it has a name"));
         if path.is_dir() {
             copy_folder(&path, &target);
-        } else {
-            fs::copy(&path, &target).expect("it can be copied");
+        } else if let Err(error) = fs::copy(&path, &target) {
+            // An open database may have renamed a temporary file since the listing.
+            assert_eq!(error.kind(), ErrorKind::NotFound, "{}: {error}", path.display());
         }
     }
 }

@@ -106,12 +106,15 @@ fn the_window_moves_and_every_commit_in_it_stays_restorable() {
         let started = std::time::Instant::now();
         session.all(&["UPDATE t SET n = n + 1"; 3]);
         session.synced(file);
+        // An open database applies retention in the background, which could remove a commit before it is restored.
+        session.kill();
         assert!(snapshot(file, "1900ms")["retained_offset"].as_u64() > Some(0));
         // On a slow machine the new commits leave the window too.
         let oldest_max = if started.elapsed().as_millis() < 1900 { newest - 3 } else { newest };
         let oldest = highwater(["db", "history", "--json", url]).json()["oldest"]["commit"].as_u64().expect("a commit");
         assert!((newest - 3..=oldest_max).contains(&oldest), "{oldest}");
         (oldest..=newest).for_each(|commit| assert_eq!(restore(url, &["--commit", &commit.to_string()]).1, commit));
+        session = Session::on(file);
     }
 }
 

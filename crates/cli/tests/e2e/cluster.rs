@@ -92,7 +92,10 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
     let mut lines = BufReader::new(events).lines().map(|line| line.expect("the connection stays open"));
     assert!(lines.any(|line| line.ends_with("before")));
     let expiring = Vec::from_iter((0..8).map(|n| lab.stream(2, &format!("ttl/{n}"))));
-    expiring.iter().for_each(|url| drop(highwater(["stream", "create", url, "--ttl", "1"]).ok()));
+    for url in &expiring {
+        // `stream create` reads the stream back, and fails if it has expired by then.
+        ureq::put(url).header("stream-ttl", "1").content_type("text/plain").send("").expect("created");
+    }
 
     lab.act("kill", 1);
     highwater_with(["stream", "append", &url], b"after").ok();

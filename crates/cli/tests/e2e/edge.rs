@@ -1,5 +1,6 @@
 //! Tests TLS, multiple listeners, logging and shutdown of the server.
 
+use crate::cluster::get;
 use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text, wait_for};
 use serde_json::Value;
 use std::fs;
@@ -103,7 +104,8 @@ fn sigterm_ends_a_long_poll_immediately() {
     let mut reader = TcpStream::connect(("127.0.0.1", server.port)).expect("it listens");
     let query = "offset=0&live=long-poll&timeout_ms=60000";
     write!(reader, "GET /v1/stream/quiet?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is taken");
-    std::thread::sleep(Duration::from_millis(200));
+    let metrics = format!("http://127.0.0.1:{}/metrics", server.port);
+    wait_for("the long-poll to wait", || get(&metrics).contains("highwater_live_reads 1\n").then_some(()));
     let begun = Instant::now();
     assert!(server.terminate().success(), "{}", server.log());
     assert!(begun.elapsed() < Duration::from_secs(5), "it took {:?} to end", begun.elapsed());

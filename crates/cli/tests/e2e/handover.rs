@@ -4,7 +4,7 @@ use crate::content::{SHELL, assert_same, stock};
 use crate::fixture::{Ran, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use rustix::process::Signal;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -272,13 +272,18 @@ fn exec_warns_if_the_stream_is_gone() {
 fn exec_forwards_a_signal_and_sends_what_the_command_left() {
     let (mut site, old) = Site::start();
     old.finish();
-    site.server.kill();
     // The default action of SIGTERM skips the extension's exit handler, as uvicorn's graceful stop does.
-    let script = application(&site.old, "db.execute('INSERT INTO t VALUES (2)')\nprint(flush=True)\ntime.sleep(60)");
+    let body = "print(flush=True)\ninput()\ndb.execute('INSERT INTO t VALUES (2)')\nprint(flush=True)\ntime.sleep(60)";
+    let script = application(&site.old, body);
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(["db", "exec", &site.url, text(&site.old), "--", PYTHON, "-c", &script]).stdout(Stdio::piped());
-    let mut exec = command.spawn().expect("it starts");
-    BufReader::new(exec.stdout.take().expect("piped")).read_line(&mut String::new()).expect("the command's line");
+    let mut exec = command.stdin(Stdio::piped()).spawn().expect("it starts");
+    let mut output = BufReader::new(exec.stdout.take().expect("piped"));
+    // Without a server, `db exec` would wait ten seconds before it starts the command.
+    output.read_line(&mut String::new()).expect("the command starts");
+    site.server.kill();
+    exec.stdin.take().expect("piped").write_all(b"\n").expect("the command reads");
+    output.read_line(&mut String::new()).expect("the command commits");
     signal(&exec, Signal::TERM);
     site.server.restart();
     assert_eq!(exec.wait().expect("it ends").code(), Some(143));

@@ -114,7 +114,10 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
         "{shown}"
     );
     lab.run(2, &["cluster", "status", "--wait", "0"]).fails(5, &["node 1 is down"]);
-    let metrics = get(&format!("{}/metrics", lab.url(2)));
+    // A node leaves them out if its shard does not respond within half a second.
+    let metrics = wait_for("the cluster's metrics", || {
+        Some(get(&format!("{}/metrics", lab.url(2)))).filter(|metrics| metrics.contains("highwater_peer_up"))
+    });
     assert!(metrics.contains("highwater_peer_up{node=\"1\"} 0\n"), "{metrics}");
     for name in
         metrics.split(' ').filter(|word| word.starts_with("highwater_cluster_") || word.starts_with("highwater_peer_"))

@@ -53,7 +53,7 @@ impl Pair {
         made.cert.pem()
     }
 
-    /// Like [`Self::renew`], with a validity period given as days in 2026 or later.
+    /// Like [`Self::renew`], with a validity period given as dates.
     fn renew_for(&self, from: (i32, u8, u8), until: (i32, u8, u8)) -> String {
         let mut parameters = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
         parameters.not_before = rcgen::date_time_ymd(from.0, from.1, from.2);
@@ -255,7 +255,8 @@ fn only_regular_files_are_read_as_certificates() {
 #[test]
 fn certificate_expiry_is_in_status_and_metrics() {
     let pair = Pair::new();
-    let pem = pair.renew_for((2026, 1, 1), (2027, 1, 1));
+    // The client checks the validity period against the real date.
+    let pem = pair.renew_for((2020, 1, 1), (2200, 1, 1));
     let (server, _) = start(&pair, HttpOptions::default());
     let get = |target: &str| {
         let mut stream = trusting(&server, &pem).expect("a handshake");
@@ -264,13 +265,13 @@ fn certificate_expiry_is_in_status_and_metrics() {
     };
     let metrics = get("/metrics");
     let file = pair.certificate().display().to_string();
-    let expected = format!("highwater_tls_certificate_expires_seconds{{file=\"{file}\"}} 1798761600\n");
+    let expected = format!("highwater_tls_certificate_expires_seconds{{file=\"{file}\"}} 7258118400\n");
     assert!(metrics.contains(&expected), "{metrics}");
     let status: serde_json::Value = serde_json::from_str(&get("/v1/admin/status")).expect("JSON");
     let reported = &status["http"]["certificates"][0];
     assert_eq!(
         (reported["file"].as_str(), reported["until_ms"].as_u64()),
-        (Some(file.as_str()), Some(1_798_761_600_000))
+        (Some(file.as_str()), Some(7_258_118_400_000))
     );
     assert_eq!(reported["state"], "not_yet", "this server's clock is at one second: {reported}");
 }

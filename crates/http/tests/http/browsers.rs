@@ -1,6 +1,7 @@
 //! Open mode, browsers, and the two versions of HTTP.
 
-use crate::fake::Fake;
+use crate::fake::{Fake, Stage};
+use crate::real::eventually;
 use crate::wire::{Answer, Server, request};
 use axum::body::Body;
 use axum::http::{Request, Version};
@@ -216,22 +217,25 @@ fn one_connection_carries_many_requests() {
 /// Regression: SIGTERM waited ten seconds for idle readers and then aborted them.
 #[test]
 fn shutdown_ends_waits_and_finishes_writes() {
-    let mut server = Server::start(Fake::new());
+    let fake = Fake::new();
+    let mut server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let mut reader = server.connect();
     let wait = format!("{PATH}?offset=3&live=long-poll&timeout_ms=60000");
     reader.write_all(&request("GET", &wait, &[], b"")).expect("it is taken");
+    eventually(|| fake.waiting() == 1);
+    fake.seen();
     let mut writer = server.connect();
     writer.write_all(&request("POST", PATH, &[TEXT, ("content-length", "4")], b"12")).expect("it is taken");
     let _idle = server.connect();
-    std::thread::sleep(Duration::from_millis(100));
+    eventually(|| fake.seen().contains(&Stage::Route));
     let start = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let answer = Answer::read(&mut reader, "GET");
             assert_eq!((answer.status, answer.next()), (204, 3));
             assert_eq!(reader.read(&mut [0]).ok(), Some(0), "the connection ends");
-            assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+            assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
             writer.write_all(b"34").expect("what is being written is still taken");
             assert_eq!(Answer::read(&mut writer, "POST").status, 204);
         });

@@ -395,7 +395,7 @@ impl Service for Fake {
         let wait = Duration::from_millis(request.wait_ms.unwrap_or(0));
         let end = tokio::time::Instant::now() + wait;
         let mut request = request;
-        let _waiting = Waiting::new(self);
+        let mut waiting = None;
         loop {
             let changed = self.0.changed.notified();
             let answer = self.try_read(&request)?;
@@ -403,6 +403,8 @@ impl Service for Fake {
                 Ok(mut answer) if answer.body.is_empty() && answer.up_to_date && !answer.closed && !wait.is_zero() => {
                     request.from = highwater_stream::ReadFrom::At(answer.start);
                     request.incarnation = Some(answer.incarnation);
+                    // Counted only now, so that a test that sees the count knows that the offset is fixed.
+                    waiting.get_or_insert_with(|| Waiting::new(self));
                     if tokio::time::timeout_at(end, changed).await.is_err() {
                         answer.timed_out = true;
                         return Ok(Ok(answer));

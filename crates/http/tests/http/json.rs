@@ -2,8 +2,8 @@
 
 use crate::events::Events;
 use crate::fake::Fake;
+use crate::real::eventually;
 use crate::wire::{Answer, Server};
-use std::time::Duration;
 
 const PATH: &str = "/v1/stream/a";
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -182,11 +182,12 @@ fn events_hold_complete_arrays_and_never_an_empty_one() {
 
 #[test]
 fn a_long_poll_of_json_gives_an_array() {
-    let server = Server::start(Fake::new());
+    let fake = Fake::new();
+    let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[JSON], b"");
     let answer = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=now&live=long-poll&timeout_ms=9000"));
-        std::thread::sleep(Duration::from_millis(50));
+        eventually(|| fake.waiting() == 1);
         post(&server, "{\"a\" : 1}");
         waiting.join().expect("a reader")
     });

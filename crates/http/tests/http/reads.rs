@@ -1,6 +1,7 @@
 //! HEAD, catch-up reads, long-polls, and what caches may keep of them.
 
 use crate::fake::{Fake, Stage};
+use crate::real::eventually;
 use crate::wire::{Server, request};
 use highwater_base::{Incarnation, Offset};
 use highwater_node::Unavailable;
@@ -176,7 +177,8 @@ fn etag_changes_when_the_tail_moves() {
 
 #[test]
 fn long_poll_returns_data_waits_and_times_out() {
-    let server = Server::start(Fake::new());
+    let fake = Fake::new();
+    let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let there = get(&server, "offset=1&live=long-poll", &[]);
     assert_eq!((there.status, there.text().as_str(), there.next()), (200, "bc", 3));
@@ -193,7 +195,7 @@ fn long_poll_returns_data_waits_and_times_out() {
             let query = format!("offset={offset}&live=long-poll&timeout_ms=9000");
             let server = &server;
             let waiting = scope.spawn(move || get(server, &query, &[]));
-            std::thread::sleep(Duration::from_millis(100));
+            eventually(|| fake.waiting() == 1);
             server.request("POST", PATH, &[TEXT], wants.as_bytes());
             waiting.join().expect("a reader")
         });
@@ -204,11 +206,12 @@ fn long_poll_returns_data_waits_and_times_out() {
 
 #[test]
 fn a_long_poll_at_a_closed_end_does_not_wait() {
-    let server = Server::start(Fake::new());
+    let fake = Fake::new();
+    let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"abc");
     let waited = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
-        std::thread::sleep(Duration::from_millis(100));
+        eventually(|| fake.waiting() == 1);
         server.request("POST", PATH, &[("stream-closed", "true")], b"");
         waiting.join().expect("a reader")
     });
@@ -223,14 +226,14 @@ fn a_long_poll_at_a_closed_end_does_not_wait() {
 
 #[test]
 fn long_poll_notices_deletion_and_recreation() {
-    let server = Server::start(Fake::new());
+    let fake = Fake::new();
+    let server = Server::start(fake.clone());
     for (again, expected) in [(false, (404, "STREAM_NOT_FOUND")), (true, (412, "INCARNATION_MISMATCH"))] {
         server.request("PUT", PATH, &[TEXT], b"abc");
         let answer = std::thread::scope(|scope| {
             let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
-            std::thread::sleep(Duration::from_millis(100));
+            eventually(|| fake.waiting() == 1);
             if again {
-                // Do both in one step, so that the reader cannot see the state between.
                 server.request("DELETE", PATH, &[], b"");
                 server.request("PUT", PATH, &[TEXT], b"abc");
             } else {
@@ -253,16 +256,9 @@ fn long_poll_ends_when_the_client_disconnects() {
     reader
         .write_all(&request("GET", &format!("{PATH}?offset=0&live=long-poll&timeout_ms=60000"), &[], b""))
         .expect("taken");
-    let until = |count| {
-        let start = Instant::now();
-        while fake.waiting() != count {
-            assert!(start.elapsed() < Duration::from_secs(5), "{} readers wait", fake.waiting());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    };
-    until(1);
+    eventually(|| fake.waiting() == 1);
     drop(reader);
-    until(0);
+    eventually(|| fake.waiting() == 0);
 }
 
 #[test]

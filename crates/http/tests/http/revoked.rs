@@ -1,11 +1,12 @@
 //! Requests in flight end when the key, the account or the open mode that allowed them does.
 
-use crate::fake::Fake;
+use crate::fake::{Fake, Stage};
 use crate::keys::{Keyed, PATH, TEXT, secret, value};
+use crate::real::eventually;
 use crate::wire::{Answer, Server, request};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// On another server, an event stream outlived its key.
 #[test]
@@ -36,11 +37,7 @@ fn a_live_read_ends_with_its_key() {
             let mut reader = keyed.server.connect();
             let target = format!("{PATH}?offset=1&live={live}");
             reader.write_all(&request("GET", &target, &[("authorization", &bearer)], b"")).expect("taken");
-            let start = Instant::now();
-            while keyed.fake.waiting() == 0 && start.elapsed() < Duration::from_secs(5) {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            assert_eq!(keyed.fake.waiting(), 1, "{what} {live}: the reader waits");
+            eventually(|| keyed.fake.waiting() == 1);
             end(&keyed, &id);
             // The connection's own timeout is far below the minute for which it would have waited.
             if live == "sse" {
@@ -125,8 +122,10 @@ fn requests_end_when_the_bucket_changes_owner() {
     let mut live = keyed.server.connect();
     let events = format!("{PATH}?offset=now&live=sse");
     live.write_all(&request("GET", &events, &[("authorization", &bearer)], b"")).expect("it is taken");
+    eventually(|| keyed.fake.waiting() == 1);
+    keyed.fake.seen();
     let mut upload = half(&keyed.server, Some(&key), "POST", PATH, b"late");
-    std::thread::sleep(Duration::from_millis(100));
+    eventually(|| keyed.fake.seen().contains(&Stage::Route));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
     let mut reported = String::new();

@@ -134,7 +134,16 @@ fn get() -> Vec<u8> {
 
 /// The types of the frames received until the connection closes or goes quiet.
 pub fn kinds(stream: &mut TcpStream) -> Vec<u8> {
-    stream.set_read_timeout(Some(Duration::from_millis(700))).expect("a timeout");
+    read_kinds(stream, Duration::from_millis(700), &[])
+}
+
+/// The types of the frames received up to the first of the `awaited` types, or until the connection closes.
+pub fn kinds_until(stream: &mut TcpStream, awaited: &[u8]) -> Vec<u8> {
+    read_kinds(stream, Duration::from_secs(10), awaited)
+}
+
+fn read_kinds(stream: &mut TcpStream, timeout: Duration, awaited: &[u8]) -> Vec<u8> {
+    stream.set_read_timeout(Some(timeout)).expect("a timeout");
     let mut kinds = Vec::new();
     let mut head = [0; 9];
     while stream.read_exact(&mut head).is_ok() {
@@ -143,6 +152,9 @@ pub fn kinds(stream: &mut TcpStream) -> Vec<u8> {
             break;
         }
         kinds.push(head[3]);
+        if awaited.contains(&head[3]) {
+            break;
+        }
     }
     kinds
 }
@@ -188,11 +200,11 @@ fn http2_concurrent_requests_are_limited() {
     let server = Server::with(fake.clone(), HttpOptions { http2_requests_max: 8, ..HttpOptions::default() });
     server.request("PUT", PATH, &[TEXT], b"");
     let mut stream = http2(&server);
-    assert!(kinds(&mut stream).contains(&SETTINGS), "the limit is announced");
+    assert!(kinds_until(&mut stream, &[SETTINGS]).contains(&SETTINGS), "the limit is announced");
     stream.write_all(&frame(SETTINGS, 1, 0, &[])).expect("it is taken");
     let many: Vec<u8> = (0..100_u32).flat_map(|n| frame(HEADERS, 5, 2 * n + 1, &get())).collect();
     stream.write_all(&many).ok();
-    let refused = kinds(&mut stream);
+    let refused = [kinds_until(&mut stream, &[RST_STREAM, GOAWAY]), kinds(&mut stream)].concat();
     assert!(refused.contains(&RST_STREAM) || refused.contains(&GOAWAY), "{refused:?}");
     assert!(fake.waiting() <= 8, "{} wait", fake.waiting());
 }
@@ -225,7 +237,7 @@ fn endless_frames_close_the_connection() {
                 .concat(),
         )
         .ok();
-    let said = kinds(&mut stream);
+    let said = kinds_until(&mut stream, &[GOAWAY]);
     assert!(said.contains(&GOAWAY) || stream.read(&mut [0]).is_ok_and(|n| n == 0), "{said:?}");
 }
 

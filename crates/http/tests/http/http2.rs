@@ -1,7 +1,7 @@
 //! HTTP/2 keeps HTTP/1.1's guarantees: rejections reach the client, and heads are limited.
 
 use crate::fake::Fake;
-use crate::floods::{HEADERS, RST_STREAM, SETTINGS, frame, http2, kinds, literal};
+use crate::floods::{HEADERS, RST_STREAM, SETTINGS, frame, http2, kinds, kinds_until, literal};
 use crate::wire::Server;
 use axum::body::Body;
 use axum::http::Request;
@@ -33,10 +33,10 @@ fn refused() -> Vec<u8> {
 /// Starts a rejected request, and returns the connection once the response has arrived.
 fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
     let mut stream = http2(server);
-    kinds(&mut stream);
+    kinds_until(&mut stream, &[SETTINGS]);
     stream.write_all(&frame(SETTINGS, 1, 0, &[])).expect("it is taken");
     stream.write_all(&frame(HEADERS, END_HEADERS, 1, &refused())).expect("it is taken");
-    let said = kinds(&mut stream);
+    let said = kinds_until(&mut stream, &[DATA]);
     assert!(said.contains(&HEADERS) && said.contains(&DATA), "the error response: {said:?}");
     (stream, said)
 }
@@ -63,16 +63,18 @@ fn http2_drain_has_time_and_size_limits() {
     let idle = HttpOptions { drain_idle_ms_max: 50, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), idle);
     let (mut stream, said) = refuse(&server);
-    let ended = said.contains(&RST_STREAM) || kinds(&mut stream).contains(&RST_STREAM);
+    let ended = said.contains(&RST_STREAM) || kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM);
     assert!(ended, "nothing comes");
-    let small = HttpOptions { request_bytes_max: 10_000, ..HttpOptions::default() };
+    // Only the size limit can end this drain in time.
+    let small = HttpOptions { request_bytes_max: 10_000, drain_idle_ms_max: 60_000, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), small);
-    let (mut stream, said) = refuse(&server);
+    let (mut stream, mut said) = refuse(&server);
+    said.extend(kinds(&mut stream));
     assert!(!said.contains(&RST_STREAM), "{said:?}");
     stream
         .write_all(&[frame(DATA, 0, 1, &[b'x'; 16_000]), frame(DATA, 0, 1, &[b'x'; 16_000])].concat())
         .expect("taken");
-    assert!(kinds(&mut stream).contains(&RST_STREAM), "twice the limit came");
+    assert!(kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM), "twice the limit came");
 }
 
 /// curl abandons a stream that is reset, whatever it received before.

@@ -1,6 +1,8 @@
 //! Request body limits, timeouts and draining.
 
 use crate::fake::{Fake, Stage};
+use crate::floods::{read_status, unread_response};
+use crate::real::eventually;
 use crate::wire::{Answer, Server, request};
 use highwater_http::HttpOptions;
 use highwater_node::Unavailable;
@@ -172,26 +174,22 @@ fn connections_beyond_the_limit_are_closed() {
 
 #[test]
 fn stalled_reader_releases_its_memory() {
-    let options = HttpOptions {
+    let options = |write_idle_ms_max| HttpOptions {
         answer_bytes_held_max: 8 << 20,
         answer_room_wait_ms_max: 100,
-        write_idle_ms_max: 400,
+        write_idle_ms_max,
         ..HttpOptions::default()
     };
-    let server = Server::with(Fake::new(), options);
-    server.request("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
-    let mut slow = server.connect();
-    slow.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
-    std::thread::sleep(Duration::from_millis(100));
+    // Until its timeout, the reader holds the whole budget.
+    let (server, stalled) = unread_response(options(60_000));
     let refused = server.request("GET", PATH, &[], b"");
     assert_eq!(refused.status_and_code(), (503, "LIVE_READ_BACKPRESSURE".to_owned()));
+    drop(stalled);
+    eventually(|| server.request("GET", PATH, &[], b"").body.len() == 8 << 20);
+
+    let (server, _stalled) = unread_response(options(100));
     let start = Instant::now();
-    loop {
-        let answer = server.request("GET", PATH, &[], b"");
-        if answer.status == 200 {
-            assert_eq!(answer.body.len(), 8 << 20);
-            break;
-        }
-        assert!(start.elapsed() < Duration::from_secs(8), "the memory was never released");
+    while read_status(&server) != 200 {
+        assert!(start.elapsed() < Duration::from_secs(10), "the memory was never released");
     }
 }

@@ -1,7 +1,7 @@
 //! Abusive clients: header and HTTP/2 frame floods, conflicting lengths, and uploads that never arrive.
 
 use crate::fake::Fake;
-use crate::wire::{Server, request};
+use crate::wire::{Answer, Server, request};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::HttpOptions;
 use highwater_node::{Config, Node};
@@ -251,17 +251,31 @@ fn too_slow_reader_is_disconnected_and_releases_memory() {
         answer_bytes_per_second_min: 64 << 20,
         ..HttpOptions::default()
     };
-    let server = Server::with(Fake::new(), options);
-    server.request("PUT", PATH, &[TEXT], &vec![b'z'; 16 << 20]);
-    let mut slow = server.connect();
-    slow.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
+    let (server, mut slow) = unread_response(options);
     let start = Instant::now();
     // A kilobyte now and then; all of it would take minutes.
-    while server.request("GET", PATH, &[], b"").status != 200 {
+    while read_status(&server) != 200 {
         assert!(start.elapsed() < Duration::from_secs(10), "the memory was never released");
         slow.read_exact(&mut [0; 1_000]).ok();
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// A server, and a connection on which a response of 8 MiB has begun.
+pub fn unread_response(options: HttpOptions) -> (Server, TcpStream) {
+    let server = Server::with(Fake::new(), options);
+    server.request("PUT", PATH, &[TEXT], &vec![b'z'; 8 << 20]);
+    let mut reader = server.connect();
+    reader.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
+    reader.peek(&mut [0]).expect("the response begins");
+    (server, reader)
+}
+
+/// The status of a read. It skips the body, which a short write timeout may cut off.
+pub fn read_status(server: &Server) -> u16 {
+    let mut reader = server.connect();
+    reader.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
+    Answer::read(&mut reader, "HEAD").status
 }
 
 /// Regression: one key's readers at the minimum rate used the whole response budget.

@@ -3,11 +3,13 @@
 use crate::events::Events;
 use crate::inventory::{Driver, check};
 use crate::wire::Server;
+use highwater_base::{Clock, Millis};
 use highwater_client::{Append, Client, From, Key, Options, Read, Stream, StreamUrl, Written};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_node::{Config, Node};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use ursula_headers::write_outcome::inventory::row;
 
@@ -20,8 +22,11 @@ pub fn open(data: &Path) -> (Node, Server) {
 }
 
 fn open_with(config: Config) -> (Node, Server) {
-    let node = Node::open(config, Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom))
-        .expect("the node opens");
+    open_with_clock(config, Arc::new(SystemClock::new()))
+}
+
+fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> (Node, Server) {
+    let node = Node::open(config, Arc::new(OsDisk::new()), clock, Box::new(SystemRandom)).expect("the node opens");
     let server = Server::start(node.handle());
     let start = Instant::now();
     while server.request("GET", "/readyz", &[], b"").status != 200 {
@@ -309,11 +314,30 @@ fn oversized_message_is_returned_whole_and_alone() {
     node.shutdown().expect("a clean end");
 }
 
+/// The system clock plus the time that a test has skipped.
+struct SkippingClock {
+    system: SystemClock,
+    skipped_ms: AtomicU64,
+}
+
+impl Clock for SkippingClock {
+    fn wall(&self) -> Millis {
+        self.system.wall().plus(self.skipped_ms.load(Ordering::SeqCst))
+    }
+
+    fn monotonic(&self) -> u64 {
+        self.system.monotonic() + self.skipped_ms.load(Ordering::SeqCst)
+    }
+}
+
 /// Another server expired a stream that had just been closed or read at its end.
 #[test]
 fn every_request_but_head_restarts_the_ttl() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (node, mut server) = open(folder.path());
+    let clock = Arc::new(SkippingClock { system: SystemClock::new(), skipped_ms: AtomicU64::new(0) });
+    let config =
+        Config { groups: 1, wal_segment_bytes: 8 << 20, wal_bytes_max: 64 << 20, ..Config::new(folder.path()) };
+    let (node, mut server) = open_with_clock(config, clock.clone());
     let key = [("producer-id", "w"), ("producer-epoch", "0"), ("producer-seq", "0")];
     let closes = ("stream-closed", "true");
     type Touch<'a> = (&'a str, &'a str, Vec<(&'a str, &'a str)>, bool);
@@ -326,28 +350,28 @@ fn every_request_but_head_restarts_the_ttl() {
         ("close", "POST", vec![closes], true),
         ("keyed", "POST", [&key[..], &[closes]].concat(), true),
     ];
-    std::thread::scope(|scope| {
-        for (name, method, headers, renews) in &touches {
-            let server = &server;
-            scope.spawn(move || {
-                let path = format!("/v1/stream/window/{name}");
-                assert_eq!(server.request("PUT", &path, &[TEXT, ("stream-ttl", "2")], b"").status, 201);
-                std::thread::sleep(Duration::from_millis(1_400));
-                let query = match *name {
-                    "now" => "?offset=now",
-                    "poll" => "?offset=0&live=long-poll&timeout_ms=1",
-                    _ => "",
-                };
-                let body = if *name == "append" { &b"x"[..] } else { b"" };
-                let touched = server.request(method, &format!("{path}{query}"), headers, body);
-                assert!(touched.status < 300, "{name}: {touched:?}");
-                // Half a second past the original deadline, including its slack of an eighth.
-                std::thread::sleep(Duration::from_millis(1_400));
-                let status = server.request("HEAD", &path, &[], b"").status;
-                assert_eq!(status, if *renews { 200 } else { 404 }, "{name}");
-            });
-        }
-    });
+    let path = |name: &str| format!("/v1/stream/window/{name}");
+    for (name, ..) in &touches {
+        assert_eq!(server.request("PUT", &path(name), &[TEXT, ("stream-ttl", "200")], b"").status, 201);
+    }
+    clock.skipped_ms.fetch_add(140_000, Ordering::SeqCst);
+    for (name, method, headers, _) in &touches {
+        let query = match *name {
+            "now" => "?offset=now",
+            "poll" => "?offset=0&live=long-poll&timeout_ms=1",
+            _ => "",
+        };
+        let body = if *name == "append" { &b"x"[..] } else { b"" };
+        let touched = server.request(method, &format!("{}{query}", path(name)), headers, body);
+        assert!(touched.status < 300, "{name}: {touched:?}");
+    }
+    // A read renews in the background, but the later writes to the same group are applied after that. This skip passes
+    // the original deadline, including its slack of an eighth.
+    clock.skipped_ms.fetch_add(140_000, Ordering::SeqCst);
+    for (name, _, _, renews) in &touches {
+        let status = server.request("HEAD", &path(name), &[], b"").status;
+        assert_eq!(status, if *renews { 200 } else { 404 }, "{name}");
+    }
     server.stop();
     node.shutdown().expect("a clean end");
 }

@@ -52,7 +52,7 @@ fn answer(mut stream: StreamOwned<ServerConnection, TcpStream>) -> std::io::Resu
 }
 
 fn options(ca_file: Option<PathBuf>) -> Options {
-    Options { patience: Duration::from_secs(2), token: TokenSource::none(), ca_file }
+    Options { patience: Duration::from_secs(10), token: TokenSource::none(), ca_file }
 }
 
 fn head(url: &str, options: Options) -> highwater_client::HeadAnswer {

@@ -216,10 +216,10 @@ mod tests {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut timed = timed(ours, 1_000, 20);
         timed.held.become_socket();
-        let longer = tokio::time::timeout(Duration::from_millis(100), timed.write_all(&[0; 64])).await;
-        assert!(longer.is_err(), "it waits as long as a socket may");
+        let begun = Instant::now();
         let error = timed.write_all(&[0; 64]).await.expect_err("the peer takes nothing");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(begun.elapsed() >= Duration::from_millis(500), "it waits as long as a socket may");
     }
 
     #[test]

@@ -463,7 +463,15 @@ fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
         planted.armed.store(true, Ordering::Relaxed);
         let write = tokio::spawn({
             let handle = handle.clone();
-            async move { handle.write("s".to_owned(), append(&vec![1; body_bytes], None)).await }
+            async move {
+                loop {
+                    let answer = handle.write("s".to_owned(), append(&vec![1; body_bytes], None)).await;
+                    // A caller enters the shard only if no other thread is in it.
+                    if thread != CALLER || answer.is_err() {
+                        break answer;
+                    }
+                }
+            }
         });
         match tokio::time::timeout(limit, write).await.expect("the one in flight is answered") {
             Ok(answer) => {

@@ -348,7 +348,12 @@ fn cancelled_write_is_applied_once() {
             assert!(matches!(answer.result, Ok(Outcome::Applied(_) | Outcome::Repeated(_))), "{answer:?}");
         }
         assert_eq!(content(&handle, "s").await, b"x".repeat(50));
-        assert_eq!(handle.status().ingress_bytes, 0, "the reservation was not released");
+        // A worker may still be running an aborted task.
+        let began = Instant::now();
+        while handle.status().ingress_bytes > 0 {
+            assert!(began.elapsed() < Duration::from_secs(20), "the reservation was not released");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     });
 }
 

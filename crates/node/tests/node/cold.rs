@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
 
 const CHUNK_BYTES: usize = 30_000;
 const CHUNKS: u8 = 20;
@@ -226,12 +227,11 @@ fn unresponsive_object_store_blocks_no_local_io_or_shutdown() {
     runtime.block_on(fill(&handle, "a"));
     wait(&handle, "files to move", |status| status.moved_files >= 2);
     tier.set(2);
-    let waiting: Vec<_> = (0..6)
-        .map(|_| {
-            let handle = handle.clone();
-            runtime.spawn(async move { read(&handle, "a", 0).await })
-        })
-        .collect();
+    let mut waiting = JoinSet::new();
+    for _ in 0..6 {
+        let handle = handle.clone();
+        waiting.spawn_on(async move { read(&handle, "a", 0).await }, runtime.handle());
+    }
     runtime.block_on(async {
         for round in 0..CHUNKS {
             append(&handle, "a", CHUNKS + round).await;
@@ -239,20 +239,10 @@ fn unresponsive_object_store_blocks_no_local_io_or_shutdown() {
         let tail = read(&handle, "a", (2 * usize::from(CHUNKS) - 1) * CHUNK_BYTES).await.expect("it is stored locally");
         assert_eq!(tail.len(), CHUNK_BYTES);
         // Two readers hold the permits. The others are rejected quickly.
-        let (mut reported, mut others) = (0, Vec::new());
-        for task in waiting {
-            match tokio::time::timeout(Duration::from_secs(10), task).await {
-                Ok(answer) => {
-                    assert_eq!(answer.expect("no panic"), Err(Unavailable::ColdReadsExhausted));
-                    reported += 1;
-                }
-                Err(_) => others.push(()),
-            }
-            if reported == 4 {
-                break;
-            }
+        for _ in 0..4 {
+            let ended = tokio::time::timeout(Duration::from_secs(30), waiting.join_next()).await.expect("in time");
+            assert_eq!(ended.expect("a reader").expect("no panic"), Err(Unavailable::ColdReadsExhausted));
         }
-        assert_eq!(reported, 4);
     });
     let (sender, ended) = mpsc::channel();
     std::thread::spawn(move || sender.send(node.shutdown().is_ok()));

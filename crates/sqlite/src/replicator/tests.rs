@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const PAGE: usize = 4096;
 
 fn client() -> Options {
-    Options { patience: Duration::from_millis(500), token: TokenSource::none(), ca_file: None }
+    Options::default()
 }
 
 /// A bound database, open and replicated.
@@ -171,9 +171,12 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
     std::thread::sleep(Duration::from_millis(30));
     assert_eq!(server.lock().requests.len(), requests, "an open sends nothing");
     server.lock().faults = (0..3).map(|_| Fault::Refuse(Raw::plain(503, "NO_LEADER"))).collect();
+    // The server answers nothing while it is locked.
+    let held = server.lock();
     let started = Instant::now();
     database.commit(1, 1);
-    assert!(started.elapsed() < Duration::from_millis(500), "a commit does not wait for the server");
+    assert!(started.elapsed() < Duration::from_secs(5), "a commit does not wait for the server");
+    drop(held);
     database.synced();
     assert_eq!(database.engine.pending_bytes(), 0);
     database.engine.close();
@@ -183,7 +186,7 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
 fn retry_after_a_broken_response_applies_once() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
-    let database = open(&disk, Path::new("/a.db"));
+    let database = open_with(&disk, Path::new("/a.db"), Options { patience: Duration::from_millis(500), ..client() });
     database.synced();
     let applied = server.lock().server.applied;
     server.lock().faults = [Fault::Break, Fault::Stall(Duration::from_millis(800))].into();
@@ -526,6 +529,7 @@ fn a_caller_that_sends_its_own_request_still_times_out_and_the_batch_is_applied_
     let result = database.replication.synced(Some(Duration::from_millis(600)));
     assert!(matches!(result, Err(SyncedError::Timeout { .. })), "{result:?}");
     assert!(started.elapsed() < Duration::from_secs(20));
+    database.eventually("the batch is applied", |_| server.lock().server.commits().1.len() >= 5);
     database.replication.stop();
     assert_eq!(server.lock().server.commits().1.len(), 5);
 }

@@ -250,9 +250,13 @@ fn concurrent_callers_of_an_idle_database_share_their_round_trips() {
     database.synced();
     let reads = server.lock().server.reads;
     std::thread::scope(|scope| {
+        // Otherwise each caller may be done before the next one starts.
+        let held = server.lock();
         for _ in 0..64 {
             scope.spawn(|| database.synced());
         }
+        database.eventually("all callers wait", |database| database.replication.snapshot().waiters == 64);
+        drop(held);
     });
     let cost = server.lock().server.reads - reads;
     assert!(cost < 32, "{cost} reads for 64 callers");

@@ -3,7 +3,9 @@
 use super::hooked::Hooks;
 use super::host::*;
 use crate::engine::timer::isolated;
-use crate::engine::{Acknowledgement, CommitShape, Engine, InFlightBatch, Layout, OpenOptions, StopCode, Synchronous};
+use crate::engine::{
+    Acknowledgement, BACKGROUND_SYNC_MS, CommitShape, Engine, InFlightBatch, Layout, OpenOptions, StopCode, Synchronous,
+};
 use crate::spawn::failures;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Offset, Random};
@@ -202,10 +204,11 @@ fn normal_commit_syncs_inline_if_the_timer_cannot_start() {
     let (engine, _) = timed(1);
     // Once for the sync, once for the status page.
     failures::set(2);
+    let due = Instant::now() + Duration::from_millis(BACKGROUND_SYNC_MS);
     commit(&engine);
     assert!(!engine.log.needs_sync(), "no timer would sync it");
     commit(&engine);
-    assert!(engine.log.needs_sync(), "the timer will");
+    assert!(engine.log.needs_sync() || Instant::now() >= due, "the timer will");
     eventually_synced(&engine);
     engine.close();
 }

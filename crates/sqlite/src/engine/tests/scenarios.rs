@@ -2,8 +2,8 @@
 
 use super::host::*;
 use crate::engine::{
-    AppendFailed, ClaimWon, CommitShape, Engine, Layout, LogPosition, OpenError, OpenOptions, Refused, StopCode,
-    StopReason, Synchronous, read_status,
+    AppendFailed, BACKGROUND_SYNC_MS, ClaimWon, CommitShape, Engine, Layout, LogPosition, OpenError, OpenOptions,
+    Refused, StopCode, StopReason, Synchronous, read_status,
 };
 use highwater_base::{Millis, Offset};
 use highwater_disk::sim::Operation;
@@ -11,6 +11,7 @@ use highwater_disk::{Disk, OpenMode, SimDisk};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 fn bound(seed: u64) -> SimDisk {
     let disk = disk(seed);
@@ -471,6 +472,7 @@ fn the_timer_syncs_the_log_of_a_normal_database() {
     let disk: Arc<dyn Disk> = Arc::new(highwater_disk::OsDisk::new());
     let path = folder.path().join("app.db");
     crate::bind::bind(&disk, &path, crate::bind::BindOptions::default(), &stream(), &mut |_, _| ()).expect("bind");
+    let due = Instant::now() + Duration::from_millis(BACKGROUND_SYNC_MS);
     let engine = Engine::open(disk.clone(), &path, OpenOptions::default()).expect("open");
     let mut fill = |_: usize, buffer: &mut [u8]| {
         buffer.fill(2);
@@ -478,11 +480,11 @@ fn the_timer_syncs_the_log_of_a_normal_database() {
     };
     engine.append_commit(CommitShape { page_size: 4096, pages_after: 1, pages: &[1] }, &mut fill).expect("append");
     engine.confirm();
-    assert!(engine.log.needs_sync());
-    let started = std::time::Instant::now();
+    assert!(engine.log.needs_sync() || Instant::now() >= due, "only the timer syncs");
+    let started = Instant::now();
     while engine.log.needs_sync() || !engine.layout().status.exists() {
         assert!(started.elapsed().as_secs() < 10, "the timer does not run");
-        std::thread::sleep(std::time::Duration::from_millis(10));
+        std::thread::sleep(Duration::from_millis(10));
     }
     engine.close();
     let read = read_status(&*disk, &path).expect("the last page stays");

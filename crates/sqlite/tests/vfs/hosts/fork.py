@@ -55,9 +55,13 @@ if pid == 0:
         own.execute("INSERT INTO t VALUES (5)")
         own.commit()
         # The timer of the parent is not in this process; it has one of its own.
-        time.sleep(0.5)
-        log = json.loads(own.execute("PRAGMA highwater_status").fetchone()[0])["log"]
-        assert log["unsynced_bytes"] == 0, log
+        deadline = time.monotonic() + 20
+        while True:
+            log = json.loads(own.execute("PRAGMA highwater_status").fetchone()[0])["log"]
+            if log["unsynced_bytes"] == 0:
+                break
+            assert time.monotonic() < deadline, log
+            time.sleep(0.01)
         own.close()
     except BaseException as error:
         print("child:", repr(error), flush=True)

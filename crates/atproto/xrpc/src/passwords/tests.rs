@@ -4,6 +4,7 @@ use super::*;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 const BOT: Party = Party::Address(IpAddr::V4(Ipv4Addr::LOCALHOST));
 const CHEAP: Cost = Cost { memory_kib: 8, passes: 1, lanes: 1 };
@@ -85,28 +86,27 @@ async fn hash_concurrency_and_queue_are_limited() {
     static RUNNING: AtomicUsize = AtomicUsize::new(0);
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let passwords = Passwords::new(CHEAP);
-    let tasks: Vec<_> = (0..AT_ONCE + WAITING_MAX + 10)
-        .map(|number| {
-            let bot = Party::Address(Ipv4Addr::from(number as u32).into());
-            let passwords = passwords.clone();
-            tokio::spawn(async move {
-                let work = |_: &mut Memory| {
-                    MOST.fetch_max(RUNNING.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                    std::thread::sleep(Duration::from_millis(5));
-                    RUNNING.fetch_sub(1, Ordering::SeqCst);
-                };
-                passwords.run(bot, work).await.map_err(|error| error.name())
-            })
-        })
-        .collect();
-    let mut refused = 0;
-    for task in tasks {
-        if let Err(name) = task.await.expect("no panic") {
-            assert_eq!(name, Name::NotEnoughResources);
-            refused += 1;
-        }
+    // No hash starts before the queue is full, however slowly the tasks are spawned.
+    let held = passwords.running.acquire_many(AT_ONCE as u32).await.expect("the permits");
+    let mut tasks = JoinSet::new();
+    for number in 0..AT_ONCE + WAITING_MAX + 10 {
+        let bot = Party::Address(Ipv4Addr::from(number as u32).into());
+        let passwords = passwords.clone();
+        tasks.spawn(async move {
+            let work = |_: &mut Memory| {
+                MOST.fetch_max(RUNNING.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                std::thread::sleep(Duration::from_millis(5));
+                RUNNING.fetch_sub(1, Ordering::SeqCst);
+            };
+            passwords.run(bot, work).await.map_err(|error| error.name())
+        });
     }
-    assert!((1..=10).contains(&refused), "{refused}");
+    for _ in 0..10 {
+        let ended = tokio::time::timeout(Duration::from_secs(20), tasks.join_next()).await.expect("a rejection");
+        assert_eq!(ended.expect("a task").expect("no panic"), Err(Name::NotEnoughResources));
+    }
+    drop(held);
+    assert_eq!(tasks.join_all().await, [Ok(()); AT_ONCE + WAITING_MAX]);
     assert_eq!(MOST.load(Ordering::SeqCst), AT_ONCE);
 }
 

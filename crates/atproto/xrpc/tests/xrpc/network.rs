@@ -1,6 +1,7 @@
 //! A stand-in for the PLC directory and the AppView, and helpers for servers that use it.
 
 use crate::auth_server::{AuthServer, PASSWORD};
+use crate::stream::newest;
 use crate::wire::Response;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -209,7 +210,14 @@ impl AuthServer {
 
     /// The types of an account's firehose events so far.
     pub fn events(&self, did: &str) -> Vec<&'static str> {
-        let (mut subscription, mut kinds) = (self.server.host.subscribe(Some(0)).expect("a subscription"), Vec::new());
+        let subscribe = || self.server.host.subscribe(Some(0)).expect("a subscription");
+        // A background change shows in the state before its events are published.
+        wait_until("every event is published", || {
+            let mut subscription = subscribe();
+            while let Some(Delivery::Frames(_)) = subscription.take() {}
+            subscription.cursor() >= newest(&self.server)
+        });
+        let (mut subscription, mut kinds) = (subscribe(), Vec::new());
         let has = |frame: &[u8], text: &str| frame.windows(text.len()).any(|window| window == text.as_bytes());
         while let Some(Delivery::Frames(frames)) = subscription.take() {
             for frame in frames.iter().filter(|frame| has(frame, did)) {

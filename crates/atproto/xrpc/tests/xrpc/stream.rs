@@ -270,7 +270,8 @@ fn socket_handles_pings_and_drops_at_shutdown() {
     }
     subscriber.0.send(Message::Ping(Bytes::from_static(b"there?"))).expect("sent");
     subscriber.0.send(Message::Text("what a client says is ignored".into())).expect("sent");
-    let pong = (0..20).find_map(|_| match subscriber.0.read().expect("a message") {
+    // The server's pings keep arriving meanwhile. This many take 20 seconds.
+    let pong = (0..400).find_map(|_| match subscriber.0.read().expect("a message") {
         Message::Pong(bytes) => Some(bytes),
         _ => None,
     });

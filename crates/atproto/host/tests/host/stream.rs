@@ -8,7 +8,7 @@ use highwater_disk::{OsDisk, SimDisk, SystemClock};
 use highwater_host::{Change, Delivery, Dependencies, Host, Options};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Generates many frames in few batches.
 fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {
@@ -239,8 +239,12 @@ fn reconnecting_consumer_sees_every_frame_once() {
         };
         assert_eq!(host.list(*account, &list).expect("listed").records.len(), 160);
     }
-    // On a busy machine the writers may be done before a second one begins.
-    assert!(host.status().checkpoints > 0);
+    // On a busy machine the writers may be done before the first checkpoint ends.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while host.status().checkpoints == 0 {
+        assert!(Instant::now() < deadline, "no checkpoint was taken");
+        std::thread::sleep(Duration::from_millis(10));
+    }
     running.stop().expect("stopped");
     drop(host);
     let (host, running) = production(folder.path());

@@ -207,7 +207,7 @@ fn lone_small_submission_is_written_inline() {
     let frames = vec![frame(1, 1, 300)];
     assert_eq!(handle.write_here(frames.clone()), Err(frames), "nothing is known of the disk yet");
     through_the_thread(&handle, 2);
-    let locations = here(&handle, 3);
+    let locations = here(&handle, 3).expect("durable");
     assert_reads(&reader, &[frame(1, 3, 300)], &locations);
     assert_eq!((handle.metrics().syncs, handle.metrics().frames), (2, 2));
     let large = vec![frame(1, 4, 40_000)];
@@ -231,12 +231,17 @@ fn through_the_thread(handle: &WriterHandle, position: u64) {
 }
 
 /// Writes inline as soon as the writer thread is idle.
-fn here(handle: &WriterHandle, position: u64) -> Vec<Location> {
+fn here(handle: &WriterHandle, position: u64) -> Result<Vec<Location>, AppendError> {
     let mut frames = vec![frame(1, position, 300)];
-    for _ in 0..2_000 {
+    for attempt in 1..=10_000 {
         match handle.write_here(frames) {
-            Ok(result) => return result.expect("durable"),
+            Ok(result) => return result,
             Err(back) => frames = back,
+        }
+        if attempt % 100 == 0 {
+            // A thread that was preempted in the last sync makes the disk look slow. An empty submission is timed
+            // like any other, but does not reach the disk.
+            handle.submit(Vec::new(), Box::new(|_| ()));
         }
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -250,13 +255,10 @@ fn failed_inline_sync_ends_the_writer() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     through_the_thread(&handle, 1);
-    here(&handle, 2);
+    here(&handle, 2).expect("durable");
     disk.fail_next(Operation::Sync, ".segment");
-    let result = (0..2_000).find_map(|_| {
-        std::thread::sleep(Duration::from_millis(1));
-        handle.write_here(vec![frame(1, 3, 300)]).ok()
-    });
-    assert!(matches!(result, Some(Err(AppendError::Poisoned(_)))), "{result:?}");
+    let result = here(&handle, 3);
+    assert!(matches!(result, Err(AppendError::Poisoned(_))), "{result:?}");
     assert!(handle.ended().is_some());
     writer.stop().expect_err("the log had stopped");
     let (_, recovered) = open(&disk);

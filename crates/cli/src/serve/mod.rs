@@ -19,7 +19,7 @@ use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
 use highwater_node::{Config, Handle, Node};
 use std::path::Path;
 use std::sync::Arc;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Runs the server until a signal or a failure ends it.
 pub fn run(arguments: &ServeArguments) -> Result<()> {
@@ -88,6 +88,8 @@ pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
 }
 
 async fn serve(settings: &Settings) -> Result<()> {
+    // A certificate renewal must not kill a server that is starting.
+    let hang_up = signal(SignalKind::hangup())?;
     let mut config = config(settings).map_err(exit::usage_error)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
@@ -130,6 +132,9 @@ async fn serve(settings: &Settings) -> Result<()> {
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::Accounts::host);
     crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
+    // Until here these two end the process at once, so that a long recovery can be interrupted.
+    let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let signals = Signals { terminate, interrupt, hang_up };
     announce_ready(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -149,7 +154,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     if let Some(accounts) = &mut accounts {
         accounts.begin();
     }
-    let failure = until_ended(&handle, &certificates).await?;
+    let failure = until_ended(signals, &handle, &certificates).await;
     supervisor::stopping();
     tracing::info!(
         event = "stopping",
@@ -237,18 +242,23 @@ fn certificates(planned: &[Planned]) -> Vec<Tls> {
     planned.iter().filter_map(|listener| listener.tls.clone()).collect()
 }
 
-/// Waits for a signal to end, or for the log to fail; says why it failed. SIGHUP reads the certificates again.
-async fn until_ended(handle: &Handle, certificates: &[Tls]) -> Result<Option<String>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
+/// Registered before the server says that it is ready, so that none of them kills it.
+struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    hang_up: Signal,
+}
+
+/// Waits for a signal to stop, or returns why the WAL failed. SIGHUP reloads the certificates.
+async fn until_ended(signals: Signals, handle: &Handle, certificates: &[Tls]) -> Option<String> {
+    let Signals { mut terminate, mut interrupt, mut hang_up } = signals;
     let watch = supervisor::watch(handle.clone());
     tokio::pin!(watch);
     loop {
         tokio::select! {
-            _ = terminate.recv() => return Ok(None),
-            _ = interrupt.recv() => return Ok(None),
-            failure = handle.failed() => return Ok(Some(failure)),
+            _ = terminate.recv() => return None,
+            _ = interrupt.recv() => return None,
+            failure = handle.failed() => return Some(failure),
             () = &mut watch => {}
             _ = hang_up.recv() => {
                 for tls in certificates {

@@ -1,7 +1,10 @@
 //! Tests server startup, and kills, shutdowns and restarts while several writers append.
 
-use crate::fixture::{Ran, Server, folder, free_port, program, text, wait_for};
+use crate::fixture::{Ran, Server, folder, free_port, program, signal, text, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
+use rustix::process::Signal;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -62,6 +65,20 @@ fn sigterm_under_load_ends_cleanly_and_loses_nothing() {
     load.check();
     let log = server.log();
     assert_eq!(log.matches("stopped cleanly").count(), 2, "{log}");
+}
+
+#[test]
+fn signals_are_handled_as_soon_as_the_server_says_that_it_is_ready() {
+    let folder = folder();
+    let mut command = Server::command(&folder.path().join("data"), free_port());
+    let mut server = command.stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut log = BufReader::new(server.stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(log.any(|line| line.contains("serving")));
+    signal(&server, Signal::HUP);
+    signal(&server, Signal::TERM);
+    let rest = Vec::from_iter(log).join("\n");
+    let status = server.wait().expect("it ends");
+    assert!(status.success() && rest.contains("stopped cleanly"), "{status}:\n{rest}");
 }
 
 #[test]

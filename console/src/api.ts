@@ -12,6 +12,15 @@ export const session = {
   set: (name: "key" | "account", value: string): void => sessionStorage.setItem(name, value),
 };
 
+let keyArrival: Promise<unknown> = Promise.resolve();
+
+/** Signs in with a key that is being created. Reads that the server refuses meanwhile wait for it. */
+export async function adoptKey(creation: Promise<string>): Promise<void> {
+  const adopted = creation.then((key) => session.set("key", key));
+  keyArrival = adopted.catch(() => null);
+  await adopted;
+}
+
 export const DATABASE_TYPE = "application/vnd.ursula.sqlite-vfs.v2";
 
 /** A node that is paused or cut off accepts a connection and never responds. */
@@ -24,12 +33,17 @@ export async function request(method: string, path: string, body?: object, signa
   const url = new URL(path, location.origin);
   if (session.get("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
   const headers: Record<string, string> = body ? { "Content-Type": "application/json" } : {};
-  if (session.get("key")) headers.Authorization = `Bearer ${session.get("key")}`;
+  const key = session.get("key");
+  if (key) headers.Authorization = `Bearer ${key}`;
   const response = await fetch(url, { method, headers, body: JSON.stringify(body), signal, cache: "no-store" }).catch(() => {
     throw new ApiError(0, `Cannot reach this node.${["GET", "HEAD"].includes(method) ? "" : " The request may or may not have taken effect."}`);
   });
   if (response.ok) return response;
   const json = await response.json().catch(() => ({}));
+  if (response.status === 401 && ["GET", "HEAD"].includes(method)) {
+    await keyArrival;
+    if (session.get("key") !== key) return request(method, path, body, signal);
+  }
   if (response.status === 401) dispatchEvent(new Event("unauthorized"));
   throw new ApiError(response.status, json.detail ?? json.error?.message ?? json.message ?? `HTTP ${response.status}`, response.headers);
 }

@@ -276,7 +276,17 @@ test("keys are created, used to sign in, and revoked", async () => {
     return /hw_\S+/.exec(await page.getByRole("status").innerText())[0];
   };
   await page.reload();
-  const [admin, sender] = [await create("admin"), await create("send")];
+  // A poll is refused before the first key reaches the page.
+  await page.route("**/v1/keys", async (route) => {
+    if (route.request().method() !== "POST") return route.fallback();
+    const refused = page.waitForResponse((response) => response.status() === 401);
+    const response = await route.fetch();
+    await refused;
+    await route.fulfill({ response });
+  });
+  const admin = await create("admin");
+  await page.unrouteAll();
+  const sender = await create("send");
   const row = page.getByRole("row", { name: /send/ });
   await row.getByRole("button", { name: "SQS credential" }).click();
   await row.getByRole("button", { name: "Replace SQS credential" }).waitFor();

@@ -1,5 +1,5 @@
 import type { VNode } from "preact";
-import { api, session, useApi } from "../api";
+import { adoptKey, api, useApi } from "../api";
 import { Badge, Card, Form, Table, time } from "../ui";
 
 const SCOPES = ["send", "receive", "manage", "read", "append", "create", "snapshot", "delete", "metrics", "admin"];
@@ -40,10 +40,10 @@ export function KeysPage(): VNode {
   const create = async (field: (name: string) => string, all: FormData): Promise<string> => {
     const prefixes = field("prefixes").split(",").map((prefix) => prefix.trim()).filter(Boolean);
     const request = { scopes: all.getAll("scope"), prefixes, note: field("note"), account: field("account") || undefined };
-    const { key } = await api<{ key: string }>("POST", "/v1/keys", request);
+    const creation = api<{ key: string }>("POST", "/v1/keys", request).then((created) => created.key);
     // The first key closes the server, to this page too.
-    if (!keys.data?.keyed) session.set("key", key);
-    return `Copy this key now; it is not shown again: ${key}`;
+    if (!keys.data?.keyed) await adoptKey(creation);
+    return `Copy this key now; it is not shown again: ${await creation}`;
   };
   const empty = "No keys: this server is open to local programs. The first key needs the admin scope, and closes it.";
   return (

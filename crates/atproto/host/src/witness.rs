@@ -167,7 +167,7 @@ impl Witnesses {
 
     /// Writes to each file what `merge` makes of its contents, if it returns something.
     pub fn write(&self, disk: &dyn Disk, merge: impl Fn(Option<Witness>) -> Option<Witness>) {
-        self.is_new.store(merge(None).is_some_and(|witness| witness.account == 0), Ordering::Relaxed);
+        let is_new = merge(None).is_some_and(|witness| witness.account == 0);
         for (file, is_beside) in [(&self.outside, false), (&self.beside, true)] {
             let Some(file) = file else { continue };
             let mut file = lock(file);
@@ -175,6 +175,8 @@ impl Witnesses {
                 file.write(disk, witness, is_beside);
             }
         }
+        // Only now: once this is false, the first account is acknowledged without waiting for the files.
+        self.is_new.store(is_new, Ordering::Relaxed);
     }
 }
 
@@ -182,4 +184,24 @@ impl Witnesses {
 pub fn record_replica(link: &Link, disk: &dyn Disk, options: &Options) {
     let merge = |before| link.inspect(|replica| Witness::of(&replica.machine.state, before));
     Witnesses::read(disk, options).write(disk, merge);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_disk::SimDisk;
+
+    #[test]
+    fn witnesses_are_new_until_the_first_account_is_written() {
+        let disk = SimDisk::new(1);
+        let mut options = Options::new("/pds", "example.com");
+        options.witness_path = Some("/witness".into());
+        let witnesses = Witnesses::read(&disk, &options);
+        witnesses.write(&disk, |_| Some(Witness::default()));
+        witnesses.write(&disk, |_| {
+            assert!(witnesses.is_new());
+            Some(Witness { account: 1, ..Witness::default() })
+        });
+        assert!(!witnesses.is_new());
+    }
 }

@@ -211,9 +211,17 @@ impl Shard {
     /// Fails the node after a thread panicked. Drops the core, which releases all waiting callers; another turn could
     /// panic too.
     pub fn abandon(&self, reason: String) {
+        self.fail(reason);
+        self.drop_engine(&mut self.engine());
+    }
+
+    fn fail(&self, reason: String) {
         tracing::error!(event = "node_failed", reason, "the node failed and is shutting down");
         self.shared.fail(reason);
-        drop(self.engine().take());
+    }
+
+    fn drop_engine(&self, engine: &mut Option<Engine>) {
+        *engine = None;
         drop(std::mem::take(&mut *self.inbox()));
         self.wake();
     }
@@ -225,7 +233,6 @@ impl Shard {
             // A second panic would end the process.
             return self.wake();
         }
-        let _guard = TurnPanicGuard(self);
         // The shard's thread never waits for a sync: it must keep ticking to notice one that hangs.
         let mut writes_here = driver == Driver::Caller;
         for _ in 0..TURNS_MAX {
@@ -233,12 +240,13 @@ impl Shard {
                 Driver::Shard => Ok(self.engine()),
                 Driver::Caller | Driver::Log => self.engine.try_lock(),
             };
-            let mut guard = match guard {
+            let engine = match guard {
                 Ok(guard) => guard,
                 Err(TryLockError::WouldBlock) => return,
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             };
-            let due = self.turn(&mut guard, driver);
+            let mut guard = TurnGuard { shard: self, engine };
+            let due = self.turn(&mut guard.engine, driver);
             drop(guard);
             self.flush(Channel::Replication);
             // The WAL thread must return to sync the batch that it has just queued.
@@ -511,16 +519,21 @@ impl Engine {
     }
 }
 
-/// A guard that fails the node if a turn panics, so that the inconsistent core is never used again.
-struct TurnPanicGuard<'a>(&'a Shard);
+/// Holds the lock for one turn. If the turn panics, this fails the node and drops the core before it unlocks, so that no
+/// other thread runs the inconsistent core.
+struct TurnGuard<'a> {
+    shard: &'a Shard,
+    engine: MutexGuard<'a, Option<Engine>>,
+}
 
-impl Drop for TurnPanicGuard<'_> {
+impl Drop for TurnGuard<'_> {
     fn drop(&mut self) {
-        if !std::thread::panicking() || !self.0.engine.is_poisoned() {
+        if !std::thread::panicking() {
             return;
         }
         let thread = std::thread::current();
         let reason = format!("a turn of the shard panicked on the thread `{}`", thread.name().unwrap_or("?"));
-        self.0.abandon(reason);
+        self.shard.fail(reason);
+        self.shard.drop_engine(&mut self.engine);
     }
 }

@@ -158,9 +158,8 @@ fn describe_expiry(expiry: Option<&Expiry>) -> String {
 fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<()> {
     let made = answer.status == 201;
     done(stream, answer)?;
-    let head = fetch_head(stream)?;
     if json {
-        let mut value = describe(&head);
+        let mut value = describe(&fetch_head(stream)?);
         value["created"] = made.into();
         return output::json(&value);
     }

@@ -102,6 +102,15 @@ impl State {
 }
 
 impl Pool {
+    fn new() -> Self {
+        Self {
+            process: std::process::id(),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            bulk_ended: Condvar::new(),
+        }
+    }
+
     /// The pool of this process. A child of `fork()` creates its own, because it inherits neither the parent's threads
     /// nor the holders of its locks.
     pub(super) fn shared() -> &'static Pool {
@@ -113,13 +122,7 @@ impl Pool {
                 Some(pool) if pool.process == std::process::id() => return pool,
                 _ => {}
             }
-            let pool = Box::new(Pool {
-                process: std::process::id(),
-                state: Mutex::default(),
-                changed: Condvar::new(),
-                bulk_ended: Condvar::new(),
-            });
-            let fresh = Box::into_raw(pool);
+            let fresh = Box::into_raw(Box::new(Pool::new()));
             if SHARED.compare_exchange(seen, fresh, Ordering::AcqRel, Ordering::Acquire).is_err() {
                 // SAFETY: `fresh` came from `Box::into_raw` above and was never shared.
                 drop(unsafe { Box::from_raw(fresh) });
@@ -256,8 +259,8 @@ impl Pool {
                 task_state.queued = false;
                 task_state.running = true;
                 drop(task_state);
-                // This thread may have been watching the timers, and its request may block.
-                if state.unwatched_timer().is_some() {
+                // This task may block. Its thread may have been woken for several tasks, or been watching the timers.
+                if !state.ready.is_empty() || state.unwatched_timer().is_some() {
                     self.wake_thread(&mut state);
                 }
                 return (state, Some(task));
@@ -403,13 +406,7 @@ mod tests {
     #[test]
     fn failed_spawn_is_retried_at_the_next_wake() {
         for again in [Pool::wake as fn(&'static Pool, &Arc<dyn Task>), |pool, _| pool.retry()] {
-            let pool = Pool {
-                process: std::process::id(),
-                state: Mutex::default(),
-                changed: Condvar::new(),
-                bulk_ended: Condvar::new(),
-            };
-            let pool: &'static Pool = Box::leak(Box::new(pool));
+            let pool: &'static Pool = Box::leak(Box::new(Pool::new()));
             let counting: Arc<Counting> = Arc::default();
             let task = Arc::clone(&counting) as Arc<dyn Task>;
             crate::spawn::failures::set(1);
@@ -418,6 +415,40 @@ mod tests {
             again(pool, &task);
             eventually("a run", || counting.runs.load(Ordering::SeqCst) == 1);
         }
+    }
+
+    /// Blocks until the test unlocks `gate`.
+    #[derive(Default)]
+    struct Blocked {
+        schedule: Schedule,
+        gate: Mutex<()>,
+    }
+
+    impl Task for Blocked {
+        fn run(&self) -> Next {
+            drop(self.gate.lock());
+            Next::Idle
+        }
+
+        fn schedule(&self) -> &Schedule {
+            &self.schedule
+        }
+    }
+
+    #[test]
+    fn blocked_task_does_not_delay_one_that_woke_the_same_thread() {
+        let pool: &'static Pool = Box::leak(Box::new(Pool::new()));
+        let counting: Arc<Counting> = Arc::default();
+        let task = Arc::clone(&counting) as Arc<dyn Task>;
+        pool.wake(&task);
+        eventually("an idle thread", || pool.lock().waiting == 1);
+        let blocked: Arc<Blocked> = Arc::default();
+        let _gate = blocked.gate.lock();
+        let mut state = pool.lock();
+        pool.enqueue(&mut state, &(Arc::clone(&blocked) as Arc<dyn Task>));
+        pool.enqueue(&mut state, &task);
+        drop(state);
+        eventually("a run beside the blocked task", || counting.runs.load(Ordering::SeqCst) == 2);
     }
 
     #[test]

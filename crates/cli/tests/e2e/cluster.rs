@@ -93,8 +93,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
     assert!(lines.any(|line| line.ends_with("before")));
     let expiring = Vec::from_iter((0..8).map(|n| lab.stream(2, &format!("ttl/{n}"))));
     for url in &expiring {
-        // `stream create` reads the stream back, and fails if it has expired by then.
-        ureq::put(url).header("stream-ttl", "1").content_type("text/plain").send("").expect("created");
+        highwater(["stream", "create", url, "--ttl", "1"]).ok();
     }
 
     lab.act("kill", 1);

@@ -32,6 +32,11 @@ pub(crate) enum CallError {
     Lost,
 }
 
+/// A request to another node. Unlike `Serialize`, this is compiled once, and not in each crate that awaits a call.
+pub(crate) trait Encode: Sync {
+    fn encode_after(&self, header: &[u8]) -> Vec<u8>;
+}
+
 #[derive(Default)]
 pub(crate) struct Calls {
     /// Calls that this node made.
@@ -77,6 +82,12 @@ impl Drop for Flush<'_> {
     }
 }
 
+fn header(kind: u8, id: u64) -> [u8; 9] {
+    let mut header = [kind; 9];
+    header[1..].copy_from_slice(&id.to_le_bytes());
+    header
+}
+
 impl Network {
     pub fn calls(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
@@ -87,9 +98,11 @@ impl Network {
     }
 
     fn send(&self, kind: u8, (node, id): CallId, body: &impl Serialize) -> bool {
-        let mut header = [kind; 9];
-        header[1..].copy_from_slice(&id.to_le_bytes());
-        self.transport.send(node, Channel::Calls, wire::encode(&header, body).into())
+        self.transport.send(node, Channel::Calls, wire::encode(&header(kind, id), body).into())
+    }
+
+    fn send_request(&self, (node, id): CallId, request: &impl Encode) -> bool {
+        self.transport.send(node, Channel::Calls, request.encode_after(&header(REQUEST, id)).into())
     }
 
     /// Splits a frame into kind, call ID and body.
@@ -115,7 +128,7 @@ impl Network {
     pub async fn call<R: DeserializeOwned>(
         &self,
         node: u64,
-        request: &(impl Serialize + Sync),
+        request: &impl Encode,
     ) -> Result<Result<R, Unavailable>, CallError> {
         let (call, (sender, receiver)) = ((node, self.next_id.fetch_add(1, Ordering::Relaxed)), oneshot::channel());
         let busy = {
@@ -124,7 +137,7 @@ impl Network {
             waiting.len() > 2
         };
         let _pending = Pending(self, call);
-        if !self.transport.hears(node, Channel::Calls) || !self.send(REQUEST, call, request) {
+        if !self.transport.hears(node, Channel::Calls) || !self.send_request(call, request) {
             return Err(CallError::NotSent);
         }
         if !self.flush_due.swap(true, Ordering::SeqCst) {

@@ -21,6 +21,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::{ClientConfig, RootCertStore};
 use std::error::Error;
 use std::fmt;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -40,6 +41,8 @@ pub struct Limits {
 }
 
 type Pool = Client<HttpsConnector<Guard>, Body>;
+
+type Started<'a> = Pin<Box<dyn Future<Output = Result<Response<Bounded>, OutboundError>> + Send + 'a>>;
 
 /// A client that reaches public addresses over HTTPS, and allowed networks over HTTP too. Clones share connections.
 #[derive(Clone)]
@@ -116,7 +119,13 @@ impl Outbound {
         Ok(Response::from_parts(head, body.read(|_| Ok::<_, BodyError>(())).await?))
     }
 
-    async fn start(&self, mut request: Request<Body>, limits: Limits) -> Result<Response<Bounded>, OutboundError> {
+    /// Boxed, so that callers in other crates do not compile the HTTP client again.
+    #[inline(never)]
+    fn start(&self, request: Request<Body>, limits: Limits) -> Started<'_> {
+        Box::pin(self.request(request, limits))
+    }
+
+    async fn request(&self, mut request: Request<Body>, limits: Limits) -> Result<Response<Bounded>, OutboundError> {
         guard::target(request.uri())?;
         request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
         let pool = self.pool.get_or_init(|| self.new_pool(highwater_client::trusted_roots()));

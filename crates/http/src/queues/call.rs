@@ -10,7 +10,7 @@ use crate::core::paths::is_send;
 use crate::error::Error;
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
@@ -188,16 +188,13 @@ impl<'a> Call<'a> {
         if name == DEFAULT_SPOOL { Ok(()) } else { self.require_name(name) }
     }
 
-    /// The body of a POST, PUT or PATCH; otherwise the query.
-    pub async fn input<T: DeserializeOwned>(&mut self, body: Body) -> Result<T, Problem> {
-        if !matches!(self.head.method, Method::POST | Method::PUT | Method::PATCH) {
-            return input::query(self.head.uri.query().unwrap_or_default());
-        }
-        input::json(&self.read_body(body).await?)
+    /// Parses the query. The body is dropped, so that it can be drained.
+    pub fn query<T: DeserializeOwned>(&self, _body: Body) -> Result<T, Problem> {
+        input::query(self.head.uri.query().unwrap_or_default())
     }
 
-    /// Separate from [`Self::input`], so that it is compiled once and not for each input type.
-    async fn read_body(&mut self, body: Body) -> Result<Bytes, Problem> {
+    /// Reads a JSON body, and then checks the key again.
+    pub async fn read_body(&mut self, body: Body) -> Result<Bytes, Problem> {
         let (head, node, context) = (self.head, self.node, &self.app.context);
         check_media_type(head)?;
         let bytes = if is_send(head.uri.path()) {

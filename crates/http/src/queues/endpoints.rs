@@ -1,7 +1,7 @@
 //! Every operation of the queue API.
 
 use super::call::{Call, Json};
-use super::input::Empty;
+use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
 use super::{leases, manage, messages, schedules, spools, tasks, usage};
 use crate::error::{Code, Error};
@@ -38,6 +38,19 @@ pub(super) struct Endpoint {
     pub statuses: &'static [u16],
 }
 
+/// Parses the query of a GET or DELETE, and otherwise the body. Only the parser that an endpoint needs is compiled.
+macro_rules! input {
+    (GET $call:ident $body:ident) => {
+        $call.query($body)
+    };
+    (DELETE $call:ident $body:ident) => {
+        $call.query($body)
+    };
+    ($method:ident $call:ident $body:ident) => {
+        input::json(&$call.read_body($body).await?)
+    };
+}
+
 macro_rules! endpoints {
     ($(#[doc = $summary:literal] $method:ident $path:literal [$($scope:ident)+]
         $module:ident::$handler:ident($input:ty) -> $output:ty, $($status:literal)+;)+) => {
@@ -47,7 +60,7 @@ macro_rules! endpoints {
             path: $path,
             scopes: &[$(Scope::$scope),+],
             handler: |call, body| Box::pin(async move {
-                let input = call.input::<$input>(body).await?;
+                let input: $input = input!($method call body)?;
                 $module::$handler(call, input).await.map(Json::<$output>::into_response)
             }),
             id: stringify!($handler),

@@ -4,10 +4,11 @@ use super::Handle;
 use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
 use crate::data_dir::rotation::RotationStep;
-use crate::network::{CallError, CallId, Network};
-use crate::shard::{Export, Proposal, Routes, SnapshotQuery};
+use crate::network::{CallError, CallId, Encode, Network};
+use crate::shard::{Export, Proposal, Routes, ShardCore, SnapshotQuery};
+use crate::threads::Reply;
 use bytes::Bytes;
-use highwater_base::Incarnation;
+use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
 use highwater_cluster::version::V3;
 use highwater_queue::format::Version1;
@@ -76,6 +77,12 @@ pub(crate) enum Request {
     Pds(Chunk),
     /// Since version 6: what backups and restores need to know of the node's replica of the PDS.
     PdsSummary,
+}
+
+impl Encode for Request {
+    fn encode_after(&self, header: &[u8]) -> Vec<u8> {
+        wire::encode(header, self)
+    }
 }
 
 /// A byte string in a response.
@@ -165,7 +172,7 @@ impl Handle {
     /// Waits, for a second at most, until every node that is up has applied what the control group has applied here. A
     /// new key then works on all of them, and a revoked one on none.
     pub(crate) async fn spread_control(&self) {
-        let Ok(applied) = self.query_core(|core| core.control_status().applied).await else { return };
+        let Ok(applied) = self.query_core(control_applied).await else { return };
         let Some(network) = self.shared.network.get() else { return self.await_control(applied).await };
         let nodes = self.shared.routes.borrow().up.clone();
         let all = async {
@@ -192,6 +199,10 @@ impl Handle {
         };
         self.at_leader(partition, Retry { idempotent: true, ..Retry::SNAPSHOT }, remote, local).await
     }
+}
+
+fn control_applied(core: &ShardCore<Reply>) -> u64 {
+    core.control_status().applied
 }
 
 /// A checkpoint that another node has pinned.
@@ -264,7 +275,6 @@ pub(crate) fn block_on<R: Send + 'static>(
 mod tests {
     use super::*;
     use crate::api::pds::{Identity, Summary};
-    use highwater_base::wire;
 
     #[test]
     fn pds_summary_call_keeps_its_bytes() {

@@ -149,7 +149,8 @@ impl Handle {
         receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
     }
 
-    /// Looks something up in the shard.
+    /// Looks something up in the shard. A closure is compiled in the crate that awaits this, so a query that calls a
+    /// service through `dyn Service` should be a function: it would otherwise compile every service again.
     pub(crate) async fn query_core<R: Send + 'static>(
         &self,
         question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static,

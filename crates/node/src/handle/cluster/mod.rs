@@ -18,7 +18,7 @@ use crate::data_dir;
 use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
-use crate::shard::{Input, Proposal, Routes};
+use crate::shard::{Input, Proposal, Routes, ShardCore};
 use crate::threads::{Reply, ShardMessage};
 use highwater_cluster::{Change, PartitionId, topology};
 use std::sync::Arc;
@@ -116,12 +116,7 @@ impl Handle {
                 conflict("this node is already a cluster member. To move it, use `highwater cluster set-address`")
             };
         }
-        if !self
-            .query_core(|core| {
-                !core.history_pending() && core.status().iter().all(|group| group.state == GroupState::Serving)
-            })
-            .await?
-        {
+        if !self.query_core(is_serving).await? {
             return conflict("not every group is serving. Check /v1/admin/status before creating a cluster");
         }
         if shared.looks_restored {
@@ -214,4 +209,8 @@ impl Handle {
         }
         Ok(self.change_topology(Change::Drain { id, force }).await?.map(drop)?)
     }
+}
+
+fn is_serving(core: &ShardCore<Reply>) -> bool {
+    !core.history_pending() && core.status().iter().all(|group| group.state == GroupState::Serving)
 }

@@ -136,9 +136,20 @@ impl<T: Token> Slot<T> {
         }
     }
 
+    /// The partition, also after it has stopped. Avoids `dyn Service`, which compiles every service in the caller's crate.
+    pub fn partition(&self) -> Option<&Partition<T>> {
+        match self {
+            Self::Streams(service) => Some(service.partition()),
+            Self::Control(service) => Some(service.partition()),
+            Self::Queues(service) => Some(service.partition()),
+            Self::Pds(service) => Some(service.partition()),
+            Self::Down(_) => None,
+        }
+    }
+
     /// The partition, unless it is down or has stopped.
     pub fn running(&self) -> Option<&Partition<T>> {
-        self.service().map(Service::partition).filter(|partition| partition.is_running())
+        self.partition().filter(|partition| partition.is_running())
     }
 
     pub fn running_mut(&mut self) -> Option<&mut Partition<T>> {

@@ -10,7 +10,7 @@ const SLICE_BYTES: u64 = 8 << 20;
 
 impl<T: Token> ShardCore<T> {
     fn group(&self, id: GroupId) -> Option<&Partition<T>> {
-        Some(self.slots.get(&id.0)?.service()?.partition())
+        self.slots.get(&id.0)?.partition()
     }
 
     /// What a scrub of a group reads next; `None` if the group's files were not opened.

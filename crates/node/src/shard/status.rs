@@ -40,7 +40,7 @@ impl<T: Token> ShardCore<T> {
     pub fn states(&self) -> impl Iterator<Item = (u32, &GroupState)> {
         self.slots.iter().filter_map(|(number, slot)| match slot {
             Slot::Down(state) => Some((*number, state)),
-            _ => Some((*number, &slot.service()?.partition().state)),
+            _ => Some((*number, &slot.partition()?.state)),
         })
     }
 

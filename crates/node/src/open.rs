@@ -28,7 +28,7 @@ pub struct Opened<T> {
     pub lock: Arc<dyn File>,
     /// The log.
     pub log: Log,
-    /// The groups; [`ShardCore::start`] starts them.
+    /// The Raft groups. [`ShardCore::start`] starts them.
     pub core: ShardCore<T>,
     /// A reader for each group that passed recovery checks.
     pub readers: Vec<Option<StoreReader>>,
@@ -112,7 +112,8 @@ pub fn open<T: shard::Token>(
         || Log::open_anchored(Arc::clone(disk), &log_path, options.clone(), &data.join("wal.anchor"), rollback);
     let (mut log, mut recovered) = open_log()?;
     let stores = Stores { disk: Arc::clone(disk), root: store_path.clone(), groups: cluster.groups };
-    // One restored member is rebuilt from the others. It must not begin a new history for the whole cluster.
+    // A restored cluster member must not begin a new history for the whole cluster. Its stores are retired (kept on
+    // disk, but not opened as replicas), and it is rebuilt from the other nodes.
     let retire = member.is_some() && mark.is_some();
     if finish_snapshot_installs(&stores, &mut log, retire).map_err(io(&store_path))? {
         drop((log, recovered));
@@ -158,7 +159,7 @@ pub fn open<T: shard::Token>(
     Ok(Opened { cluster, lock, log, core, readers, looks_restored, cold, member })
 }
 
-/// Makes every earlier copy of the PDS directory recognizable as one.
+/// Writes a new run ID to the PDS store and next to the WAL, so that an older copy of the PDS directory is detected.
 pub(crate) fn renew_pds_run<T: shard::Token>(core: &ShardCore<T>, stores: &Stores, random: &mut dyn Random) {
     if core.pds_replica().is_none() {
         return;
@@ -174,13 +175,15 @@ pub(crate) fn renew_pds_run<T: shard::Token>(core: &ShardCore<T>, stores: &Store
 }
 
 /// Finishes snapshot installations that a crash interrupted. Returns whether the WAL changed.
+///
+/// With `retire`, also marks each store as retired, except a PDS store that does not belong to this node's WAL.
 pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
     let mut changed = false;
     for (number, generation) in stores.list()? {
         if generation > 0 {
             let current = stores.current(number)?;
             if let Some(path) = &current {
-                // After a process crash its marker may be in the page cache only.
+                // After a process crash, the store's marker file may be only in the page cache.
                 stores.disk.sync_directory(path)?;
                 if stores.is_staged(path)? {
                     log.forget(stores.owner(number)).map_err(io::Error::other)?;
@@ -201,7 +204,7 @@ pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: b
 
 /// Creates `data` if it is missing, and checks that it can become a data directory.
 /// # Errors
-/// `NotEmpty`, or the disk's.
+/// `NotEmpty`, or an I/O error.
 pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let names = highwater_disk::create_directory_durably(disk, data).and_then(|()| disk.list(data));
     let names = names.map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
@@ -209,7 +212,8 @@ pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     other.map_or(Ok(()), |name| Err(OpenError::NotEmpty { directory: data.to_owned(), name }))
 }
 
-/// Makes an empty directory a member's. A server started on it fetches its replicas from the cluster.
+/// Initializes an empty directory for a new cluster member. A server started on it fetches its replicas from the
+/// cluster.
 /// # Errors
 /// As [`check_joinable`].
 pub fn join(disk: &dyn Disk, data: &Path, invitation: &Invitation) -> Result<(), OpenError> {

@@ -1,4 +1,11 @@
 //! Every invariant that the simulator checks.
+//!
+//! Terms used below:
+//! - A *claim* is the write by which a process takes ownership of a stream.
+//! - A *frame* is a firehose event. To *announce* an account is to send frames with its current state.
+//! - The *window* is the range of frames that the firehose can still replay.
+//! - A *marked restore* is a start from a backup that has a restore marker.
+//! - The *lost run* is what the server did after that backup was taken.
 
 use std::fmt;
 
@@ -42,7 +49,7 @@ pub enum Invariant {
     ConfirmedSurvives,
     /// A database stops only if another process took over its stream.
     StopHasACause,
-    /// A file whose commits are all in the stream catches up with it.
+    /// A standby database file catches up with the stream if the stream has all of the file's commits.
     StandbyCatchesUp,
     /// A process that has nothing to send does not claim the stream.
     OnlyWritersClaim,
@@ -51,9 +58,9 @@ pub enum Invariant {
     /// Once the faults stop, everything converges: writes succeed, replicators drain, `synced()` resolves, and the PDS
     /// restarts after any disk fault.
     Heals,
-    /// A node with a stalled or full disk or a broken link has given its work to others within ten seconds.
+    /// A node with a stalled disk, a full disk or a broken link fails over to other nodes within ten seconds.
     ImpairedNodeFailsOver,
-    /// A disk that is slow and works causes no election.
+    /// A slow but working disk causes no election.
     LeadershipIsStable,
     /// A frame that a consumer saw is unchanged, and at the same position, in every later replay of its window.
     FramesStay,
@@ -108,7 +115,7 @@ pub enum Invariant {
     PrunedIsStored,
     /// Once the faults stop, every outbox row of the stream is in its queue.
     JobsArrive,
-    /// An inbox worker acks a message only after the stream holds its marker.
+    /// An inbox worker acks a message only after the commit that marks it as done is in the stream.
     AckFollowsMarker,
     /// Firehose sequence numbers are consecutive, except across a restore.
     SequenceHasNoGap,

@@ -1,8 +1,10 @@
 //! Account status changes and their firehose events.
 //!
-//! A change is compared with the last announced status, not with the previous row, so an event that relays missed goes
-//! out with the next change. Any change that leaves an account active sends `#account` and then `#sync` with a fresh
-//! commit. A consumer that dropped events, or holds commits undone by a restore, resynchronizes from there.
+//! To *announce* a status is to send it to relays on the firehose. A new status is compared with the last announced
+//! one, not with the stored one, so an event that relays missed goes out with the next change.
+//!
+//! Any change that leaves an account active sends `#account` and then `#sync` with a fresh commit (the same data at a
+//! new revision). A consumer that dropped events, or holds commits undone by a restore, resynchronizes from there.
 
 use crate::account::{Account, Position, StatusFlags};
 use crate::draft::{Draft, Part};
@@ -39,7 +41,7 @@ pub enum Change {
     Deactivate,
     /// Reverse a deactivation.
     Reactivate,
-    /// Permanently delete everything but the row and the names.
+    /// Permanently delete everything but the account's row, DID and handle.
     Erase,
     /// Mark the account as moved to another host, or retired.
     Decommission,
@@ -48,10 +50,10 @@ pub enum Change {
 /// The transaction for a status change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transition {
-    /// The row change and its events, as one record.
+    /// The update to the account's row and its firehose events, as one log record.
     pub draft: Draft,
-    /// The row change alone, used if the events do not fit, so that a lock always takes effect. The next change, write
-    /// or startup sends the events.
+    /// The same update without events. It is used if the log is full or sequence numbers are exhausted, so that locking
+    /// an account always takes effect. The next change, write or startup sends the events.
     pub fallback: Option<Draft>,
 }
 

@@ -1,16 +1,16 @@
-//! The PDS part of a backup. The node serves its files without interpreting them.
+//! Adds the PDS files to a backup. The node serves these files without interpreting them.
 //!
-//! They are listed in a file of their own and not in the plan, so a client that does not know them still gets a valid backup
-//! of the streams.
+//! The files have a separate listing and are not in the server's [`BackupPlan`] (the list of files to copy). A client
+//! without PDS support therefore still gets a valid backup of the streams.
 
 pub use crate::api::backup::{Files, PREFIX, Provider};
 
 use super::{CHUNK_BYTES, Source};
 use crate::api::backup::{BackupFile, BackupPlan, LISTING};
 
-/// Adds the source's PDS files to a plan.
+/// Reads the source's listing of PDS files and adds them to `plan`.
 /// # Errors
-/// Why they cannot be listed; the plan is then unchanged.
+/// The listing cannot be read or has an invalid entry. The plan is then unchanged.
 pub fn extend(plan: &mut BackupPlan, source: &dyn Source) -> Result<(), String> {
     let mut listing = Vec::new();
     loop {

@@ -1,7 +1,8 @@
-//! Ties the PDS's store to the WAL that continues it (`docs/formats/pds-directory.md`).
+//! Detects a PDS store that does not belong to this node's WAL (`docs/formats/pds-directory.md`).
 //!
-//! Operators copy and restore the PDS directory by itself. Every start writes a new run ID into the store and beside the
-//! WAL, so frames are never replayed onto a store that they do not follow.
+//! Operators can copy and restore the PDS directory without the WAL, and WAL frames must never be replayed onto a store
+//! from another history. So every start writes a new random *run ID* to two files: one in the store, and one next to
+//! the WAL. The store belongs to the WAL only if the IDs match.
 
 use super::small_file::{read, with_digest, write};
 use highwater_base::codec::{Reader, Writer};
@@ -9,16 +10,18 @@ use highwater_disk::Disk;
 use std::io;
 use std::path::Path;
 
-/// The file in the store's directory.
+/// The run ID file in the store's directory.
 pub const NAME_INSIDE: &str = "run";
-/// The file in the directory that holds the WAL.
+/// The run ID file in the directory that holds the WAL.
 pub const NAME_BESIDE: &str = "pds.run";
-/// An empty file in the PDS directory: the operator wants it to replace the cluster's PDS.
+/// An empty marker file in the PDS directory. It means that the operator wants this directory to replace the cluster's
+/// PDS.
 pub const NAME_REPLACE: &str = "pds.replace";
 const MAGIC: &[u8; 8] = b"HWPDSRUN";
 const VERSION: u16 = 1;
 
-/// The two IDs of a file. They differ only beside the WAL, while the store's file is being replaced.
+/// Reads the two IDs in a run ID file. They are equal, except that during [`renew`] the file next to the WAL holds the
+/// old ID and the new one.
 fn read_ids(disk: &dyn Disk, path: &Path) -> io::Result<Option<[u64; 2]>> {
     let Some(body) = read(disk, path, MAGIC, VERSION)? else { return Ok(None) };
     let mut reader = Reader::new(body);
@@ -37,13 +40,14 @@ fn inside(disk: &dyn Disk, store: &Path) -> io::Result<u64> {
     Ok(read_ids(disk, &store.join(NAME_INSIDE))?.map_or(0, |[id, _]| id))
 }
 
-/// Whether the WAL of the directory `home` continues this store.
+/// Whether the store's run ID matches the one next to the WAL in `home`.
 pub(crate) fn matches(disk: &dyn Disk, store: &Path, home: &Path) -> io::Result<bool> {
     let id = inside(disk, store)?;
     Ok(read_ids(disk, &home.join(NAME_BESIDE))?.is_some_and(|ids| ids.contains(&id)))
 }
 
-/// Gives the store and the WAL a new run ID. They match from the first step on, wherever this is interrupted.
+/// Gives the store and the WAL a new run ID. After the first write, [`matches()`] is true even if a crash interrupts
+/// the rest.
 pub(crate) fn renew(disk: &dyn Disk, store: &Path, home: &Path, random: u64) -> io::Result<()> {
     let new = random.max(1);
     write_ids(disk, home, NAME_BESIDE, [inside(disk, store)?, new])?;

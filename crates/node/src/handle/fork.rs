@@ -1,4 +1,8 @@
-//! Carries the steps of [`highwater_stream::fork`] between the groups of a fork and its source.
+//! Creates stream forks, and cleans up after them.
+//!
+//! A fork and its source may be in different Raft groups, so this module sends each step of the
+//! [`highwater_stream::fork`] protocol to the right one. It records a pending fork, places a *hold* on the source so
+//! that the inherited bytes are kept, and then commits the fork.
 
 use super::snapshots::SnapshotHasher;
 use super::{Admission, Handle};
@@ -12,7 +16,7 @@ use highwater_stream::{ForkError, Operation, Outcome, ReadFrom, StreamRejection}
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How long cleanup may delay a response. The sweep finishes the rest.
+/// How long cleanup may delay a response. [`Handle::sweep_forks`] finishes the rest in the background.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Background cleanups in flight: enough to share WAL syncs.
@@ -48,8 +52,9 @@ impl Handle {
         self.fork_with(path, request, None, body, admission).await
     }
 
-    /// Like [`Self::fork`]. With a snapshot, the request must have an anchor, and [`Self::supports_chunks`] must hold.
-    /// The result is `SnapshotConflict` if the source's snapshot has been replaced.
+    /// Like [`Self::fork`]. With a snapshot, `request.anchor` (the fork offset) must be set, and
+    /// [`Self::supports_chunks`] must be true. The result is `SnapshotConflict` if the source's snapshot has been
+    /// replaced.
     /// # Errors
     /// As [`Self::fork`].
     pub async fn fork_with(
@@ -79,7 +84,7 @@ impl Handle {
         answer
     }
 
-    /// Takes the hold, and returns the step that commits the fork.
+    /// Places the hold on the source, and returns the step that commits the fork.
     async fn prepare(&self, fork: ForkId, request: Request) -> Result<Result<Step, StreamRejection>, Unavailable> {
         let resolved = match request.anchor {
             Some(anchor) => self.fork_offset(&request.source, anchor).await?.map(Some),
@@ -155,7 +160,7 @@ impl Handle {
         Ok(Err(ForkError::SubOffsetTooLarge.into()))
     }
 
-    /// Sends cleanup steps and those that follow from them. The sweep repeats any that fail.
+    /// Sends cleanup steps and their follow-up steps. [`Self::sweep_forks`] retries any that fail.
     pub async fn clean_up(&self, mut steps: Vec<Cleanup>) {
         let all = async {
             while let Some((path, step)) = steps.pop() {

@@ -1,4 +1,7 @@
-//! The interface between a partition and its service, and the loop that drives both.
+//! The interface between a replicated partition and the service that runs on it (such as streams or queues), and the
+//! loop that drives both.
+//!
+//! The shard runs all partitions of a node in one event loop. A *turn* is one iteration of that loop.
 
 use super::error::PartitionError;
 use super::input::{Answer, Now, Output};
@@ -10,7 +13,7 @@ use crate::api::{GroupState, GroupStatus, Unavailable};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed, Role};
 use highwater_wal::{Frame, Location};
 
-/// What the shard lends to a service for one call.
+/// The shard state that a service may use during one call.
 pub(crate) struct Context<'a, T> {
     pub now: Now,
     /// Bytes proposed and not yet applied, in all partitions.
@@ -19,9 +22,9 @@ pub(crate) struct Context<'a, T> {
     pub waiters_left: &'a mut usize,
     /// Whether the WAL has space for a small record.
     pub may_write: bool,
-    /// Whether it has space for a small record that frees more.
+    /// Whether the WAL has space for a small record whose effect is to free space.
     pub may_free: bool,
-    /// Whether the time is certain enough to delete data for its age.
+    /// Whether the clock is trusted enough to delete expired data.
     pub may_expire: bool,
     /// Whether this node belongs to a cluster.
     pub is_member: bool,
@@ -40,9 +43,9 @@ impl<T> Context<'_, T> {
 
 /// The result of applying a command.
 pub(crate) enum Applied {
-    /// With the response, if a caller on this node wants one.
+    /// The command was applied. Holds the response, if a caller on this node wants one.
     Done(Option<Answer>),
-    /// State must be loaded first. The entry is offered again.
+    /// State must be loaded first. The entry will be passed to `apply` again.
     Later,
 }
 
@@ -59,10 +62,11 @@ pub(crate) trait Service<T> {
     fn partition_mut(&mut self) -> &mut Partition<T>;
     fn machine(&mut self) -> &mut dyn StateMachine;
 
-    /// Takes a request that the shard has admitted, and responds now or in a later turn. Returns whether a turn is due.
+    /// Handles a request that the shard has admitted, and responds now or in a later turn. Returns whether the service
+    /// needs a turn.
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool;
 
-    /// Whether it takes this request even though the replica is not serving.
+    /// Whether the service accepts this request even while the replica is not serving.
     fn takes_without_majority(&self, _request: &Request) -> bool {
         false
     }
@@ -70,24 +74,24 @@ pub(crate) trait Service<T> {
     /// Applies a committed command. An error stops the partition.
     fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError>;
 
-    /// This replica has become the leader. Called every turn until it says that it may take requests.
+    /// Called every turn after this replica becomes the leader, until it returns `true` to start accepting requests.
     fn lead(&mut self, _term: u64, _cx: &mut Context<'_, T>) -> bool {
         true
     }
 
-    /// It takes no more requests: drops volatile state and responds to whatever waits.
+    /// Called when this replica stops accepting requests. Drops volatile state and responds to waiting requests.
     fn step_down(&mut self, _why: &Unavailable, _out: &mut Vec<Output<T>>) {}
 
     fn begin_turn(&mut self, _cx: &mut Context<'_, T>) {}
     fn reads_confirmed(&mut self, _confirmed: &[ReadConfirmed], _lost: &[u64], _out: &mut Vec<Output<T>>) {}
     fn end_turn(&mut self, cx: &mut Context<'_, T>);
 
-    /// A tenth of a second has passed. Returns whether a turn is due.
+    /// Called every 100 ms. Returns whether the service needs a turn.
     fn tick(&mut self, _ticks: u64, _cx: &mut Context<'_, T>) -> bool {
         false
     }
 
-    /// How many requests wait for data, and the monotonic time at which a turn is due.
+    /// The number of requests waiting for data, and the monotonic time at which the service next needs a turn.
     fn waiting(&self) -> (usize, Option<u64>) {
         (0, None)
     }
@@ -99,7 +103,7 @@ pub(crate) trait Service<T> {
 
     fn checkpointed(&mut self) {}
 
-    /// Whether other nodes wait for something that changed in this turn.
+    /// Whether this replica's status changed in a way that other nodes are waiting for. Clears the flag.
     fn take_report_due(&mut self) -> bool {
         self.partition_mut().replication.take_report_due()
     }
@@ -108,7 +112,8 @@ pub(crate) trait Service<T> {
         self.partition().status()
     }
 
-    /// Stores, applies and responds. Returns whether the replica's role or members changed.
+    /// Runs one turn: queues new entries for the WAL, applies committed entries and responds to callers. Returns
+    /// whether the replica's role or members changed.
     fn turn(&mut self, pending: &mut Pending, cx: &mut Context<'_, T>) -> Result<bool, PartitionError> {
         self.partition_mut().replication.set_time(cx.now.monotonic);
         self.begin_turn(cx);
@@ -148,7 +153,7 @@ pub(crate) trait Service<T> {
     }
 }
 
-/// Returns whether the members changed.
+/// Applies committed entries in order. Returns whether the members changed.
 fn apply_committed<T, S: Service<T> + ?Sized>(
     service: &mut S,
     cx: &mut Context<'_, T>,
@@ -189,7 +194,8 @@ fn apply_committed<T, S: Service<T> + ?Sized>(
     Ok(changed)
 }
 
-/// Starts or stops taking requests. Returns whether that, or the state, changed.
+/// Starts or stops accepting requests when leadership changes. Returns whether the serving term or the group state
+/// changed.
 fn follow_role<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, T>) -> bool {
     let partition = service.partition_mut();
     let term = partition.replication.current_term();

@@ -1,4 +1,5 @@
-//! The thread that offloads data files to the object store, recalls mostly dead ones, and deletes unreferenced objects.
+//! The thread that moves data files to the object store and deletes unreferenced objects. It also downloads (recalls)
+//! files that are at least half garbage, so that they can be compacted.
 //!
 //! It is the only writer to the object store, and handles one file at a time. After a failure it backs off and starts a
 //! new pass.
@@ -19,13 +20,13 @@ use std::time::Duration;
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
 
-/// Throttling delay accumulates up to this much before the thread sleeps.
+/// The throttle adds up short delays, and sleeps only once their total reaches this.
 const DEBT: Duration = Duration::from_millis(10);
 
 /// How long a shutdown waits for the thread, so that an unreachable object store cannot block it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The thread.
+/// A handle to the offloader thread.
 pub(crate) struct Offloader {
     stop: mpsc::Sender<()>,
     stopping: Arc<AtomicBool>,
@@ -198,6 +199,7 @@ impl Worker {
         self.move_oldest(groups, local)
     }
 
+    /// Verifies that this cluster owns the object store, and takes ownership if the store is new.
     fn claim(&self) -> Result<(), PassError> {
         self.cold.tier.claim().map_err(|error| PassError::Failed(error.to_string()))
     }
@@ -255,7 +257,7 @@ impl Worker {
                     drop(status);
                     tracing::info!(event = "file_moved", group, file, bytes, "a data file moved to the object store");
                 }
-                // The scrub and reads report the corruption. Here the file just stays local.
+                // The background scrub and client reads report the corruption. Here the file just stays local.
                 Err(MoveError::Damaged { .. }) => kept += 1,
                 Err(error) => return Err(error.into()),
             }

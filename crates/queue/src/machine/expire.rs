@@ -1,7 +1,9 @@
-//! Ends messages and dedup keys for their age.
+//! Expires old messages and deduplication keys.
 //!
-//! Retention counts only while a message could be delivered: not while it is leased, waits for a retry or for its
-//! ordered group, or its queue is paused.
+//! The retention period runs only while a message could be delivered. It does not run while the message is leased,
+//! waits for a retry or for its ordered group, or is in a paused queue.
+//!
+//! A *plain* message has no state of its own, and is stored as one bit in its chunk.
 
 use super::Machine;
 use crate::chunk::Detail;
@@ -11,12 +13,13 @@ use crate::format::Version;
 use crate::queue::Queue;
 use std::collections::BTreeSet;
 
-/// Messages, or dedup keys, that one record expires.
+/// The maximum number of messages, or of deduplication keys, that one log record expires.
 const EXPIRED_MAX: usize = 10_000;
 
-/// Retention has ended for a message that is retained from this time or earlier. `None` if it has ended for none.
+/// A message has expired if its retention period began at or before the returned time. `None` if no message can have
+/// expired.
 fn retention_cutoff(queue: &Queue, now: u64) -> Option<u64> {
-    // A plain message's time is up to a second early.
+    // Allow one extra second: a plain message's stored send time can be up to a second early.
     let cutoff = now.checked_sub(queue.stored.settings.retention_seconds * 1_000 + 1_000)?;
     (!queue.stored.paused && queue.stored.resumed_at <= cutoff).then_some(cutoff)
 }
@@ -46,7 +49,8 @@ impl Machine {
         Vec::from_iter(expired)
     }
 
-    /// If a message is the first of its ordered group: those after it that are as old, and so would expire next.
+    /// If `id` is first in its ordered group, returns the following messages that are also past `cutoff` and would
+    /// expire next.
     fn followers_retained_until(&self, queue: &Queue, id: u64, cutoff: u64) -> impl Iterator<Item = u64> {
         let first = self.chunks.detail(id).filter(|detail| !detail.is_dead() && !queue.is_blocked(id, detail));
         let members =
@@ -74,7 +78,8 @@ impl Machine {
             } else if retention_cutoff(queue, now).is_some_and(|cutoff| detail.retained_from() <= cutoff) {
                 "retention ended"
             } else {
-                // An earlier record has changed the message or the queue since the primary chose it.
+                // An earlier log record changed the message or the queue after the primary selected the message for
+                // expiry.
                 if queue.delivery.hold(id) == Hold::Expiring {
                     self.set_hold(number, id, Hold::Lapsed);
                 }
@@ -100,7 +105,7 @@ impl Machine {
         }
     }
 
-    /// What release 0.1.0 deletes for the same record: whatever is old enough, in this order.
+    /// The messages that release 0.1.0 deletes for an expiry record: all that are old enough, in the same order.
     fn expired_in_version_1(&self, queue: &Queue) -> Vec<u64> {
         let now = self.meta.time;
         let cutoff = retention_cutoff(queue, now);

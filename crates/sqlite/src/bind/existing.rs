@@ -1,4 +1,5 @@
-//! A populated database: all of its pages become the first commit.
+//! Binds an existing, non-empty database to a stream, which sets it up for replication. All of its pages become the
+//! first commit.
 
 use super::{BindError, BindProgress, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 /// Pages between two calls of `progress`.
 const PROGRESS_PAGES: u32 = 1024;
 
-/// What the file's header says.
+/// The page size, page count and journal mode of a database file, read from its header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub page_size: u32,
@@ -54,7 +55,8 @@ pub(super) fn bind(
         // any SQLite can read.
         database.write_at(&shape.header, 0).map_err(&io_error)?;
     }
-    // Also without that write: a killed attempt, or the program that copied the file, may not have synced it.
+    // Sync even if the header was not written: an interrupted earlier attempt, or the program that copied the file, may
+    // have left it unsynced.
     database.sync_all().map_err(&io_error)?;
     let checkpoint = Checkpoint { position: segment.end, lsn: 1, pages: shape.pages, checksum };
     let fingerprint = Some(fingerprint(database).map_err(&io_error)?);

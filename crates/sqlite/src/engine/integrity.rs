@@ -1,4 +1,7 @@
-//! Keeps local corruption out of the stream: the source of the page checksums, and the check of log bytes before they are sent.
+//! Prevents local corruption from being replicated to the stream.
+//!
+//! Loads the page checksums that verify database reads, from a cache file or by scanning the database. Also verifies
+//! log bytes before they are sent.
 
 use super::checked::{UNKNOWN, checksum};
 use super::open::remove_if_exists;
@@ -13,12 +16,12 @@ use std::path::PathBuf;
 
 /// Magic and format version of the checksum cache.
 const CACHE_MAGIC: &[u8; 10] = b"HWPAGSUM\x01\x00";
-/// A smaller database takes one read to scan and has no cache.
+/// A database below this size has no checksum cache, because one read scans it.
 const CACHED_BYTES_MIN: u64 = 256 << 10;
 /// Bytes read at a time when the check of a record resumes in its middle.
 const BLOCK_BYTES: u64 = 1 << 20;
 
-/// Ties a cache to the database content that it describes.
+/// The cache file's header. It identifies the database content by its page count and checksum.
 fn cache_header(at: Checkpoint) -> Vec<u8> {
     [&CACHE_MAGIC[..], &at.pages.to_le_bytes(), &at.checksum.to_le_bytes()].concat()
 }
@@ -78,7 +81,8 @@ impl Engine {
         decode_checksum_cache(&bytes, &header)
     }
 
-    /// Saves the next open a scan of the whole file. Not synced: a lost cache costs only that scan.
+    /// Writes the checksum cache, so that the next open need not scan the whole database. The file is not synced,
+    /// because losing it costs only that scan.
     pub(super) fn save_cache(&self) -> io::Result<()> {
         if self.corruption().is_some() {
             return remove_if_exists(&*self.disk, &self.cache_path());

@@ -14,11 +14,11 @@ use zstd::zstd_safe::{CParameter, compress_bound};
 /// Where finished bytes go, in order.
 pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
-/// Finished bytes kept before they go to the sink, so that a small commit is one write.
+/// Output is buffered up to this size before it goes to the sink, so that a small commit is one write.
 const OUT_BYTES_MAX: usize = CHUNK_BYTES_MAX;
 
-/// Idle encoders kept by the process: as many as commit at the same moment on a common machine. One takes about
-/// 1.5 MiB, which an idle database must not hold.
+/// The size limit of the process-wide encoder pool: about the number of concurrent commits on a typical machine.
+/// Encoders are pooled because each takes about 1.5 MiB, too much for an idle database to hold.
 const IDLE_MAX: usize = 4;
 
 static IDLE: Mutex<Vec<Encoder>> = Mutex::new(Vec::new());
@@ -28,9 +28,9 @@ pub struct Encoder {
     compressor: Compressor<'static>,
     header: Header,
     version: u16,
-    /// In version 3, a smaller chunk is not compressed.
+    /// With `VERSION_RANGES`, a chunk smaller than this is not compressed.
     compress_bytes_min: usize,
-    /// Nor is a chunk that ends within this many bytes of the record.
+    /// With `VERSION_RANGES`, a chunk that ends within the record's first `plain_bytes` bytes is not compressed.
     plain_bytes: u64,
     numbers: Vec<PageNumber>,
     raw: Vec<u8>,
@@ -83,7 +83,7 @@ impl Encoder {
         })
     }
 
-    /// Begins a record; one that was begun before and not finished is forgotten.
+    /// Begins a record, and discards any unfinished one.
     pub fn begin(&mut self, header: Header) {
         self.begin_at(header, None);
     }
@@ -143,8 +143,9 @@ impl Encoder {
         Ok(hash)
     }
 
-    /// Like [`Encoder::page`], for an image in memory. After [`Encoder::begin_ranges`], only its differences from
-    /// `previous` are stored, which must be the page before this commit. Pass `None` for a page that was zero or absent.
+    /// Like [`Encoder::page`], for an image in memory. After [`Encoder::begin_ranges`], only the differences from
+    /// `previous` are stored. `previous` must be the page's content before this commit, or `None` if the page was zero
+    /// or absent.
     /// # Errors
     /// Those of the sink.
     pub fn changed_page(
@@ -229,14 +230,14 @@ impl Encoder {
         if self.out.len() >= OUT_BYTES_MAX { self.flush(sink) } else { Ok(()) }
     }
 
-    /// Adds bytes under the record's checksum.
+    /// Appends bytes and includes them in the record's checksum.
     fn put(&mut self, bytes: &[u8]) {
         self.checksum = crc32c::crc32c_append(self.checksum, bytes);
         self.put_uncovered(bytes);
     }
 
-    /// Adds a checksum. The record's own checksum leaves the others out: a CRC that runs over data and then over the
-    /// data's CRC no longer depends on the data.
+    /// Appends bytes without including them in the record's checksum. Embedded checksums must be left out, because a
+    /// CRC over data followed by that data's CRC no longer depends on the data.
     fn put_uncovered(&mut self, bytes: &[u8]) {
         self.length += bytes.len() as u64;
         self.out.extend_from_slice(bytes);

@@ -12,7 +12,7 @@ pub(crate) struct SegmentHeader {
     pub bytes: u64,
     /// Where the previous segment's last batch of frames ends; 0 if there is no previous segment.
     pub previous_end: u64,
-    /// The offset of the previous segment's table; 0 if it has none.
+    /// The offset of the previous segment's summary table, which is written when a segment is sealed; 0 if it has none.
     pub previous_table: u64,
 }
 
@@ -63,7 +63,8 @@ pub(crate) fn segment_name(number: u64) -> String {
     format!("{number:016x}.segment")
 }
 
-/// The file name of a quarantined segment, which holds frames of a marked owner.
+/// The file name of a quarantined segment. Such a segment is kept because it holds frames of an owner (a partition that
+/// writes to the WAL) that is flagged as corrupt.
 pub(crate) fn quarantined_name(number: u64) -> String {
     format!("{number:016x}.kept")
 }

@@ -1,4 +1,7 @@
 //! The routes of the subscription API.
+//!
+//! A subscription follows a set of streams. When they have new data, it issues a *wake*: a notification that is sent to
+//! a webhook or claimed by a worker. Each wake has a bearer token for acknowledging or releasing it.
 
 use super::signing::{self, Grant, Holder};
 use super::state::{Subscriptions, permit_configuring};
@@ -31,7 +34,8 @@ use std::time::Duration;
 
 const BODY_BYTES_MAX: u64 = 2 << 20;
 
-/// How long a request waits for current tails. An unavailable group must not stop work on the others.
+/// How long a request waits for the streams' tails (end offsets). An unavailable Raft group must not stop work on the
+/// others.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether a path needs no API key: the public keys, and the routes that take a wake's token instead.
@@ -196,7 +200,7 @@ impl Call<'_> {
         let created = app.log.propose(Command::Put(self.id.to_owned(), Box::new(settings), owner, streams)).await?
             == Reply::Created;
         app.changed.notify_one();
-        // Appends wake it only after this first scan.
+        // Appends wake the subscription only after this first scan of the stream tails.
         let unfinished =
             |error: Error| Error::new(Code::OutcomeUnknown, format!("repeat the request: {}", error.message()));
         app.observe_all().await.map_err(unfinished)?;
@@ -283,7 +287,7 @@ impl Call<'_> {
         let Reply::Wake { wake, generation, streams } = unless_stale(claimed, observed)? else {
             return Err(Rejection::NoPendingWork.into());
         };
-        // During an upgrade, an older node may get the ack, and reads only the owner's form of token.
+        // During an upgrade the ack may reach an older node, which can only parse `Holder::Owner` tokens.
         let holder = if self.app.context.service.supports_account_limits() {
             Holder::Claimant(Authority::of(self.head)?.key_id())
         } else {
@@ -299,7 +303,7 @@ impl Call<'_> {
         Ok(Json(body).into_response())
     }
 
-    /// The authority behind a wake's token. A claim lasts only while its key could claim again.
+    /// Returns the permissions of a wake token's holder. A claim stays valid only while its API key could claim again.
     fn authority_of(&self, holder: Holder, subscription: &Subscription) -> Result<Authority, Error> {
         let key = match holder {
             Holder::Owner => subscription.owner.key.clone(),
@@ -373,7 +377,7 @@ impl Call<'_> {
     }
 }
 
-/// A rejection that depends on stream tails is temporary if the tails could not be read.
+/// If the stream tails could not be read, replaces a rejection that depends on them with that temporary error.
 fn unless_stale(result: Result<Reply, Error>, observed: Result<(), Error>) -> Result<Reply, Error> {
     match &result {
         Err(error) if matches!(error.code(), Code::NoPendingWork | Code::InvalidOffset) => observed.and(result),

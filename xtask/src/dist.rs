@@ -12,6 +12,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LIBRARY: &str = "libhighwater_sqlite.so";
 const LICENSES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 const EXECUTABLE_BYTES_MAX: u64 = 30_000_000;
+/// Cargo's options for a fully optimized build, without the limit on inlining of `.cargo/config.toml`.
+const DIST_PROFILE: [&str; 3] = ["--profile=dist", "--locked", "--config=build.rustflags=''"];
 
 pub struct Packages {
     pub tarball: PathBuf,
@@ -27,7 +29,7 @@ pub fn artifacts(arguments: &[&str]) -> Result<PathBuf> {
     }
     ensure!(arguments.is_empty(), "the only option is --from DIRECTORY");
     let selection = ["--package=highwater", "--package=highwater-sqlite", "--features=highwater/s3"];
-    run("cargo", &[&["build", "--profile=dist", "--locked"], &selection[..]].concat())?;
+    run("cargo", &[&["build"], &DIST_PROFILE[..], &selection[..]].concat())?;
     Ok(target().join("dist"))
 }
 
@@ -39,10 +41,7 @@ pub fn bench(arguments: &[&str]) -> Result<()> {
     let built = artifacts(&[])?;
     let is_identity_only = arguments == ["pds", "--only", "identity"];
     if !is_identity_only {
-        run(
-            "cargo",
-            &[&["run", "--profile=dist", "--locked", "--package", "highwater-bench", "--"], arguments].concat(),
-        )?;
+        run("cargo", &[&["run"], &DIST_PROFILE[..], &["--package", "highwater-bench", "--"], arguments].concat())?;
     }
     if is_identity_only || arguments.first() == Some(&"pds") && !arguments.contains(&"--only") {
         interop::bench_pds_identity(&built.join("highwater"))?;

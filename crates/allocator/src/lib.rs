@@ -28,7 +28,8 @@ const WORD_BYTES: usize = align_of::<usize>();
 #[global_allocator]
 static ALLOCATOR: BySize = BySize;
 
-/// Where transparent huge pages are always on, they would multiply the memory of mimalloc's sparse arenas.
+/// Disables transparent huge pages for this process. Where they are always on, they would multiply the memory of
+/// mimalloc's sparse arenas.
 pub fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     // SAFETY: the call takes only integers. If it fails, nothing changes.

@@ -1,4 +1,4 @@
-//! Protocol violations by a server.
+//! The ways in which a PDS can violate the firehose and sync protocols, as reported by the follower.
 
 use crate::frame::{FrameError, Position};
 use highwater_repo::car::CarError;

@@ -1,4 +1,7 @@
 //! The follower's state for one account, and how events change it.
+//!
+//! Events are queued while the account's signing key is being resolved. If the local copy falls out of sync, the whole
+//! repository is fetched again, and the newer queued commits are applied to it.
 
 use super::verify::{self, BlockMap};
 use super::{Cause, Options, Output};

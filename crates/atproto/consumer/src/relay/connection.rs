@@ -1,4 +1,4 @@
-//! One relay connection: its reader, pings and workers.
+//! Models one connection from the relay to a PDS: its socket reader, pings and workers.
 
 use super::accounts::{Accounts, Next};
 use super::limits::Limits;
@@ -14,7 +14,7 @@ const PING_MS: u64 = 30_000;
 /// The read deadline after a pong.
 const DEADLINE_MS: u64 = 60_000;
 
-/// An item in the socket.
+/// Something that the relay has received on the socket.
 #[derive(Debug)]
 pub(super) enum Incoming {
     Message(Bytes),

@@ -1,4 +1,4 @@
-//! The relay's event rate limits per host.
+//! The relay's event rate limits for one PDS: sliding windows of a second, an hour and a day.
 
 /// The three window lengths.
 const WINDOWS_MS: [u64; 3] = [1_000, 3_600_000, 86_400_000];

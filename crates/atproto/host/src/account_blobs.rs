@@ -1,4 +1,4 @@
-//! Blob operations that keep a blob's bytes and its metadata row consistent.
+//! Uploads, reads and expires an account's blobs, keeping each blob's bytes and its metadata row consistent.
 
 use crate::blobs::{BlobError, BlobReader, KeepError, Kept, Stored, Upload};
 use crate::error::Refused;

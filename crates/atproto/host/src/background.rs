@@ -1,4 +1,4 @@
-//! Background jobs of the writer, and the threads that run them.
+//! The PDS writer's background jobs, such as checkpoints and compactions, and the threads that run them.
 
 use crate::files;
 use crate::layout::encode_floor;
@@ -15,11 +15,11 @@ use std::thread::JoinHandle;
 pub(crate) enum Job {
     /// Take a checkpoint and report the outcome.
     Checkpoint(CheckpointCallback),
-    /// Write the sequence floor file and the witness files.
+    /// Record the highest issued sequence number in the floor file and the witness files, for use by a restore.
     WriteMarks,
     /// Run an embedded node's timers and checkpoints, and clear the flag.
     Maintain(Arc<AtomicBool>),
-    /// Move the blob files of layout 1 into the store, and clear the flag.
+    /// Move the blob files of the old directory layout 1 into the store, and clear the flag.
     ImportBlobs(Arc<AtomicBool>),
     /// Compact an account's blocks.
     Compact(AccountId),
@@ -94,7 +94,7 @@ impl Drop for Background {
     }
 }
 
-/// Runs a job.
+/// Runs a job. `may_wait` is false on the writer's own thread, where waiting for a commit would deadlock.
 pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) {
     match job {
         Job::Checkpoint(done) => done(checkpoint(shared)),

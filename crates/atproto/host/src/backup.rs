@@ -1,4 +1,4 @@
-//! Online backups.
+//! Takes backups of a running PDS.
 //!
 //! A backup is a checkpoint with its data files and no WAL. A note file identifies it as a backup, so that a directory
 //! that has lost its WAL is never mistaken for one.
@@ -58,8 +58,8 @@ pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, 
     decode_note(&bytes).map(Some).map_err(corrupt(path))
 }
 
-/// Marks a newly opened backup as restored, then removes its note. The first record carries the backup's time, because the
-/// restore raises the sequence floor according to the backup's age.
+/// If the directory is a backup, marks it as restored and removes its note. The first WAL record carries the backup's
+/// time, because the older the backup is, the more sequence numbers the restore skips.
 pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let Some(note) = read_note(&*shared.disk, &shared.paths)? else { return Ok(()) };

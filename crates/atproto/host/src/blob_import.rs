@@ -1,4 +1,6 @@
-//! Moves the blob files of layout 1 into the store while the PDS serves. Replicas are added only after that.
+//! Migrates blobs from the old directory layout 1, where each was a file, into the store while the PDS serves.
+//!
+//! The PDS's Raft group gets further replicas only after that, once it is recorded as *ready*.
 
 use crate::blobs::BlobError;
 use crate::error::CommitError;
@@ -11,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
-/// Blob files between two lines of progress in the log.
+/// Progress is logged once per this many blob files.
 const FILES_PER_REPORT: usize = 1_000;
 
 /// Imports every file, and then records that the group is ready. After a failure it can run again.
@@ -69,7 +71,7 @@ fn import_file(shared: &Shared, account: AccountId, cid: Cid, bytes: u64) -> Res
 }
 
 impl Shared {
-    /// The rows of the blobs whose bytes are not in the store. `None` once the session is over.
+    /// The rows of the blobs whose bytes are not in the store. `None` once this node no longer leads the PDS.
     pub(crate) fn blobs_in_files(&self) -> Option<BTreeMap<AccountId, Blobs>> {
         let mut rows = self.state().blobs.clone();
         for (account, blobs) in &mut rows {

@@ -1,4 +1,4 @@
-//! Moves the bytes of blobs through the log into the store, and reads them from there.
+//! Writes the bytes of blobs to the Raft log in chunks, which puts them in the store, and reads them back from there.
 
 use crate::blobs::{BlobError, BlobReader};
 use crate::error::CommitError;
@@ -51,7 +51,8 @@ impl Shared {
         }
     }
 
-    /// Ends an upload unless its row has. If that fails, the next session does it.
+    /// Closes an upload, unless committing the blob's row already did. If this fails, the next startup or leader does
+    /// it.
     pub(crate) fn end_upload(&self, upload: u64) {
         let is_open = self.storage.inspect(|machine, _| machine.uploads().any(|open| open == upload));
         if is_open == Some(true) {

@@ -1,7 +1,8 @@
-//! Blob files: uploads until their bytes are in the log, and the blobs of layout 1 until they are imported.
+//! Manages blob files on disk. They hold uploads until their bytes are in the log, and blobs of the old directory
+//! layout 1 until they are moved into the store.
 //!
-//! Each is named by its CID, in one directory per account. A file is never deleted while the same blob is being uploaded
-//! or a backup runs. Startup removes any orphan files left by a crash.
+//! Each file is named by its CID, in one directory per account. A file is never deleted while the same blob is being
+//! uploaded or a backup runs. Startup removes any orphan files left by a crash.
 
 mod reader;
 mod sweep;
@@ -191,7 +192,7 @@ impl BlobFiles {
         }
     }
 
-    /// Ends an upload, and deletes its file unless `held` reports that the blob has a row.
+    /// Ends an upload, and deletes its file unless `held` reports that the file is still needed.
     /// # Errors
     /// I/O errors.
     pub fn finish_upload(&self, stored: &Stored, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
@@ -199,8 +200,8 @@ impl BlobFiles {
         self.remove_if_unused(stored.account, stored.cid, held)
     }
 
-    /// Deletes a blob's file, unless `held` reports a row, the blob is being uploaded, or a backup is running. The
-    /// deletion is not synced, because startup would repeat it.
+    /// Deletes a blob's file, unless `held` reports that it is still needed, the blob is being uploaded, or a backup is
+    /// running. The deletion is not synced, because startup would repeat it.
     /// # Errors
     /// I/O errors.
     pub fn remove_if_unused(&self, account: AccountId, cid: Cid, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
@@ -226,7 +227,7 @@ impl BlobFiles {
         self.busy().copies += 1;
     }
 
-    /// Ends a backup and performs the deferred deletions, except where `held` reports a new row.
+    /// Ends a backup and performs the deferred deletions, except for files that `held` reports as still needed.
     /// # Errors
     /// The first I/O error. The remaining files are still processed.
     pub fn end_backup(&self, held: impl Fn(AccountId, &Cid) -> bool) -> Result<(), BlobError> {

@@ -1,4 +1,7 @@
 //! Looks up an account's repository blocks by CID.
+//!
+//! Each account has one append-only object in the store, which holds its blocks as CAR sections (length, CID, bytes).
+//! An in-memory index of their offsets is built on first use and extended as the object grows.
 
 use crate::error::ReadError;
 use crate::index::{BlockLocation, Index};

@@ -1,4 +1,8 @@
 //! Startup work before serving: finishing a restore, and sending the account events that relays have not received.
+//!
+//! It runs whenever this node starts to lead the PDS. The *restore marker* is a file that says that the directory was
+//! restored from a backup. The *floor file* and the *witness files* record the highest issued firehose sequence number
+//! outside the WAL, so that no number is reused.
 
 mod restore;
 
@@ -48,7 +52,7 @@ pub struct Boot {
     pub blobs_removed: u64,
 }
 
-/// Runs the startup sequence of a session.
+/// Runs the startup work, before this node serves the PDS as its leader.
 pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Result<Boot, OpenError> {
     let shared = worker.shared.clone();
     let before = shared.state().events.count;
@@ -64,7 +68,7 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
         worker.settle(vec![draft])?;
     }
     crate::backup::begin_log(worker)?;
-    // The files of one node say nothing about what the other leaders did.
+    // In a cluster, this node's witness files do not record what other leaders did.
     if !is_replicated {
         warn(worker, &mut boot)?;
     }
@@ -94,7 +98,7 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
     Ok(boot)
 }
 
-/// Makes the restore marker say whether the group as a whole has lost writes.
+/// Removes the restore marker if the cluster has lost no writes, and creates it if the Raft group needs a restore.
 fn settle_marker(worker: &Worker, group: &Group, is_replicated: bool) -> Result<(), OpenError> {
     let (disk, paths) = (&*worker.shared.disk, &worker.shared.paths);
     if is_replicated && group.is_ready {
@@ -107,7 +111,8 @@ fn settle_marker(worker: &Worker, group: &Group, is_replicated: bool) -> Result<
     Ok(())
 }
 
-/// Ends the uploads of earlier sessions, and removes the files that no blob needs. Returns whether files of layout 1 remain.
+/// Closes uploads that an earlier process or leader left open, and removes the files that no blob needs. Returns
+/// whether blob files of layout 1 remain to be imported.
 fn sweep_blobs(shared: &Shared, boot: &mut Boot) -> Result<bool, OpenError> {
     let uploads = shared.storage.inspect(|machine, _| Vec::from_iter(machine.uploads()));
     for upload in uploads.ok_or(CommitError::NotLeader)? {

@@ -1,4 +1,4 @@
-//! Account creation, status changes and re-announcement.
+//! Creates accounts, changes their status and credentials, and announces them to relays again on request.
 
 use crate::error::{CommitError, Refused, stopped};
 use crate::host::Host;
@@ -142,10 +142,10 @@ impl Host {
         Ok((AccountId(id), NameReservation { shared: Arc::clone(shared), names, refused }))
     }
 
-    /// Applies a status change such as a lock, lift or erasure. Returns `false` if it was already applied and
-    /// announced.
+    /// Applies a status change, such as locking, unlocking or erasing the account. Returns `false` if it was already
+    /// applied and announced.
     pub fn change(&self, caller: impl Into<Caller>, change: Change) -> PendingResult<bool> {
-        // Only restrictions may use the WAL reserve. Changes that restore access can wait for space.
+        // Only restrictions may use the space reserved in a nearly full WAL. Changes that restore access can wait.
         let urgent = matches!(change, Change::Lock | Change::TakeDown | Change::Erase | Change::Decommission);
         let build = move |open_transaction: &mut Transaction<'_>| build_change(open_transaction, change, urgent);
         let (caller, absent) = (caller.into(), Refused::NoAccount);

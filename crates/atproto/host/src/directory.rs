@@ -1,4 +1,9 @@
-//! Decides whether a node may take over what the PDS directory holds, and reads a directory that no node runs.
+//! Checks that a PDS directory's store and a WAL belong together, and loads the directory of a stopped PDS.
+//!
+//! The store holds the last checkpoint. Later writes are in a WAL: the server's, or one inside the PDS directory if the
+//! PDS runs without a server. `home` is the directory that holds that WAL. A WAL *continues* a store if both have the
+//! same run ID, a random value written at each start. Otherwise the node must *adopt* the store, which starts a new
+//! Raft group from the checkpoint alone.
 
 use crate::error::OpenError;
 use crate::files;
@@ -27,7 +32,7 @@ pub(crate) fn is_restored(disk: &dyn Disk, paths: &Paths) -> Result<bool, OpenEr
     Ok(exists(disk, &paths.marker())? || exists(disk, &paths.note())?)
 }
 
-/// Whether the WAL in the directory `home` continues the store.
+/// Whether the WAL in the directory `home` has the store's run ID, and so may be replayed onto it.
 pub(crate) fn continues(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) -> Result<bool, OpenError> {
     is_continued_by(disk, &paths.directory, home).map_err(OpenError::io(&paths.directory))
 }
@@ -41,13 +46,14 @@ pub(crate) fn open_log(
 ) -> Result<(Log, Recovered), OpenError> {
     let has_log = Log::exists(disk, &paths.log()).map_err(OpenError::io(&paths.log()))?;
     let log_options = highwater_wal::Options { identity_new: Some(identity), ..options.log.clone() };
-    // Beside the witness, the anchor also reveals a rollback of the whole directory. The witness reports one that is gone.
+    // The anchor file detects that the WAL was replaced by an older copy. Next to the witness file, it also detects a
+    // rollback of the whole PDS directory. A missing directory is reported by the witness check instead.
     let anchor = options.witness_beside_path.clone().unwrap_or_else(|| paths.log()).with_extension("anchor");
     let rollback = if is_restored(&**disk, paths)? || !has_log { Rollback::Accept } else { Rollback::Reject };
     Ok(Log::open_anchored(Arc::clone(disk), &paths.log(), log_options, &anchor, rollback)?)
 }
 
-/// Opens the WAL inside the PDS directory, which the store needs.
+/// Opens the existing WAL inside the PDS directory. Fails if it is missing or has lost records.
 pub(crate) fn reopen_log(
     disk: &Arc<dyn Disk>,
     paths: &Paths,
@@ -73,7 +79,7 @@ pub(crate) fn check_wal(recovered: &Recovered) -> Result<(), OpenError> {
     }
 }
 
-/// Deletes the WAL inside the PDS directory, which the store must not need.
+/// Deletes the WAL inside the PDS directory. The store must already have all its records.
 pub(crate) fn remove_log(disk: &dyn Disk, paths: &Paths) -> Result<(), OpenError> {
     let log = paths.log();
     if !exists(disk, &log)? {
@@ -90,7 +96,8 @@ pub(crate) fn remove_log(disk: &dyn Disk, paths: &Paths) -> Result<(), OpenError
     remove_all().map_err(OpenError::io(&log))
 }
 
-/// Moves the WAL of a PDS that ran by itself into its store, so that the server in the directory `home` can adopt it.
+/// If the PDS last ran without a server, replays its own WAL into a checkpoint, so that the server in the directory
+/// `home` can adopt the store.
 pub(crate) fn absorb_log(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, home: &Path) -> Result<(), OpenError> {
     let store = store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?;
     let Some(store) = store else { return Ok(()) };
@@ -104,7 +111,7 @@ pub(crate) fn absorb_log(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options,
     remove(&**disk, &store.join(NAME_INSIDE))
 }
 
-/// Checks that a store which the WAL in `home` does not continue can be adopted without losing a write unnoticed.
+/// Checks that adopting the store, without a matching WAL in `home`, cannot silently lose a write.
 pub(crate) fn check_adoptable(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) -> Result<(), OpenError> {
     if is_restored(&**disk, paths)? {
         return Ok(());
@@ -118,7 +125,8 @@ pub(crate) fn check_adoptable(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) 
     Ok(())
 }
 
-/// Rejects a zone in which the existing accounts would not resolve. The first `did:web` account's zone is authoritative.
+/// Rejects a DNS zone in which the existing accounts would not resolve. The first `did:web` account's zone is
+/// authoritative.
 pub(crate) fn check_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
     let zone = zone(options)?;
     match state.accounts.values().find(|row| !row.is_plc()).and_then(|first| zone.conflict_with(&first.did)) {
@@ -143,7 +151,7 @@ pub(crate) fn check_stored_zone(disk: &Arc<dyn Disk>, paths: &Paths, options: &O
     check_zone(options, paths, &stopped.machine.state)
 }
 
-/// Loads a directory of layout 2 with the WAL that continues it, if any. The WAL's lock excludes a running server.
+/// Loads a directory of the current layout, and replays its WAL, if any. The WAL's lock excludes a running server.
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
     paths: &Paths,

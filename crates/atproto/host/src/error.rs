@@ -1,4 +1,4 @@
-//! Error types, one for each kind of request.
+//! The PDS runtime's error types, one for each kind of request.
 
 use highwater_pds::{AccessError, Unserved};
 use highwater_repo::Cid;

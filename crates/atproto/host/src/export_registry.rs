@@ -1,4 +1,4 @@
-//! The repository exports in progress.
+//! Tracks the repository exports in progress, to limit their number and to let identical ones share their work.
 
 use crate::fair_share::Shares;
 use highwater_pds::AccountId;

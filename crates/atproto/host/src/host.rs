@@ -1,4 +1,7 @@
-//! The handle to a running PDS.
+//! `Host`, the handle through which callers use a running PDS. Other modules add its reads and writes.
+//!
+//! A host lasts for one *session*: its writer's right to propose to the PDS's Raft group, which ends with the leader's
+//! term at the latest.
 
 use crate::error::{CommitError, CursorRefused, stopped};
 use crate::layout::Paths;
@@ -106,7 +109,7 @@ impl Host {
         Subscription::new(Arc::clone(&self.shared), cursor)
     }
 
-    /// Durably records a fact that belongs to no account, such as that relays were asked to crawl.
+    /// Durably records a state change that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
         let (sender, waiting) = pending(stopped);
         let draft = Draft::new(self.now()).fact(fact);
@@ -123,7 +126,7 @@ impl Host {
         crate::slot::lock(&self.shared.stats).hourly.summary(self.shared.clock.monotonic())
     }
 
-    /// Whether this host's session goes on. If it is over, the host ends.
+    /// Whether this host may still serve the PDS. If its session has ended, this call also stops the host.
     #[must_use]
     pub fn is_current(&self) -> bool {
         if self.shared.storage.inspect(|_, _| ()).is_none() {
@@ -138,7 +141,7 @@ impl Host {
         self.ended().is_none() && link.confirm(*session).await
     }
 
-    /// Has the node's cluster replicate the PDS, if it can and does not yet. Blocks.
+    /// Starts replicating the PDS across the cluster, if that is possible and not done yet. Blocks.
     /// # Errors
     /// The checkpoint or the change of the topology failed. The call can be repeated.
     pub fn replicate(&self) -> Result<(), String> {
@@ -147,7 +150,8 @@ impl Host {
         };
         let ready = self.shared.storage.inspect(|machine, _| machine.group.is_ready.then_some(machine.group.lineage));
         let Some(lineage) = ready.flatten() else { return Ok(()) };
-        // After a restart the replica must know its lineage at once, or the node would give it up.
+        // Checkpoint first. After a restart the replica must know its lineage (the ID of its history) at once, or the
+        // node would discard it.
         link.pin().map_err(|why| why.to_string())?;
         link.set_lineage(lineage, Lineage::NONE).map_err(|error| error.to_string())?;
         tracing::info!(event = "pds_replicated", "the cluster now replicates the PDS");

@@ -15,10 +15,11 @@ use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Signer, credentials
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_repo::syntax::{Did, Handle};
 
-/// An account to create, with the values that its creation spends.
+/// An account to create, with the values to store in the same transaction.
 #[derive(Debug, Clone)]
 pub struct SignUp {
-    /// A `did:plc`, for which the account starts silent. Without one it gets a `did:web` and is active at once.
+    /// A `did:plc`. Such an account starts deactivated and is not announced to relays. Without one, the account gets a
+    /// `did:web` and is active at once.
     pub did: Option<Did>,
     /// Its handle. The caller must have verified one outside the zone.
     pub handle: Handle,
@@ -48,7 +49,7 @@ impl Host {
         key.ok_or_else(|| Refused::Undrawn("cannot decrypt the new signing key".into()))
     }
 
-    /// Checks that a handle is free, and draws a `did:web` for it.
+    /// Checks that a handle is free, and generates a `did:web` for it.
     fn free_names(&self, handle: &Handle) -> Result<Names, Refused> {
         let shared = &self.shared;
         let (state, naming) = (shared.state(), lock(&shared.naming));

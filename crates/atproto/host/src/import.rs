@@ -60,7 +60,8 @@ fn importable(row: &Account) -> Result<Head, Refused> {
     head.ok_or_else(|| invalid("only a deactivated did:plc account can import"))
 }
 
-/// Signs a commit just above `rev`. The old server's later revisions stay above it, so it can serve a diff from there.
+/// Signs a commit with a revision just above `rev`. Later revisions on the account's old server stay above it, so that
+/// server can serve a diff from there.
 fn sign_after(open_transaction: &Transaction<'_>, rev: Tid, data: Cid) -> Result<Fresh, Refused> {
     let signer = open_transaction.signer(open_transaction.key()?);
     let rev = Tid::after(Some(rev).max(signer.rev_min), 0, signer.clock_id);
@@ -98,7 +99,8 @@ impl Host {
             marker: marker.commit.rev,
             reader: car::Reader::new(),
             commit: None,
-            // An export since a revision sends what is stored after the next commit block, so one must come first.
+            // An incremental export sends what is stored after the next commit block, so a commit block must precede
+            // the imported blocks.
             chunk: marker.archive[marker.stored].to_vec(),
             bytes: 0,
             blocks: 0,

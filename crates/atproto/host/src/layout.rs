@@ -1,4 +1,7 @@
 //! The paths and metadata files of the PDS directory. See `docs/formats/pds-directory.md`.
+//!
+//! The *layout* is the directory's format version. The *sequence floor* is a number that all later firehose sequence
+//! numbers exceed.
 
 use crate::error::OpenError;
 use crate::files;
@@ -12,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// The directory layout version.
 pub const LAYOUT: u16 = 2;
-/// The layout in which the PDS had a WAL format of its own. It is migrated.
+/// The previous layout, in which the PDS had its own WAL format. Startup migrates it.
 pub(crate) const LAYOUT_LEGACY: u16 = 1;
 /// The format version of the sequence floor file.
 pub const FLOOR_VERSION: u16 = 1;
@@ -65,25 +68,25 @@ impl Paths {
         self.name(NAME_MARKER)
     }
 
-    /// The note that identifies a backup without a WAL.
+    /// The file that identifies the directory as a backup, which has no WAL.
     #[must_use]
     pub fn note(&self) -> PathBuf {
         self.name(NAME_NOTE)
     }
 
-    /// An empty file: the server shut down cleanly, so the store needs no WAL.
+    /// An empty file that exists if the server shut down cleanly, so that the store needs no WAL.
     #[must_use]
     pub fn closed(&self) -> PathBuf {
         self.name(NAME_CLOSED)
     }
 
-    /// An empty file: this directory replaces the PDS of its node's cluster.
+    /// An empty file that exists if this directory is to replace the PDS of its node's cluster.
     #[must_use]
     pub fn replace(&self) -> PathBuf {
         self.name(highwater_node::pds::NAME_REPLACE)
     }
 
-    /// The WAL directory of a PDS that runs by itself.
+    /// The WAL directory of a PDS that runs without a server.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.name(NAME_LOG)

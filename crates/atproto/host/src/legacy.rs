@@ -1,4 +1,4 @@
-//! Reads directories of layout 1, in which the PDS had a WAL of bare records, and migrates them.
+//! Reads and migrates PDS directories of the old format, layout 1. Its WAL holds plain PDS records, not Raft entries.
 
 use crate::directory::{check_wal, open_log};
 use crate::error::OpenError;
@@ -12,7 +12,7 @@ use highwater_store::Store;
 use highwater_wal::{Log, ReplayError};
 use std::sync::Arc;
 
-/// The only frame kind of that WAL.
+/// The only frame kind in a WAL of layout 1.
 const RECORD: u8 = 1;
 
 /// Loads the checkpoint, replays the WAL and checks that nothing is missing. The only writes are crash cleanup.
@@ -72,7 +72,7 @@ pub(crate) fn is_legacy(disk: &dyn Disk, paths: &Paths) -> Result<bool, OpenErro
     Ok(bytes.is_some_and(|bytes| layout::is_legacy(&bytes)))
 }
 
-/// Moves the WAL into a checkpoint, and then switches the layout. Until the switch, the earlier release can open the
+/// Replays the WAL into a checkpoint, and then switches the layout. Until the switch, the earlier release can open the
 /// directory. After it, the WAL is not needed.
 pub(crate) fn migrate(
     disk: &Arc<dyn Disk>,

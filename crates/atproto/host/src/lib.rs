@@ -1,9 +1,9 @@
-//! The runtime of the Personal Data Server (PDS): its transactions, reads and firehose, on a partition of a node.
+//! The runtime of the AT Protocol Personal Data Server (PDS): its transactions, reads and firehose (event stream).
 //!
 //! # Purpose
-//! Accepts per-account transactions from any thread and proposes them to the PDS group in batches. Callers, readers and firehose
-//! subscribers see a transaction only once it is durable. At startup, sends relays any events they have missed.
-//! `docs/formats/pds-directory.md` describes the files.
+//! Accepts per-account transactions from any thread and proposes them in batches to the Raft group that stores the PDS.
+//! Callers, readers and firehose subscribers see a transaction only once it is durable. At startup, sends relays any
+//! events they have missed. `docs/formats/pds-directory.md` describes the files.
 //!
 //! # Modules
 //! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
@@ -13,9 +13,9 @@
 //! - [`subscription`], `ring`: firehose subscriptions
 //! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
 //! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage
-//! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the partition and its time
-//! - `directory`, `legacy`, `blob_import`: what the PDS directory holds, and its migration from layout 1
-//! - [`open`], [`boot`]: sessions, startup announcements and restores
+//! - `maintenance`, `background`: retention, compaction and their threads; `storage`, `clock`: the replica and its time
+//! - `directory`, `legacy`, `blob_import`: checks of the PDS directory, and migration from its old layout 1
+//! - [`open`], [`boot`]: opening the PDS, startup announcements and restores
 //! - [`witness`]: high-water marks stored outside the directory; [`restore_marker`]: declaring a restore
 //! - [`backup`], [`snapshot`]: backups; [`mod@verify`], [`scrub`]: offline and online verification
 //! - [`blobs`], `blob_store`, `account_blobs`: uploads, blobs and their metadata; [`key_file`]: encryption of secrets
@@ -26,8 +26,9 @@
 //! which they were built. A rejected transaction changes nothing. After a failed write or sync, nothing more becomes
 //! visible.
 //!
-//! A host belongs to one session of the group's leader, and ends with it. A blob's bytes are logged before its row. Backups
-//! are verified through `disk::overlay`, so verification changes nothing.
+//! A `Host` belongs to one session and ends with it. A session is one writer's right to propose, and lasts no longer
+//! than the Raft leader's term. A blob's bytes are logged before its metadata row. Backups are verified through
+//! `disk::overlay`, so verification changes nothing.
 //!
 //! # Must not depend on
 //! HTTP crates.

@@ -1,4 +1,6 @@
-//! Schedules retention, compaction and timed checkpoints. Without background threads, the writer runs the jobs itself.
+//! The PDS writer's periodic work (event expiry, cache trimming, compaction, timed checkpoints) and its shutdown.
+//!
+//! Without background threads, the writer runs the jobs itself.
 
 use crate::background::{Background, Job, checkpoint, run};
 use crate::files;

@@ -1,4 +1,8 @@
-//! Begins a session on the PDS partition. Either every acknowledged write is there, or opening fails.
+//! Opens the PDS, either standalone or on a server's node. Opening fails if an acknowledged write is missing.
+//!
+//! The PDS is stored in a Raft group. Its leader *attaches* to the group to begin a *session*, the sole right to write
+//! during its term. To *adopt* a directory is to start a new group whose only replica is that directory's store. A
+//! *lineage* identifies one history of the PDS, and a restore that replaces a cluster's PDS starts a new one.
 
 use crate::blobs::BlobFiles;
 use crate::boot::{self, Boot};
@@ -25,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-/// How often, and after what pause, a new replica is checked for its first election.
+/// The number of polls, and the pause between them, while waiting for an election or a topology change.
 const ELECTION_POLLS: u32 = 1_000;
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
@@ -100,14 +104,14 @@ impl Host {
         match link.phase() {
             Phase::Leading => attach(link, options, dependencies),
             Phase::Following => check_settings(link, &options, &dependencies).map(|()| None),
-            // A replicated one is rebuilt from the others.
+            // Only an unreplicated PDS fails here. In a cluster, a failed replica is rebuilt from the others.
             Phase::Failed(reason) if replicated == Lineage::NONE => Err(OpenError::Replica(reason)),
             _ => Ok(None),
         }
     }
 }
 
-/// Makes the restored directory the only replica of a new lineage. The other nodes then set theirs aside.
+/// Makes the restored directory the only replica of a new lineage. The other nodes then set their replicas aside.
 fn replace_in_cluster(
     link: &Link,
     options: &Options,
@@ -140,7 +144,7 @@ fn replace_in_cluster(
     }
     let lineage = Lineage::new(dependencies.random.next_u64());
     link.set_lineage(lineage, replicated).map_err(|error| OpenError::Cluster(error.to_string()))?;
-    // With an older topology, the node would give the new replica up at once.
+    // Until the node's topology has the new lineage, it would discard the new replica at once.
     if !poll(link, || link.membership().is_some_and(|membership| membership.lineage == lineage)) {
         return Err(OpenError::Cluster("this node has lost contact with the control group".to_owned()));
     }
@@ -148,7 +152,7 @@ fn replace_in_cluster(
     Ok(())
 }
 
-/// Finds out before a failover whether this node could serve its replica.
+/// Checks a follower's encryption key and zone against its replica, so that a mismatch shows before a failover.
 fn check_settings(link: &Link, options: &Options, dependencies: &Dependencies) -> Result<(), OpenError> {
     let checked = link.inspect(|replica| {
         let Some(identity) = &replica.machine.group.identity else { return Ok(()) };
@@ -191,7 +195,7 @@ fn enter(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<
     layout::enter(disk, &paths, key_id(dependencies), may_create).map(drop)
 }
 
-/// Leaves the directory with a store that needs no WAL, for the node whose WAL is in `home`.
+/// Prepares the directory for adoption by the node whose WAL is in `home`. Afterwards its store needs no WAL.
 fn prepare_adoption(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
     let disk = &dependencies.disk;
     let paths = Paths::new(&options.directory);

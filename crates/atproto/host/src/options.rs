@@ -1,4 +1,4 @@
-//! Configuration and injected dependencies.
+//! The PDS runtime's configuration and injected dependencies.
 
 use bytes::Bytes;
 use highwater_base::{Clock, Random};

@@ -22,7 +22,7 @@ pub(crate) type CheckpointCallback = Box<dyn FnOnce(Result<(), String>) + Send>;
 
 /// A transaction waiting to be committed.
 pub(crate) struct QueuedTransaction {
-    /// The account, and the generation that the transaction was built in.
+    /// The account, and its `Slot::generation` when the transaction was built.
     pub slot: Option<(Arc<Slot>, u64)>,
     /// Shared by transactions that depend on each other, and set when one of them is rejected.
     pub chain: Option<Arc<AtomicBool>>,
@@ -30,7 +30,7 @@ pub(crate) struct QueuedTransaction {
     pub draft: Draft,
     /// Committed instead of `draft` if there is no space for its events.
     pub fallback: Option<Draft>,
-    /// Whether this restricts an account, as a lock does, and may therefore use the WAL reserve.
+    /// Whether this restricts an account, as locking it does, and may therefore use the space reserved in the WAL.
     pub urgent: bool,
     /// The account's new tree, if it changed, pruned to the layers that stay in memory.
     pub tree: Option<Tree>,

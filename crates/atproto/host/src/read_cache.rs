@@ -1,4 +1,6 @@
-//! A cache of fixed-size windows of an object, for scans over most of its blocks. Blocks written together are adjacent.
+//! Caches fixed-size windows of a store object, for scans that read most of an account's blocks, such as an export.
+//!
+//! Blocks that were written together are adjacent, so one disk read serves many of them.
 
 use crate::shared::{Fault, Shared};
 use bytes::Bytes;

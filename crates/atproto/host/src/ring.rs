@@ -1,4 +1,6 @@
 //! A ring buffer of the latest firehose frames, shared by all subscribers.
+//!
+//! Frames are addressed by *ordinal*, the number of events before them. Unlike sequence numbers, ordinals have no gaps.
 
 use crate::slot::lock;
 use crate::types::InMemory;

@@ -1,4 +1,4 @@
-//! What the node's scrub found in the PDS's store.
+//! Runs scrubs of the PDS's store, which read it back to detect corruption, and reports their results.
 
 pub use crate::types::Scrub;
 

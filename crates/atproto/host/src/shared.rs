@@ -1,4 +1,7 @@
-//! The state shared by PDS handles, the writer and subscribers.
+//! The state shared by PDS handles, the writer and subscribers, with helpers to commit entries and read the store.
+//!
+//! The store keeps data in *objects*, append-only byte sequences: one for the firehose events, one for each account's
+//! blocks, and one for each blob.
 
 use crate::blobs::BlobFiles;
 use crate::error::{CommitError, OpenError, ReadError};
@@ -29,13 +32,13 @@ use std::time::Duration;
 /// Attempts to read data that is being relocated. A checkpoint moves it only once and takes longer than a read.
 const READ_ATTEMPTS: usize = 16;
 
-/// How long a read that finds its data released waits for the writer's state to show where it went.
+/// If a read finds its data released, it waits in pauses of this length for `Shared::state` to show the new location.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(1);
 const CATCH_UP_PAUSES_MAX: u32 = 1_000;
 
-/// WAL space used by one account lock. Every batch takes at least one page.
+/// WAL space needed to record that an account was locked. Every batch takes at least one page.
 const LOCK_BYTES: u64 = 4 << 10;
-/// The minimum reserve, in locks, including the ends of two batches.
+/// The minimum WAL reserve in units of `LOCK_BYTES`, including the ends of two batches.
 const RESERVED_LOCKS_MIN: u64 = 18;
 
 /// IDs and names reserved for accounts that are not durable yet.
@@ -73,7 +76,8 @@ pub(crate) struct Shared {
     /// The committed state. The replica has its own, so that no reader here can block the node.
     pub state: RwLock<State>,
     pub storage: Storage,
-    /// Odd from the proposal of a batch until `state` has it. The store may be ahead of `state` meanwhile.
+    /// A counter that is odd from when a batch is proposed until it is applied to `state`. The store may be ahead of
+    /// `state` meanwhile.
     pub committing: AtomicU64,
     /// Whether the group has recorded that it is ready for replicas.
     pub is_ready: AtomicBool,
@@ -138,13 +142,15 @@ impl Shared {
         self.holds_blob(account, cid) && self.blob_object(account, cid).is_none()
     }
 
-    /// What an ordinary write must leave of a nearly full WAL: one lock per account, up to a quarter of a segment.
+    /// The WAL space that an ordinary write must leave free: enough to lock every account, up to a quarter of a
+    /// segment.
     pub fn ordinary_space(&self) -> Space {
         let reserve_max = (self.options.log.segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
         Space::Leaving(((self.state().accounts.len() as u64 + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(reserve_max))
     }
 
-    /// Commits entries. If the session cannot go on, the host ends and nothing more becomes visible.
+    /// Commits entries. If leadership is lost or the outcome is unknown, the host stops and nothing more becomes
+    /// visible.
     pub fn propose(&self, entries: impl Fn() -> Vec<Vec<u8>>, space: Space) -> Result<(), CommitError> {
         let Err(error) = self.storage.propose(entries, space) else { return Ok(()) };
         match &error {
@@ -155,7 +161,7 @@ impl Shared {
         Err(error.commit_error())
     }
 
-    /// Ends the host because its session is over.
+    /// Stops the host because this node no longer leads the PDS.
     pub fn step_down(&self) {
         self.queue.end_with(CommitError::NotLeader);
         self.ring.close("this node no longer leads the PDS");

@@ -1,4 +1,8 @@
-//! Per-account memory: pending transactions, the cached tree and the block index.
+//! Each account's in-memory state, its *slot*: pending transactions, the cached tree and the block index.
+//!
+//! A transaction builds on those queued before it, without waiting for them to be durable. It is *settled* once it is
+//! committed or rejected. A rejection starts a new *generation*, and the account's transactions that are still pending
+//! from the old one are rejected too.
 
 use crate::index::Index;
 use crate::key_cache::KeyCache;
@@ -121,7 +125,7 @@ impl Slot {
     }
 }
 
-/// While this exists, the account accepts only urgent transactions.
+/// While this exists, the account accepts only urgent transactions: restrictions such as locking or erasing it.
 #[derive(Debug)]
 pub(crate) struct RetryGuard(Arc<Slot>);
 

@@ -33,7 +33,7 @@ pub struct Snapshot {
     directory: PathBuf,
     files: BTreeMap<String, Content>,
     pub(crate) applied: u64,
-    /// A running PDS, which deletes no blob while this exists.
+    /// The PDS, if it is running. It deletes no blob file while this snapshot exists.
     running: Option<Arc<Shared>>,
     export: Option<Box<dyn Export>>,
 }
@@ -50,7 +50,8 @@ impl Host {
         let mut snapshot = Snapshot::new(Arc::clone(&shared.disk), &shared.paths.directory);
         shared.blob_files.begin_backup();
         snapshot.running = Some(Arc::clone(shared));
-        // Read before the checkpoint: a floor above the backup's own numbers would look like a lost log.
+        // Read the sequence floor before the checkpoint. A floor above the backup's own sequence numbers would look as
+        // if WAL records were lost.
         let floor = self.state(|state| state.sequence.ceiling());
         let link = shared.storage.link().ok_or_else(|| BackupError::Checkpoint("the PDS is not running".into()))?;
         snapshot.add_checkpoint(link, shared.sealer.as_ref().map(|sealer| sealer.id()), self.now())?;
@@ -144,7 +145,8 @@ impl Snapshot {
         (!unused).then(|| snapshot.marked()).transpose()
     }
 
-    /// Adds a marker without an ID, so that each restore draws its own. The limits of a pending marker carry over.
+    /// Adds a restore marker without an ID, so that each restore generates its own. If the directory already has a
+    /// marker, its minimum revision and sequence number carry over.
     fn marked(mut self) -> Result<Self, BackupError> {
         let path = self.directory.join(MARKER_NAME);
         let pending = files::read(&*self.disk, &path).map_err(failed(&path))?;

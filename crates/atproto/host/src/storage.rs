@@ -1,4 +1,6 @@
-//! Access to the PDS partition: proposing entries and reading its store.
+//! The PDS runtime's access to its Raft group: proposes entries and reads the local replica.
+//!
+//! Both need a *session*, the writer's right to propose, which ends with the leader's term at the latest.
 
 use crate::error::CommitError;
 use crate::pending::Pending;
@@ -9,12 +11,12 @@ use highwater_store::Store;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How often, and after what pause, a write is proposed again while the node has too much uncommitted data.
+/// The number of attempts, and the pause between them, while the node has too much uncommitted data.
 const BUSY_ATTEMPTS: usize = 250;
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) enum Storage {
-    /// A replica that leads.
+    /// This node's replica, which is the leader, and the writer's session.
     Attached(Link, Session),
     /// The files of a stopped PDS, for verification.
     Stopped(Box<Mutex<(PdsState, Store)>>),
@@ -27,7 +29,7 @@ pub(crate) enum ProposeError {
     Rejected(CommitError),
     /// Nothing was proposed, and the session is over.
     NotLeader,
-    /// They may be committed later. The session cannot go on.
+    /// The entries may still be committed later. The session cannot continue.
     Unknown(String),
 }
 
@@ -46,7 +48,7 @@ impl Storage {
         if let Self::Attached(link, _) = self { Some(link) } else { None }
     }
 
-    /// Blocks for this much of the node's time.
+    /// Sleeps on the node's clock, which is virtual in the simulator.
     pub fn sleep(&self, duration: Duration) {
         match self.link() {
             Some(link) => link.sleep(duration),

@@ -1,7 +1,8 @@
 //! Firehose subscriptions: replay from a cursor, then live events, each delivered once.
 //!
-//! A subscriber's position is an event ordinal. The ring and the disk use the same ordinals, so switching between them
-//! neither loses nor repeats events. A subscription has no thread and reads only when polled.
+//! A subscriber's position is an event's *ordinal*, the number of events before it. The ring (the in-memory buffer of
+//! recent events) and the disk use the same ordinals, so switching between them neither loses nor repeats events. A
+//! subscription has no thread and reads only when polled.
 
 use crate::error::CursorRefused;
 use crate::ring::{Found, Progress, RING_FRAMES_MAX};

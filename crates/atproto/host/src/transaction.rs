@@ -1,4 +1,7 @@
 //! Builds per-account transactions and queues them for the writer.
+//!
+//! A transaction is built under the account's lock, on top of the account's pending transactions (queued but not yet
+//! durable). The result is a *draft*: its changes and firehose events, which have no sequence numbers yet.
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{CommitError, ReadError, stopped};
@@ -78,7 +81,8 @@ where
     waiting
 }
 
-/// Like [`run_transaction`], for restrictions such as a lock, which must succeed even if earlier writes fail.
+/// Like [`run_transaction`], for restrictions such as locking an account, which must succeed even if earlier writes
+/// fail.
 ///
 /// If it depended on a rejected transaction, the writer thread rebuilds it. The account accepts no ordinary
 /// transactions meanwhile.

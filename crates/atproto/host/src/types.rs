@@ -1,4 +1,4 @@
-//! Request and result types.
+//! The request and result types of the PDS runtime's account, record and status calls.
 
 use bytes::Bytes;
 use highwater_repo::key::Curve;

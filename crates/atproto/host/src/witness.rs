@@ -165,7 +165,7 @@ impl Witnesses {
         self.is_new.load(Ordering::Relaxed)
     }
 
-    /// Writes to each file what `merge` makes of its contents, if it returns something.
+    /// Updates each file with the result of calling `merge` on its contents. `None` leaves the file unchanged.
     pub fn write(&self, disk: &dyn Disk, merge: impl Fn(Option<Witness>) -> Option<Witness>) {
         let is_new = merge(None).is_some_and(|witness| witness.account == 0);
         for (file, is_beside) in [(&self.outside, false), (&self.beside, true)] {
@@ -175,7 +175,7 @@ impl Witnesses {
                 file.write(disk, witness, is_beside);
             }
         }
-        // Only now: once this is false, the first account is acknowledged without waiting for the files.
+        // Set this last. Once it is false, the first account is acknowledged without waiting for the files.
         self.is_new.store(is_new, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,7 @@
-//! The writer. It numbers queued transactions, proposes them in batches, and publishes them once they are committed.
+//! The PDS's single writer, which commits queued transactions in batches.
+//!
+//! It assigns sequence numbers to their firehose events and proposes them to the Raft group. Once they are committed,
+//! it applies them to the state, publishes the events and responds to the callers.
 
 use crate::background::{Background, Job};
 use crate::compaction::needs_compaction;
@@ -23,7 +26,7 @@ pub(crate) const STARTUP_BATCH_MAX: usize = 256;
 /// The interval of time-based maintenance while idle.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// The single writer of a session. Production runs it with [`Worker::spawn`], and the simulator calls [`Worker::run_once`].
+/// The PDS's single writer. Production runs it with [`Worker::spawn`], and the simulator calls [`Worker::run_once`].
 pub struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) sequence: Sequence,
@@ -288,7 +291,8 @@ impl Worker {
         self.shared.ring.push(sent);
     }
 
-    /// Warns at half the budget, so that the warning comes in time even if the relay's hour straddles two of ours.
+    /// Counts an event against the hourly limit of relays. Warns when one account has used half of it, so that the
+    /// warning comes in time even if the relay's hour straddles two of ours.
     fn count_event(&self, account: AccountId) {
         let budget = highwater_pds::relay::events_per_hour(self.shared.options.account_limit);
         let events = lock(&self.shared.stats).hourly.count(account, self.shared.clock.monotonic());
@@ -311,7 +315,7 @@ impl Worker {
         let transactions = drafts.into_iter().map(|draft| {
             let sender = sender.clone();
             let done = Box::new(move |result| drop(sender.send(result)));
-            // Startup writes may use the reserve.
+            // Startup writes may use the space reserved in a nearly full WAL.
             QueuedTransaction { slot: None, chain: None, draft, fallback: None, urgent: true, tree: None, done }
         });
         self.commit(transactions.collect());

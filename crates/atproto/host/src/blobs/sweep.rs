@@ -1,4 +1,4 @@
-//! Startup cleanup of the blob directory.
+//! Startup cleanup of the blob directory: removes orphan files and partial uploads, and reports missing files.
 
 use super::{BlobError, BlobFiles};
 use highwater_pds::AccountId;

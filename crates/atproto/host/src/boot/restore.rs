@@ -1,4 +1,7 @@
-//! The first startup after a restore: raises the sequence floor, announces every account, and removes the marker.
+//! The first startup after a restore from a backup, which the restore marker file triggers.
+//!
+//! It raises the sequence floor, so that new firehose events are numbered above any issued after the backup. It then
+//! announces every account to relays, and removes the marker.
 
 use crate::boot::{Boot, Restored, announce};
 use crate::error::OpenError;

@@ -1,4 +1,6 @@
 //! An account's stored row, its status flags, and the status announced to relays.
+//!
+//! To *announce* is to send a firehose event. `Position` is the status in an `#account` event, derived from the flags.
 
 use crate::credentials::Credentials;
 use crate::time::Micros;

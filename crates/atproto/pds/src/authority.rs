@@ -99,7 +99,8 @@ impl Account {
         if self.standing.deactivated { Err(AccessError::Deactivated) } else { Ok(()) }
     }
 
-    /// Checks that the account may upload blobs. One that is moving here does so before it is activated.
+    /// Checks that the account may upload blobs. A `did:plc` account may while deactivated, so that it can migrate
+    /// here.
     /// # Errors
     /// As [`Self::may_act`].
     pub fn may_upload(&self) -> Result<(), AccessError> {

@@ -1,7 +1,8 @@
 //! Blob metadata, and the references that record writes add and remove.
 //!
 //! An uploaded blob is *temporary*: it is invisible until a record refers to it, and expires otherwise. It is deleted
-//! with its last reference, unless it has been uploaded again since.
+//! with its last reference, unless it has been uploaded again since. A blob is *awaited* if an imported record refers
+//! to it and its content has not been uploaded yet.
 //!
 //! Source: atproto blob specification; `com.atproto.repo.uploadBlob`.
 
@@ -50,7 +51,7 @@ pub struct Blobs(pub BTreeMap<Cid, Blob>);
 /// A change of an account's blobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A blob was uploaded and its file is durable.
+    /// A blob was uploaded and its bytes are durable.
     Uploaded {
         /// Its CID.
         cid: Cid,
@@ -151,7 +152,7 @@ fn references(record: &Value) -> BTreeMap<Cid, BTreeSet<Reference>> {
     found
 }
 
-/// Every blob that a record refers to, including by the legacy form, which only imported records count.
+/// Every blob that a record refers to, including in the legacy form. Only an import adds references in that form.
 #[must_use]
 pub fn referenced(record: &Value) -> BTreeSet<Cid> {
     let (mut found, mut open) = (BTreeSet::from_iter(references(record).into_keys()), vec![record]);
@@ -224,7 +225,8 @@ impl Blob {
         self.bytes == 0
     }
 
-    /// A copy with only these references and one other, which shows that they are not the last.
+    /// A copy with only the references from `paths`, plus one other if there is one. The extra one keeps the blob from
+    /// looking unreferenced when those are removed.
     fn excerpt(&self, paths: &BTreeSet<&str>) -> Self {
         let other = self.records.iter().find(|(path, _)| !paths.contains(path.as_str()));
         let records = paths.iter().filter_map(|path| self.records.get_key_value(*path)).chain(other);
@@ -418,7 +420,8 @@ impl Blobs {
                 Some(blob) if blob.is_awaited() => {
                     blob.bytes = *bytes;
                     blob.media_type.clone_from(media_type);
-                    // Dated like its references, it is deleted with the last one, and not as a repeated upload is.
+                    // Use the time of its oldest reference, so that the blob does not count as uploaded again and is
+                    // deleted with its last reference.
                     blob.uploaded = blob.records.values().map(|rev| Micros(rev.micros())).min().unwrap_or(*at);
                 }
                 // Keep the media type that existing records state.

@@ -1,4 +1,4 @@
-//! Events and warnings at startup, and the operator's resync.
+//! Decides which firehose events and warnings a startup produces, and builds the events of an operator's resync.
 //!
 //! Startup sends events only for accounts whose state differs from what was last announced. It signs nothing, and logs
 //! nothing if no account has changed.
@@ -51,7 +51,8 @@ pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft
     announce_head(draft, account, head.commit, Some(head_block))
 }
 
-/// Raises the sequence floor to the floor file's value if that is ahead of the WAL. The skipped range becomes a gap.
+/// Skips sequence numbers up to `side_file`, the floor file's value, if that is ahead of the WAL. The skipped range
+/// becomes a gap.
 #[must_use]
 pub fn floor(sequence: &Sequence, side_file: u64, at: Micros) -> Option<Draft> {
     (side_file > sequence.ceiling()).then(|| Draft::new(at).fact(crate::Fact::Floor(side_file)))
@@ -66,7 +67,7 @@ pub const AWAY_SECONDS_MAX: u64 = 6 * 3600;
 pub enum Warning {
     /// The clock is this many seconds behind the latest stored timestamp.
     ClockBehind(u64),
-    /// A witness file records a different startup or higher numbers than the directory.
+    /// A witness file (high-water marks kept outside the directory) records a different startup or higher numbers.
     WitnessDiffers,
     /// A restore began without outside knowledge of the numbers that were issued after the backup.
     NumbersUntold,

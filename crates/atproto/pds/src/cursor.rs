@@ -25,7 +25,8 @@ pub enum Start {
         /// Whether events are missing, so that `OutdatedCursor` is sent first.
         outdated: bool,
     },
-    /// The cursor was never issued. A server restored without a marker would send this to every subscriber ahead of it.
+    /// The cursor is above every issued sequence number. This also happens if the server was restored from a backup
+    /// without a restore marker, and the subscriber has seen later events.
     Future {
         /// The highest sequence number that could have been issued.
         ceiling: u64,

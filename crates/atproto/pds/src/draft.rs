@@ -1,4 +1,7 @@
-//! A transaction before its events have sequence numbers.
+//! A *draft* is a PDS transaction whose firehose events have no sequence numbers yet.
+//!
+//! It lists state changes (*facts*), events and new repository heads. The writer numbers the events in commit order and
+//! encodes the draft as one WAL record.
 
 use crate::account::{Account, AccountId, Head};
 use crate::frame::{Unnumbered, stored};
@@ -37,7 +40,7 @@ pub enum Part {
         /// The blocks.
         sections: Bytes,
     },
-    /// Blocks copied by compaction.
+    /// Blocks copied by compaction, or added by a repository import.
     Copied {
         /// The account.
         account: AccountId,

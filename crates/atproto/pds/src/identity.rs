@@ -1,7 +1,9 @@
-//! Transactions that follow an account's DID document: arrival, activation, and changes of handle or signing key.
+//! Builds the transactions that depend on an account's DID document: creating a `did:plc` account, activating it, and
+//! changing a handle or signing key.
 //!
-//! A `did:plc` account is *silent* until the directory is known to name this server. It is then deactivated and has no
-//! firehose status, so its owner can log in and import, and relays hear nothing of it.
+//! A `did:plc` account is *silent* until the PLC directory is known to name this server. A silent account is
+//! deactivated and has no firehose status, so its owner can log in and import a repository, but relays get no events
+//! for it.
 
 use crate::account::{Account, Position, StatusFlags, StoredKey};
 use crate::draft::{Draft, Part};
@@ -13,7 +15,8 @@ use bytes::Bytes;
 use highwater_repo::commit::Fresh;
 use highwater_repo::syntax::Handle;
 
-/// The private value of an account that a restore has silenced: [`WAS_ACTIVE`] or `deactivated`.
+/// The name of the private value that holds an account's status from before a restore silenced it: [`WAS_ACTIVE`] or
+/// `deactivated`.
 pub const RESTORED: &str = "plc.restored";
 /// The content of [`RESTORED`] if the owner had not deactivated the account.
 pub const WAS_ACTIVE: &str = "active";
@@ -45,7 +48,8 @@ pub fn arrive(mut account: Account, signer: &Signer, at: Micros) -> Draft {
     Draft::new(at).fact(Fact::Created(Box::new(account))).part(first)
 }
 
-/// Silences a restored account. The directory is not restored with the server, and may name another key or host by now.
+/// Silences a restored account. The PLC directory is not restored with the server, and may name another key or host by
+/// now.
 pub(crate) fn hold(account: &Account, at: Micros) -> Draft {
     let before = if account.standing.deactivated { "deactivated" } else { WAS_ACTIVE };
     Draft::new(at).fact(Fact::Standing(account.id, silent(account.standing))).fact(Fact::Private(

@@ -10,7 +10,7 @@
 //! - [`draft`], [`record`]: a transaction before and after its events are numbered
 //! - [`frame`]: firehose messages
 //! - [`lifecycle`], [`transaction`]: status changes, and commits with their events
-//! - [`identity`]: arrivals, and changes of handle or key; [`values`]: invite codes, tokens and other server values
+//! - [`identity`]: `did:plc` accounts, handle and key changes; [`values`]: invite codes, tokens and other server values
 //! - [`boot`], [`restore`]: the events sent at startup and after a restore
 //! - [`witness`]: high-water marks stored outside the data directory
 //! - [`names`]: allocation of DIDs and handles

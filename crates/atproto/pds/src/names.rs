@@ -1,4 +1,5 @@
-//! Allocates DIDs and handles within a zone. Names are never reused.
+//! Allocates DIDs and handles within a *zone*, the DNS domain under which this server names its accounts. Names are
+//! never reused.
 
 #[cfg(test)]
 mod tests;

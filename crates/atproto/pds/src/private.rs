@@ -1,4 +1,4 @@
-//! Named values of accounts that are never published, such as preferences.
+//! Per-account key-value data that is not part of the repository and is never published, such as preferences.
 
 use crate::account::AccountId;
 use bytes::Bytes;

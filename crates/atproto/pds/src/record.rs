@@ -1,4 +1,6 @@
-//! The WAL record of one transaction. `docs/formats/pds.md` describes the format.
+//! Encodes and decodes the WAL record of one PDS transaction. `docs/formats/pds.md` describes the format.
+//!
+//! A record is a list of entries: state changes (*facts*), firehose events, new repository heads and copied blocks.
 
 use crate::account::{Account, AccountId, Head, Position, StatusFlags, StoredKey};
 use crate::frame::Kind;

@@ -1,7 +1,8 @@
-//! When to check a relay and request a crawl, and how much of the relays' event budget is spent.
+//! Decides when to ask a relay for its status and when to request a crawl, which makes it subscribe to this server's
+//! firehose. Also counts events against the relays' hourly limit.
 //!
 //! Times are monotonic milliseconds. Source: the lexicons `com.atproto.sync.getHostStatus` and `requestCrawl`, and
-//! `cmd/relay/handlers.go` of indigo.
+//! `cmd/relay/handlers.go` of indigo, Bluesky's relay implementation.
 
 #[cfg(test)]
 mod tests;
@@ -11,9 +12,9 @@ use std::collections::BTreeMap;
 
 /// Minimum time after a crawl request that the relay accepted or rejected.
 pub const CRAWL_MS: u64 = 20 * 60_000;
-/// From a write to the check. indigo stores its cursor every four seconds.
+/// The delay from a write to the status check. indigo stores its cursor every four seconds.
 const SETTLE_MS: u64 = 5_000;
-/// Between checks while there are writes, and while there are none.
+/// The interval between status checks while there are writes. `IDLE_MS` applies while there are none.
 const BUSY_MS: u64 = 60_000;
 const IDLE_MS: u64 = 10 * 60_000;
 /// The first retry of a transient failure; doubles up to [`CRAWL_MS`].
@@ -74,7 +75,7 @@ pub struct Local {
     pub subscribed: bool,
 }
 
-/// The schedule of one relay.
+/// Schedules the status checks and crawl requests for one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Monitor {
     /// The relay was reading, or accepted a crawl request, at this sequence number.
@@ -92,7 +93,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// At startup, with the newest sequence number.
+    /// Creates a monitor at startup. `seq` is the newest sequence number.
     #[must_use]
     pub fn new(seq: u64, check_on_boot: bool, restored: bool) -> Self {
         Self {

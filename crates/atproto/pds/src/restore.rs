@@ -1,8 +1,9 @@
-//! The steps of the first startup after a restore.
+//! The steps of the first startup after the PDS was restored from a backup.
 //!
-//! A restored directory looks like any other, so the operator leaves a marker in it. Startup then raises the sequence
-//! floor and sends `#account` for every announced account. Active accounts also get `#sync` with a fresh commit, which
-//! makes consumers discard what the *lost run* (the server after the backup was taken) had written.
+//! A restored directory looks like any other, so the operator leaves a marker file in it. Startup then raises the
+//! *sequence floor*, skipping the firehose sequence numbers that the *lost run* (the server after the backup was taken)
+//! may have issued. It sends `#account` for every announced account. Active accounts also get `#sync` with a *fresh
+//! commit* (the same data at a new revision), which makes consumers discard what the lost run had written.
 //!
 //! Each account's events and its progress entry are one WAL record, so an interrupted restore resumes without repeating
 //! an event or signing twice.
@@ -126,7 +127,8 @@ impl Lost {
     /// Combines the marker and the witness files. Sequence numbers from all sources count. The marker's revision
     /// overrides the witnesses', because a lost run with a fast clock may have issued revisions too high to exceed.
     ///
-    /// The witness in the data directory may have been restored with it, so it is informative only if it is ahead.
+    /// `beside`, the witness file in the data directory, may have been restored too, so it is informative only if it is
+    /// ahead. `outside` is the witness file on another volume.
     #[must_use]
     pub fn new(state: &State, marker: &Marker, outside: Option<Witness>, beside: Option<Witness>) -> Self {
         let ceiling = state.sequence.ceiling();
@@ -256,7 +258,7 @@ pub fn left(state: &State, id: u64) -> impl Iterator<Item = &Account> {
 /// Builds an account's restore events. `#account` is always sent, because the lost run may have announced anything. An
 /// active account also gets `#sync` with a fresh commit.
 ///
-/// A `did:plc` account is silenced instead, until it has been compared with the directory.
+/// A `did:plc` account is instead deactivated without any event, until it has been compared with the PLC directory.
 ///
 /// `signer` must have the state's `rev_min`. Returns `None` for an unannounced account.
 /// # Errors
@@ -281,8 +283,9 @@ pub fn unannounced(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|account| account.position().is_none() && !account.standing.erased)
 }
 
-/// A fresh commit for such an account, stored without a frame. Its eventual announcement then carries a `#sync` that is newer
-/// than every commit of the lost run. A resumed restore may sign it again, since it was never sent.
+/// Stores a fresh commit, without an event, for an account that `unannounced` returned. Its eventual announcement then
+/// carries a `#sync` that is newer than every commit of the lost run. A resumed restore may sign it again, since it was
+/// never sent.
 #[must_use]
 pub fn supersede(account: &Account, signer: &Signer, at: Micros) -> Draft {
     let (head, sections) = match signer.fresh(account, at) {

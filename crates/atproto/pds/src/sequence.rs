@@ -1,4 +1,5 @@
-//! Firehose sequence numbers. None is reused: a restore skips those that may have been issued after the backup.
+//! Allocates firehose sequence numbers. None is reused: a restore raises the *floor*, which all later numbers exceed,
+//! past those that may have been issued after the backup.
 //!
 //! An event is visible only once durable, so numbering continues from the last durable event and nothing is reserved
 //! ahead.

@@ -1,4 +1,7 @@
-//! The PDS state, built by applying WAL records.
+//! The PDS's in-memory state (accounts, blob metadata, sequence numbers and the event index), built by applying WAL
+//! records.
+//!
+//! Applying a record does no I/O. It returns `Effect`s, which tell the caller what to append to the store or release.
 
 use crate::account::{Account, AccountId, Extent};
 use crate::blob::{Blobs, Change, Usage};
@@ -295,7 +298,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends everything that may have been spent or revoked after the backup was taken.
+    /// Invalidates single-use values, refresh tokens and OAuth sessions, which may have been used or revoked after the
+    /// backup was taken.
     fn void_grants(&mut self, at: Micros) {
         self.values.void_single_use();
         for account in self.accounts.values_mut().filter(|account| !account.credentials.sessions.is_empty()) {

@@ -52,7 +52,7 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// The password that opened a session, which determines its permissions.
+/// The credential that opened a session, which determines its permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Grant {
     /// The account password, with full access.
@@ -123,7 +123,7 @@ pub struct GraceOver;
 /// One login and its refresh tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// The password used to log in.
+    /// The credential used to log in.
     pub grant: Grant,
     /// When it was opened.
     pub opened: Micros,

@@ -1,4 +1,4 @@
-//! HTTP append benchmarks, compared with the round-trip time, the sync time and the no-op request rate.
+//! HTTP append benchmarks, compared with the machine's round-trip time (R1), sync time (F) and no-op request rate (H).
 
 use crate::calibrate::{self, Calibration};
 use crate::cell::{Cell, Row};

@@ -1,4 +1,6 @@
-//! A cell is one benchmark, run between two calibrations.
+//! Runs one benchmark, called a *cell*, and formats its results.
+//!
+//! The machine's limits are measured (calibrated) before and after it. If they drift too far, the results are noise.
 
 use crate::calibrate::Calibration;
 use anyhow::{Context as _, Result};

@@ -67,7 +67,8 @@ impl Drop for Daemon {
     }
 }
 
-/// Below the ephemeral range, so that no outgoing connection takes the port of a stopped server.
+/// A free loopback address. Its port is below the ephemeral range, so that no outgoing connection takes the port of a
+/// stopped server.
 pub fn free_address() -> Result<SocketAddr> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     retry(|| {

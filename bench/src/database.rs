@@ -1,5 +1,5 @@
-//! Benchmarks of Highwater's SQLite extension: commit latency, `synced()` and restore. Commits are compared with stock
-//! SQLite in the same process, on the same disk.
+//! Benchmarks of Highwater's SQLite extension: commit latency, `synced()` (the wait for replication) and restore.
+//! Commits are compared with stock SQLite in the same process, on the same disk.
 
 mod host;
 mod many;

@@ -1,4 +1,4 @@
-//! The cost of an append to a random stream, at 100,000 and at 1,000,000 streams.
+//! Benchmarks the cost of an append to a random stream, at 100,000 and at 1,000,000 streams.
 
 use crate::cell::Row;
 use crate::load::{self, Client, Until};
@@ -20,7 +20,7 @@ const APPENDS: usize = 1_500_000;
 /// The two servers alternate, so that noise affects both equally.
 const ROUNDS: usize = 30;
 
-/// Sends one method to the streams that an iterator names.
+/// Sends requests with the given HTTP method and body size to the streams whose numbers the iterator yields.
 struct Writer<I>(&'static str, usize, I);
 
 impl<I: Iterator<Item = u64> + Send + 'static> Client for Writer<I> {

@@ -1,4 +1,5 @@
-//! A large incompressible database: a snapshot after a small change, a restore beside Litestream's, and a branch.
+//! Benchmarks a large incompressible database: a snapshot after a small change, a restore (compared with Litestream's),
+//! and creating a branch.
 
 use crate::cell::Row;
 use crate::database::bind;
@@ -97,7 +98,7 @@ fn litestream(directory: &str, path: &str, restores: &Restores<'_>) -> Result<Ra
     std::fs::remove_dir_all(format!("{directory}/.app.db-litestream"))?;
     let restore = restores.median("litestream", &["restore", "-o", restores.copy, &url]);
     std::fs::remove_dir_all(replica)?;
-    // Leaves no -wal behind, which a bind would reject.
+    // Leave no `-wal` file, because `highwater db bind` would reject it.
     Connection::open(path)?.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")?;
     restore
 }

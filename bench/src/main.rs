@@ -212,7 +212,7 @@ fn table(workloads: &[nodes::Workload], TableOptions { options, binary }: TableO
     measure(cells.collect(), options, Duration::from_millis(500))
 }
 
-/// A cell that fails does not stop the others.
+/// Runs the selected benchmarks and prints their results. One that fails does not stop the others.
 fn measure(mut cells: Vec<Cell>, options: Options, calibration: Duration) -> Result<()> {
     let Options { seconds, only, json, directory } = options;
     let names = Vec::from_iter(cells.iter().map(|cell| cell.name.as_str())).join("\n");

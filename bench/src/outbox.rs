@@ -1,4 +1,6 @@
 //! Benchmarks the outbox: what a job adds to a commit, how soon it is delivered, and how fast a backlog drains.
+//!
+//! The outbox is a table in a replicated SQLite database. A relay thread sends its rows (jobs) to a queue.
 
 use crate::cell::Row;
 use crate::daemon::retry;
@@ -27,7 +29,7 @@ const PLAIN_ROW: &str = "INSERT INTO receipts (queue, body) VALUES ('jobs', ?1)"
 const JOB: &str = "INSERT INTO highwater_outbox (queue, body) VALUES ('jobs', ?1)";
 
 pub const TABLE: [Workload; 5] = [
-    // First, because the relay threads of the others outlive them for a moment.
+    // This runs first, because the relay threads of the other benchmarks outlive them for a moment.
     ("a database that never enqueues", "synchronous=NORMAL on both sides", never_enqueues),
     ("commit with a job, NORMAL", "synchronous=NORMAL on both sides", |setup| commits(setup, "normal")),
     ("commit with a job, FULL", "synchronous=FULL on both sides", |setup| commits(setup, "full")),
@@ -125,7 +127,8 @@ fn relay_threads() -> Result<usize> {
     Ok(std::fs::read_dir("/proc/self/task")?.flatten().filter(is_relay).count())
 }
 
-/// No build lacks the outbox, so the rate is compared with stock SQLite's, against the target for all commits.
+/// Measures a database that does not use the outbox. The feature cannot be compiled out, so the commit rate is compared
+/// with stock SQLite's, against the target for all commits.
 fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
     let shop = Shop::without_outbox(setup, "normal")?;
     let stock = Connection::open_with_flags_and_vfs(setup.directory.join("stock.db"), OpenFlags::default(), c"unix")?;
@@ -149,7 +152,8 @@ fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
     ])
 }
 
-/// The relay sends the jobs meanwhile, on the same cores.
+/// Compares commits that add a job with commits that add a plain row. The relay sends the jobs meanwhile, on the same
+/// cores.
 fn commits(setup: Setup, synchronous: &str) -> Result<Vec<Row>> {
     let shop = Shop::start(setup, synchronous)?;
     shop.create_queue()?;
@@ -204,7 +208,8 @@ fn delivery(setup: Setup) -> Result<Vec<Row>> {
     ])
 }
 
-/// The jobs wait for a missing queue. The time runs from opening the database again until the queue has them all.
+/// Builds a backlog of jobs while their queue does not exist, then creates the queue. Measures from reopening the
+/// database until the queue has them all.
 fn drain(setup: Setup) -> Result<Vec<Row>> {
     let mut shop = Shop::start(setup, "normal")?;
     let jobs = setup.scaled(BACKLOG_JOBS);

@@ -1,4 +1,4 @@
-//! Latencies as quantiles.
+//! Records latencies and computes their quantiles.
 
 use serde::Serialize;
 use std::time::Duration;

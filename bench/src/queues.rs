@@ -51,7 +51,7 @@ fn batch(bytes: usize) -> Vec<u8> {
     post("messages/batch", &json!({ "messages": vec![json!({ "body": "x".repeat(bytes) }); 100] }))
 }
 
-/// Starts as many nodes as the queue has copies.
+/// Starts one node per replica, and creates the queue in a spool (its replicated storage) with that many replicas.
 fn start(setup: Setup, copies: usize) -> Result<Nodes> {
     let nodes = Nodes::start(setup, copies)?;
     let spool = json!({ "name": "bench", "numReplicas": copies, "numSync": copies / 2 });
@@ -152,14 +152,14 @@ fn failover(setup: Setup) -> Result<Vec<Row>> {
         let gap = nodes.gap_after_kill(victim, vec![send()])?;
         rows.push(Row::at_most(format!("node {} killed, until the next 201, s", victim + 1), gap, 3.0, "< 3"));
         nodes.serve(victim)?;
-        // The spool may hand back to its preferred primary.
+        // The spool may move back to its preferred primary.
         nodes.settle()?;
         std::thread::sleep(Duration::from_secs(1));
     }
     Ok(rows)
 }
 
-/// Sends `count` messages, which `batch` holds 100 of.
+/// Sends `count` messages by repeating `batch`, a request with 100 messages.
 fn fill(nodes: &Nodes, batch: &[u8], count: usize) -> Result<()> {
     const SENDERS: usize = 10;
     for tenth in 1..=10 {
@@ -239,7 +239,7 @@ impl Client for Persistent {
     }
 }
 
-/// Receives until it has acked one message. A move may void a lease.
+/// Receives until it has acked one message. Moving the queue to another spool may invalidate a lease.
 #[derive(Clone)]
 struct Consumer;
 

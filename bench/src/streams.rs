@@ -31,7 +31,7 @@ pub struct Servers {
     reuse: bool,
 }
 
-/// Each row's name, its appends (`None` for SSE), and how many times better than the peer it should be.
+/// Each row's name, its append workload (`None` for SSE), and its target ratio to the `durable-streams` server.
 fn rows() -> [(&'static str, Option<Load>, f64); 7] {
     let writers = |writers| Load { writers, streams: writers, ..Load::default() };
     [

@@ -62,7 +62,7 @@ impl Subject {
         }
     }
 
-    /// A request template for an append of the given size.
+    /// A request template that appends `body` to a stream.
     pub fn append_template(&self, stream: &str, body: &[u8], content_type: &str) -> Template {
         let path = self.path(stream);
         match self.dialect {

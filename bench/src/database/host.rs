@@ -1,4 +1,4 @@
-//! Uses SQLite the way an application does.
+//! The benchmarks' test database: stock or replicated SQLite, used in this process as an application would use it.
 
 use anyhow::Result;
 use rusqlite::{Connection, OpenFlags, params};
@@ -45,7 +45,7 @@ pub fn load() {
     });
 }
 
-/// Binds a new file to a new stream, and opens it.
+/// Creates a database that replicates to a new stream at `url`, and opens it.
 pub fn bind(path: &Path, url: &str) -> Result<Connection> {
     load();
     let loader = Connection::open_in_memory()?;

@@ -1,4 +1,4 @@
-//! Many databases in one process, each with a thread that waits for `synced()` after every commit.
+//! Benchmarks many databases in one process, each with a thread that waits for replication after every commit.
 
 use super::host;
 use crate::load::Report;

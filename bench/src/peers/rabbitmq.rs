@@ -1,4 +1,4 @@
-//! Confirmed publishes to one quorum queue, over AMQP 0-9-1.
+//! Starts `rabbitmq-server` and measures confirmed publishes to one quorum queue, over AMQP 0-9-1.
 
 use crate::daemon::{Daemon, free_address};
 use crate::load::{self, Client};

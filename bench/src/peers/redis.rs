@@ -1,4 +1,4 @@
-//! `XADD` to one Redis stream.
+//! Starts Redis and measures the rate of `XADD` to one stream, for comparison with Highwater's queues.
 
 use crate::daemon::Daemon;
 use crate::load::{self, Client};

@@ -1,4 +1,4 @@
-//! Signed SQS requests, against the native API and against moto's server.
+//! Benchmarks Highwater's SQS-compatible API with signed requests, against its native API and moto, an AWS emulator.
 
 use super::{BYTES, JSON, rate, send, start, workers};
 use crate::cell::Row;

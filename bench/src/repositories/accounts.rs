@@ -1,4 +1,4 @@
-//! Startup time and memory per account, with many PDS accounts.
+//! Benchmarks startup time, restore time and memory per account, with many PDS accounts.
 
 use super::subject::{Host, free_address};
 use crate::calibrate::Calibration;

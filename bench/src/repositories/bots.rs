@@ -1,4 +1,5 @@
-//! Benchmarks the overhead of validation, blob references and proxying. The two sides of each comparison alternate.
+//! Benchmarks what record validation, blob references and request proxying cost the PDS. The two sides of each
+//! comparison alternate.
 
 use super::SYNCED;
 use super::subject::{Account, Host, Subject, free_address, program};

@@ -147,7 +147,7 @@ impl Host {
         Usage::of(self.child.id())
     }
 
-    /// The server as a benchmark target, with one account per concurrent client.
+    /// The server as a benchmark target, with eight new accounts.
     pub fn subject(&self) -> Result<Subject> {
         const ACCOUNTS: usize = 8;
         let accounts = (0..ACCOUNTS).map(|_| Account::create(self.address)).collect::<Result<_>>()?;

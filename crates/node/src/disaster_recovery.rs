@@ -1,4 +1,7 @@
-//! Recovery from a lost majority: makes one stopped member a single node, with the furthest intact replica of each partition.
+//! Recovers from the loss of a majority by turning one stopped member into a single node.
+//!
+//! For each partition (a stream group, the control group, a spool or the PDS), it takes the intact replica with the
+//! most recent log among the *survivors*: the data directories that remain.
 //!
 //! The other survivors' replicas are copied, never changed. The member file is removed last, so an interrupted recovery
 //! can be repeated.
@@ -36,7 +39,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "source", rename_all = "snake_case")]
 pub enum Source {
-    /// The furthest intact replica among the survivors.
+    /// The intact replica with the most recent log among the survivors.
     Replica {
         /// Its node.
         node: u64,
@@ -111,7 +114,7 @@ struct Step {
 struct Replica {
     /// The term and index of its last entry.
     end: (u64, u64),
-    /// Of its committed entries.
+    /// Checksums of its committed entries.
     history: History,
     /// The first corruption in its files.
     fault: Option<String>,
@@ -333,9 +336,9 @@ fn same_cluster(disk: &dyn Disk, one: (&Path, &Member), other: (&Path, &Member))
     one.1.secret == other.1.secret || accepts(one.0, &other.1.secret) || accepts(other.0, &one.1.secret)
 }
 
-/// The survivor with the best replica of a partition: intact before corrupt, then the furthest.
+/// The survivor with the best replica of a partition: intact before corrupt, then the most recent log.
 fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
-    // In reverse, so that a tie needs no copy.
+    // In reverse, so that the first survivor wins a tie and nothing needs copying.
     let replicas = survivors.iter().enumerate().rev().filter_map(|(at, one)| Some((at, one.replica(number)?)));
     replicas.max_by_key(|(_, replica)| (replica.fault.is_none(), replica.end))
 }

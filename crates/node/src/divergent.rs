@@ -1,4 +1,7 @@
-//! The replicas that were set aside in `divergent/`, and their export.
+//! Counts and exports diverged replicas.
+//!
+//! A replica has diverged if it holds writes that the rest of its group lost. The node keeps its data in `divergent/`
+//! for the operator before rebuilding it.
 
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::restore_marker;

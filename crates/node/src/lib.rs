@@ -1,8 +1,12 @@
-//! The running server: groups, their machines and stores, and the threads that drive them.
+//! A server node: its replicated logs, their state machines and stores, and the threads that drive them.
 //!
 //! # Purpose
-//! Takes a command from a front end to the group that owns its stream, through consensus and the log, and brings the
-//! answer back. [`Node`] is the production shape, [`shard::ShardCore`] what it drives.
+//! Takes a request from a front end to the partition that owns its data, through replication and the WAL, and returns
+//! the response. [`Node`] is the production node, which drives a [`shard::ShardCore`].
+//!
+//! A *partition* is one replicated log with its state machine and store: a Raft group of streams, the control group
+//! (API keys, accounts and topology), a *spool* (which stores queues), or the PDS. The *shard* is the event loop that
+//! runs all partitions of a node on one shared WAL.
 //!
 //! # Modules
 //! Each module imports only those above it in this list.
@@ -26,8 +30,9 @@
 //! - [`pds`]: what the PDS's writer calls
 //!
 //! # Invariants
-//! An answer to a write leaves after its entry is durable on the voters that it counts. Memory is bounded: bodies in
-//! flight, proposals that are not applied, waiting readers, answers of reads until their readers took them. No read's bytes are fetched on the shard's thread.
+//! A write is acknowledged only after its entry is durable on the voters that the response counts. Memory is limited
+//! for request bodies in flight, unapplied proposals, waiting readers and unsent read responses. No read's bytes are
+//! fetched on the shard's thread.
 //!
 //! Whichever caller finds the shard lock free processes all queued input; the shard thread advances time and relieves
 //! long-running callers. The control group publishes an immutable view before acknowledging a change, and only once it

@@ -55,7 +55,7 @@ pub(crate) struct Network {
     pub member: Mutex<Member>,
     /// Starts at a random value, so that a response to an earlier process matches no call.
     pub next_id: AtomicU64,
-    /// A caller has undertaken to flush the queued calls.
+    /// Set while one caller is responsible for flushing the queued calls.
     pub flush_due: AtomicBool,
     pub calls: Mutex<Calls>,
 }
@@ -72,7 +72,7 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// Flushes the queued calls, also if the caller that undertook it has gone.
+/// Flushes the queued calls on drop, so that they are sent even if the responsible caller is cancelled.
 struct Flush<'a>(&'a Network);
 
 impl Drop for Flush<'_> {
@@ -158,7 +158,7 @@ impl Network {
         }
     }
 
-    /// Ends the calls and exports that this node serves, where `ended` holds.
+    /// Ends the calls and exports that this node serves and whose IDs are in `ended`.
     pub fn end_served(&self, ended: impl std::ops::RangeBounds<CallId> + Clone) {
         let mut calls = self.calls();
         let tasks: Vec<_> = calls.serving.extract_if(ended.clone(), |_, _| true).collect();

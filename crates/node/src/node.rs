@@ -196,7 +196,8 @@ impl Node {
         }
         self.shared.closing.store(true, Ordering::Relaxed);
         self.shard.post(ShardMessage::Stop);
-        // In this order: the shard owns the work for the checkpointer, and both use the log.
+        // Join the shard first: the checkpointer ends only when the shard drops its work queue. Both use the WAL, so it
+        // closes last.
         let join = |thread: JoinHandle<()>| {
             if thread.join().is_err() {
                 tracing::error!(event = "thread_panicked", "a thread of the node panicked");

@@ -1,4 +1,4 @@
-//! Scrubs a group, and tracks scrub progress and known corruption.
+//! Scrubs a group (reads all its stored data to find corruption), and tracks scrub progress and known corruption.
 
 use crate::api::{ScrubPass, ScrubStatus, StorageFault};
 use crate::shard::{ShardCore, Token};
@@ -116,7 +116,7 @@ impl Faults {
         self.note_in(None, fault);
     }
 
-    /// Like [`Self::note`], for a fault that ends with its object.
+    /// Like [`Self::note`], for a fault that is dropped when `object` is deleted.
     pub fn note_in(&self, object: Option<u64>, fault: StorageFault) {
         let mut known = self.known();
         let pass = known.pass;

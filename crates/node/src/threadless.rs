@@ -117,7 +117,8 @@ impl<T: Token> ThreadlessNode<T> {
         &self.core
     }
 
-    /// Runs one turn with these inputs, then the index lookups that they need, unless lookups are held.
+    /// Runs one turn (event-loop iteration) with these inputs, then the index lookups that they need, unless lookups
+    /// are held.
     pub fn turn(&mut self, inputs: impl IntoIterator<Item = Input<T>>) {
         self.turn_once(inputs);
         if !self.loads_held {

@@ -68,7 +68,7 @@ pub struct Config {
     ///
     /// Each may hold 9 MiB while it waits. Together that is half of the read budget, so local reads can continue.
     pub cold_reads_max: usize,
-    /// Spool copies that the limit on open files allows; `None` if it allows all that a cluster may have.
+    /// How many spool replicas the open-file limit allows; `None` if it allows as many as a cluster may have.
     pub spool_copies_max: Option<u32>,
 }
 

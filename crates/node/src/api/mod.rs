@@ -102,7 +102,7 @@ pub enum Unavailable {
     /// Too many bytes of request bodies are in memory.
     #[error("too many bytes of request bodies are in memory")]
     IngressBodyBytesLimit,
-    /// A history event is being recorded.
+    /// The group is recording a restore from a backup, which gives every stream a new incarnation ID.
     #[error("the server is recording a restore; try again shortly")]
     HistoryPending,
     /// The group is being recovered.

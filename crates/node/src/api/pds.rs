@@ -1,4 +1,7 @@
-//! Requests to the PDS partition, and the commands in its log (`docs/formats/pds.md`).
+//! Requests to the PDS's Raft group, and the commands in its log (`docs/formats/pds.md`).
+//!
+//! The *writer* is the PDS code on the leader that builds transactions and proposes them. A *lineage* identifies one
+//! continuous history of the PDS; a restore starts a new one.
 
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
@@ -7,7 +10,8 @@ use highwater_cluster::Lineage;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use serde::{Deserialize, Serialize};
 
-/// One writer's right to propose. It ends with the leader's term, so no commit that was built in an older term is logged.
+/// Permits one writer to propose entries. A session ends with the leader's term, so a commit that was built in an older
+/// term is never logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
     pub(crate) term: u64,
@@ -24,11 +28,11 @@ pub enum Space {
     Urgent,
 }
 
-/// A request to the leader of the PDS. Each responds with the session.
+/// A request to the leader of the PDS. On success, the response is the session.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum PdsRequest {
-    /// Begins a session and ends the last one. Rejected until all of that one's proposals are applied.
+    /// Begins a session and ends the previous one. Rejected until all earlier proposals are applied.
     Attach,
     /// Proposes entries in order, and responds when the last is applied. A rejection means that none was proposed.
     Commit {
@@ -90,7 +94,8 @@ pub enum Command {
         /// Where the bytes go.
         offset: u64,
     },
-    /// Ends an upload: it becomes the bytes of its blob if that has a row of its size, and is deleted otherwise.
+    /// Ends an upload. If the account lists a blob with its CID and size, it becomes that blob's bytes. Otherwise it is
+    /// deleted.
     EndUpload(u64),
     /// The startup work is done, and replicas may be added.
     Ready(Lineage, Identity),

@@ -6,10 +6,10 @@ use highwater_queue::{Error, Response};
 use highwater_store::{ReadError, ReadPlan, StoreReader};
 use serde::{Deserialize, Serialize};
 
-/// The primary's response.
+/// The response of a spool's primary. A spool is a replicated log that stores queues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueAnswer {
-    /// What the queue said.
+    /// The queue's result.
     pub result: Result<Response, Error>,
     /// For a logged write: how many copies held it.
     pub durability: Option<Durability>,

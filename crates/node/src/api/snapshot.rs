@@ -1,4 +1,4 @@
-//! Queries about the objects that hold a stream: its snapshot, its source and its own.
+//! Queries about a stream's snapshot, chunks and forks, and their replies.
 
 use highwater_base::{GroupId, Incarnation, Offset};
 use highwater_store::ReadPlan;
@@ -31,9 +31,9 @@ pub enum SnapshotQueryKind {
     Latest(Offset),
     /// The bytes that the stream keeps for this fork.
     SourceOf(ForkId),
-    /// The stream's extent. The group records its changes from then on.
+    /// The stream's extent. This also starts the group's change feed, if it is off.
     Tail,
-    /// The stream's own chunks. Since version 5, as are the next two.
+    /// The stream's own chunks. Needs peer protocol version 5, as do the next two.
     Chunks,
     /// One chunk, for the stream itself or for a fork of it.
     Chunk(ChunkId, Option<ForkId>),
@@ -58,7 +58,7 @@ pub enum SnapshotAnswer {
     Chunks(Vec<ChunkId>),
     /// The chunk if the stream stores it, and the stream.
     Chunk(Option<SnapshotPart>, Layer),
-    /// The relatives.
+    /// The stream's source and forks.
     Family(Family),
 }
 

@@ -1,16 +1,16 @@
-//! An account's use of one resource: its last count, and what this node has admitted since.
+//! Estimates an account's use of one resource: the last cluster-wide count, plus what this node has admitted since.
 //!
 //! A request stays in the estimate until a count that began after its end, so concurrent requests cannot pass a limit
 //! together. A request that a count saw while in flight is in the estimate twice until the next count.
 
-/// Times are monotonic milliseconds.
+/// The estimate for one account and resource. Times are monotonic milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     counted: u64,
     /// When the last finished count began; `None` before the first.
     pub counted_at: Option<u64>,
     in_flight: u64,
-    /// Of requests that ended after the last finished count began.
+    /// The total amount of the requests that ended after the last finished count began.
     ended: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What accounts use on other nodes, so that a plan's limits hold for the whole cluster.
+//! Tracks each account's usage across nodes, so that its plan's limits apply to the whole cluster.
 
 use super::tally::Tally;
 use highwater_control::Resource;
@@ -38,9 +38,9 @@ pub(crate) struct Usage {
 /// An account's use of a resource, counted over groups or spools.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Count {
-    /// The sum over those that responded.
+    /// The sum over the groups or spools that responded.
     pub used: u64,
-    /// Whether all did.
+    /// Whether all of them responded.
     pub complete: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct Count {
 #[error("{0}")]
 pub struct LimitReached(pub String);
 
-/// Counts against a limit. Hold it until the request that creates the resources has ended.
+/// An amount reserved against an account's limit. Keep it until the request that creates the resources has ended.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct LimitReservation(Option<(Arc<Meter>, u64)>);
@@ -62,7 +62,7 @@ impl Drop for LimitReservation {
     }
 }
 
-/// Only the operator creates accounts, so no entry needs to be evicted.
+/// One meter per account and resource. Only the operator creates accounts, so no entry needs to be evicted.
 #[derive(Default)]
 pub(crate) struct Meters(Mutex<BTreeMap<(String, Resource), Arc<Meter>>>);
 

@@ -23,14 +23,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Attempts to checkpoint the control group and the spools while no spool or queue moves. Each costs a checkpoint of all.
+/// Limit on attempts to checkpoint the control group and the spools without a spool or queue changing meanwhile. Each
+/// attempt checkpoints all of them.
 const PIN_ATTEMPTS_MAX: u32 = 10;
 
 /// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
 
-/// An outbox keeps its sent rows this long. A restored database can send again only what it has kept, so its stream's
-/// checkpoint must not follow a spool's by more.
+/// The longest that a stream's checkpoint may follow a spool's. A database's outbox (its table of messages for queues)
+/// keeps sent rows this long, and a restored database can resend only the rows that it has kept.
 const CHECKPOINTS_APART_MS_MAX: u64 = 10_000;
 /// Checkpoints that took too long are repeated for this long. Each round has less to write than the last.
 const REPEAT_MS_MAX: u64 = 60_000;
@@ -85,7 +86,8 @@ impl Handle {
         Ok(plan)
     }
 
-    /// Spools come before streams, so that every job and ack in the backup has its database commit there too.
+    /// Checkpoints the spools before the streams, so that for every job and ack in the backup, the database commit that
+    /// sent it is there too.
     async fn pin_all(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
         let clock = &self.shared().clock;
         let first_began = clock.monotonic();
@@ -114,7 +116,7 @@ impl Handle {
         described.len() < spools.len() || described.values().flat_map(BTreeMap::values).any(|queue| queue.sources > 0)
     }
 
-    /// Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
+    /// Checkpoints the control group, then the spools that it lists. A spool created after that checkpoint is left out.
     async fn pin_control_and_spools(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
         let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
         for _ in 0..PIN_ATTEMPTS_MAX {

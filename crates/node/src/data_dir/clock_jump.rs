@@ -1,4 +1,5 @@
-//! The file that records a jump of the system clock, so that a restart does not accept it. See `docs/formats/clock-jump.md`.
+//! The file that records a jump of the system clock, so that the node still distrusts that clock after a restart
+//! (`docs/formats/clock-jump.md`).
 
 use super::small_file;
 use highwater_base::Millis;

@@ -1,4 +1,5 @@
-//! The file that makes a directory a node's data directory (`docs/formats/cluster.md`).
+//! The `cluster` file, which identifies a data directory: its cluster ID, node ID and number of groups
+//! (`docs/formats/cluster.md`).
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};

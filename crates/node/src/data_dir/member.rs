@@ -1,4 +1,5 @@
-//! The file that makes a data directory a cluster member's (`docs/formats/cluster.md`).
+//! The `member` file, which holds the cluster secret and the peer addresses (`docs/formats/cluster.md`). A single node
+//! has none.
 //!
 //! A backup does not hold it, so a restored backup starts as a single node that cannot reach the old cluster.
 
@@ -15,7 +16,8 @@ use std::path::Path;
 
 /// The file's name in the data directory.
 pub const NAME: &str = "member";
-/// An empty file: the PDS ran on a disk that this directory replaces, so no empty one may be created unasked.
+/// An empty marker file: the PDS's data was on a disk that this directory replaces, so the server must not create an
+/// empty PDS unless the operator requests it.
 pub const NAME_PDS_LOST: &str = "pds.lost";
 const MAGIC: &[u8; 8] = b"HWMEMBER";
 const VERSION: u16 = 1;

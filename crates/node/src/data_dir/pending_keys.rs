@@ -1,4 +1,5 @@
-//! Keys that were created in a stopped member's directory. The node proposes them when it next has a majority.
+//! Files for API keys that were created while a cluster member was stopped. The node proposes them to the control group
+//! once it runs and reaches a majority.
 
 use crate::data_dir::small_file::{read, with_digest, write};
 use crate::data_dir::{OpenError, restore_marker};

@@ -1,7 +1,7 @@
 //! Detects and records that a data directory was restored from a backup (docs/formats/restored.md).
 //!
 //! Two small files are stored next to the cluster file. The *restore marker* is the operator's declaration of a
-//! restore. It stays until every group has recorded a new history.
+//! restore. It stays until every group has recorded a new history, which changes the incarnation ID of every stream.
 //!
 //! The *identity file* (`place`) contains its own file system identity, which a copy does not preserve. A mismatch
 //! means that the directory looks restored; it causes a warning and never starts a new history. Each start writes a new

@@ -1,4 +1,5 @@
-//! What one member does in a rotation of the cluster secret, and the further secrets that it accepts meanwhile (`docs/formats/cluster.md`).
+//! One member's steps in a rotation of the cluster secret, and the file of secrets that it accepts until the rotation
+//! ends (`docs/formats/cluster.md`).
 
 use crate::data_dir::member::Member;
 use crate::data_dir::small_file::{read, with_digest, write};
@@ -12,17 +13,17 @@ const NAME: &str = "member.rotation";
 const MAGIC: &[u8; 8] = b"HWROTATE";
 const VERSION: u16 = 1;
 
-/// Secrets of unfinished rotations that a member accepts at most.
+/// Limit on the accepted secrets, which accumulate if rotations are left unfinished.
 const ACCEPTED_MAX: usize = 32;
 
 /// The steps of a rotation, each with the new secret. Every member takes one before any takes the next.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum RotationStep {
-    /// Accept it, as well as the current one.
+    /// Accept the new secret from peers, as well as the current one.
     Accept([u8; 32]),
-    /// Present it.
+    /// Authenticate to peers with the new secret.
     Present([u8; 32]),
-    /// Accept no other.
+    /// Accept only the new secret.
     Finish([u8; 32]),
 }
 
@@ -51,7 +52,7 @@ impl RotationStep {
                 accepted.push(secret);
                 store(disk, data, &accepted)?;
             }
-            // Of two rotations at a time, this lets neither drop a secret that the other has put to use.
+            // If two rotations overlap, this keeps either from dropping a secret that the other already uses.
             Self::Present(secret) | Self::Finish(secret) if secret != newest => {
                 return Err(io::Error::other("another rotation has begun"));
             }
@@ -76,7 +77,7 @@ pub fn load(disk: &dyn Disk, data: &Path) -> io::Result<Vec<[u8; 32]>> {
     Ok(body.as_chunks().0.to_vec())
 }
 
-/// Replaces them, durably.
+/// Replaces the accepted secrets, durably.
 pub(crate) fn store(disk: &dyn Disk, data: &Path, secrets: &[[u8; 32]]) -> io::Result<()> {
     if secrets.is_empty() {
         if disk.exists(&data.join(NAME))? {

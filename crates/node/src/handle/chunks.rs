@@ -52,7 +52,7 @@ impl Handle {
                     Ok(SnapshotAnswer::Chunk(Some(part), _)) => return Ok(Ok(Some((path, part)))),
                     Ok(SnapshotAnswer::Chunk(None, layer)) => layer,
                     Ok(_) => return Err(unexpected_reply()),
-                    // An ancestor without the hold has nothing for this fork.
+                    // An ancestor that keeps no data for this fork rejects the query.
                     Err(_) if fork.is_some() => return Ok(Ok(None)),
                     Err(rejection) => return Ok(Err(rejection)),
                 };

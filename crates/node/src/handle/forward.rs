@@ -1,4 +1,5 @@
-//! Takes a request to the node that leads its partition, and retries while that is certainly safe.
+//! Forwards a request to the node that leads its partition, and retries only when the request is idempotent or was
+//! certainly not executed. Also reads checkpoints from other nodes.
 
 use super::Handle;
 use crate::api::usage::Spent;
@@ -89,7 +90,7 @@ impl Encode for Request {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Chunk(#[serde(with = "highwater_base::wire::bytes")] pub Bytes);
 
-/// What may be done when an attempt has no response.
+/// The retry policy for an attempt that gets no response.
 #[derive(Clone, Copy)]
 pub(crate) struct Retry {
     pub idempotent: bool,

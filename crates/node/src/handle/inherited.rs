@@ -27,7 +27,7 @@ impl Handle {
         let from = start - lead as u64;
         let to = start + if is_json { length } else { length.min(bytes) };
 
-        // Each stream of the chain, newest first, with the offset at which its share ends.
+        // Each stream of the chain, newest first, with the offset at which its part of the read ends.
         let mut chain = vec![(ForkId { path: request.path.clone(), object: scope.object }, to)];
         let mut parent = Some(origin);
         while let Some((origin, (fork, end))) = parent.filter(|origin| from < origin.offset.0).zip(chain.last()) {

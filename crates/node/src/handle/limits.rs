@@ -34,7 +34,8 @@ impl Handle {
         self.shared.control.borrow().as_ref()?.limit(account, resource)
     }
 
-    /// Reserves streams, or something that queues hold. It is rejected only after a new count.
+    /// Reserves `amount` of a resource, such as streams or messages, against an account's limit. Recounts the usage
+    /// before it rejects a request.
     /// # Errors
     /// [`LimitReached`].
     pub async fn reserve(
@@ -82,7 +83,7 @@ impl Handle {
         meter.tally().finish_count(counting, used, complete);
     }
 
-    /// Counts an account's streams, or something that its queues hold.
+    /// Counts an account's use of a resource across the cluster.
     pub async fn count(&self, account: &str, resource: Resource) -> Count {
         match resource {
             Resource::Streams => self.count_streams(account).await,

@@ -76,13 +76,14 @@ impl Handle {
         self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    /// The time that a majority of the cluster's clocks supports. On a single node, its system clock without jumps.
+    /// The cluster's time: the one that a majority of the nodes' clocks agrees on. On a single node, its system clock
+    /// without jumps.
     #[must_use]
     pub fn wall(&self) -> Millis {
         Millis(self.shared.clock.monotonic().saturating_add_signed(self.shared.time_offset.load(Ordering::Relaxed)))
     }
 
-    /// The keys that were last current, or that a member started with. They may include revoked ones.
+    /// The last known API keys, or those that a member had stored when it started. They may include revoked ones.
     #[must_use]
     pub fn stale_control_view(&self) -> Option<Arc<View>> {
         self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -268,8 +269,8 @@ impl Handle {
         self.shared.rejection(GroupId(self.group(path))).map_or(Ok(()), Err)
     }
 
-    /// The result of a keyed write with an incarnation ID, if its headers alone determine it: a duplicate or a key
-    /// conflict.
+    /// Checks a write that has a producer key and an incarnation ID before its body is read. Returns its result if
+    /// the headers alone determine it: a duplicate or a key conflict.
     /// # Errors
     /// `NoLeader`, or the error of a stopped group.
     pub async fn early(

@@ -1,4 +1,4 @@
-//! Reads: the shard locates the bytes, and the caller's task fetches them.
+//! Stream reads. The shard (the node's event loop) locates the bytes, and the caller's task fetches them from disk.
 
 use super::Handle;
 use super::forward::{Request, Retry};

@@ -1,4 +1,5 @@
-//! Stream snapshots. Their bytes pass through in chunks and are never held in memory in full.
+//! Publishes and reads stream snapshots. A large snapshot is uploaded as *staged parts* and then committed. Its bytes
+//! pass through in chunks and are never held in memory in full.
 
 use crate::api::StorageFault;
 use crate::api::{Unavailable, WriteAnswer};

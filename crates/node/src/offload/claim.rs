@@ -1,4 +1,5 @@
-//! Records and checks which cluster owns an object store.
+//! Records and checks which cluster owns an object store. A cluster *claims* a store by writing a marker object with
+//! its cluster ID.
 
 use crate::data_dir::small_file::{checked, with_digest};
 use bytes::Bytes;

@@ -1,4 +1,7 @@
 //! The file with the generation ID under which a data directory writes to its object store (`docs/formats/cold.md`).
+//!
+//! The ID is part of each object's name. A restored directory gets a new one, so that it cannot overwrite the objects
+//! of the original.
 
 use crate::data_dir::OpenError;
 use crate::data_dir::small_file::{checked, with_digest};

@@ -1,4 +1,5 @@
-//! Drives a node that runs nothing but a PDS, on its callers' threads.
+//! An embedded node, which runs only the PDS partition, on its own WAL. It has no threads: its callers run its syncs,
+//! timers and checkpoints.
 
 use super::stopped::recovery;
 use crate::api::Unavailable;

@@ -1,4 +1,7 @@
-//! The writer's handle to the PDS partition. Methods that are not `async` block.
+//! `Link`, the handle through which the PDS proposes transactions and reads its replicated state.
+//!
+//! It works with a production node, an embedded one (PDS only, without threads) or a simulated one. A *lineage*
+//! identifies one continuous history of the PDS; a restore starts a new one. Methods that are not `async` block.
 
 use super::embedded::Embedded;
 use super::error::LinkError;
@@ -41,7 +44,7 @@ enum Driver {
 pub enum PeerError {
     /// The other node certainly did not act on it.
     NotTaken,
-    /// It may have.
+    /// The other node may have acted on it.
     Lost,
 }
 
@@ -108,7 +111,7 @@ impl Link {
         }
     }
 
-    /// The time that a majority of the cluster's clocks supports; `None` on a single node.
+    /// The time that a majority of the cluster's clocks agrees on; `None` on a single node.
     #[must_use]
     pub fn cluster_time(&self) -> Option<Millis> {
         match &self.0 {
@@ -239,7 +242,8 @@ impl Link {
         block_on(network, node, call).map_err(LinkError::Call)
     }
 
-    /// Lets the node rebuild its replica from the cluster's PDS, which its directory was to replace.
+    /// Cancels the plan to replace the cluster's PDS with this node's PDS directory. The node may then rebuild its
+    /// replica from the cluster.
     pub fn cancel_replacement(&self) {
         if let Some(handle) = self.handle() {
             handle.shard.post(ShardMessage::Input(Input::CancelPdsReplacement));

@@ -1,4 +1,5 @@
-//! What the PDS's writer needs of a node: its partition, on a running node or by itself.
+//! The PDS's interface to storage and replication: access to its partition on a running node, on an embedded node
+//! without threads, or in a stopped directory.
 
 mod embedded;
 mod error;

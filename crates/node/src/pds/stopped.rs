@@ -1,4 +1,4 @@
-//! Reads a PDS directory that no node runs.
+//! Loads the state in a PDS directory while no node is running on it.
 
 use super::error::LoadError;
 use crate::data_dir::pds_run;
@@ -68,9 +68,9 @@ pub fn store_directory(disk: &Arc<dyn Disk>, directory: &Path) -> io::Result<Opt
     Stores { disk: Arc::clone(disk), root: directory.to_owned(), groups: 0 }.current(PartitionId::Pds.number(0))
 }
 
-/// Whether the WAL in the directory `home` continues the store in a PDS directory.
+/// Whether the WAL in the directory `home` belongs to the store in a PDS directory, and so may be replayed onto it.
 /// # Errors
-/// The disk's, or a corrupt run file.
+/// An I/O error, or a corrupt run ID file (see `data_dir::pds_run`).
 pub fn is_continued_by(disk: &Arc<dyn Disk>, directory: &Path, home: &Path) -> io::Result<bool> {
     store_directory(disk, directory)?.map_or(Ok(false), |store| pds_run::matches(&**disk, &store, home))
 }

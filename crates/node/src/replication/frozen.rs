@@ -1,4 +1,5 @@
-//! A replica that has left its group. It applies the rest of its log, so that one checkpoint holds everything it had.
+//! A `Replication` stub for a replica that has left its group. It sends nothing and only applies the rest of its log,
+//! committed or not, so that one checkpoint holds all its data.
 
 use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
@@ -10,7 +11,7 @@ pub(crate) struct Frozen {
     id: ReplicaId,
     base: Base,
     unapplied: Vec<Entry>,
-    /// Whether they were handed out to be applied.
+    /// Whether `unapplied` was handed out to be applied.
     delivered: bool,
 }
 

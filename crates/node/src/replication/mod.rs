@@ -1,4 +1,5 @@
-//! How a partition orders and copies its log.
+//! The `Replication` trait, which a partition uses to order and replicate its log. Spools, which store queues, use
+//! primary-copy replication; all other partitions use Raft.
 
 pub(crate) mod frozen;
 pub(crate) mod primary_copy;
@@ -36,7 +37,7 @@ pub(crate) struct ClusterView<'a> {
     pub now: u64,
 }
 
-/// The leader counts on entries that this replica no longer has.
+/// This replica has lost entries that it had acknowledged to the leader.
 pub(crate) struct RolledBack;
 
 /// One replica of a replicated log. Implementations do no I/O, except to read old entries for a lagging replica.
@@ -50,15 +51,15 @@ pub(crate) trait Replication: Send {
     fn tick(&mut self);
     /// The connection to a node closed.
     fn unreachable(&mut self, _node: u64) {}
-    /// The monotonic time, at the start of every turn.
+    /// Sets the monotonic time, at the start of every event-loop iteration.
     fn set_time(&mut self, _now: u64) {}
-    /// Moves towards what the control group decided.
+    /// Takes the next step towards the membership and leader that the control group chose.
     fn reconcile(&mut self, cluster: &ClusterView<'_>);
 
     fn has_ready(&self) -> bool;
     /// What to store and apply. A batch may replace the unapplied end of the log.
     fn ready(&mut self) -> Ready;
-    /// Messages whose promises are durable.
+    /// The messages that may be sent now, because the state that they depend on is durable.
     fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)>;
     fn persisted(&mut self, batch: u64);
     fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError>;
@@ -72,7 +73,7 @@ pub(crate) trait Replication: Send {
         None
     }
     fn durability(&self, index: u64) -> Durability;
-    /// The part of the replica's report that the protocol knows.
+    /// The replication protocol's part of the status report that this node sends to its peers.
     fn report(&self) -> ReplicaReport;
     /// Whether the report has changed in a way that an election waits for.
     fn take_report_due(&mut self) -> bool {
@@ -82,7 +83,7 @@ pub(crate) trait Replication: Send {
     fn exclusive_from(&self) -> u64 {
         0
     }
-    /// What a checkpoint at the last applied entry stores.
+    /// The snapshot metadata that a checkpoint at the last applied entry stores.
     fn base(&self) -> Base;
     fn unapplied(&self) -> Vec<Entry>;
     fn needs_snapshot(&self) -> bool;

@@ -1,4 +1,5 @@
-//! Primary-copy replication, for spools.
+//! Implements `Replication` for spools (the replicated logs that store queues), by delegating to the primary-copy
+//! protocol in `SpoolCopy`.
 
 use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
@@ -11,7 +12,7 @@ use highwater_replica::{Directive, Message, SpoolCopy};
 pub(crate) struct PrimaryCopy {
     id: ReplicaId,
     copy: SpoolCopy,
-    /// The ballot as of the last report.
+    /// The election state as of the last report: where the log ends once it is sealed (fenced), and the successor.
     reported: (Option<(u64, u64)>, Option<ReplicaId>),
 }
 

@@ -1,4 +1,5 @@
-//! Replication by Raft, for streams and the control group.
+//! Implements `Replication` with Raft, for stream groups, the control group and the PDS. A *handover* is a leadership
+//! transfer.
 
 use super::{ClusterView, MembershipError, Replication, RolledBack};
 use crate::api::Durability;
@@ -15,14 +16,14 @@ const DRAIN_TICKS: u64 = 10;
 /// Ticks before a failed handover is tried again. Writes wait during each attempt.
 const HANDOVER_RETRY_TICKS: u64 = 100;
 
-/// The same on a node that is impaired or shutting down, where staying costs more than another attempt.
+/// The same delay on a node that is impaired or shutting down, where remaining leader costs more than another attempt.
 const YIELD_RETRY_TICKS: u64 = 25;
 
 pub(crate) struct Raft {
     id: ReplicaId,
     group: Group,
     outbox: Vec<Message>,
-    /// Messages that wait for the batch with this number.
+    /// Messages that must not be sent until the batch with this number is durable.
     held: VecDeque<(u64, Message)>,
     batch_latest: u64,
     ticks: u64,
@@ -57,7 +58,7 @@ impl Raft {
         }
     }
 
-    /// Transfers the leadership once the proposals in flight are applied, or have had their time.
+    /// Transfers the leadership once the proposals in flight are applied, or after `DRAIN_TICKS`.
     fn hand_over(&mut self) {
         let Some(successor) = self.successor else { return };
         let status = self.group.status();
@@ -115,7 +116,7 @@ impl Replication for Raft {
         else {
             return;
         };
-        // A leader whose disk hangs may never apply its first entry, and must give way all the same.
+        // A leader whose disk hangs may never apply its first entry, but must still be able to hand over.
         let unknown = Placement::default();
         let placement = if self.current_term().is_some() { placement } else { &unknown };
         let retry_ticks = if yielding { YIELD_RETRY_TICKS } else { HANDOVER_RETRY_TICKS };
@@ -148,7 +149,7 @@ impl Replication for Raft {
         self.batch_latest = ready.batch.as_ref().map_or(self.batch_latest, |batch| batch.number);
         self.outbox.append(&mut ready.messages);
         self.held.extend(ready.messages_persisted.drain(..).map(|message| (self.batch_latest, message)));
-        // While the disk is full nothing leaves. Raft tolerates the loss of the oldest.
+        // Held messages accumulate while the disk is full. Drop the oldest, since Raft tolerates message loss.
         self.held.drain(..self.held.len().saturating_sub(1_024));
         ready
     }

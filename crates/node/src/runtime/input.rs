@@ -1,4 +1,7 @@
-//! The inputs and outputs of the shard core.
+//! The inputs and outputs of the shard core, the state machine that runs all partitions of a node.
+//!
+//! A *driver* (the production threads or a simulator) supplies the inputs and performs the outputs. A *turn* is one
+//! iteration of its event loop. Each request carries a reply handle, `token`, which is returned with its reply.
 
 use super::job::{Job, JobDone};
 use super::load::Load;
@@ -31,7 +34,7 @@ use std::sync::Arc;
 pub struct Now {
     /// Monotonic milliseconds, for waits and deadlines.
     pub monotonic: u64,
-    /// The system clock for the shard, which passes the cluster's time to its services instead.
+    /// The system clock. The shard replaces it with the cluster's time before it calls a service.
     pub wall: Millis,
 }
 
@@ -125,7 +128,7 @@ impl Proposal {
     }
 }
 
-/// Everything that one node has for another after one turn. It may be lost, repeated or reordered.
+/// The messages from one node to another after one turn. A packet may be lost, repeated or reordered.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Packet {
     /// The random ID of the sending process.
@@ -366,13 +369,13 @@ pub enum Output<T> {
     Send(u64, Packet),
     /// Publish the routes to the front ends, before any reply of the same turn.
     Routes(Arc<Routes>),
-    /// The published keys are too old to use.
+    /// Withdraw the published control plane state, because its API keys may be outdated.
     Unpublish,
-    /// A partition has another store, or none.
+    /// Replace a partition's store reader, or remove it.
     Reader(GroupId, Option<StoreReader>),
     /// Run a job away from the shard's thread, and report it with [`Input::JobDone`].
     Job(Job),
-    /// Send these fork steps, and those that their results name. Dropped ones are issued again.
+    /// Send these fork cleanup steps, and any follow-up steps in their results. Dropped ones are issued again.
     Cleanup(Vec<Cleanup>),
     /// Record a jump of the system clock in the data directory, or that there is none.
     ClockJump(Option<ClockJump>),

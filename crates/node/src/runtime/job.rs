@@ -1,4 +1,8 @@
-//! Fetching, installing and removing replicas: the disk work, done away from the shard.
+//! Background jobs that fetch, install and remove replicas, so that this disk work does not block the shard's event
+//! loop.
+//!
+//! Before a job replaces or removes a replica that may hold writes which exist nowhere else, it saves a copy for the
+//! operator (see `Keep`).
 
 use super::meta::Meta;
 use super::replay::{Opener, Replay};
@@ -18,8 +22,8 @@ use std::sync::Arc;
 /// Bytes of one snapshot read.
 const CHUNK_BYTES: u64 = 2 << 20;
 
-/// A transfer that copied more than this is followed by one of what was written meanwhile, so that the rest is still in
-/// the leader's WAL.
+/// If a round of a transfer copied more than this, another round copies what was written meanwhile, so that the
+/// remaining entries are still in the leader's WAL.
 const FINAL_ROUND_BYTES: u64 = 256 << 20;
 const ROUNDS_MAX: u32 = 8;
 
@@ -85,7 +89,7 @@ pub(crate) enum Keep {
     Nothing,
     /// This checkpoint, under this name.
     Checkpoint(Arc<Pin>, String),
-    /// The closed store of this spool, if the spool gave up writes that it may hold.
+    /// The closed store of this spool, if it may hold writes that an election discarded.
     IfDropped(Box<Spool>),
     /// The closed store of the PDS, if a restore has replaced its lineage.
     IfReplaced {
@@ -149,12 +153,12 @@ impl Job {
                 stores.stage(&path)?;
                 forget()?;
                 stores.activate(&path)?;
-                // What is left over goes at the next start.
+                // If this fails, the next start deletes the old directories.
                 drop(tidy());
                 return Ok(Outcome::Installed(Box::new(replay)));
             }
             Task::Adopt { replica, lineage, run } => {
-                // First, because the frames may be of another store.
+                // Drop the WAL frames first, because they may belong to another store.
                 forget()?;
                 return self.adopt(*replica, *lineage, *run).map(|replay| Outcome::Installed(Box::new(replay)));
             }
@@ -194,7 +198,7 @@ impl Job {
         Ok(replay)
     }
 
-    /// Keeps a store that someone put into the PDS directory, before the cluster's PDS replaces it.
+    /// Saves a store that an operator put into the PDS directory, before the cluster's PDS replaces it.
     fn keep_foreign_pds(&self, generation: u64) -> io::Result<()> {
         let stores = &self.opener.stores;
         if stores.id(self.number) != PartitionId::Pds {

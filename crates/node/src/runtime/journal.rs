@@ -1,4 +1,5 @@
-//! A partition's frames in the shared WAL (`docs/formats/raft.md`).
+//! Maps a partition's log entries and Raft hard state to frames in the WAL that all partitions share, and tracks which
+//! frames are still needed (`docs/formats/raft.md`).
 //!
 //! A frame's position is a sequence number that never decreases. It equals the entry's index until a vote is stored alone
 //! or entries are replaced. The WAL is released by position, so a vote is kept until a checkpoint holds it, and a
@@ -15,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) const FRAME_BASE: u8 = 1;
 pub(crate) const FRAME_ENTRY: u8 = 2;
 pub(crate) const FRAME_HARD_STATE: u8 = 3;
-/// Gives the index of the entry at the same position. The entries after it count on from there.
+/// Gives the index of the entry at the same position. Later entries are numbered consecutively from it.
 pub(crate) const FRAME_INDEX: u8 = 4;
 
 /// A durable entry.
@@ -173,8 +174,8 @@ impl Journal {
         self.durable = submitted.end;
     }
 
-    /// Call it at every tick. Returns whether nothing was written since the last, and no frame says that the last applied entry
-    /// is committed.
+    /// Call it at every tick. Returns whether the commit index should be written now: nothing was written since the
+    /// last tick, and no frame records that the last applied entry is committed.
     pub fn tick_commit_due(&mut self) -> bool {
         let is_idle = self.next == self.next_at_tick && self.next == self.durable;
         self.next_at_tick = self.next;

@@ -15,7 +15,7 @@ pub(crate) struct Meta {
     pub replica: ReplicaId,
     /// The WAL position at which replay begins.
     pub position: u64,
-    /// Stored only by cluster members, once every node supports protocol version 3.
+    /// Checksums of the applied entries. Stored only by cluster members, once every node supports protocol version 3.
     pub history: Option<History>,
 }
 
@@ -55,7 +55,7 @@ impl Meta {
 
     /// Reads the metadata of a PDS's checkpoint at entry `applied`. In directory layout 1 it holds only the machine's bytes.
     pub fn decode_pds(bytes: Bytes, applied: u64) -> Result<Self, DecodeError> {
-        // Those start with their version, where a `Meta` starts with a length of at least 16.
+        // The machine's bytes start with their version, whereas a `Meta` starts with a length of at least 16.
         if !matches!(bytes[..], [] | [1..16, 0, ..]) {
             return Self::decode(bytes);
         }

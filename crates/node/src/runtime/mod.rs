@@ -1,4 +1,7 @@
-//! The partition runtime: the code that all partitions share, regardless of their service and replication protocol.
+//! The code that all partitions share, regardless of their service and replication protocol.
+//!
+//! A *partition* is one replicated log with its store: a stream group, the control group, a spool of queues, or the
+//! PDS. Its *service* applies the log's entries and serves requests.
 
 pub(crate) mod checkpoint;
 pub(crate) mod error;

@@ -1,4 +1,7 @@
 //! One replica of one partition: its log, its store, and the proposals that wait for them.
+//!
+//! A partition is one replicated log: a stream group, the control group, a spool of queues, or the PDS. A *pin* keeps a
+//! checkpoint's files on disk while a backup or another node copies them.
 
 use super::checkpoint::CheckpointState;
 use super::input::{Answer, Output, Proposal};
@@ -34,7 +37,7 @@ impl<T> Waiting<T> {
 
 /// A replica that is closed as soon as its whole log is in a checkpoint.
 pub(crate) struct Leaving {
-    /// Why it is down afterwards.
+    /// The reason that the status reports once it is closed.
     pub reason: &'static str,
     /// The name under which the checkpoint is kept in `divergent/`.
     pub keep_as: Option<String>,
@@ -93,7 +96,7 @@ impl<T> Partition<T> {
         matches!(self.state, GroupState::Starting | GroupState::HistoryPending | GroupState::Serving)
     }
 
-    /// Whether a diverged copy has writes that are not yet in the checkpoint that is kept for the operator.
+    /// Whether this replica holds writes that its group lost, and that no checkpoint has saved for the operator yet.
     pub fn has_unsaved_tail(&self) -> bool {
         self.replication.holds_lost_writes() && self.store.status().applied < self.replication.status().last
     }
@@ -125,7 +128,7 @@ impl<T> Partition<T> {
         }
     }
 
-    /// Asks for a confirmation of leadership, and returns its context.
+    /// Requests a confirmation of leadership (ReadIndex), and returns the context number that identifies it.
     pub fn confirm(&mut self) -> Option<u64> {
         self.read_context += 1;
         self.replication.read_index(self.read_context).then_some(self.read_context)

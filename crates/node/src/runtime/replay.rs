@@ -31,7 +31,7 @@ pub(crate) trait StateMachine: Any + Send {
         false
     }
 
-    /// Makes a PDS that was moved or restored here begin this lineage.
+    /// Starts a new lineage (a continuous history) in a PDS that was moved or restored here.
     fn adopt(&mut self, _lineage: Lineage) {}
 
     /// Forgets the cluster that this state came from.
@@ -65,7 +65,7 @@ pub(crate) struct Replay {
     pub begun: bool,
     /// Frames before this position are covered by the checkpoint.
     pub start: u64,
-    /// Whether its checkpoint has a history, and the next one therefore may.
+    /// Whether its checkpoint stores entry checksums (`History`), so that the next one may too.
     stores_history: bool,
     /// An entry's position minus its index, wrapping.
     offset: u64,
@@ -154,7 +154,7 @@ impl Replay {
                 let index = position.wrapping_sub(self.offset);
                 let entry = Entry::decode(index, payload).map_err(corrupt)?;
                 journal.next_index = index.checked_add(1).filter(|_| journal.next - 1 == position);
-                // An entry that was copied forward replaces nothing.
+                // An entry that was only rewritten to a newer WAL segment must not truncate the entries after it.
                 if self.log.term(index) != Some(entry.term) {
                     self.log.entry(entry).map_err(|error| error.to_string())?;
                     journal.store(index, Stored { position, location });

@@ -1,7 +1,8 @@
 //! The directories of the partitions' stores (`docs/formats/cluster.md`).
 //!
 //! A snapshot is written to a new directory, `g3.1` after `g3`, so that no reader or backup of the old store can touch
-//! its files. An empty marker file says which directory counts.
+//! its files. The suffix is the directory's *generation*. An empty marker file (`staged`, `active` or `retired`) says
+//! which directory is current.
 
 use crate::data_dir::pds_run;
 use highwater_base::OwnerId;
@@ -76,7 +77,8 @@ impl Stores {
         self.parent(number).join(if generation == 0 { name } else { format!("{name}.{generation}") })
     }
 
-    /// Whether this node's WAL continues a store of the PDS. One that a snapshot has just installed has no run ID yet.
+    /// Whether a PDS store belongs to this node's WAL, by their run IDs (see `pds_run`). A store that a snapshot has
+    /// just installed has no run ID yet.
     pub fn is_own_pds(&self, path: &Path) -> io::Result<bool> {
         let names = self.disk.list(path)?;
         let is_installed =
@@ -130,7 +132,7 @@ impl Stores {
         let pds = self.pds_directory();
         match self.disk.list(&pds) {
             Ok(names) => found.extend(names.iter().filter_map(|name| parse(&pds, name))),
-            // The PDS reports it when it opens the directory. The other services must not depend on it.
+            // The PDS reports this error when it opens the directory. The other services must start without it.
             Err(error) if self.groups > 0 || error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }

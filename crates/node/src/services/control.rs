@@ -1,4 +1,5 @@
-//! The control service: keys, accounts, plans and the cluster topology.
+//! The control group's service. It applies changes to API keys, accounts, plans and the cluster topology, and on the
+//! leader makes cluster-wide decisions, such as electing spool primaries.
 
 use crate::api::{ControlAnswer, Durability};
 use crate::runtime::error::PartitionError;
@@ -96,7 +97,7 @@ impl StateMachine for ControlState {
 pub(crate) struct Control<T> {
     pub partition: Partition<T>,
     pub state: ControlState,
-    /// On a follower: whether it has recently been level with the leader.
+    /// On a follower: whether it has recently been caught up with the leader.
     current: bool,
     elections: Elections,
     pub granter: Granter,
@@ -131,7 +132,7 @@ impl<T> Control<T> {
         if self.state.topology.spools.active().any(|(_, spool)| spool.replicas > 1) {
             self.granter.renew(peers, now.monotonic, || self.partition.confirm());
         }
-        // Decisions are made from a state that has applied all earlier ones.
+        // Make no new decision until the earlier ones, which are the proposals without a caller, are applied.
         if self.partition.proposals.values().any(|waiting| waiting.caller.is_none()) {
             return;
         }

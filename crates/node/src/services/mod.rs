@@ -1,4 +1,5 @@
-//! The services that partitions run, and which replication each uses.
+//! The services (streams, control, queues and PDS), and the code that starts a partition with its service and
+//! replication protocol. A partition is one replicated log; its service applies the entries and serves requests.
 
 pub(crate) mod control;
 pub(crate) mod pds;

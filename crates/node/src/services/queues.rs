@@ -1,4 +1,9 @@
 //! The queue service: one spool's queues, and the receivers that wait for them.
+//!
+//! A *spool* is a replicated log that stores queues. Its replicas are called *copies*, and each new primary has a new
+//! *epoch*. A *node lease* from the control group lets a copy act as primary; a *message lease* reserves a message for
+//! one receiver. A *last primary* has lost its node lease, and delivers only from queues that allow receives without a
+//! majority.
 
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::api::{Durability, Unavailable};
@@ -114,7 +119,7 @@ pub(crate) struct Queues<T> {
     epoch: u64,
     /// Waiting receivers by queue, oldest first.
     receivers: BTreeMap<u64, VecDeque<Receiver<T>>>,
-    /// An earlier primary may still hand out messages.
+    /// Set while receives must wait, because an earlier primary may still be delivering messages.
     holding: bool,
     unapplied: Unapplied,
     /// The last record that the primary proposed by itself.
@@ -177,7 +182,7 @@ impl<T: Token> Queues<T> {
             && settings().is_some_and(|settings| settings.receive_without_majority)
     }
 
-    /// Whether it may respond to waiting receivers. A last primary has only those of queues that allow it.
+    /// Whether this copy may respond to waiting receivers. On a last primary, all of them are for queues that allow it.
     fn delivers(&mut self, cx: &Context<'_, T>) -> bool {
         if self.is_last_primary() {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);

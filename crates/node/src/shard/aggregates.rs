@@ -1,4 +1,4 @@
-//! Cached aggregates over all groups, so that a turn touches only the groups that it concerns.
+//! Cached aggregates over all groups, so that a turn (one event-loop iteration) touches only the groups that have work.
 //!
 //! After a sync, the groups' state is no longer in the CPU caches. Visiting every group in every turn would cost a
 //! single write more than processing its own group.

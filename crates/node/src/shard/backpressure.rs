@@ -25,8 +25,9 @@ impl<T: Token> ShardCore<T> {
             .then_some(Unavailable::RaftUncommittedBackpressure)
     }
 
-    /// Makes sends stop while checkpoints and two more WAL segments still fit. Only a checkpoint frees acked messages,
-    /// and the WAL's reserve alone is too small to ack a backlog.
+    /// Sets the budget for queue sends from the free disk space, so that sends stop while checkpoints and two more WAL
+    /// segments still fit. Only a checkpoint frees acked messages, and the WAL's reserve alone is too small to ack a
+    /// backlog.
     pub(crate) fn set_disk_free(&mut self, free: u64) {
         let unmoved: u64 = self.running_partitions().map(|partition| partition.store.unmoved_bytes()).sum();
         // A message is in the WAL and in a data file for a while.
@@ -48,7 +49,7 @@ impl<T: Token> ShardCore<T> {
         }
         match request {
             _ if !request.is_write() => None,
-            // Acks leave enough for a purge.
+            // Acks must leave enough WAL space for a purge.
             Request::Settle(_) if self.wal_lacks_space(self.reserve_bytes(true), true) => {
                 Some(Unavailable::WalDiskPressure)
             }
@@ -66,7 +67,8 @@ impl<T: Token> ShardCore<T> {
         self.pressure(bytes, false)
     }
 
-    /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.
+    /// Whether a follower accepts more entries. It reserves the last of the WAL's space for votes and membership
+    /// changes.
     pub(super) fn follower_has_space(&self, bytes: u64) -> bool {
         !self.wal_lacks_space(bytes, bytes < 4_096)
     }

@@ -11,7 +11,8 @@ const FULL_TICKS_MAX: u64 = 50;
 /// A batch of this many frames is applied while the disk syncs the next one. For a smaller one, a second pass over the
 /// groups and a thread wake-up cost more than that saves.
 const OVERLAP_FRAMES_MIN: usize = 256;
-/// So is a batch that fills this fraction of a segment, where the disk is the bottleneck.
+/// A batch that fills this fraction of a segment is overlapped in the same way, because the disk is then the
+/// bottleneck.
 const OVERLAP_SEGMENT_DIVISOR: u64 = 256;
 
 impl<T: Token> ShardCore<T> {

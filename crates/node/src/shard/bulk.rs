@@ -7,10 +7,10 @@ use super::ShardOptions;
 
 const LARGE_FRAME_BYTES: u64 = 4 << 10;
 
-/// The level that about 30 MB/s reach.
+/// The `Bulk` value from which checkpoints are delayed. About 30 MB/s of large appends reach it.
 const LEVEL_MIN: u64 = 24 << 20;
 
-/// Recent bytes in large stream frames, less eight times the other bytes.
+/// A decaying sum of the bytes in large stream frames, minus eight times all other bytes.
 #[derive(Default)]
 pub(super) struct Bulk(u64);
 

@@ -1,4 +1,4 @@
-//! Chooses the partition to checkpoint next, so that none pins the WAL.
+//! Chooses the partition to checkpoint next, so that none keeps old WAL segments from being released.
 
 use super::{Now, Output, Partition, ShardCore, Slot, Token};
 use highwater_cluster::version::V3;
@@ -44,7 +44,8 @@ impl<T: Token> ShardCore<T> {
                 })
                 .map(|partition| partition.id)
         };
-        // A checkpoint holds only what is applied. Until a diverged tail is, it would be repeated without end.
+        // A checkpoint holds only applied entries. Wait until a diverged replica has applied its whole log, or its
+        // checkpoint would be repeated without end.
         let may_save_tail = |partition: &Partition<T>| {
             let status = partition.replication.status();
             partition.has_unsaved_tail() && status.applied == status.last
@@ -108,14 +109,15 @@ impl<T: Token> ShardCore<T> {
         self.retry(out);
     }
 
-    /// Writes entries again that wait for a quorum in an old segment, so that the next checkpoint can release it.
+    /// Rewrites uncommitted entries from an old WAL segment to the newest, so that the next checkpoint can release the
+    /// old one.
     fn copy_forward(&mut self, number: u32) {
         let full = self.wal_free_bytes.is_some() || self.full.is_some();
         let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { return };
         let journal = &mut partition.journal;
         let segment_bytes = self.options.wal_segment_bytes;
         let bytes: u64 = journal.unapplied().iter().map(|stored| u64::from(stored.location.length)).sum();
-        // Far enough back that the copy itself does not call for another.
+        // The segment must be so old that the rewritten entries do not immediately need rewriting again.
         let old = |segment: u64| segment + 2 + 2 * bytes / segment_bytes <= self.segment_newest;
         if !full
             && partition.leaving.is_none()

@@ -1,4 +1,8 @@
-//! The shard's part in a cluster: packets, reports, routes, and each partition's placement.
+//! Keeps the shard in step with the cluster: exchanges packets with peers, publishes routes, and passes each partition
+//! its placement.
+//!
+//! A *report* is a node's periodic status message, with the state of each of its replicas. *Routes* say which node
+//! serves each partition. A *placement* is the set of nodes that should hold a partition.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::ClusterView;
@@ -93,7 +97,8 @@ impl Cluster {
         self.reconcile_due |= self.address.is_some() || ticks.is_multiple_of(10);
     }
 
-    /// Takes a partition's outgoing messages. Without a number for the wire, they are dropped.
+    /// Collects a partition's outgoing messages. They are dropped without a `wire_number`, the number by which peers
+    /// know the partition.
     pub fn collect<T>(&mut self, partition: &mut Partition<T>, wire_number: Option<u32>) {
         for (to, message) in partition.replication.take_messages() {
             let Some(number) = wire_number else { continue };
@@ -124,7 +129,8 @@ impl Cluster {
         }
     }
 
-    /// A running node's own report takes precedence. The topology may be older than the member file, so only its changes count.
+    /// Updates the peer addresses. A running node's own report takes precedence. The topology may be older than the
+    /// member file, so it overrides a known address only when it changes that address.
     fn learn_addresses(&mut self, topology: &Topology) {
         for (id, node) in topology.members() {
             let previous = self.routes.topology.nodes.get(&id);

@@ -1,4 +1,7 @@
-//! Compares this node's replicas with those of its peers, and sets aside one that holds writes which its group lost.
+//! Detects replicas that have diverged: they hold writes which the rest of their group lost.
+//!
+//! Peers report checksums of their applied entries (their *history*). To *set aside* a replica is to take it out of its
+//! group, save its data in `divergent/` for the operator, and rebuild it.
 
 use super::{Output, Partition, ShardCore, Slot, Token};
 use crate::api::{GroupState, Unavailable};
@@ -17,7 +20,7 @@ const DIVERGED: &str = "its history differs from its group's, so it must not vot
 impl<T: Token> ShardCore<T> {
     /// Checks every replica against a node's latest report.
     pub(super) fn compare_histories(&mut self, node: u64) {
-        // The reports are of the cluster's lineage. A replica that a restore has replaced differs from them on purpose.
+        // Skip a PDS replica from before a restore: peers report the restored PDS, so a difference is expected.
         let replaced_pds = self.shared_pds().is_none().then(|| self.pds_number());
         let stores = &self.opener.stores;
         let peers = &self.cluster.peers;
@@ -50,8 +53,9 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Stores the commit index of idle replicas. Otherwise it waits for the next write, and after a restart the last writes
-    /// would look unacknowledged: a group that lost them could overwrite them without a report.
+    /// Writes the commit index of idle replicas to the WAL. Otherwise it would be stored only with the next write, and
+    /// after a restart the last writes would look unacknowledged: a group that lost them could overwrite them
+    /// unnoticed.
     pub(super) fn store_commit_indexes(&mut self) {
         if !self.is_member() || !self.may_write_own_record() {
             return;
@@ -67,7 +71,8 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Whether installing this snapshot would drop applied entries, although no election accepted that.
+    /// Whether installing this snapshot would drop applied entries, other than those that an election knowingly
+    /// discarded.
     pub(super) fn snapshot_drops_writes(&self, partition: &Partition<T>, snapshot: &Meta) -> bool {
         let own = &partition.journal.history;
         let last = own.last();

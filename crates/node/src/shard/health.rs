@@ -1,4 +1,7 @@
-//! The node's view of itself: its clock, its disk and its links.
+//! Monitors this node's clock, disk and peer connections. A node with a serious fault is *impaired*, and gives up its
+//! leaderships.
+//!
+//! Services use the *cluster's time*, which a majority of the nodes' clocks agrees on, instead of the system clock.
 
 use super::{Now, Output, ShardCore, Token};
 use crate::api::{ClockStatus, NodeHealth};
@@ -9,7 +12,8 @@ use highwater_cluster::health::{Health, Impairment};
 use highwater_cluster::lag::CommitHistory;
 use highwater_cluster::monitor::{Monitor, Symptoms};
 
-/// Ticks that one WAL sync may take before the node gives up its work. Ticks, because none pass while it is paused.
+/// Ticks that one WAL sync may take before the disk counts as stalled. Measured in ticks, because none pass while the
+/// process is paused.
 const STALL_TICKS: u64 = 40;
 
 #[derive(Default)]
@@ -29,7 +33,7 @@ pub(super) struct HealthState {
 }
 
 impl<T> ShardCore<T> {
-    /// Passes on what the data directory and the settings say. Call it before the start.
+    /// Sets the recorded clock jump and the limit on spool replicas. Call it before the start.
     pub(crate) fn set_health_inputs(&mut self, jump: Option<ClockJump>, spools_max: Option<u32>) {
         self.health_state.jump = jump;
         self.health_state.spools_max = spools_max;
@@ -134,8 +138,8 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Keeps a wrong system clock on disk. After a restart, one that is ahead would be taken as right, and one that is
-    /// behind would stamp writes until a majority agrees.
+    /// Records in the data directory that the system clock is wrong. Otherwise, after a restart, a clock that is ahead
+    /// would be trusted, and one that is behind would timestamp writes until a majority agrees on the time.
     fn record_jump(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         let clock = &self.health_state.clock;
         if clock.state() == ClockState::Unconfirmed {

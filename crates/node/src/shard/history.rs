@@ -1,4 +1,7 @@
 //! Removes the restore marker once every stream group has recorded its new history.
+//!
+//! The marker is the file that declares a restore from a backup. A group records a new history by committing an entry
+//! that changes the incarnation ID of each of its streams.
 
 use super::{Mark, Output, ShardCore, Token};
 

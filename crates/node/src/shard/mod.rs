@@ -1,4 +1,5 @@
-//! The shard core: all partitions of a node, without threads.
+//! The shard core: the state machine that runs all partitions of a node, without threads. A partition is one replicated
+//! log: a stream group, the control group, a spool of queues, or the PDS.
 //!
 //! One event-loop iteration (a turn) calls [`ShardCore::step`] for each input, then [`ShardCore::turn`] once. The
 //! driver performs the outputs. The running core writes no files, reads no clock and draws no entropy, so a simulator
@@ -112,7 +113,7 @@ pub struct ShardCore<T> {
     uncommitted_bytes: u64,
     aggregates: Aggregates,
     ticks: u64,
-    /// Something came since the last turn that should not wait for the batch in flight.
+    /// An input has arrived since the last turn that should not wait for the batch in flight.
     turn_due: bool,
     failed: Option<String>,
     /// The restore marker, until every group has recorded its new history.

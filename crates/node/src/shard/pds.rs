@@ -1,4 +1,9 @@
-//! The shard's part in the PDS: which replica may take part in the cluster, and what the writer sees of it.
+//! Manages this node's replica of the PDS: whether it may exchange messages with peers, and the status that the PDS
+//! reads.
+//!
+//! A *lineage* identifies one continuous history of the PDS, and a restore starts a new one. Only replicas of the
+//! cluster's lineage take part in replication. *Adoption* makes the contents of the PDS directory the only replica of a
+//! new group.
 
 use super::{Output, ShardCore, Slot, Token};
 use crate::api::pds::{Session, Summary};
@@ -47,7 +52,7 @@ pub struct Membership {
     pub is_current: bool,
     /// The lineage that the cluster replicates.
     pub lineage: Lineage,
-    /// The node that holds the only replica until there is one.
+    /// The node that holds the only replica until the cluster replicates the PDS.
     pub home: u64,
 }
 
@@ -148,7 +153,8 @@ impl<T: Token> ShardCore<T> {
         self.is_member().then_some(Membership { is_current, lineage: topology.pds, home: topology.pds_node })
     }
 
-    /// The lineage that the cluster replicates, if this node's replica is of it. No other replica reaches a peer.
+    /// The lineage that the cluster replicates, if this node's replica belongs to it. Any other replica is hidden from
+    /// peers.
     pub(super) fn shared_pds(&self) -> Option<Lineage> {
         let topology = &self.routes().topology;
         let own = self.pds_service()?.state.group.lineage;
@@ -181,7 +187,8 @@ impl<T: Token> ShardCore<T> {
         if !self.pds_service().is_some_and(|pds| pds.state.group.is_ready) {
             return Placement::default();
         }
-        // Every handover ends the writer's session, so no node is preferred. One that cannot serve passes it on in a circle.
+        // Put this node first, so that it stays leader: every handover ends the PDS writer's session. A node that
+        // cannot serve hands over to the next in circular order.
         let own = placement.voters.iter().position(|node| *node == self.cluster.node);
         placement.voters.rotate_left(own.unwrap_or(0));
         placement

@@ -64,7 +64,7 @@ impl Rebuilds {
 }
 
 impl<T: Token> ShardCore<T> {
-    /// Takes a rolled-back replica out of its group for good.
+    /// Permanently takes a rolled-back replica (one with less data than it acknowledged earlier) out of its group.
     pub(super) fn retire(&mut self, number: u32, out: &mut Vec<Output<T>>) {
         if self.running(number).is_some_and(|partition| partition.leaving.is_some()) {
             return;
@@ -95,7 +95,8 @@ impl<T: Token> ShardCore<T> {
         out.extend([Output::Reader(GroupId(number), None), Output::Abandon(self.opener.stores.owner(number))]);
     }
 
-    /// `current` says whether the topology can be relied on.
+    /// Plans each partition's next task, and starts those that can run. `current` says whether the topology can be
+    /// relied on.
     pub(super) fn plan_rebuilds(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
         let listed = self.cluster.routes.topology.partitions(self.groups()).map(|id| self.number_of(id));
         let numbers: BTreeSet<u32> = listed.chain(self.slots.keys().copied()).collect();

@@ -53,7 +53,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// One group's share.
+    /// One group's part of the metadata cache budget.
     fn hot_bytes_max(&self) -> u64 {
         self.hot_metadata_bytes / u64::from(self.groups.max(1))
     }
@@ -215,7 +215,7 @@ pub(crate) fn open_group(
     let unreadable = |error| format!("cannot read {}: {error}", stores.root.display());
     let is_pds = stores.id(number) == PartitionId::Pds;
     let directory = match stores.current(number).map_err(unreadable)? {
-        // The PDS decides whether to adopt it.
+        // This store does not belong to this WAL. The PDS decides whether to start a new group from it.
         Some(directory) if is_pds && !stores.is_own_pds(&directory).map_err(unreadable)? => return Ok(None),
         Some(directory) => directory,
         None if member || is_pds || stores.id(number).is_spool() => return Ok(None),
@@ -235,7 +235,8 @@ pub(crate) fn open_group(
     Ok(Some(replay))
 }
 
-/// The WAL releases only what a checkpoint covered, so a checkpoint that ends earlier has lost its successor.
+/// Checks that there is no gap between a checkpoint and the WAL. The WAL releases only what a checkpoint covered, so a
+/// gap means that a later checkpoint was lost.
 pub(crate) fn check_follows(start: u64, released: u64) -> Result<(), String> {
     if released > start {
         return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", start - 1));

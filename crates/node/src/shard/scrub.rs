@@ -44,7 +44,8 @@ impl<T: Token> ShardCore<T> {
         self.group(id).is_some_and(|group| group.store.residence(object) == Residence::Absent)
     }
 
-    /// A backup must hold every acknowledged write, so the leadership is confirmed first.
+    /// Pins a fresh checkpoint for a backup. It must hold every acknowledged write, so the leadership is confirmed
+    /// first.
     pub(super) fn request_pin(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
         let rejection = self.rejection(number);
         if rejection.is_none()

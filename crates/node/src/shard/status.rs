@@ -65,7 +65,8 @@ impl<T: Token> ShardCore<T> {
         status
     }
 
-    /// Whether the spool of this partition still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    /// Whether this spool has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes
+    /// for.
     pub(crate) fn is_growing(&self, partition: u32, account: &str) -> bool {
         let Some(Slot::Control(control)) = self.slots.get(&self.control_number()) else { return false };
         let wanted = control.state.wanted_replicas(account);

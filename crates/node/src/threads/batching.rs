@@ -1,4 +1,5 @@
-//! Lets the requests that an event loop reads together share one turn of the shard and one sync.
+//! Batches the requests that a front end's event loop reads together, so that the shard processes them in one
+//! iteration, with one WAL sync.
 
 use super::{Reply, Shard, ShardMessage};
 use crate::shard::Input;

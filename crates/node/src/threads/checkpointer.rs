@@ -1,4 +1,5 @@
-//! The thread that moves bytes from the log into data files.
+//! The thread that runs checkpoints, which move data from the WAL into data files. It also deletes unused files and
+//! updates the restore marker and the clock jump file.
 
 use super::{PanicGuard, Shard, ShardMessage, Shared};
 use crate::api::StorageFault;

@@ -124,7 +124,8 @@ pub(crate) struct Shared {
     pub control: watch::Sender<Option<Arc<View>>>,
     /// The last known state, for use while that is `None`.
     pub stale_control: Mutex<Option<Arc<View>>>,
-    /// Held while a spool gets its copies, so that two do not take a node's last descriptors.
+    /// Held while a spool's replicas are assigned to nodes, so that two spools cannot both take a node's last file
+    /// descriptors.
     pub spool_activation: tokio::sync::Mutex<()>,
     pub storage: Faults,
     pub backups: Backups,

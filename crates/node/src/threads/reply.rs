@@ -1,4 +1,5 @@
-//! Reply handles for production.
+//! Reply handles for production, which deliver the shard's replies to a waiting task or to the node that forwarded the
+//! request.
 
 use super::Admission;
 use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
@@ -14,7 +15,8 @@ use tokio::sync::oneshot::Sender;
 /// A waiting task. A write keeps its body's memory reservation until the reply is sent.
 pub(crate) enum Reply {
     Write(Sender<Result<WriteAnswer, Unavailable>>, Option<Admission>),
-    /// A write of another node. Its response is queued, and the shard flushes all of a turn together.
+    /// A write that another node forwarded. Its response is queued, and flushed with the others of the same event-loop
+    /// iteration.
     Forwarded(Arc<Network>, CallId),
     /// The same for a queue write in format version 1.
     ForwardedVersion1(Arc<Network>, CallId),

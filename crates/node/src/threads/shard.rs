@@ -1,4 +1,5 @@
-//! The production shard: the core behind a lock, driven by its callers (flat combining).
+//! The production shard: the `ShardCore` state machine behind a lock, driven by its callers (flat combining). A *turn*
+//! is one iteration of its event loop.
 //!
 //! Passing a request to another thread and back costs two wake-ups, each slower than the work itself. Instead, a caller
 //! posts its request to the inbox. If the lock is free, it takes the whole inbox, runs a turn, and checks the inbox
@@ -20,7 +21,7 @@ use std::time::Duration;
 /// Milliseconds of a tick: the unit of elections and heartbeats.
 const TICK_MS: u64 = 100;
 
-/// Ticks between two searches for space on a full disk.
+/// Ticks between two checks for free disk space.
 const SPACE_TICKS: u32 = 5;
 
 /// Limit on the inputs of one turn. Large enough to batch all concurrent callers, and small enough that a turn takes

@@ -1,4 +1,4 @@
-//! Explains why draining a node cannot finish.
+//! Explains why draining a node (moving all its replicas to other nodes) cannot finish.
 
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::PartitionId;
@@ -55,7 +55,8 @@ impl<T: Token> ShardCore<T> {
         self.peers().health(node).and_then(|health| health.spools_max).is_some_and(|max| copies >= max as usize)
     }
 
-    /// A node that must work for the move: one that has yet to get a replica, or one without which fewer than `quorum` work.
+    /// Describes a faulty node that blocks the move: one that has yet to get a replica, or any if fewer than `quorum`
+    /// nodes work.
     fn placement_obstacle(&self, partition: u32, holders: &[u64], quorum: usize) -> Option<String> {
         let placed = self.placement(partition).voters;
         let faulty = Vec::from_iter(placed.iter().filter_map(|node| Some((*node, self.fault_of(*node)?))));

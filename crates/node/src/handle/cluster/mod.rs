@@ -60,7 +60,7 @@ impl Handle {
         self.shared.usage.limiter.get_or_init(|| limiter);
     }
 
-    /// The least that holds for every committed write to a stream: a majority of its voters has it.
+    /// The minimum durability of every committed write to a stream: a majority of its group's voters.
     /// # Errors
     /// `GroupRestarting` after a shutdown.
     pub async fn committed_durability(&self, path: &str) -> Result<Durability, Unavailable> {
@@ -171,9 +171,10 @@ impl Handle {
         })
     }
 
-    /// Takes the system clock as right after it jumped, and returns how far the time moved. Data may expire at once.
+    /// Accepts the system clock as correct after it jumped, and returns how far the time moved. Data may expire at
+    /// once.
     /// # Errors
-    /// `Conflict` if other nodes have a say in the time.
+    /// `Conflict` if the node has peers, because the majority of their clocks then sets the time.
     pub async fn accept_clock(&self) -> Result<i64, ClusterError> {
         let clock = self.query_core(|core| core.health().clock).await?;
         if clock.state == ClockState::Jumped {

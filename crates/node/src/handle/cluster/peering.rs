@@ -1,4 +1,4 @@
-//! A member's side of the network: starts and stops the transport, and serves what other nodes send.
+//! Starts and stops a cluster member's peer transport, and serves the packets and calls that other nodes send.
 
 use super::{quotas, rescue};
 use crate::api::Unavailable;
@@ -128,7 +128,7 @@ pub(crate) fn hand_over(handle: &Handle) {
         let (sender, receiver) = mpsc::channel();
         handle.shard.post(ShardMessage::Query(Box::new(move |core| sender.send(unfinished(core)).unwrap_or_default())));
         let done = receiver.recv_timeout(HANDOVER_WAIT) != Ok(true);
-        // Also at the end: requests that were already on their way here get a definite response.
+        // Sleep after the last check too, so that requests already on their way here get a definite response.
         std::thread::sleep(Duration::from_millis(150));
         if done {
             return;

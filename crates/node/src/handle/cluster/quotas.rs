@@ -1,4 +1,5 @@
-//! Exchanges [`crate::api::usage`] between nodes. Nothing is sent while no plan sets a limit.
+//! Background tasks that exchange accounts' rate-limit and storage usage between nodes ([`crate::api::usage`]). Nothing
+//! is sent while no plan sets a limit.
 
 use crate::handle::Handle;
 use crate::handle::forward::Request;
@@ -19,7 +20,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 /// Reports to the other nodes what was spent here. A lost message only lets an account spend that amount twice.
 pub(super) async fn share_rates(handle: Arc<Handle>, network: Arc<Network>) {
     let take = || handle.shared.usage.limiter.get().map(|limiter| limiter.take_spent()).unwrap_or_default();
-    // What was spent before `cluster init` is long paid for.
+    // Discard what was spent before `cluster init`: it no longer counts against any rate limit.
     take();
     loop {
         sleep(RATES_INTERVAL).await;
@@ -33,7 +34,8 @@ pub(super) async fn share_rates(handle: Arc<Handle>, network: Arc<Network>) {
     }
 }
 
-/// Asks the leaders of groups that this node does not hold. While one is unreachable, its last count is used.
+/// Polls bucket sizes from the leaders of groups that have no replica here. While a leader is unreachable, its last
+/// count is used.
 pub(super) async fn count_stored(handle: Arc<Handle>, network: Arc<Network>) {
     let counts = || handle.shared.usage.stored_elsewhere.write().unwrap_or_else(PoisonError::into_inner);
     let groups = handle.groups();

@@ -1,4 +1,5 @@
-//! Rotates the cluster secret. It travels in calls and never in the log, which backups contain.
+//! Rotates the cluster secret on all members. The secret is sent in direct calls and never written to the log, because
+//! backups contain the log's data.
 //!
 //! After any interruption, every member still accepts every secret that another presents.
 

@@ -53,7 +53,8 @@ impl Handle {
         }
         self.store_address(network, &node.peer_address, listen)?;
         self.record_node(id, &node).await?;
-        // The control leader also records a new peer address by itself, with the URL that it knew, and may have come second.
+        // Record it again: the control leader also records a new peer address by itself, with the old URL, and may have
+        // overwritten the first change.
         if changes_url {
             self.record_node(id, &node).await?;
         }

@@ -63,7 +63,7 @@ pub struct SpoolSummary {
     pub copies: Vec<u64>,
     /// Whether it is inactive, or has a primary and an intact, current copy on each of its nodes, and is not growing.
     pub healthy: bool,
-    /// Whether it still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    /// Whether it has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes for.
     #[serde(default)]
     pub growing: bool,
     /// The last committed LSN.
@@ -110,11 +110,11 @@ pub struct NodeStatus {
     pub sent_bytes: u64,
     /// Frames for it that were dropped.
     pub dropped_frames: u64,
-    /// Why it gives up its work.
+    /// The fault that makes it give up its leaderships, if any.
     pub impairment: Option<Impairment>,
     /// How far its system clock is ahead of the cluster's time, if it is up and reports it.
     pub clock_skew_ms: Option<i64>,
-    /// The members that it does not hear.
+    /// The members from which it receives no messages.
     #[serde(default)]
     pub unheard: Vec<u64>,
     /// Why its drain cannot finish.

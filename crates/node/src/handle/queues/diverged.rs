@@ -1,4 +1,5 @@
-//! Reads a copy that was set aside under `divergent/` because its spool lost its latest writes.
+//! Reads the messages in a diverged spool replica: one that holds writes which the rest of the spool lost, and that the
+//! node therefore kept in `divergent/`.
 
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::runtime::meta::Meta;

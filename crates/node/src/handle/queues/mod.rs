@@ -136,7 +136,7 @@ impl Handle {
             let QueueAnswer { result, durability, epoch } =
                 self.spool_request_since(began, spool, queue, request, wait).await?;
             match result {
-                // It has just moved.
+                // The queue has just moved to another spool.
                 Err(Error::QueueNotFound) if self.spool_of(account, queue)? != spool => {}
                 Err(Error::Switching) if began.elapsed() < wait => {
                     let mut routes = self.shared.routes.subscribe();

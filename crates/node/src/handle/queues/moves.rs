@@ -1,4 +1,7 @@
-//! Moves queues to another spool. Every step can be repeated by the next primary.
+//! Moves a queue from one spool (a replicated log that stores queues) to another.
+//!
+//! The source's primary runs the move. Every step can be repeated, so a new primary can continue it. A *live move*
+//! copies the queue while it is in use. To *bind* a queue is to record its spool in the control group.
 
 use super::{QueueError, Served};
 use crate::handle::Handle;
@@ -58,7 +61,7 @@ impl Handle {
         Some((account.clone(), Listing { target_exists, at_source }))
     }
 
-    /// Takes a live move as far as it goes.
+    /// Runs the steps of a live move until none is left or one fails.
     pub(super) async fn run_live_move(&self, from: u32, to: u32, task: Task) -> Result<(), QueueError> {
         let queues = task.details.queues.clone();
         let mut mover = Mover::new(from, task);

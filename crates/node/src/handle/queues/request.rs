@@ -1,4 +1,5 @@
-//! Takes a request to its spool's primary, and reads the messages of the response there.
+//! Sends a queue request to the primary of its spool (the replicated log that stores the queue). The primary reads the
+//! response's message bodies from disk.
 
 use crate::api::StorageFault;
 use crate::api::Unavailable;
@@ -21,7 +22,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// How much longer than its wait a receive may take, and the time that even a short one has to find the primary.
+/// A receive times out this long after its wait ends, but not before `RECEIVE_TIMEOUT_MIN`, so that even a short one
+/// has time to find the primary.
 const RECEIVE_SLACK: Duration = Duration::from_millis(1_500);
 const RECEIVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 

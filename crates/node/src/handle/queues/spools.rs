@@ -1,4 +1,7 @@
-//! Creating spools, and their status.
+//! Creates spools and reports their status.
+//!
+//! A spool is a replicated log that stores queues, and its replicas are called *copies*. A spool is first registered in
+//! the control group, and then *activated*, which assigns its copies to nodes.
 
 use super::{QueueError, check_name};
 use crate::handle::Handle;
@@ -26,7 +29,7 @@ pub struct SpoolStatus {
     pub need_copies: usize,
     /// The copies that are up and count towards a quorum.
     pub have_copies: usize,
-    /// Whether it still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    /// Whether it has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes for.
     pub growing: bool,
     /// Its copies.
     pub copies: Vec<CopyStatus>,
@@ -220,7 +223,7 @@ impl Handle {
             return Err(QueueError::PlanLimit(limit));
         }
         if self.limit(account, Resource::Spools).is_some() {
-            // The default spool counts, and is never refused.
+            // Register the default spool first: it counts towards the limit, but is never rejected.
             self.spool_number(account, DEFAULT_SPOOL).await?;
         }
         let number = self

@@ -1,4 +1,4 @@
-//! Statistics of many spools at once.
+//! Collects queue statistics from many spools at once, for status reports and account limits.
 
 use super::SpoolStatus;
 use crate::api::Unavailable;

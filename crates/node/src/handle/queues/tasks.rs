@@ -1,4 +1,7 @@
-//! The background work of a spool's primary that needs other partitions: moves, and what keys and plans forbid.
+//! Background work for the spools whose primary is this node: runs queue moves, cancels the tasks of revoked keys, and
+//! pauses (*holds*) the schedules of accounts that may not send.
+//!
+//! It runs outside the queue service because it needs other spools or the control group.
 
 use super::moves::STEP_WAIT;
 use crate::handle::Handle;
@@ -99,7 +102,8 @@ impl Handle {
         self.count(name, Resource::Messages).await.used < limit
     }
 
-    /// A key that this node does not know yet has not ended.
+    /// Whether the key that started a task has expired or was revoked, or its account was. False for a key that this
+    /// node does not know yet.
     fn key_has_ended(&self, task: &Task) -> bool {
         let Some(view) = self.shared.control.borrow().clone() else { return false };
         let id = task.details.caller.key.as_deref().and_then(KeyId::parse);

@@ -52,10 +52,10 @@ fn with_object(store: &mut Store, object: u64) -> &mut Store {
     store
 }
 
-/// What the group keeps beside the accounts.
+/// The metadata of the PDS's Raft group.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Group {
-    /// Its history.
+    /// Identifies its history. A restore starts a new lineage.
     pub lineage: Lineage,
     /// The settings with which it last became ready.
     pub identity: Option<Identity>,
@@ -78,7 +78,7 @@ struct BlobObject {
 pub struct PdsState {
     /// Accounts, events and sequence numbers.
     pub state: State,
-    /// What the group keeps beside them.
+    /// The Raft group's metadata.
     pub group: Group,
     /// Transactions that were replayed from the WAL at the start.
     pub replayed: u64,
@@ -242,7 +242,8 @@ impl PdsState {
         self.uploads.iter().copied().find(|object| self.objects.get(object).is_some_and(is_wanted))
     }
 
-    /// `start` is the upload as the chunk expects it. A chunk that does not continue it is ignored, so that it never completes.
+    /// Appends a chunk to an upload. `start.bytes` is the chunk's offset. A chunk at any other offset than the upload's
+    /// end is ignored, so the upload never completes.
     fn append_chunk(&mut self, object: u64, start: BlobObject, chunk: &[u8], location: Location, store: &mut Store) {
         let continues = match self.objects.get(&object) {
             Some(upload) => self.uploads.contains(&object) && upload.bytes == start.bytes,

@@ -1,4 +1,7 @@
-//! The PDS service. The writer on the leader builds, signs and numbers records; every replica applies them.
+//! The service of the PDS's Raft group.
+//!
+//! The *writer*, the PDS code on the leader, builds, signs and numbers records; every replica applies them. The writer
+//! must hold the latest *session* to propose, and a session ends with the leader's term.
 
 pub(crate) mod machine;
 
@@ -23,9 +26,9 @@ pub(crate) struct Pds<T> {
     pub state: PdsState,
     /// The latest session. It is valid only in its term.
     latest: Session,
-    /// Confirmations that share the next round of heartbeats.
+    /// Requests to confirm the session, which will share the next round of heartbeats.
     unconfirmed: Vec<T>,
-    /// Those that wait for one, by its context.
+    /// The requests whose round of heartbeats is in flight, by its ReadIndex context.
     confirming: BTreeMap<u64, Vec<T>>,
     /// Checkpoints since the replica was opened.
     pub checkpoints: u64,

@@ -1,10 +1,11 @@
-//! The streams of a group that changed recently. Kept in memory only, and only while subscriptions poll it.
+//! A group's change feed: the streams that changed recently. Kept in memory only, and only while subscriptions poll it.
 
 use highwater_stream::tail::{Change, INTERNAL, Position, Tail};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// About half a megabyte with typical paths. A reader that falls further behind scans the group.
+/// Limit on recorded streams: about half a megabyte with typical paths. A reader that falls further behind scans the
+/// group.
 const PATHS_MAX: usize = 4_096;
 
 /// Ticks without a reader after which recording stops: one minute.

@@ -1,4 +1,7 @@
-//! Commands that a group proposes by itself: those needed before it serves, and those for expiry.
+//! Commands that a stream group's leader proposes by itself: those needed before it serves, and those for expiry.
+//!
+//! A *history event* records a restore and changes every stream's incarnation ID. A *touch* restarts a stream's sliding
+//! expiry after an access. A *sweep* is the periodic search for expired data.
 
 use super::Streams;
 use super::cache::Parked;

@@ -1,4 +1,5 @@
-//! The stream machine together with its store.
+//! Connects the stream state machine to its store: loads checkpoints, applies commands' effects, and loads and evicts
+//! cached streams.
 
 use crate::runtime::error::PartitionError;
 use crate::runtime::load::Load;

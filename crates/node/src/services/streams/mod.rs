@@ -71,7 +71,7 @@ impl<T> Streams<T> {
         Command::restamp(&mut record[ENTRY_HEADER_BYTES..], self.clock);
     }
 
-    /// Takes a read. Returns whether a turn is due.
+    /// Serves or queues a read. Returns whether the group has work for the next event-loop iteration.
     fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
         match pending.query {
             Query::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),

@@ -1,8 +1,8 @@
 //! Stream reads.
 //!
 //! A linearizable read waits until a majority has confirmed the leadership and every entry committed before the read is
-//! applied (ReadIndex, Raft thesis 6.4). All reads of a turn share one confirmation. A single voter is its own
-//! majority, so its reads are confirmed in the same turn.
+//! applied (ReadIndex, Raft thesis 6.4). All reads of a turn (one event-loop iteration) share one confirmation. A
+//! single voter is its own majority, so its reads are confirmed in the same turn.
 
 use super::Streams;
 use super::cache::Parked;
@@ -123,7 +123,8 @@ impl<T> Streams<T> {
         out.push(Output::Answer(token, answer));
     }
 
-    /// An early result refers to a write that was already applied. It reports the current durability.
+    /// Checks a keyed write before its body is read. A result refers to a write that was already applied, and reports
+    /// the current durability.
     fn answer_early(&mut self, path: &str, incarnation: Incarnation, key: &ProducerKey, now: Now) -> Answer {
         let result = self.state.machine.early(path, now.wall, incarnation, key);
         if result.is_some() {

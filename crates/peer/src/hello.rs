@@ -1,4 +1,5 @@
-//! The greeting. It is exchanged before TLS, so that a mismatch gets a precise error, and repeated inside TLS.
+//! The greeting that opens a connection: it names the cluster and both nodes, and negotiates the protocol version. It
+//! is exchanged before TLS, so that a mismatch gets a precise error, and repeated inside TLS.
 
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::io::{self, Read};
@@ -15,7 +16,7 @@ pub const VERSION_OLDEST: u16 = 2;
 /// The cluster ID's padding ends with a zero byte and the newest version. Version 2 ignores what follows the zero.
 const NEWEST_AT: usize = Hello::BYTES - 2;
 
-/// A connection's traffic. Large responses must not delay heartbeats.
+/// The kind of traffic on a connection. Each kind has its own, so that large responses do not delay heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Channel {
     /// Log replication and node reports.
@@ -24,7 +25,7 @@ pub enum Channel {
     Calls,
 }
 
-/// Who is speaking to whom.
+/// The greeting that each side sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest protocol version that the sender accepts. A node of version 2 requires that this equals its own.

@@ -1,4 +1,4 @@
-//! What a node presents to its peers and accepts from them. It can change while the transport runs.
+//! A node's greeting and TLS configuration. Both can change while the transport runs.
 
 use crate::hello::Hello;
 use rustls::{ClientConfig, ServerConfig};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Clone)]
 pub(crate) struct Identity {
-    /// Each connection sets the peer and the channel.
+    /// The template for greetings. Each connection fills in the peer and the channel.
     pub hello: Hello,
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Bytes of one frame: twice the largest request.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// Takes what arrives, on the connection's thread. The peer is slowed down while a call blocks.
+/// Callbacks for incoming frames, run on the connection's thread. Blocking in one slows the peer down.
 pub trait Receiver: Send + Sync + 'static {
     /// Frames that arrived together.
     fn frames(&self, from: u64, channel: Channel, frames: Vec<Bytes>);

@@ -372,7 +372,8 @@ mod tests {
         address
     }
 
-    /// A node calls as soon as it hears its peer. A dropped response left a joining node without replicas for ten minutes.
+    /// A node sends calls as soon as its peer has connected to it. A dropped response would leave a joining node
+    /// without replicas for ten minutes.
     #[test]
     fn a_response_is_queued_as_soon_as_the_caller_hears_this_node() {
         let (sender, inbox) = mpsc::sync_channel(16);

@@ -1,4 +1,8 @@
-//! Requests to a queue, and their responses.
+//! The requests that the queue state machine accepts, and their responses.
+//!
+//! A *spool* is a set of queues that share one replicated log; a *move* transfers queues to another spool. A receive
+//! *leases* a message, and *settling* the lease acks, nacks or otherwise updates it. *Log time* is the spool's clock,
+//! in milliseconds, which never goes back. Versions are those of the log format.
 
 pub use crate::chunk::Failure;
 pub use crate::dedup::DedupKey;
@@ -32,7 +36,7 @@ pub enum Request {
     Manage(Manage),
     /// `Queue`.
     Describe,
-    /// `Queues`: all of the spool, whichever is named.
+    /// `Queues`: every queue of the spool. The queue name is ignored.
     List,
     /// `Messages`, without leases, in the order of their IDs.
     Browse {
@@ -45,7 +49,7 @@ pub enum Request {
     },
     /// `Messages`: the one with this ID.
     Peek(u64),
-    /// `Task`, whichever queue is named.
+    /// `Task`: the one with this ID. The queue name is ignored.
     Task(u64),
     /// `Keys`: a page of dedup keys from this cursor on, for a move of version 1.
     ExportKeys(u64),
@@ -65,13 +69,14 @@ pub enum Request {
     Schedules,
     /// Creates or replaces the schedule with this name. `Schedule`.
     PutSchedule(String, Box<Definition>),
-    /// Whether the ticks of all schedules of the spool wait, because its account is revoked or at a limit. Not logged. `Done`.
+    /// Suspends or resumes all schedules of the spool, for an account that is revoked or at a limit. Not logged.
+    /// `Done`.
     HoldSchedules(bool),
     /// A step of a move, at its source.
     Export(Export),
     /// A step of a move, at its target.
     Import(Box<Import>),
-    /// `Count`: how many of these sources have no watermark in the queue.
+    /// `Count`: how many of these message sources have no watermark (highest stored sequence) in the queue.
     NewSources(Vec<String>),
 }
 
@@ -82,7 +87,7 @@ pub enum Manage {
     Put {
         /// Its settings.
         settings: Settings,
-        /// The cluster does not list the queue in this spool, so one that an interrupted creation left may be replaced.
+        /// The cluster does not list the queue in this spool, so a leftover of an interrupted creation may be replaced.
         unlisted: bool,
     },
     /// `Queue`.
@@ -98,7 +103,7 @@ pub enum Manage {
     },
     /// `Task`.
     Start(TaskKind, #[serde(with = "since_2")] Caller),
-    /// Cancels a task, whichever queue is named. `Task`.
+    /// Cancels a task. The queue name is ignored. `Task`.
     Cancel(u64),
     /// Takes the dedup keys of a queue that moves here. `Done`.
     ImportKeys(Vec<DedupKey>),
@@ -118,7 +123,7 @@ pub enum Manage {
     DeleteSchedule(String),
 }
 
-/// A receive.
+/// The parameters of a receive request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receive {
     /// How many messages at most.
@@ -205,7 +210,7 @@ pub struct Delivery {
     pub id: u64,
     /// Its state.
     pub state: State,
-    /// Deliveries so far, at least, with a current one.
+    /// A lower bound on its deliveries so far, including the current one.
     pub attempts: u64,
     /// Why it last failed.
     pub reason: Option<String>,
@@ -263,7 +268,7 @@ pub struct Description {
     /// Schedules.
     #[serde(with = "since_2")]
     pub schedules: u64,
-    /// Those whose tick has been waiting for more than a few seconds.
+    /// Schedules whose next message is more than a few seconds overdue.
     #[serde(with = "since_2")]
     pub overdue_schedules: u64,
     /// Sources with a watermark.
@@ -423,7 +428,7 @@ impl Response {
         }
     }
 
-    /// Completes it with the bytes of [`Self::stored_ranges`], in that order.
+    /// Fills in the response with the bytes of [`Self::stored_ranges`], in that order.
     /// # Errors
     /// The ID of a message that cannot be decoded.
     pub fn fill(&mut self, ranges: Vec<bytes::Bytes>) -> Result<(), u64> {

@@ -1,12 +1,15 @@
-//! A run of messages that were sent to one queue, stored as one object. It is deleted when none of them is left, so an old
-//! message keeps about 64 KiB on disk beside its own bytes.
+//! Chunks: consecutive messages of one queue, stored together as one store object, and their in-memory states.
+//!
+//! A chunk is deleted once all its messages are gone, so an old message keeps about 64 KiB on disk beside its own
+//! bytes. To save memory, a message's state has one of three forms (`Slot`): *plain* (one bit), *delayed* (a due time),
+//! or a full `Detail`.
 
 use crate::format::since_2;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Messages of one chunk.
+/// The most messages in one chunk.
 pub(crate) const MESSAGES_MAX: usize = 1_024;
 
 /// The full state of a message.
@@ -33,7 +36,7 @@ pub(crate) struct Detail {
     pub failure: Option<Box<Failure>>,
 }
 
-/// Where a dead letter failed.
+/// The queue in which a dead letter failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The name of the queue, which outlasts its deletion and a move.
@@ -137,7 +140,7 @@ impl Chunk {
         index
     }
 
-    /// Takes the offsets and send times of a later copy of this chunk. The added messages have no state.
+    /// Adopts the offsets and send times of a later copy of this chunk. The added messages have no state.
     pub fn grow_to(&mut self, later: &Self) {
         assert!(later.starts.starts_with(&self.starts), "a chunk only grows at its end");
         self.starts.clone_from(&later.starts);

@@ -1,4 +1,4 @@
-//! The dedup keys of one queue, in pages that are stored and dropped as a whole.
+//! The deduplication keys of one queue, in pages that are stored and dropped as a whole.
 
 use crate::message::Hash;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 pub(crate) const KEYS_PER_PAGE: usize = 256;
 
-/// A dedup key.
+/// The record of a send with a dedup key: the hashes of its key and body, and the message's ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DedupKey {
     pub(crate) key: Hash,
@@ -37,7 +37,7 @@ impl DedupKeys {
         Some(&self.pages[object][*index])
     }
 
-    /// The newest page, if it takes another key.
+    /// The newest page, if it has space for another key.
     pub fn open_page(&self) -> Option<u64> {
         let (object, keys) = self.pages.last_key_value()?;
         (keys.len() < KEYS_PER_PAGE).then_some(*object)

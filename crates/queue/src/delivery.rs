@@ -1,19 +1,20 @@
 //! The leases of one queue, and the indexes that say what is delivered or expires next.
 //!
-//! None of this is replicated. It is rebuilt when a copy becomes the primary.
+//! A lease hides a received message from other receivers. None of this is replicated: it is rebuilt when a replica
+//! becomes the primary.
 
 use crate::chunk::Detail;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a lease does to its message.
+/// Whether a message is withheld from receivers, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// Hides it until this monotonic time.
+    /// Leased until this monotonic time.
     Until(u64),
-    /// Nothing: the lease ran out or was released.
+    /// Not withheld: the lease expired or was released.
     Lapsed,
-    /// It ran out on the last attempt, and the record of that is not applied.
+    /// The lease expired on the last attempt, and the log record of that is not applied yet.
     Exhausted,
     /// An ack is in the log.
     Acking,
@@ -32,7 +33,7 @@ impl Hold {
 /// The latest delivery of a message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lease {
-    /// Its number; 0 if it has no valid token.
+    /// The delivery's number; 0 if it has no valid token.
     pub delivery: u64,
     pub attempts: u64,
     pub hold: Hold,
@@ -53,7 +54,7 @@ type Timed = BTreeSet<(u64, u64)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryIndex {
-    /// Plain messages from this ID on were not delivered yet, and are in no other index.
+    /// Plain messages (those without options) from this ID on were not delivered yet, and are in no other index.
     pub cursor: u64,
     /// Deliverable messages: in order, in order within their group, and by the start of their retention.
     pub ready: BTreeSet<Rank>,
@@ -65,13 +66,13 @@ pub(crate) struct DeliveryIndex {
     pub dead_by_age: Timed,
     /// Deliverable and blocked messages, by the end of their time to live.
     pub by_ttl: Timed,
-    /// Messages with a detail that are not due, by the time they will be.
+    /// Messages stored as a `Detail` that are not due yet, by their due time.
     pub delayed: Timed,
     pub delayed_chunks: DelayedChunks,
     pub leases: BTreeMap<u64, Lease>,
-    /// How many leases count as such.
+    /// The number of leases for which `Hold::counts_as_leased` is true.
     pub leased: usize,
-    /// The leases that run, by their monotonic end.
+    /// The unexpired leases, by their monotonic end.
     pub deadlines: Timed,
     /// How many messages of each ordered group are leased.
     pub leased_by_group: BTreeMap<Box<str>, usize>,

@@ -1,4 +1,4 @@
-//! Why a request was rejected.
+//! The errors with which a queue rejects a request, and the validation helpers that produce them.
 
 use crate::limits::{LEASES_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, is_name};
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ pub enum Error {
     /// The request would reach a queue that the caller's prefixes do not cover.
     #[error("the key's prefixes do not cover every queue that this would change")]
     NotCovered,
-    /// A move would part a queue from those that dead-letter settings link it to.
+    /// A move would separate queues that dead-letter settings link.
     #[error(
         "dead-letter settings link this queue to others, which must stay in one spool. Move them too with `linked`"
     )]

@@ -1,15 +1,15 @@
-//! The queues of one spool.
+//! The message queue state machine of one spool. A spool is a set of queues that share one replicated log.
 //!
 //! # Purpose
 //! A pure state machine. [`Machine::request`] responds from the primary's state or returns a record for the log, and
-//! [`Machine::apply`] applies committed records on every copy. Message bodies stay in the store; a plain message takes
-//! about three bytes of memory, and one that only has a delay about seven.
+//! [`Machine::apply`] applies committed records on every replica. Message bodies stay in the store; a message without
+//! options takes about three bytes of memory, and one that only has a delay about seven.
 //!
 //! # Modules
 //! - [`api`]: requests and responses; [`message`]: what is sent; [`settings`]: a queue's settings
 //! - [`schedule`]: recurring messages; [`task`]: redrives and moves; [`transfer`]: the protocol of a move
 //! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
-//! - `record`: log records; `chunk`: runs of stored messages; `dedup`: dedup keys
+//! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys
 //! - `queue`: one queue's replicated state; `delivery`: its leases and the order of delivery
 //! - `machine`: the operations on all of these, and checkpoints
 //!

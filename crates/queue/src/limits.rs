@@ -31,7 +31,7 @@ pub const LEASES_MAX: usize = 120_000;
 /// Dedup keys of one queue. Each takes about 120 bytes of memory.
 pub const DEDUP_KEYS_MAX: usize = 2_000_000;
 
-/// Outbox sources whose watermark one queue keeps.
+/// Outbox sources for which one queue keeps a watermark (the highest stored sequence).
 pub const SOURCES_MAX: usize = 10_000;
 /// Schedules of one queue.
 pub const SCHEDULES_MAX: usize = 32;
@@ -39,7 +39,7 @@ pub const SCHEDULES_MAX: usize = 32;
 pub const SCHEDULE_BYTES_MAX: usize = 16 << 10;
 /// Tags of one queue.
 pub const TAGS_MAX: usize = 50;
-/// Characters of a tag's value. Its name is a label.
+/// Characters of a tag's value. `LABEL_CHARS_MAX` limits its name.
 pub const TAG_CHARS_MAX: usize = 256;
 
 /// Whether this can name a queue or a spool: letters, digits, `_`, `-` and `.`, but not a dot first.
@@ -49,7 +49,7 @@ pub fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed)
 }
 
-/// Whether an API key's prefixes cover a name. No prefixes cover every name.
+/// Whether an API key's prefixes cover a name. An empty list covers every name.
 ///
 /// The prefix `app` covers `app`, `app-jobs`, `app_jobs` and `app.jobs`, but not `apple`.
 #[must_use]

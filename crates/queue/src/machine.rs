@@ -1,4 +1,7 @@
-//! The state of one spool, and the requests that its primary takes.
+//! The state machine of one spool (a set of queues that share a replicated log), and its request dispatch.
+//!
+//! The primary responds to a request directly or turns it into a log record, which every replica applies. Message
+//! bodies are not kept here: applying a record yields `Effect`s, which the caller performs on the store.
 
 mod apply;
 mod checkpoint;
@@ -31,7 +34,7 @@ use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Store objects, in the order in which they are loaded: queues, then chunks, then pages of dedup keys.
+/// The first object keys of chunks and of dedup key pages. Objects are loaded in key order: queues, chunks, pages.
 const CHUNK: u64 = 1 << 60;
 const KEY_PAGE: u64 = 2 << 60;
 
@@ -56,7 +59,7 @@ pub enum Effect {
     Remove(u64),
 }
 
-/// What becomes of a request.
+/// How the primary handles a request.
 #[derive(Debug)]
 pub enum Handled {
     /// This is the response.
@@ -96,7 +99,7 @@ pub struct Machine {
     /// Queues that may have something new to deliver.
     woken: BTreeSet<u64>,
     tokens: tokens::Tokens,
-    /// The moves whose queues are being read, by task.
+    /// The state of each move that is copying queues to another spool, by task ID.
     exports: BTreeMap<u64, export::Session>,
     /// Why the latest attempt of each move failed.
     export_failures: BTreeMap<u64, String>,
@@ -156,7 +159,7 @@ impl Machine {
         self.wall = wall;
     }
 
-    /// Whether leases go on past their end. While no ack can be logged, ending them would only repeat jobs and use up
+    /// Suspends or resumes lease expiry. While no ack can be logged, expiring leases would only repeat jobs and use up
     /// their attempts.
     pub fn hold_leases(&mut self, held: bool) {
         self.leases_held = held;
@@ -167,7 +170,7 @@ impl Machine {
         self.cluster_version = version;
     }
 
-    /// Takes a request on the primary. A receive returns at once, with or without messages.
+    /// Handles a request on the primary. A receive returns at once, with or without messages.
     /// # Errors
     /// [`Error`].
     pub fn request(&mut self, name: &str, request: Request) -> Result<Handled, Error> {
@@ -260,12 +263,12 @@ impl Machine {
         self.meta.last_number
     }
 
-    /// A queue whose leases or indexes change, and the chunks.
+    /// Borrows a queue and the chunks without marking the queue for the next checkpoint, as for a lease change.
     fn volatile(&mut self, queue: u64) -> (&mut Queue, &Chunks) {
         (self.queues.get_mut(&queue).expect("a queue outlives its messages"), &self.chunks)
     }
 
-    /// A queue whose stored state changes.
+    /// Borrows a queue to change its stored state: marks it for the next checkpoint, and wakes its receivers.
     fn edit(&mut self, queue: u64) -> &mut Queue {
         self.changed.insert(queue, queue);
         self.woken.insert(queue);

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// What is stored of a message, and never changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// The wall clock of the node that took it.
+    /// The wall-clock time at the node that accepted it.
     pub sent_at: Millis,
     /// Whether the body is arbitrary bytes rather than text.
     pub binary: bool,
@@ -103,7 +103,7 @@ pub(crate) fn hash(bytes: &[u8]) -> Hash {
     blake3::hash(bytes).as_bytes().as_chunks().0[0]
 }
 
-/// What the machine needs to know of one message.
+/// The metadata of one message in a send, as the state machine needs it. The content is in the batch's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
     pub length: u32,

@@ -1,4 +1,7 @@
-//! One queue: its stored state, the indexes derived from the chunks, and when its messages are deliverable.
+//! One queue: its stored state, its in-memory indexes, and the rules for when a message is deliverable.
+//!
+//! The states of its messages are in chunks (see `chunk`), each as a *plain* bit, a due time or a full `Detail`. A
+//! *move* transfers a queue between spools, which are sets of queues that share a replicated log.
 
 use crate::chunk::{Chunk, Chunks, Detail, Slot};
 use crate::dedup::{DedupKey, DedupKeys};
@@ -78,9 +81,9 @@ pub(crate) struct Queue {
     /// The chunks that have plain messages, and those that have messages with only a delay.
     pub plain_chunks: BTreeSet<u64>,
     pub delayed_chunks: BTreeSet<u64>,
-    /// The messages with a detail.
+    /// The messages that are stored as a full `Detail`.
     pub detailed: BTreeSet<u64>,
-    /// Those of them that can be redriven.
+    /// The dead letters among `detailed`, which can be redriven.
     pub failed: BTreeSet<u64>,
     pub dead: u64,
     /// In an ordered queue: the messages of each group that are not dead.
@@ -194,7 +197,8 @@ impl Queue {
         self.delivery.leased_by_group.contains_key(group) || self.members(group, 0).next() != Some(id)
     }
 
-    /// Puts a message into the delivery indexes of its state. A held message is in none, so it cannot expire.
+    /// Puts a message into the delivery indexes of its state. A withheld message (see `Hold`) is in none, so it cannot
+    /// expire.
     pub fn reindex(&mut self, id: u64, detail: &Detail, now: u64) {
         self.delivery.remove(id, detail);
         if self.delivery.hold(id) != Hold::Lapsed {

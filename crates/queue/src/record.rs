@@ -1,4 +1,4 @@
-//! The records of a spool's log (`docs/formats/queue.md`).
+//! The records of the replicated log that a spool's queues share, and their encoding (`docs/formats/queue.md`).
 
 use crate::api::{Manage, Settle};
 use crate::format::Version;
@@ -59,7 +59,7 @@ pub(crate) enum Settlement {
     },
 }
 
-/// Advances a schedule. The primary computes the times, so the copies need not agree on time zone rules.
+/// Advances a schedule. The primary computes the times, so the replicas need not agree on time zone rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tick {
     pub schedule: String,
@@ -67,7 +67,7 @@ pub(crate) struct Tick {
     pub due: Option<Millis>,
     pub next: Option<Millis>,
     pub planned_at: Millis,
-    /// Absent if the schedule is only planned again.
+    /// Absent if the record only recomputes the next tick.
     pub message: Option<Item>,
 }
 

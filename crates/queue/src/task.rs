@@ -1,4 +1,5 @@
-//! Background work on a queue: redrives and moves.
+//! Background tasks on a queue: redrives, which make dead letters deliverable again, and moves to another spool (a set
+//! of queues that share a replicated log).
 
 use crate::format::since_2;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ pub struct Task {
     pub moved: u64,
     pub(crate) cursor: u64,
     pub(crate) stepped_at: u64,
-    /// The rest.
+    /// The fields that format version 2 added.
     #[serde(with = "since_2")]
     pub details: TaskDetails,
 }
@@ -106,7 +107,7 @@ impl Task {
         matches!(self.state, TaskState::Running | TaskState::Switching)
     }
 
-    /// Whether the spool must go on remembering it.
+    /// Whether it is active or still has copies to clean up at its target, so that the spool must keep it.
     #[must_use]
     pub fn has_work_left(&self) -> bool {
         self.is_active() || self.details.staged

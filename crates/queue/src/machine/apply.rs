@@ -1,4 +1,4 @@
-//! Applies committed records. No stored result depends on leases, which only the primary has.
+//! Applies committed log records on every replica. No stored result depends on leases, which only the primary has.
 
 use super::{Effect, Machine};
 use crate::api::Response;
@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::record::{Operation, Record};
 
 impl Machine {
-    /// Applies a committed record. [`Self::take_effects`] then has the store's part.
+    /// Applies a committed record. [`Self::take_effects`] then returns the changes to make in the store.
     /// # Errors
     /// Why it changed nothing.
     pub fn apply(&mut self, record: Record) -> Result<Response, Error> {
@@ -38,7 +38,8 @@ impl Machine {
         self.effects.drain(..)
     }
 
-    /// The number of a queue that records may change. A move has neither yet to bring it here nor taken it away.
+    /// The number of a queue that records may change. Fails if a move is still copying the queue to this spool, or has
+    /// switched it to another.
     pub(super) fn writable(&self, name: &str) -> Result<u64, Error> {
         let number = self.number(name)?;
         let queue = &self.queues[&number];

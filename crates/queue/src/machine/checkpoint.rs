@@ -1,4 +1,5 @@
-//! Checkpoints of a spool (`docs/formats/queue.md`).
+//! Writes and loads incremental checkpoints of the queue state machine, and upgrades their format
+//! (`docs/formats/queue.md`).
 
 use super::{CHUNK, KEY_PAGE, Machine};
 use crate::chunk::{Chunk, Failure};
@@ -92,7 +93,7 @@ impl Machine {
         if std::mem::replace(&mut self.version, version) > Version::One {
             return;
         }
-        // Checkpoints of version 1 dropped these fields, so only copies that have not restarted still have them.
+        // Checkpoints of version 1 dropped these fields, so only replicas that have not restarted still have them.
         self.meta = without_version_2_fields(&self.meta);
         for (number, queue) in &mut self.queues {
             queue.stored = without_version_2_fields(&queue.stored);

@@ -1,4 +1,8 @@
-//! The source's side of a live move (see [`crate::transfer`]).
+//! The source's side of a live move, which copies queues to another spool while they are in use (see
+//! [`crate::transfer`]).
+//!
+//! The coordinator (`Mover`) reads the queues page by page. For the last pages the source *freezes* them, rejecting
+//! requests. It then logs the *switch*, after which the move can no longer be cancelled.
 
 use super::{CHUNK, Handled, Machine};
 use crate::api::Response;
@@ -18,7 +22,7 @@ use std::ops::Range;
 /// IDs that the source may use up while it is copied. If it needs more, the copy starts again.
 const SPARE_IDS: u64 = 1 << 28;
 
-/// Unused IDs that a run of IDs may contain.
+/// The largest gap of unused IDs within one ID range of the manifest.
 const ID_GAP_MAX: u64 = 1 << 20;
 
 /// A page takes nothing more once it is about this large, or has this many messages to apply.
@@ -60,7 +64,7 @@ struct Unconfirmed {
     cursors: Cursors,
 }
 
-/// One attempt to copy the queues of a move. It ends with the primary.
+/// One attempt to copy the queues of a move. It is lost when the primary changes.
 #[derive(Debug)]
 pub(super) struct Session {
     attempt: Attempt,
@@ -70,7 +74,7 @@ pub(super) struct Session {
     ids_end: u64,
     /// Chunks that may differ at the target.
     stale: BTreeSet<u64>,
-    /// The search for stale chunks goes round, so that those that keep changing do not hold up the rest.
+    /// The search for stale chunks is round-robin, so that those that keep changing do not starve the rest.
     next_chunk: u64,
     /// The bytes and messages of each chunk that the target has.
     copied: BTreeMap<u64, (u64, u64)>,
@@ -374,7 +378,8 @@ impl Machine {
         shifted
     }
 
-    /// The IDs of all chunks, since a redrive can bring a message of any into a moving queue, and those of future chunks.
+    /// The ID ranges that the target must reserve: those of future chunks and of all existing ones, since a redrive can
+    /// bring a message of any chunk into a moving queue.
     fn id_runs(&self) -> Vec<Range<u64>> {
         let existing = self.chunks.by_key.keys().map(|key| *key..key + MESSAGES_MAX as u64);
         let future = self.meta.last_id + 1..self.meta.last_id + SPARE_IDS;

@@ -1,4 +1,7 @@
-//! The target's side of a live move (see [`crate::transfer`]).
+//! The target's side of a live move, which copies queues from another spool while they are in use (see
+//! [`crate::transfer`]).
+//!
+//! Pages of the source's state are applied to *staged* queues, which clients cannot see until the move activates them.
 
 use super::{CHUNK, Effect, Handled, Machine};
 use crate::api::Response;
@@ -59,7 +62,7 @@ impl Machine {
             _ if self.has_switched(queue) => Err(Error::Switching),
             Some(arrival) if arrival.attempt.spool == attempt.spool && arrival.attempt >= attempt => Err(superseded()),
             Some(_) if queue.is_staged() => Ok(()),
-            // What an interrupted creation left.
+            // A leftover of an interrupted creation.
             None if queue.stored.sent == 0 && self.dead_letter_source(&queue.stored.name).is_none() => Ok(()),
             _ => Err(Error::QueueExists),
         }
@@ -73,7 +76,7 @@ impl Machine {
         // Above all of the source's IDs, so that later messages have higher IDs than the moved ones.
         let mut next_id = manifest.ids.last().map_or(0, |run| run.end).max(self.meta.last_id + 1);
         let mut id_offsets = Vec::new();
-        // Without the gaps between the runs, which would otherwise double with every move.
+        // Drop the gaps between the ID ranges, which would otherwise double with every move.
         for run in manifest.ids {
             id_offsets.push((run.start, next_id - run.start));
             next_id += run.end - run.start;

@@ -1,4 +1,4 @@
-//! Reads that change nothing.
+//! Read-only queue requests: statistics, peeking, browsing and exporting dedup keys.
 
 use super::{CHUNK, Machine};
 use crate::api::{DedupKey, Delivery, Description, Response, State};

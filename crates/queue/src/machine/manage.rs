@@ -1,4 +1,4 @@
-//! Applies changes to whole queues.
+//! Applies management requests, such as creating, configuring, pausing, purging and deleting a queue.
 
 use super::Machine;
 use crate::api::{DedupKey, Manage, Response};
@@ -9,7 +9,7 @@ use crate::settings::{Setting, Settings};
 use crate::task::TaskKind;
 use std::collections::BTreeMap;
 
-/// Milliseconds after which an unlisted queue is taken for the remains of an interrupted creation.
+/// Milliseconds after which an empty queue that the cluster does not list counts as left by an interrupted creation.
 const ORPHAN_MS: u64 = 10_000;
 
 impl Machine {
@@ -59,7 +59,7 @@ impl Machine {
         }
     }
 
-    /// Rejects a change to a queue that a move has frozen. Changes to tasks go on, since they end the move.
+    /// Rejects a change to a queue that a move has frozen. Changes to tasks are allowed, since they end the move.
     pub(super) fn check_not_frozen(&self, name: &str, manage: &Manage) -> Result<(), Error> {
         let is_about_task =
             matches!(manage, Manage::Cancel(_) | Manage::Fail(..) | Manage::AbortMove(_) | Manage::FinishMove(_));
@@ -85,7 +85,7 @@ impl Machine {
         Some(&source.name)
     }
 
-    /// The queue that a field names, which must stay in this spool.
+    /// Resolves the queue name in a request's field. The queue must be in this spool and not moving away.
     pub(super) fn staying_queue(&self, field: &str, name: &str) -> Result<u64, Error> {
         match self.writable(name) {
             Ok(number) if self.check_not_moving(number).is_ok() => Ok(number),

@@ -11,7 +11,7 @@ impl Machine {
         self.chunks.detail(id).filter(|detail| detail.queue == queue)
     }
 
-    /// The ID in this spool of the message of a queue that a caller names.
+    /// Maps a message ID that callers know to its ID in this spool. The two differ after a move.
     pub(super) fn find_message(&self, number: u64, public_id: u64) -> Result<u64, Error> {
         let mut ids = self.queues[&number].local_ids(public_id);
         ids.find(|id| self.detail_in(number, *id).is_some()).ok_or(Error::MessageNotFound)
@@ -46,7 +46,7 @@ impl Machine {
         queue.reindex_member(chunks, &detail, id + 1, now);
     }
 
-    /// Takes the state of a message of this chunk, if it has one. Its lease and its chunk stay.
+    /// Removes and returns the state of a message of this chunk, if it has one. Its lease and its chunk stay.
     pub(super) fn remove_message(&mut self, key: u64, index: usize) -> Option<Detail> {
         let id = key + index as u64;
         let chunk = self.edit_chunk(key);
@@ -67,7 +67,7 @@ impl Machine {
             Slot::Delayed(due) => {
                 let timers = &mut queue.delivery.delayed_chunks;
                 if timers.is_waiting(key, due) {
-                    // A copy has not counted the messages of its checkpoint. It does so when it becomes the primary.
+                    // A replica counts the delayed messages of its checkpoint only when it becomes the primary.
                     timers.waiting = timers.waiting.saturating_sub(1);
                 }
                 if !has_delayed {

@@ -1,4 +1,5 @@
-//! Leases messages. Nothing here is logged.
+//! Handles receives: picks the next deliverable messages and leases them, which hides them from other receivers for a
+//! time. Only the primary has leases; nothing here is logged.
 
 use super::Machine;
 use super::tokens::Delivered;
@@ -86,7 +87,7 @@ impl Machine {
                 queue.delivery.cursor = id + 1;
             }
             queue.delivery.remove_ready(id, &detail);
-            // The cursor also passes messages that are held, by an expiry or by a lease from before a move.
+            // The cursor also reaches messages that are withheld, by a pending expiry or by a lease from before a move.
             let is_free = queue.delivery.hold(id) == Hold::Lapsed;
             if is_free && detail.ttl_end().is_none_or(|end| now < end) {
                 debug_assert!(!queue.is_blocked(id, &detail), "a blocked message is not on the ready list");
@@ -95,7 +96,7 @@ impl Machine {
         }
     }
 
-    /// The next message of an ordered group, if it could be delivered but for those before it.
+    /// The next message of an ordered group, if only the earlier messages of that group keep it from being delivered.
     fn follower(&self, id: u64, detail: &Detail) -> Option<(u64, Detail)> {
         let queue = &self.queues[&detail.queue];
         let next = queue.members(queue.ordered_group(detail)?, id + 1).next()?;

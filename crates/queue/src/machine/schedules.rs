@@ -1,5 +1,7 @@
-//! Sends recurring messages. One record stores a tick's message and advances its schedule, so no failover repeats or
-//! skips it. After an outage, one message stands for all the ticks that were missed.
+//! Sends recurring (cron) messages. A *tick* is one time at which a schedule fires.
+//!
+//! One log record stores a tick's message and advances its schedule, so no failover repeats or skips it. After an
+//! outage, one message stands for all the ticks that were missed.
 
 use super::{Handled, Machine};
 use crate::api::Response;
@@ -18,7 +20,7 @@ impl Machine {
         self.queues.values().any(|queue| !queue.stored.schedules.is_empty())
     }
 
-    /// Whether the ticks of all schedules wait.
+    /// Whether all schedules are suspended.
     #[must_use]
     pub fn schedules_held(&self) -> bool {
         self.schedules_held

@@ -1,4 +1,7 @@
-//! Applies sends: limits, dedup keys and watermarks.
+//! Applies sends: checks the queue's limits, drops duplicates, and appends the messages to chunks.
+//!
+//! A duplicate is detected by its dedup key, or by its source's *watermark*: the highest sequence that the queue has
+//! stored from that source (a database's outbox).
 
 use super::{CHUNK, Effect, KEY_PAGE, Machine};
 use crate::api::Response;

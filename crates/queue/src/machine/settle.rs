@@ -1,4 +1,5 @@
-//! Settles leases: the primary checks the tokens, and every copy applies the outcome.
+//! Settles leases: acks, nacks, dead-letters, releases or extends received messages. The primary checks the lease
+//! tokens, and every replica applies the logged outcomes.
 
 use super::{Handled, Machine};
 use crate::api::{Response, Settle};
@@ -9,7 +10,7 @@ use crate::record::{Operation, Settlement};
 
 const STALE: Settlement = Settlement::Decided(false);
 
-/// How a message is held while this settlement is in the log.
+/// The state that hides a message while this settlement is in the log but not applied.
 pub(super) fn hold_while_logged(how: &Settle) -> Hold {
     if *how == Settle::Ack { Hold::Acking } else { Hold::Failing }
 }

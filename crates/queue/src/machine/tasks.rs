@@ -1,4 +1,5 @@
-//! Starts and ends tasks, and runs redrives. `export` and `import` run moves.
+//! Starts and ends background tasks: redrives, which make dead letters deliverable again, and moves of queues to
+//! another spool. Redrives run here; `export` and `import` copy the queues of a move.
 
 use super::{Machine, STEP_MAX};
 use crate::api::Response;

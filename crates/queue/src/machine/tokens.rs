@@ -1,6 +1,8 @@
-//! Lease tokens and receive IDs, which last as long as one primary does.
+//! Issues and verifies lease tokens, and remembers receive IDs, which make a receive idempotent. Both are lost when the
+//! primary changes.
 //!
-//! Tokens are signed, so an acked one needs no memory: a genuine token that is neither current nor void was acked.
+//! Tokens are signed, so an acked one needs no memory: a genuine token was acked unless it is current or *void* (its
+//! delivery ended without an ack).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! The primary's timers, and the records that it proposes by itself.
+//! The primary's background work: it runs the lease and delay timers, and builds the log records that no client
+//! requests (expiry, attempt counts, scheduled messages and task steps).
 
 use super::settle::hold_while_logged;
 use super::{Machine, STEP_MAX};
@@ -67,7 +68,7 @@ impl Machine {
         ended
     }
 
-    /// The records that the primary should propose by itself. Ask again once they are applied.
+    /// The records that the primary should propose by itself. Call it again once they are applied.
     #[must_use]
     pub fn upkeep(&self) -> Vec<Record> {
         let mut records = Vec::new();

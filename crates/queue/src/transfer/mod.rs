@@ -1,4 +1,5 @@
-//! Moves queues to another spool while they are in use (`docs/adr/0021-live-queue-moves.md`).
+//! Moves queues to another spool while they are in use (`docs/adr/0021-live-queue-moves.md`). A spool is a set of
+//! queues that share a replicated log.
 //!
 //! The source's primary copies chunks to the target, and copies again those that change meanwhile. It then freezes the
 //! queues, sends the rest, and logs the switch. Until that record, any failure starts the copy again. After it, any

@@ -1,5 +1,8 @@
-//! Decides the next request of a live move. It keeps nothing that must survive: after any failure, a new one starts
-//! from the task in the source's log.
+//! The state machine that coordinates a live move of queues between spools, by choosing the next request to send.
+//!
+//! It copies pages to the target, freezes the source, logs the switch, activates the copies, and *binds* each queue:
+//! lists it under the target spool in the control group. It has no durable state: after any failure, a new `Mover`
+//! starts from the task in the source's log.
 
 use super::protocol::{Export, ExportStep, Import, ImportStep, Manifest, Page, ReplyKind, Translation};
 use crate::api::{Manage, Request, Response};
@@ -127,7 +130,7 @@ impl Mover {
 
     /// Takes the result of the last step. A successful [`Step::Bind`] is `Response::Done`.
     /// # Errors
-    /// A rejection that a later attempt may not meet. The driver then calls [`Self::give_up`].
+    /// A rejection that may be temporary. The driver then calls [`Self::give_up`].
     pub fn advance(&mut self, result: Result<Response, Error>) -> Result<(), Error> {
         let state = std::mem::replace(&mut self.state, State::Done);
         self.state = match (state, result) {

@@ -1,4 +1,7 @@
-//! The requests and replies of a live move. Their contents are opaque outside this crate.
+//! The requests and replies of a live move, which copies queues from a source spool to a target spool while they are in
+//! use. Their contents are opaque outside this crate.
+//!
+//! The target builds *staged* queues, which clients cannot see until they are activated.
 
 use crate::chunk::Chunk;
 use crate::dedup::DedupKey;
@@ -24,7 +27,7 @@ pub(crate) enum ExportStep {
     Freeze(Attempt),
     /// Logs that the target's copy is complete. `Task`.
     Switch(Attempt),
-    /// `Task`, once every earlier record is confirmed. A new primary may have applied a switch that is not.
+    /// `Task`, once every earlier record is confirmed. A new primary may have applied an unconfirmed switch.
     Confirm(u64),
     /// Ends an attempt for this reason, which unfreezes the queues.
     Close(Attempt, String),
@@ -76,17 +79,17 @@ pub(crate) enum ReplyKind {
 pub(crate) struct Manifest {
     /// Each queue's number at the source, its name, and whether it is ordered.
     pub queues: Vec<(u64, String, bool)>,
-    /// The runs of message IDs that the source uses or may use during the attempt, in order.
+    /// The ranges of message IDs that the source uses or may use during the attempt, in order.
     pub ids: Vec<Range<u64>>,
     /// The source's log time.
     pub now: u64,
 }
 
-/// From the source's numbers, IDs and log time to the target's.
+/// Maps the source's queue numbers, message IDs and log time to the target's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Translation {
     pub queues: BTreeMap<u64, u64>,
-    /// For each run of the manifest: its first ID, and what is added to its IDs.
+    /// For each ID range of the manifest: its first ID, and what is added to its IDs.
     pub id_offsets: Vec<(u64, u64)>,
     pub time_offset: i64,
 }

@@ -1,7 +1,8 @@
-//! The replication state machine of one copy (replica) of a spool, as its primary or as a follower.
+//! The replication state machine of one copy (replica) of a spool's queue log, as its primary or as a follower.
 //!
-//! A copy takes messages only from the newest epoch that it has stored a promise for. That promise, its seal, is what
-//! stops an old primary. See `docs/internals/spools.md`.
+//! The control group starts a new *epoch* for each election. A copy then *seals*: it durably promises to reject
+//! messages of older epochs, which fences the old primary. The new primary *inherits* the entries that earlier epochs
+//! left in its log. See `docs/internals/spools.md`.
 
 use crate::follower::Follower;
 use crate::log::{Log, PendingBatch};
@@ -19,10 +20,10 @@ use std::sync::Arc;
 
 const HEARTBEAT_TICKS: u64 = 3;
 
-/// Responses that may wait for a sync. The primary repeats what an older one would have confirmed.
+/// The most responses that wait for a sync. Older ones are dropped; the primary repeats what they would have confirmed.
 const HELD_RESPONSES_MAX: usize = 1_024;
 
-/// A response that may leave once a batch is durable.
+/// A response that may be sent once a batch is durable.
 struct HeldResponse {
     batch: u64,
     to: ReplicaId,
@@ -58,7 +59,7 @@ pub struct SpoolCopy {
 }
 
 impl SpoolCopy {
-    /// A copy as it was found on disk. It follows until the control group elects this process.
+    /// Opens a copy from its recovered log. It is a follower until the control group elects this process.
     #[must_use]
     pub fn open(id: ReplicaId, log: RecoveredLog, archive: Arc<dyn Archive>) -> Self {
         let last = log.last();
@@ -94,7 +95,7 @@ impl SpoolCopy {
         }
     }
 
-    /// Follows the control group: seals for a new epoch, or takes over as its primary.
+    /// Applies the control group's decisions: seals for a new epoch, or takes over as its primary.
     pub fn direct(&mut self, directive: &Directive<'_>) {
         let spool = directive.spool;
         self.replicas = spool.replicas;
@@ -126,7 +127,7 @@ impl SpoolCopy {
         self.append(EntryKind::Noop, vec![0; ENTRY_HEADER_BYTES]);
     }
 
-    /// Leaves an older epoch. The promise never falls.
+    /// Moves to a newer epoch, giving up any role in the old one. The promised epoch never decreases.
     fn promise(&mut self, epoch: u64) {
         if epoch <= self.promised {
             return;
@@ -298,7 +299,7 @@ impl SpoolCopy {
         Batch { number: self.batch_latest, hard_state: Some(hard_state), entries }
     }
 
-    /// The messages that may leave.
+    /// Takes the messages that are ready to send.
     pub fn take_messages(&mut self) -> Vec<(ReplicaId, Message)> {
         let durable_batch = self.log.pending_batches.front().map_or(self.batch_latest, |batch| batch.number - 1);
         while let Some(held) = self.held.pop_front_if(|held| held.batch <= durable_batch) {
@@ -349,7 +350,8 @@ impl SpoolCopy {
         ((1 + others).min(self.replicas), self.replicas)
     }
 
-    /// What an election waits for: its seal, or the copy that it is ready to hand over to.
+    /// This copy's input to an election: its last (epoch, LSN) once it has durably sealed, and the copy that it is
+    /// ready to hand over to.
     #[must_use]
     pub fn ballot(&self) -> (Option<(u64, u64)>, Option<ReplicaId>) {
         let is_sealed = self.leader.is_none() && !self.has_batch() && self.log.pending_batches.is_empty();

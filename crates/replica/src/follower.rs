@@ -1,4 +1,5 @@
-//! How a copy matches its log to that of one epoch's primary.
+//! The follower's side of replication: matches its log to that of one epoch's primary, appends entries, and detects
+//! when it has diverged and needs a snapshot.
 
 use crate::log::Log;
 use crate::message::{Append, Body, EntryId};
@@ -8,7 +9,7 @@ use highwater_consensus::Entry;
 pub(crate) struct Follower {
     /// The LSN up to which the log is known to equal the primary's.
     matched: Option<u64>,
-    /// The last entry that the primary inherited.
+    /// The primary's last entry from earlier epochs.
     pub inherited: Option<EntryId>,
     /// The primary's log begins after this LSN.
     compacted: Option<u64>,

@@ -1,4 +1,4 @@
-//! Primary-copy replication of one spool's log.
+//! Primary-backup replication of the log of one spool (a set of message queues). A *copy* is a replica.
 //!
 //! # Purpose
 //! One [`SpoolCopy`] is one copy of one spool. The control group issues epochs and elects primaries; this crate streams
@@ -6,10 +6,10 @@
 //! is its epoch, its index its LSN, and the hard state's term the promised epoch.
 //!
 //! # Modules
-//! - `copy`: a copy in either role: sealing, storing, applying
+//! - `copy`: a copy in either role: sealing (rejecting older epochs), storing, applying
 //! - `primary`: streaming, the commit position, handover
 //! - `follower`: matching the primary's log
-//! - `log`: the unapplied entries, in front of the archive
+//! - `log`: the unapplied entries in memory, and access to the applied ones in the archive
 //! - `message`: messages between copies
 //!
 //! # Invariants

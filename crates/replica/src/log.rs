@@ -1,4 +1,4 @@
-//! A copy's log: unapplied entries in memory, applied ones in the archive.
+//! A replica's log: unapplied entries in memory, and applied ones read back from the node's `Archive`.
 
 use crate::message::EntryId;
 use highwater_consensus::{Archive, Entry};

@@ -1,4 +1,4 @@
-//! Messages between the copies of a spool.
+//! The replication messages between the primary of a spool's queue log and its other copies (replicas).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,9 +32,9 @@ pub(crate) enum Body {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Append {
-    /// The last entry that the primary inherited.
+    /// The primary's last entry from earlier epochs.
     pub inherited: EntryId,
-    /// The latest epoch that began with possible loss.
+    /// The latest epoch whose election may have lost acknowledged writes.
     pub lossy_epoch: u64,
     pub previous: EntryId,
     pub commit: u64,

@@ -1,4 +1,8 @@
-//! The primary of one epoch: streams its log, counts confirmations, and hands over.
+//! The primary's side of replication for one epoch: streams the log to the other copies (replicas), advances the commit
+//! position, and hands over to a successor.
+//!
+//! A write commits once it is durable here and on `numSync` other copies. A *retiring* copy is being replaced, and its
+//! confirmations no longer count.
 
 use crate::log::Log;
 use crate::message::{Append, Body, EntryId, Message, Record};
@@ -15,7 +19,7 @@ const IN_FLIGHT_MAX: usize = 32;
 const HANDOVER_MS_MAX: u64 = 2_000;
 const HANDOVER_RETRY_MS: u64 = 10_000;
 
-/// The same pause for a primary that is impaired or shutting down.
+/// Replaces `HANDOVER_RETRY_MS` for a primary that is impaired or shutting down.
 const YIELD_RETRY_MS: u64 = 3_000;
 
 /// A copy's view of the cluster, from its node.
@@ -107,7 +111,7 @@ pub(crate) struct Primary {
     /// Confirmations that a write needs.
     sync: usize,
     raised: Option<RaisedSync>,
-    /// The latest epoch that began with possible loss.
+    /// The latest epoch whose election may have lost acknowledged writes.
     lossy_epoch: u64,
     copies: BTreeMap<ReplicaId, Progress>,
     retiring: bool,
@@ -155,7 +159,7 @@ impl Primary {
         self.sync = directive.spool.sync.max(self.raised.map_or(0, |raised| raised.sync));
     }
 
-    /// Whether `sync` copies that stay, and at least one, have confirmed an LSN.
+    /// Whether `sync` live copies that are not retiring, and at least one, have confirmed an LSN.
     fn is_on_copies(&self, lsn: u64, sync: usize) -> bool {
         let holders =
             self.copies.values().filter(|copy| copy.live && copy.retired_at.is_none() && copy.confirmed >= lsn);
@@ -199,7 +203,7 @@ impl Primary {
         }
     }
 
-    /// The fittest copy that is caught up. A primary that may stay gives way only to the preferred node.
+    /// The healthiest copy that is caught up. A primary that need not step down hands over only to the preferred node.
     fn choose_successor(&self, own: ReplicaId, directive: &Directive<'_>) -> Option<ReplicaId> {
         let Directive { spool, partition, peers, yielding, now, .. } = *directive;
         let must_leave = yielding || self.retiring || !spool.nodes.contains(&own.node());
@@ -289,7 +293,7 @@ impl Primary {
         );
     }
 
-    /// The last LSN of this epoch that is durable here and on `numSync` copies that stay; 0 if there is none.
+    /// The last LSN of this epoch that is durable here and on `numSync` non-retiring copies; 0 if there is none.
     pub fn quorum_lsn(&self, log: &Log) -> u64 {
         let confirmations = || self.copies.values().filter(|copy| copy.retired_at.is_none()).map(|copy| copy.confirmed);
         let has_quorum = |lsn: &u64| confirmations().filter(|confirmed| confirmed >= lsn).count() >= self.sync;

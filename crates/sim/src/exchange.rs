@@ -1,4 +1,4 @@
-//! The life cycle of a request: sending, loss, execution, reply and timeout.
+//! The life cycle of a request in the single-server simulation: sending, loss, execution, reply and timeout.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{ClientRequest, Party, Reply};
@@ -13,7 +13,7 @@ use highwater_node::{Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Outcome, StreamRejection};
 
-/// The node's reply to the early check of a keyed write.
+/// The node's reply to the early check, which tries to decide a write with a producer key from its headers alone.
 type EarlyAnswer = Result<Option<WriteAnswer>, Unavailable>;
 
 impl World {

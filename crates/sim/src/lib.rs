@@ -14,7 +14,7 @@
 //! - [`swarm`]: the configuration of a run; [`faults`]: fault injection
 //! - [`server`], [`database`], [`clients`] with [`ops`]: the participants
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
-//! - [`oracle`], [`invariants`]: the checks
+//! - [`oracle`]: a model of the expected state; [`invariants`]: the properties that are checked
 //! - [`trace`]: what happened, and its hash
 //! - [`cluster`]: a world of one to nine nodes, which also runs the PDS
 //! - [`outbox`]: the outbox relay and a queue, between a database's machines

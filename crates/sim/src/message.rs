@@ -68,7 +68,7 @@ pub enum ClientRequest {
 }
 
 impl ClientRequest {
-    /// What a success of this write must carry.
+    /// The kind of write, which decides what a successful response must contain.
     #[must_use]
     pub fn kind(&self) -> WriteKind {
         match self {
@@ -79,7 +79,7 @@ impl ClientRequest {
         }
     }
 
-    /// Whether the reply is only a description, because the extension's client has no such request.
+    /// Whether the reply is plain text, because the SQLite extension's client has no parser for this request.
     #[must_use]
     pub fn has_text_reply(&self) -> bool {
         match self {
@@ -167,7 +167,7 @@ pub enum Reply {
     Head(HeadAnswer),
     /// Of a read.
     Read(Answer<ReadResponse>),
-    /// Of a request that the extension's client does not have.
+    /// Of a request that the SQLite extension's client never sends.
     Told {
         /// Whether it succeeded.
         done: bool,

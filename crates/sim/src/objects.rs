@@ -1,4 +1,5 @@
-//! Executes snapshot requests and control plane changes on the server.
+//! Executes snapshot requests and control plane changes on the simulated server, and passes the results to the oracle
+//! (the model of the expected state).
 
 use crate::exchange::count_coverage;
 use crate::invariants::{Checked, Invariant, violated};
@@ -120,7 +121,7 @@ impl World {
         Ok(Fetched::Bytes(bytes))
     }
 
-    /// The reply to a write that the extension's client does not have.
+    /// The text reply to a write that the SQLite extension's client never sends.
     pub(crate) fn describe_write(
         &mut self,
         request: &ClientRequest,
@@ -138,7 +139,7 @@ impl World {
         })
     }
 
-    /// The control plane answered.
+    /// Checks the result of a control plane change, and builds the reply.
     pub(crate) fn control_answered(
         &mut self,
         request: &ClientRequest,

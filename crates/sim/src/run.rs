@@ -1,4 +1,7 @@
-//! A run: the safety phase, the liveness phase, and the durability scan.
+//! Runs the single-server simulation for one seed, in three phases.
+//!
+//! The safety phase injects faults. In the liveness phase they stop, and all pending work must finish. The durability
+//! scan cuts the power everywhere and checks all acknowledged data.
 
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::Party;

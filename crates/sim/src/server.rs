@@ -1,4 +1,6 @@
 //! The simulated server: a node on a simulated disk, driven step by step.
+//!
+//! A *turn* is one iteration of the node's event loop. A *token* matches a reply to its request.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::swarm::Swarm;

@@ -1,5 +1,6 @@
-//! Converts the node's replies to client results, through header fields and the client's own parser, as over HTTP. The
-//! fields follow the stream protocol; the HTTP front end has its own tests.
+//! Converts the simulated node's replies into the results that a client would get over HTTP, by building status codes
+//! and headers and passing them to the client's own parser. The headers follow the stream protocol; the HTTP front end
+//! has its own tests.
 
 use highwater_base::Offset;
 use highwater_client::head::PROTOCOL;

@@ -29,7 +29,7 @@ pub enum Event {
     Answer(u64, Box<Reply>),
     /// A request times out.
     GiveUp(u64),
-    /// The server runs a turn.
+    /// The server runs one iteration of its event loop.
     ServerTurn,
     /// The server's log writes and syncs.
     ServerSync,
@@ -41,7 +41,7 @@ pub enum Event {
     ServerFetch(u64),
     /// The server's process starts.
     ServerStart,
-    /// A party does something.
+    /// A client or a database takes its next action.
     Act(Party),
     /// A database's replicator is polled.
     Replicate(usize),
@@ -72,7 +72,7 @@ pub(crate) struct Execution {
     pub(crate) located: Option<SnapshotAnswer>,
 }
 
-/// The world.
+/// All state of one single-server simulation.
 pub struct World {
     /// The run's configuration.
     pub swarm: Swarm,

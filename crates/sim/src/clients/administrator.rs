@@ -1,4 +1,4 @@
-//! A client that changes keys, accounts and plans.
+//! A simulated client that changes API keys, accounts and plans.
 
 use crate::message::ClientRequest;
 use crate::ops::{self, Draft};

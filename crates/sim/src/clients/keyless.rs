@@ -1,4 +1,4 @@
-//! A client without a key.
+//! A simulated stream client without a producer key. Its writes are not idempotent, so it never retries them.
 
 use crate::message::ClientRequest;
 use crate::ops::{self, Draft};

@@ -1,4 +1,5 @@
-//! A client that writes with a producer key. Several may share a producer ID and fence each other.
+//! A simulated stream client whose appends carry a producer key (ID, epoch and sequence number), so that it can retry
+//! them safely. Several may share a producer ID and fence each other.
 
 use crate::message::{ClientRequest, Reply, WriteId};
 use crate::ops::{self, Draft};

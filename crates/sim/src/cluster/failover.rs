@@ -1,4 +1,4 @@
-//! Failovers of a spool with timings that random faults rarely produce.
+//! Scripted failovers of a spool (a replicated queue log), with timings that random faults rarely produce.
 
 use super::faults::{change, grow, heal, isolate};
 use super::world::{Cluster, GROUPS, Workload};
@@ -31,7 +31,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
     workload.finish(cluster)
 }
 
-/// The primary of the asynchronous spool is cut off, in both directions or one, while it has writes that no copy has.
+/// The primary of the asynchronous spool is cut off, in both directions or one, while it has unreplicated writes.
 pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     const ASYNCHRONOUS: u32 = GROUPS + 2;
     grow(cluster, workload)?;

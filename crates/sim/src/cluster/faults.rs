@@ -1,4 +1,5 @@
-//! Fault injection for a cluster. It loses at most one disk between two healthy states.
+//! Fault injection for the simulated cluster, and the steps that grow it and wait for it to recover. At most one disk
+//! is lost between two healthy states.
 
 use super::world::{Cluster, DATA, Event, GROUPS, PDS, Workload};
 use crate::invariants::{Checked, Invariant, Violation};

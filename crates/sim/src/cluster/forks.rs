@@ -1,4 +1,7 @@
-//! Forks are created and deleted by drivers that stall, die and repeat themselves, on top of the cluster's faults.
+//! The cluster workload for forks: streams that share a prefix with a source stream.
+//!
+//! Creating a fork takes several writes, one of which places a *hold* on the source so that it keeps the shared bytes.
+//! The workload delays, drops and repeats such steps, on top of the cluster's faults.
 //!
 //! At the end every surviving fork must read back intact, with every chunk of its snapshot, and deleting all streams
 //! must leave no record.

@@ -1,4 +1,5 @@
-//! A single node with messages in its default spool becomes a cluster, under faults and while clients keep running.
+//! A scenario in which a single node grows into a cluster, under faults and while clients keep running. Its default
+//! spool (queue log) must gain replicas without losing messages.
 
 use super::faults::{change, cut_all_power, heal, info, initialize, inject_transient_faults, isolate, provision};
 use super::world::{Cluster, GROUPS, Workload};

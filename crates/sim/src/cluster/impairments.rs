@@ -58,7 +58,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
     }
     workload.begin(cluster)?;
     slow_disk(cluster, workload)?;
-    // Reported last, so that data which a wrong time deleted is reported as that.
+    // Report a clock violation last, so that data deleted by a wrong clock is reported as data loss.
     let mut time = Ok(());
     for _ in 0..EPISODES {
         episode(cluster, workload)?;
@@ -71,7 +71,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
     time.and(check_time(cluster))
 }
 
-/// A disk that is slow and works causes no election.
+/// Checks that a slow but working disk causes no election.
 fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let node = victim(cluster);
     cluster.run_for(2_000, workload)?;
@@ -223,7 +223,7 @@ fn is_restored(cluster: &Cluster, node: u64) -> bool {
     !(full || cut || cluster.impairments.stalled.contains(&node))
 }
 
-/// A node that deletes data for its age knows the true time.
+/// Checks that every node that may expire data has the true time, within the allowed skew.
 fn check_time(cluster: &Cluster) -> Checked {
     let now = EPOCH.plus(cluster.now());
     cluster.up.iter().filter(|(_, process)| process.solo.core().clock().may_expire()).try_for_each(|(node, process)| {

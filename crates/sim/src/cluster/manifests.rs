@@ -1,4 +1,4 @@
-//! The snapshots of the fork workload: manifests that share chunks, mixed with snapshots in one piece.
+//! Generates the snapshots of the fork workload: manifests that share chunks, mixed with single-body snapshots.
 //!
 //! A chunk is 16 bytes, of which the first eight are the object key of the stream that uploaded it.
 

@@ -1,7 +1,7 @@
-//! A cluster of production nodes under network, process, disk and membership faults.
+//! Simulates a cluster of production nodes under network, process, disk and membership faults.
 //!
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
-//! [`Workload`] runs. At the end the power fails everywhere, and the workload checks what it was promised.
+//! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
 mod failover;
 mod faults;

@@ -1,4 +1,5 @@
-//! Operator commands and other changes. After each, the power fails and only a majority starts again.
+//! Scenarios of operator actions and outages, such as replacing a node, changing its address or losing a zone. After
+//! each change, the power fails and only a majority restarts at first, which must elect leaders.
 
 use super::faults::{change, episode, grow, heal, provision, victim};
 use super::world::{Cluster, DATA, GROUPS, PDS, Workload};

@@ -1,4 +1,5 @@
-//! Runs with the faults that only the PDS has: restores of its backups, and a writer that outlives its term.
+//! Simulation scenarios with faults specific to the PDS: restores of its backups, and a writer thread that stalls
+//! beyond its node's Raft term.
 
 use super::faults::{end_faults, episode, fail_disk, grow, heal, inject_transient_faults, isolate, shut_down, victim};
 use super::pds_workload::Pds;
@@ -153,7 +154,7 @@ fn read_backup(host: &Host) -> Option<Vec<(String, Bytes)>> {
 /// Stops a node and restores a random backup on it, as an operator would.
 fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: bool) -> Checked {
     stop(cluster, pds, node)?;
-    // Uploads that are acknowledged from now on belong to the lost run.
+    // Ignore uploads that are acknowledged from now on: they belong to the history that the restore discards.
     pds.uploads = mpsc::channel();
     let index = cluster.random.below(pds.clients.backups.count() as u64) as usize;
     let options = cluster.pds.options.clone().expect("the run has a PDS");

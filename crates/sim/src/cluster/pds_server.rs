@@ -1,4 +1,7 @@
-//! The PDS of each process: the production writer on a fiber, with a new session whenever its node leads.
+//! Runs the production PDS on each simulated node.
+//!
+//! Its blocking code runs on *fibers*: threads that the simulator resumes one at a time. A node starts a new *session*,
+//! with its own `Host` (the PDS runtime) and writer, whenever it becomes the PDS leader.
 
 use super::fiber::{Fiber, Killed, Wait, suspend};
 use super::world::{Cluster, EPOCH, GROUPS, Local, Process};
@@ -23,7 +26,7 @@ use std::time::Duration;
 const POLL_MS: u64 = 100;
 /// The pause after a node has failed to serve.
 const RETRY_MS: u64 = 5_000;
-/// How often a follower writes its witness files.
+/// How often a follower writes its witness files (high-water marks kept outside the PDS directory).
 const WITNESS_MS: u64 = 10_000;
 /// How long a change of the topology waits for its response.
 const TIMEOUT_MS: u64 = 3_000;
@@ -33,7 +36,8 @@ pub(super) struct Session {
     pub host: Host,
     pub boot: Boot,
     pub lineage: Lineage,
-    /// When it was requested. Of two confirmed sessions of a lineage, the later one has the later term.
+    /// When it was requested. Of two confirmed sessions of a lineage (a history between restores), the later one has
+    /// the later term.
     pub began_ms: u64,
 }
 

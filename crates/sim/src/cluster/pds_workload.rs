@@ -1,4 +1,7 @@
-//! Connects the clients and oracles of [`crate::pds`] to whichever node serves the PDS.
+//! The cluster workload for the PDS: connects the clients and checks of [`crate::pds`] to whichever node serves it.
+//!
+//! A *session* is one period in which a node serves the PDS. A *lineage* is one continuous history of the PDS; a
+//! restore begins another.
 
 use super::faults::{cut_all_power, heal};
 use super::pds_server::{PdsEvent, Session};
@@ -95,7 +98,7 @@ impl Pds {
         self.with_clients(cluster, |clients, trace| clients.begin_session(&session.host, &session.boot, trace))
     }
 
-    /// A member tries again by itself. On a single node, the operator repairs the machine and restarts it.
+    /// Handles a failed PDS start. A cluster member retries by itself; a single node is repaired and restarted.
     fn handle_failure(cluster: &mut Cluster, node: u64, error: &OpenError) {
         let now = cluster.now();
         cluster.trace.note(now, format_args!("the PDS of node {node} does not start: {error}"));
@@ -186,7 +189,7 @@ fn read_replica(link: &Link, expected: &State) -> Result<Vec<Vec<u8>>, String> {
 impl Workload for Pds {
     fn configure(&mut self, cluster: &mut Cluster) {
         let drawn = Swarm::draw(cluster.random.next_u64());
-        // A follower's witness lags, so a cluster cannot rely on it.
+        // A follower's witness (its high-water-mark file) lags, so a cluster cannot rely on it.
         let swarm = Swarm {
             witness: false,
             observers: drawn.observers.min(2),

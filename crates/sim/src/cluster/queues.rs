@@ -1,4 +1,8 @@
-//! Producers and consumers of a synchronous and an asynchronous spool, checked against their responses.
+//! The cluster workload for queues: sends, receives and acks messages, and checks the responses for loss, duplicates
+//! and order.
+//!
+//! It uses two spools (replicated queue logs). In a cluster, one is synchronous and one asynchronous; only the latter
+//! may lose acknowledged writes in a failover.
 
 use super::faults::{change, heal, isolate};
 use super::world::{Cluster, GROUPS, Workload};
@@ -46,7 +50,7 @@ struct Spool {
 
 #[derive(Clone, Copy)]
 enum PendingRequest {
-    /// With the latest epoch that had acknowledged a write before.
+    /// The message's number, and the latest epoch that had acknowledged a write before this send.
     Send(usize, u64),
     Ack(usize),
     Other,

@@ -1,4 +1,5 @@
-//! Disasters in which acknowledged writes survive on one node only. They must be served again or kept for export.
+//! Disaster scenarios (a lost majority, an unnoticed disk rollback) in which acknowledged writes survive on one node
+//! only. Those writes must be served again or kept for export.
 
 use super::faults::{change, grow, heal, provision};
 use super::streams::read;

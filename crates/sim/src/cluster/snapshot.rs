@@ -1,4 +1,5 @@
-//! A snapshot in transit, whose receiver can report that it is corrupt.
+//! Simulates a snapshot transfer between nodes. The receiver can report corruption, which makes the sender scrub its
+//! files.
 
 use super::world::Cluster;
 use bytes::Bytes;
@@ -11,7 +12,7 @@ pub(super) struct Snapshot {
     pub pin: Box<dyn Export>,
     /// The node that sends it.
     pub from: u64,
-    /// Takes that node, if the snapshot is corrupt.
+    /// Receives the sender's node ID if the snapshot is corrupt.
     pub corrupt: Sender<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Appends and reads through any leader, checked against one history per stream.
+//! The cluster workload for streams: appends and reads through any leader, checked against one history per stream.
 
 use super::world::{Cluster, EPOCH, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};

@@ -1,4 +1,8 @@
-//! The nodes, the network between them, and the invariants that hold for any workload.
+//! The event loop of the cluster simulation: the nodes, the network between them, and the invariants that hold for any
+//! workload.
+//!
+//! A *partition* is a unit of replication: a stream group, the control group, a spool (queue log) or the PDS. A *token*
+//! matches a response to its request.
 
 use super::impairments::Impairments;
 use super::pds_server::PdsServers;
@@ -18,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Stream groups, and so the number of the control group.
+/// The number of stream groups, which is also the partition number of the control group.
 pub(super) const GROUPS: u32 = 2;
 /// The partition number of the PDS.
 pub(super) const PDS: u32 = 1 << 31;
@@ -32,12 +36,12 @@ pub(super) fn config() -> Config {
     Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) }
 }
 
-/// Clients, with an oracle of what they were promised.
+/// Simulated clients, with the checks of their responses and of the final state.
 pub trait Workload {
-    /// No node has started yet.
+    /// Called before any node starts.
     fn configure(&mut self, _cluster: &mut Cluster) {}
 
-    /// The cluster has all its nodes.
+    /// Called once to set up the workload, usually after the cluster has grown to its full size.
     /// # Errors
     /// A broken invariant.
     fn begin(&mut self, _cluster: &mut Cluster) -> Checked {
@@ -54,14 +58,14 @@ pub trait Workload {
     /// A broken invariant.
     fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked;
 
-    /// A thread of a node's PDS has run.
+    /// Called after a thread of a node's PDS has run.
     /// # Errors
     /// A broken invariant.
     fn poll(&mut self, _cluster: &mut Cluster) -> Checked {
         Ok(())
     }
 
-    /// Whether the clients have what they need beyond healthy partitions.
+    /// Whether the workload's service is available. Recovery waits for this as well as for healthy partitions.
     fn is_served(&self) -> bool {
         true
     }
@@ -76,13 +80,13 @@ pub trait Workload {
 pub(super) enum Event {
     Client,
     Start(u64),
-    /// For whichever process the node has then.
+    /// A packet, delivered to whichever process runs on the node when it arrives.
     Packet {
         from: u64,
         to: u64,
         bytes: Vec<u8>,
     },
-    /// For this node and this process of it.
+    /// An event for a node and process ID. It is dropped if that process has ended.
     Local(u64, u64, Local),
 }
 
@@ -238,7 +242,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a node's process, with its power or without, and starts it again after a while.
+    /// Kills a node's process, or cuts its power if `power`, and starts it again after `down_ms`.
     pub(super) fn crash(&mut self, node: u64, power: bool, down_ms: u64) {
         self.note(if power { "power cut" } else { "process killed" }, node);
         let disk = self.disks[&node].clone();
@@ -446,7 +450,7 @@ impl Cluster {
         let lineage = core.pds_replica().map(|replica| replica.machine.group.lineage);
         for (group, replica) in core.peers().get(node).iter().flat_map(|own| &own.report.replicas).filter(|_| !tampered)
         {
-            // Each lineage of the PDS has terms of its own.
+            // Each lineage of the PDS (its history between restores) has terms of its own.
             let group = &lineage.filter(|_| *group == PDS).map_or(*group, |lineage| lineage.wire_number());
             let voted =
                 self.votes.get(&(*group, replica.id.0)).and_then(|votes| votes.keys().last().copied()).unwrap_or(0);

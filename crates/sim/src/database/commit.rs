@@ -1,4 +1,5 @@
-//! Simulates the VFS's calls to the engine: transactions, syncs and checkpoints.
+//! Simulates an application's use of a replicated SQLite database: the transactions, syncs and checkpoints that the VFS
+//! would pass to the engine.
 
 use super::{Context, Database, pages};
 use crate::swarm::chance;

@@ -1,4 +1,8 @@
-//! One process with one bound database: the real engine and the real replicator, on a simulated disk.
+//! A simulated application process with one replicated SQLite database: the production engine and replicator, on a
+//! simulated disk.
+//!
+//! The database is *bound* to a stream on the server, to which it sends its commits. Before it sends any, it appends a
+//! *claim*, which makes it the stream's owner and fences earlier owners. A *lineage* is the ID of one local commit log.
 
 pub mod commit;
 pub mod model;
@@ -163,7 +167,7 @@ impl Database {
         format!("database {}", self.index)
     }
 
-    /// The local log's name.
+    /// The ID of its local commit log.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.lineage

@@ -53,7 +53,7 @@ impl Model {
         lsn
     }
 
-    /// Another owner's commits may be appended to the log now.
+    /// Records the states after another owner's commits, which a standby is about to append to its log.
     pub fn expect(&mut self, images: Vec<Image>) {
         self.images.extend((self.last + 1..).zip(images));
     }

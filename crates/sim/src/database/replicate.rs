@@ -1,5 +1,8 @@
 //! Drives the replicator's state machine from the simulator instead of threads. Each action is performed as the
 //! production driver performs it.
+//!
+//! It also checks the outcomes against the stream's *claims*: the appends by which a process becomes the stream's only
+//! writer (its owner). An application calls `synced()` to wait until its commits are on the server.
 
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};

@@ -1,4 +1,5 @@
-//! A database that follows another owner's commits until it writes, and a fenced one that returns.
+//! Simulates standby databases, which apply another process's commits from the stream until they write themselves. A
+//! fenced database (one that lost the stream to another writer) can return as a standby.
 
 use super::{Context, Database, FILE, RestoredFrom};
 use crate::database::model::difference;
@@ -27,7 +28,7 @@ impl Database {
             return false;
         }
         self.crash(CrashKind::Process);
-        // After a failure the start finds out which state the files have.
+        // If this fails, the next start determines which state the files are in.
         drop(become_standby(&self.disk, Path::new(FILE)));
         self.retired = None;
         self.redeployed = true;

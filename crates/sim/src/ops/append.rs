@@ -1,4 +1,4 @@
-//! Append without a key, which is never retried.
+//! Generates an append without a producer key, which is never retried.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::ClientRequest;

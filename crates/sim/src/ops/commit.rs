@@ -1,4 +1,5 @@
-//! Commit: a snapshot of parts that were staged before, some of which may be gone.
+//! Generates a request to publish a multipart snapshot from parts that were staged (uploaded) earlier. Some may be
+//! gone.
 
 use super::Draft;
 use crate::message::ClientRequest;

@@ -1,4 +1,4 @@
-//! Discard: removes all staged parts.
+//! Generates a request to discard a stream's staged snapshot parts.
 
 use super::Draft;
 use crate::message::ClientRequest;

@@ -1,5 +1,7 @@
-//! Raw stream operations, one per file. Each builds a request and records its intended effect in the register. The
-//! oracle checks replies and streams against that.
+//! Generators of the simulated clients' requests, one per file. Each write is recorded, with its intended effect, in
+//! the oracle (the model of the expected state), which checks replies and streams against it.
+//!
+//! A *raw* stream holds arbitrary bytes rather than a database.
 
 mod append;
 mod close;

@@ -1,4 +1,7 @@
-//! Parses and checks a database's stream: its claims and commits.
+//! Parses a database's stream, and checks each commit in it against the model of the process that wrote it.
+//!
+//! The stream is a sequence of batches. A *claim* makes a process the stream's owner under a new epoch; the other
+//! batches carry that owner's commits.
 
 use crate::database::model::{Image, Model, Page};
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -8,7 +11,7 @@ use highwater_sqlite::record::{Decoder, Event};
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
-/// Names a local log.
+/// The ID of a database's local commit log.
 pub type Lineage = [u8; 16];
 
 /// The commit history of every local log.

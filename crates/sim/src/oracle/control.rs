@@ -1,4 +1,5 @@
-//! The control plane oracle: the published fields of keys, accounts and plans, and the changes that were sent.
+//! Checks the control plane: every difference in its published view of keys, accounts and plans must come from a change
+//! that a client requested (an *order*), and every acknowledged change must appear.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_base::Millis;

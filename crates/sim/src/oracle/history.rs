@@ -1,4 +1,6 @@
 //! The history of one stream: every byte observed in it, and the writes that they belong to.
+//!
+//! `token` is the stream's incarnation ID, which changes when the server is restored from a backup.
 
 use super::batches::{Batches, Databases};
 use super::lifetime::Lifetime;
@@ -233,7 +235,7 @@ impl History {
     fn key(&mut self, path: &str, key: &Key, start: Offset) -> Checked {
         let before = self.keys.insert(key.producer.clone(), (key.epoch, key.seq, start));
         let in_order = match before {
-            // A history event closes every epoch.
+            // A server restore closes every producer epoch.
             Some((epoch, seq, at)) if key.epoch == epoch => {
                 key.seq == seq + 1 && self.token_at(at) == self.token_at(start)
             }

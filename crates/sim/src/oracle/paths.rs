@@ -1,4 +1,7 @@
-//! The stream oracle: the current and deleted histories at each path.
+//! The stream oracle: a model of the stream at each path, which is checked against the server's replies and contents.
+//!
+//! A *history* is the observed life of one stream, from its creation to its deletion or expiry. `token` is a stream's
+//! incarnation ID, which changes when it is created again or the server is restored.
 
 use super::batches::{Batches, Databases};
 use super::control::Control;

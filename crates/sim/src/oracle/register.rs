@@ -1,4 +1,5 @@
-//! The register of every write that was sent.
+//! Records every write that the simulated clients send: its intended effect, whether it may have been applied, and
+//! where it was found in a stream.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -63,7 +64,7 @@ impl WriteIntent {
 /// Where a write's bytes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteLocation {
-    /// The history.
+    /// The stream's incarnation ID.
     pub token: Incarnation,
     /// The first byte.
     pub start: Offset,
@@ -92,7 +93,7 @@ pub struct WriteRecord {
     pub place: Option<WriteLocation>,
     /// The wall clock when it first reached the server.
     pub at: Option<Millis>,
-    /// The server run in which it last arrived.
+    /// The number of server restarts before it last arrived.
     pub life: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The snapshot state of one history: its retention start offset, latest snapshot and staged parts.
+//! Models and checks one stream's snapshot state: its retention start offset, its latest snapshot, and the parts that
+//! were staged (uploaded) for a later one.
 
 use super::register::{Register, WriteIntent, WriteRecord};
 use crate::invariants::{Checked, Invariant, hold, violated};

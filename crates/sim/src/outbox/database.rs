@@ -12,7 +12,7 @@ use std::rc::Rc;
 #[derive(Debug, Clone, Default)]
 pub struct Contents {
     pub outbox: BTreeMap<i64, Job>,
-    /// The jobs that have a marker.
+    /// The jobs that the inbox worker has marked as handled.
     pub inbox: BTreeSet<u64>,
 }
 

@@ -1,4 +1,6 @@
-//! The outbox between two machines and a spool.
+//! Simulates the transactional outbox: two application machines share a replicated database, and a *relay* on each
+//! sends its outbox rows (*jobs*) to queues. An inbox worker commits a *marker* for each job before it acks it, so that
+//! it can detect duplicates.
 //!
 //! It runs the production relay and queue state machines. The database, its replication and the inbox worker are
 //! models: the main world checks the engine and the replicator, and the workers are written in Python and TypeScript.
@@ -21,7 +23,7 @@ use std::rc::Rc;
 const STEPS: u64 = 400;
 /// Relay steps within which everything must arrive once the faults stop.
 const HEAL_STEPS: u64 = 2_000;
-/// Relay steps before that, during which queues may still be missing or full.
+/// Relay steps before `HEAL_STEPS`, during which queues may still be missing or full.
 const HELD_STEPS: u64 = 60;
 const DAY_MS: u64 = 24 * 3_600_000;
 

@@ -1,8 +1,9 @@
-//! Backups and restores in the simulation.
+//! Models backups and restores of the simulated PDS.
 //!
-//! Any retained backup can be restored, repeatedly, in any order and with a slow clock. Each new run must issue
-//! sequence numbers and revisions above those of all lost runs. The external witness supplies them. Without one, and
-//! where the backup alone is not enough, the simulated operator gets them from a relay.
+//! Any retained backup can be restored, repeatedly, in any order and with a slow clock. A *lost run* is the history
+//! that a restore discards. The restored server must issue sequence numbers and revisions above those of all lost runs.
+//! The *witness*, a high-water-mark file outside the volume, supplies them. Without one, and where the backup alone is
+//! not enough, the simulated operator gets them from a relay.
 
 use super::blobs::Blobs;
 use super::clients::Clients;

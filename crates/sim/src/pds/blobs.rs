@@ -1,4 +1,5 @@
-//! Acknowledged blobs. Each gets a record of its own that refers to it, and is deleted with that record.
+//! Checks that the simulated PDS keeps every blob whose upload it acknowledged. Each blob gets a record of its own that
+//! refers to it, and is deleted with that record.
 
 use super::clients::{COLLECTION, Clients};
 use crate::invariants::{Checked, Invariant, hold};

@@ -1,4 +1,7 @@
-//! The PDS workload: its requests and consumers, with a model of what they were promised.
+//! The simulated clients of the PDS: they make random requests, read the firehose, and check both against a model.
+//!
+//! A *session* is one period in which a server runs the PDS; `Host` is its handle. A restart or a failover begins a new
+//! one.
 
 use super::backups::Backups;
 use super::blobs::Blobs;
@@ -184,7 +187,7 @@ impl Clients {
         Ok(())
     }
 
-    /// A deposed leader may still send events, but only those that its successor started with.
+    /// Checks that a deposed leader sends only events that its successor already had when it started.
     fn read_deposed_taps(&mut self) -> Checked {
         for mut tap in std::mem::take(&mut self.deposed_taps) {
             match tap.subscription.take() {

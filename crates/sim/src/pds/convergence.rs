@@ -1,4 +1,7 @@
-//! The end of a run: once the faults have stopped, every request succeeds and every consumer reaches the server's state.
+//! The final checks of a PDS simulation: once the faults have stopped, every request must succeed and every firehose
+//! consumer must reach the server's state.
+//!
+//! That includes consumers of a *lost run*: history that a restore from a backup discarded.
 
 use super::clients::Clients;
 use super::startup::consumer_position;

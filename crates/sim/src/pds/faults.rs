@@ -1,4 +1,4 @@
-//! Starts, stops and crashes of the embedded PDS.
+//! Starts, stops and crashes the standalone PDS of the scripted scenarios, and checks each start.
 
 use super::clients::Clients;
 use super::convergence::Driver as _;

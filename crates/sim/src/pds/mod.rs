@@ -1,7 +1,8 @@
-//! The PDS workload and its oracles. [`crate::cluster`] runs them on one node or several.
+//! The simulated workload for the PDS, and its checks. [`crate::cluster`] runs them on one node or several.
 //!
-//! A run injects faults, heals, and then checks everything that was acknowledged. It also restores backups. Consumers of a
-//! lost run must converge on the restored server, and no sequence number or revision may ever have two meanings.
+//! A simulation injects faults, ends them, and then checks everything that was acknowledged. It also restores backups,
+//! which discards the later history (a *lost run*). Firehose consumers that saw a lost run must converge on the
+//! restored server, and no sequence number or revision may ever be reused for different content.
 //!
 //! Modules:
 //! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's parameters

@@ -152,7 +152,7 @@ pub enum PendingResult {
     Change(Pending<Result<bool, Refused>>),
     /// For a write.
     Write(Pending<Result<Written, WriteRefused>>),
-    /// For a fact.
+    /// For a `Fact`, which here is a password change.
     Fact(Pending<Result<(), Refused>>),
     /// It arrived before the result of an earlier request.
     Answered(RequestOutcome),

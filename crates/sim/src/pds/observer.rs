@@ -30,7 +30,7 @@ pub struct Observer {
     partial: bool,
     /// Accounts that were erased while it read, whose events may have been omitted.
     omitted: BTreeSet<Did>,
-    /// Those that a restore brought back. Their next commit will not follow its chain.
+    /// Accounts of `omitted` that a restore brought back. Their next commit will not follow the last one that it saw.
     revived: BTreeSet<Did>,
     /// The number of `OutdatedCursor` messages received.
     pub outdated: u64,
@@ -115,7 +115,7 @@ impl Observer {
         self.socket.clear();
     }
 
-    /// A restore brought accounts back that the lost run had erased.
+    /// Records that a restore brought back accounts that were erased after the backup.
     pub fn revive(&mut self, erased: &BTreeSet<Did>) {
         self.revived.extend(self.omitted.intersection(erased).cloned());
         self.omitted.clear();

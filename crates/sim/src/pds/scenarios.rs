@@ -1,4 +1,4 @@
-//! Short scenarios that crash at each disk operation in turn, so that coverage does not depend on chance.
+//! Short PDS scenarios that crash at each disk operation in turn, so that coverage does not depend on chance.
 
 use super::backups::Files;
 use super::clients::Clients;
@@ -196,7 +196,7 @@ fn accounts(world: &mut World, active: u64) -> Checked {
     settle(world)
 }
 
-/// The lost run: every account writes, and the locked one is lifted.
+/// The history that the restore will discard: the locked account is unlocked, and every writable account writes.
 fn lost_run(world: &mut World) -> Checked {
     for id in Vec::from_iter(world.clients.accounts.keys().copied()) {
         world.with_clients(|clients, trace| clients.submit_change(trace, id, Change::Lift))?;

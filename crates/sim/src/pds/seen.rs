@@ -35,7 +35,7 @@ pub struct SeenEvent {
     pub time: String,
 }
 
-/// The expectations for one history. A backup includes a copy of it.
+/// The expected firehose of one history. A backup includes a copy, to which a restore rolls it back.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// Events that must be replayed until they expire.
@@ -44,7 +44,7 @@ pub struct History {
     pub told: BTreeMap<Did, Position>,
     /// Reactivated accounts whose next event must be a `#sync`.
     awaiting_sync: BTreeSet<Did>,
-    /// The sequence floor and start time of the latest restore.
+    /// For the latest restore: the sequence number that all its events are above (the floor), and its start time.
     pub restored: Option<(u64, Micros)>,
 }
 

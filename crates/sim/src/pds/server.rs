@@ -1,4 +1,4 @@
-//! A PDS on a simulated disk, with a manually driven writer.
+//! A standalone PDS on a simulated disk and clock. The simulation runs its writer step by step, without a thread.
 
 use super::swarm::Swarm;
 use crate::server::CrashKind;
@@ -194,7 +194,8 @@ impl Server {
     }
 }
 
-/// Gives a restored disk the external witness of the lost one.
+/// Copies the external witness (the high-water-mark file that survives a restore) from the lost disk to the restored
+/// one.
 pub(crate) fn restore_volume(lost: &SimDisk, restored: SimDisk, options: &Options) -> io::Result<SimDisk> {
     restored.set_capacity(None);
     lost.clear_faults();

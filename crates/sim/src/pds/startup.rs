@@ -1,4 +1,8 @@
-//! Checks of what startup must and must not do.
+//! Checks a simulated PDS each time it starts serving (a *session*): acknowledged data must be intact, and the firehose
+//! may announce only what changed.
+//!
+//! A *marker* file tells the PDS that it was restored from a backup. It must then announce its accounts again, with
+//! sequence numbers above a *floor* that covers the *lost run*: the history that the restore discarded.
 
 use super::clients::{Clients, Tap};
 use super::model::PendingRequest;
@@ -336,7 +340,8 @@ impl Clients {
         let Some(previous) = self.previous.take().filter(|previous| !previous.may_owe_events) else { return Ok(()) };
         hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
         trace.cover("silent start");
-        // With a witness, a start logs its nonce. That changes the latest timestamp but adds no event.
+        // With a witness (high-water-mark) file, a start logs its nonce. That changes the latest timestamp but adds no
+        // event.
         let must_not_write = std::mem::take(&mut self.expects_idle_start) && !self.swarm.witness;
         let (before, now) = (previous.state, StateSummary::of(host));
         let is_stored_same = if must_not_write { now.stored == before.stored } else { now.stored.1 == before.stored.1 };

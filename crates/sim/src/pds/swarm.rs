@@ -1,4 +1,4 @@
-//! A run's parameters. They derive from the seed (swarm testing), so that runs differ in kind.
+//! The parameters of a PDS simulation. They derive from the seed (swarm testing), so that runs differ in kind.
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -7,7 +7,7 @@ use highwater_pds::lifecycle::Announce;
 
 /// The PDS directory.
 const DIRECTORY: &str = "/data/pds";
-/// The external witness, which survives a restore.
+/// The external witness: a file of the highest issued sequence number and revision, which survives a restore.
 const WITNESS: &str = "/outside/pds.witness";
 
 /// A kind of fault.

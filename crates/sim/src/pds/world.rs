@@ -1,4 +1,4 @@
-//! An embedded PDS with the simulation's clients, for scripted scenarios.
+//! A standalone PDS (no cluster node) with the simulated clients, for scripted scenarios.
 
 use super::clients::Clients;
 use super::convergence::Driver;

@@ -1,4 +1,5 @@
-//! The oracle's probes, which bypass the network and return at once.
+//! Direct reads of the simulated server, with which the oracle checks its contents. They bypass the network and return
+//! at once.
 
 use super::Server;
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! An image that is stored as chunks of pages, and the indexes that list them (`docs/formats/snapshot.md`).
+//! The chunked format of a database image in a snapshot: compressed ranges of pages, each named by its hash, and the
+//! indexes that list them (`docs/formats/snapshot.md`).
 
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Millis};

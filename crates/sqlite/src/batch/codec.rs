@@ -1,4 +1,7 @@
-//! The encoding of one batch.
+//! Encodes and decodes a batch: one append to a database's stream.
+//!
+//! A batch is either a *claim*, by which a writer becomes the stream's owner under a new epoch, or *data*, a slice of
+//! the owner's commit log.
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -22,7 +25,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 48;
 
-/// Bytes of a claim's nonce, and of a lineage.
+/// Bytes of a claim's nonce, and of a lineage (the ID of a local commit log).
 pub const NONCE_BYTES: usize = 16;
 
 /// The payload size limit: the largest request, minus the header.

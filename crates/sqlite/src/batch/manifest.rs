@@ -1,4 +1,5 @@
-//! The start of a database snapshot, which lists its images (`docs/formats/snapshot.md`).
+//! The manifest at the start of a database snapshot. It lists the snapshot's *images*, each a full copy of the database
+//! at one commit (`docs/formats/snapshot.md`).
 
 use super::chunks::{CHUNK_BYTES_MAX, Chunked, INDEX_ENTRIES};
 use super::stream::{Boundary, Until};
@@ -34,8 +35,8 @@ pub struct Image {
 }
 
 impl Image {
-    /// The number and time of the first commit that can be restored from it, and the offset from which that needs the
-    /// stream.
+    /// The number and time of the first commit that can be restored from it, and the stream offset at which the replay
+    /// starts.
     pub(crate) fn restorable(&self) -> Boundary {
         match &self.chunked {
             Some(chunked) => Boundary { lsn: chunked.consistent_lsn, time: chunked.consistent_time, ..self.boundary },

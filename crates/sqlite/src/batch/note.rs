@@ -1,5 +1,5 @@
-//! Metadata that an owner records in its claim. It occupies part of the nonce, so that every release can read the
-//! claim.
+//! Metadata in a claim (the batch by which a writer takes ownership of a database's stream): the retention window and
+//! the server's time. It is stored inside the claim's nonce, so that every release can read the claim.
 
 use super::codec::{Claim, NONCE_BYTES};
 use highwater_base::{Millis, Random};

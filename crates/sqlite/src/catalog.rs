@@ -1,4 +1,8 @@
-//! What a server reads from a database's stream in order to list it or branch it.
+//! Reads a database's stream on the server, in order to describe the database in a listing or to find a branch point.
+//!
+//! The stream is a series of batches. Each holds commit records or a claim, which starts a new owner's epoch and
+//! records the window: how long history is kept for point-in-time restores. An image is one database copy in the
+//! snapshot.
 
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{
@@ -11,7 +15,7 @@ use bytes::Bytes;
 use highwater_base::{Millis, Offset};
 use std::io::{self, ErrorKind};
 
-/// A commit dated further ahead hides the times of those after it.
+/// A commit dated further ahead than this indicates a wrong clock. A search by time would stop at it too early.
 const CLOCK_SKEW_MS_MAX: u64 = 600_000;
 
 /// How much of the stream's end is searched for the last commit. The last size covers two whole batches.
@@ -27,7 +31,8 @@ const CANDIDATES_MAX: usize = 64;
 /// Bytes of the first read of a replay, which may need no more than one batch.
 const FIRST_READ_BYTES: u64 = 64 << 10;
 
-/// A client chooses how far its batches expand, and so how much of the server's time they take. No log compresses this well.
+/// The limit on the decompression ratio, so that a client's batches cannot take unbounded server time. No real log
+/// compresses this well.
 const EXPANSION_MAX: u64 = 256;
 const EXPANDED_BYTES_MIN: u64 = 256 << 20;
 
@@ -64,7 +69,7 @@ pub struct Description {
     pub retention_ms: Option<u64>,
 }
 
-/// Where a branch leaves its source.
+/// The point at which a branch diverges from its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BranchStart {

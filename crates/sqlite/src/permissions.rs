@@ -30,7 +30,8 @@ fn mode_for(entry: &Metadata, database: &Metadata) -> u32 {
     if entry.is_dir() { mode | (mode & 0o444) >> 2 | entry.mode() & 0o2000 } else { mode }
 }
 
-/// Only root can give a file away, and some file systems have no modes. The entry then stays private to its creator.
+/// Copies the database's owner and mode to a new entry. Only root can change a file's owner, and some file systems have
+/// no modes. The entry then stays private to its creator.
 fn inherit(created: &fs::File, database: &Metadata) -> io::Result<()> {
     let user = Some(database.uid());
     let group = Some(database.gid());

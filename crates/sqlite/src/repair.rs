@@ -1,4 +1,7 @@
-//! Commands for a database whose file or stream changed without the extension.
+//! Repair commands: adopt another program's changes to the file, export commits that were never replicated, and change
+//! the stream's URL.
+//!
+//! A reset is a permanent stop of a database, for example after another owner fenced it.
 
 use crate::bind::existing::Shape;
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
@@ -18,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Its offset in the database header.
+/// The offset of the schema cookie in the database header.
 const SCHEMA_COOKIE: usize = 40;
 
 /// Why a repair was not made.

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The point-in-time window of a newly bound database: one day.
+/// How long a newly bound database keeps history for point-in-time restores (the window): one day.
 pub const RETENTION_MS_DEFAULT: u64 = 24 * 3_600_000;
 
 /// The point-in-time window. `None` keeps all history, as does a missing or unreadable setting.

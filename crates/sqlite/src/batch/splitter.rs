@@ -1,4 +1,6 @@
 //! Splits a stream's bytes into batches.
+//!
+//! A batch is the body of one append. It holds either commit log bytes or a claim, by which a writer takes ownership.
 
 use super::codec::{Batch, Body, Claim, Fault, HEADER_BYTES, Header};
 use bytes::Bytes;

@@ -1,4 +1,7 @@
-//! Extracts record bytes from a stream, and checks every rule of the format.
+//! Reads a database's stream: extracts the commit records from its batches, and checks every rule of the format.
+//!
+//! A batch holds either record bytes or a claim. A claim starts a new owner's epoch, and voids (discards) any
+//! incomplete record before it. A record may span several batches.
 
 use super::codec::{Batch, Body, Claim, Fault, Header};
 use super::note::{CLOCK_TOLERANCE_MS, ClaimNote};
@@ -109,7 +112,7 @@ pub struct StreamReader {
     until: Until,
     /// The time of the commit before which `until` stopped the reader.
     stopped_at: Option<Millis>,
-    /// The point-in-time window of the last claim that recorded one.
+    /// The point-in-time restore window, from the last claim that recorded one.
     retention_ms: Option<Option<u64>>,
     /// Later commits reached the server after this time.
     arrived_after: Option<Millis>,

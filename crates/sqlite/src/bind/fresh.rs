@@ -1,4 +1,4 @@
-//! A new database: one page, as SQLite writes it for an empty database in WAL mode.
+//! Creates and binds a new database: one page, as SQLite writes it for an empty database in WAL mode.
 
 use super::{BindError, BindOptions, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;

@@ -1,4 +1,4 @@
-//! The steps that bind and restore share.
+//! The file operations that bind and restore share: check the path, start the commit log, and rename files into place.
 
 use super::{BindError, BoundStream, Lineage};
 use crate::engine::open::{bytes_of, remove_if_exists};
@@ -71,7 +71,7 @@ pub(super) fn new_binding(stream: &BoundStream, page_size: u32, lineage: Lineage
     }
 }
 
-/// 128 bits of the system's entropy.
+/// A random ID for a new commit log: 128 bits of the system's entropy.
 pub(crate) fn random_lineage() -> io::Result<Lineage> {
     let mut bytes = [0u8; 16];
     // SAFETY: the buffer has the length that is passed.

@@ -1,4 +1,6 @@
-//! Binds a file to a stream, and installs restored databases.
+//! Binds a database file to the stream that it will replicate to, and installs restored databases.
+//!
+//! Binding creates the commit log and the `meta` file, which names the stream, in a folder beside the database.
 //!
 //! Renaming `meta` into place is the commit point. A crash before it leaves the file unbound and usable; the next open
 //! finishes the steps after it. A new or restored database file is renamed into place last.
@@ -201,7 +203,7 @@ fn bind_at(
     }
     install::require_regular_file(&layout)?;
     disk.create_directory(&layout.log).map_err(&io_error)?;
-    // Workers that start together all bind.
+    // Processes that start together all try to bind, so they wait for each other here.
     let _attach_lock = lock_attach(&**disk, &layout).map_err(&io_error)?;
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
         return Ok(bound);
@@ -220,7 +222,8 @@ fn bind_at(
     };
     existing::reject_journals(&**disk, &layout)?;
     if origin.1.is_some() {
-        // Before the binding exists, because another worker's first claim records the window in the stream.
+        // Before the binding exists, because another process may then claim the stream, which records the retention
+        // window there.
         set_retention_ms(&**disk, path, Some(RETENTION_MS_DEFAULT)).map_err(&io_error)?;
     }
     match guard {

@@ -1,4 +1,7 @@
-//! Builds a bound database from commit records.
+//! Builds a database file from commit records, and installs it as a bound database or a plain SQLite file.
+//!
+//! It starts from an image, which is a copy of the whole database. An image is mixed if its pages come from several
+//! commits; replaying the records up to the last of those commits makes it consistent.
 
 use super::{BindError, BoundStream, Lineage, install};
 use crate::batch::chunks::Chunked;
@@ -24,8 +27,8 @@ const RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// A restore in progress. Nothing appears at the target path until [`Restoring::finish`].
 ///
-/// A record is applied only when it is complete, so one that a claim voids leaves no trace. The first record may be a
-/// whole database, so it is applied to the empty file as it arrives.
+/// A record is applied only when it is complete, so one that is voided (cut off by a new owner's claim) leaves no
+/// trace. The first record may be a whole database, so it is applied to the empty file as it arrives.
 pub struct Restoring {
     disk: Arc<dyn Disk>,
     layout: Layout,
@@ -144,7 +147,7 @@ impl Restoring {
         Ok(())
     }
 
-    /// For a trial restore whose file lacks the pages that no commit will change. `checksum` is theirs.
+    /// For a trial restore whose file lacks the pages that no commit will change. `checksum` covers those pages.
     pub(crate) fn omit_pages(&mut self, checksum: u64) {
         self.state.omitted = checksum;
     }
@@ -160,7 +163,7 @@ impl Restoring {
             return Err(self.state.invalid("the page size changed"));
         }
         for (number, page) in numbers.iter().zip(images.chunks_exact(page_bytes)) {
-            // The commits that added later pages bring them.
+            // Pages beyond the first image's size come from the commits that added them.
             if *number <= self.state.image_pages {
                 self.file.write_at(page, u64::from(number - 1) * page_bytes as u64)?;
             }
@@ -427,7 +430,7 @@ impl State {
     }
 }
 
-/// The bytes of the record that is arriving.
+/// Buffers the record that is arriving: in memory, or in a file if it is large.
 struct Spool {
     disk: Arc<dyn Disk>,
     path: std::path::PathBuf,

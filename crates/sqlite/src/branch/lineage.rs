@@ -1,4 +1,4 @@
-//! The lineage of a file that is restored from a branch.
+//! Generates the lineage (the ID of a local commit log) for a file that is restored from a branch.
 //!
 //! It starts with a hash of the branch's path. An outbox row carries its lineage, so the row shows whether it was
 //! inserted on this branch, on any machine, or inherited from the source.

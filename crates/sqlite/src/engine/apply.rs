@@ -1,4 +1,4 @@
-//! Writing records over a database file, in recovery and in a restore.
+//! Writes the pages of commit records into a database file, in recovery and in a restore.
 
 use crate::engine::PageNumber;
 use crate::record::{Event, lock_page};

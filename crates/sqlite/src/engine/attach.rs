@@ -1,4 +1,4 @@
-//! Opening a database beside other processes. The first one recovers it, and the last one cleans up.
+//! Opens a database that several processes share. The first one to attach recovers it, and the last one cleans up.
 
 use super::file_locks::{Locks, busy, lock_attach, lock_database, lock_folder, lock_process};
 use super::open::{self, Opened};
@@ -123,7 +123,7 @@ impl Engine {
     }
 }
 
-/// Allocates everything that reading needs.
+/// Creates the shared memory file, and allocates everything that reading needs.
 fn create_shared(disk: &dyn Disk, opened: &Opened) -> io::Result<Arc<Shared>> {
     let path = opened.layout.shared();
     let file = disk.open(&path, OpenMode::CreateNew)?;

@@ -1,4 +1,6 @@
-//! Checkpoints and close, which release the log.
+//! Records checkpoints, deletes the log segments that are no longer needed, and closes the database.
+//!
+//! The log is kept until its commits are both synced in the database file and acknowledged by the stream.
 
 use super::{Engine, LogPosition, StopCode, StopReason, lock};
 use crate::engine::apply::Applier;
@@ -46,7 +48,7 @@ impl Engine {
     }
 
     /// The database file holds every record below `upto` but was not synced (`synchronous=OFF`): the engine syncs it
-    /// before it gives up the log, at the latest at close.
+    /// before it deletes that part of the log, at the latest at close.
     /// # Errors
     /// As [`Engine::checkpointed`].
     pub fn backfilled(&self, upto: LogPosition) -> io::Result<()> {

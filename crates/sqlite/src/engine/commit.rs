@@ -1,4 +1,7 @@
 //! The commit path: admission, logging the record, and confirming or removing it.
+//!
+//! A record is logged before SQLite publishes its commit, and is unconfirmed until then. It is confirmed if the commit
+//! succeeds, and cut from the log otherwise. Admission rejects writes while too many bytes are unreplicated.
 
 use super::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
@@ -62,8 +65,8 @@ fn full_or_io(error: io::Error) -> AppendFailed {
 impl Engine {
     /// Admission control, called at the first write of a transaction.
     ///
-    /// A commit that starts below the backlog limit may exceed it. A reset can therefore discard at most the limit plus
-    /// one commit.
+    /// A commit that starts below the backlog limit may exceed it. A reset (a permanent stop, such as being fenced) can
+    /// therefore discard at most the limit plus one commit.
     /// # Errors
     /// `BacklogFull`, or `Stopped`.
     pub fn admit_write(&self) -> Result<(), Refused> {

@@ -1,7 +1,7 @@
 //! Finds a page as of the last confirmed commit, so that the next commit can log only what it changes.
 //!
-//! An image counts only if it has the page's current hash. A stale or misplaced one can cost log space, but it can never
-//! make a record wrong.
+//! A page image is used only if it has the page's current hash. A stale or misplaced one can cost log space, but it can
+//! never make a record wrong.
 
 use super::{Engine, PageNumber, lock};
 use crate::record::page_hash;

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// Memory for pages that are rebuilt from ranges. The log is read once more for each such amount.
+/// Memory for pages that are rebuilt from logged byte ranges. The log is read once more for each such amount.
 const REBUILT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 32 << 20 };
 
 /// Decodes the log from the checkpoint to its end.

@@ -80,7 +80,7 @@ pub enum OpenError {
         /// Why.
         error: MetaError,
     },
-    /// A reset has stopped this database permanently.
+    /// The database has stopped permanently, for example because another owner fenced it or its stream was replaced.
     #[error("{reason}; `highwater db restore {url} FILE` restores the stream's version to another path")]
     Reset {
         /// What happened.

@@ -1,4 +1,4 @@
-//! The operating system's locks on a database. They end with their process.
+//! The operating system's file locks on a database. They are released when their process exits.
 //!
 //! | File | Lock | Holder |
 //! | --- | --- | --- |
@@ -57,7 +57,7 @@ pub(crate) fn handles() -> MutexGuard<'static, Handles> {
 }
 
 impl Handles {
-    /// In a forked child, which would otherwise keep its parent's locks alive.
+    /// Gives up the inherited handles in a forked child, which would otherwise keep its parent's locks alive.
     pub fn disown(&mut self) {
         for handle in self.open.drain(..) {
             if let Some(handle) = handle.upgrade() {

@@ -12,7 +12,8 @@ use highwater_disk::File;
 use std::io;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-// A page has a state and a hash. Any other state is a gap: the end of the record that added the page.
+// A page has a state and a hash. A state other than these two marks a gap, and is the log position at the end of the
+// record that added the page.
 const IN_FILE: u64 = 0;
 const KNOWN: u64 = 1;
 

@@ -1,4 +1,6 @@
 //! A database's status, read from its files without opening or changing it.
+//!
+//! The status page is the JSON document that a running process publishes in `status.json`.
 
 use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
@@ -46,7 +48,7 @@ pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
 /// Like [`read_status`], but needs no published page. With `check_file` it also reports a write by another
 /// program; that opens the database file, which drops any lock that stock SQLite holds on it in this process.
 /// # Errors
-/// The system's, or a corrupt `meta`.
+/// An I/O error, or a corrupt `meta`.
 pub fn inspect(disk: &dyn Disk, path: &Path, check_file: bool) -> io::Result<StatusRead> {
     let layout = Layout::of(path);
     current(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)

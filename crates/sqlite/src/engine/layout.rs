@@ -1,4 +1,4 @@
-//! The file layout of a bound database.
+//! The paths of the files that belong to a bound (replicated) database.
 
 use crate::engine::LogPosition;
 use std::ffi::OsString;
@@ -25,9 +25,9 @@ pub struct Layout {
     pub database_new: PathBuf,
     /// A record too large for memory, during a restore.
     pub record_new: PathBuf,
-    /// The status page.
+    /// The published status, as JSON.
     pub status: PathBuf,
-    /// The status page before its rename.
+    /// The status file before its rename.
     pub status_new: PathBuf,
 }
 

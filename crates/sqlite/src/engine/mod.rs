@@ -1,4 +1,7 @@
-//! The engine of one bound database: commit, checkpoint, open and close.
+//! The engine of one database that is bound to a stream: commit, checkpoint, open and close.
+//!
+//! It owns the commit log, and `meta`, the file that records how far the log is checkpointed and replicated. A log
+//! record is confirmed once SQLite has committed it, and acknowledged once the stream holds it.
 //!
 //! The VFS calls it under SQLite's locks, the replicator from its own thread, the timer from a third. Each attached process
 //! has its own engine over the same shared state. `shared::Lock` gives the lock order. No lock is held while a hook runs.
@@ -112,7 +115,7 @@ pub struct Engine {
     scheduled: AtomicBool,
     /// The time that commits carry if there is no timer.
     simulated_time: Mutex<Option<Millis>>,
-    /// The host synced the last confirmed commit, as under `synchronous=FULL`.
+    /// SQLite synced the last confirmed commit, as under `synchronous=FULL`.
     commits_synced: AtomicBool,
     /// How much of a commit may be logged uncompressed, as of the last write that was admitted.
     plain_bytes: AtomicU64,
@@ -250,8 +253,8 @@ impl Engine {
         Some(StopReason::new(StopCode::ALL[usize::from(*code)], String::from_utf8_lossy(text)))
     }
 
-    /// Stops the database in every process, or only in this one for `Closed`. The first reason is kept. A reset is
-    /// recorded in `meta`, so that later opens fail too.
+    /// Stops the database in every process, or only in this one for `Closed`. The first reason is kept. A reset (see
+    /// `StopCode::is_reset`) is recorded in `meta`, so that later opens fail too.
     pub fn stop(&self, reason: StopReason) {
         if reason.code == StopCode::Closed {
             let first = self.stop_reason().unwrap_or(reason);
@@ -261,7 +264,7 @@ impl Engine {
             && self.shared.set_text_once(Text::Stop, &[&[reason.code as u8], reason.text.as_bytes()].concat())
             && reason.code.is_reset()
         {
-            // If this fails, the next open claims again and meets the same reset.
+            // If this fails, the next open claims the stream again and stops for the same reason.
             drop(self.update_meta(true, |meta| meta.stop = Some(reason)));
         }
         self.shared.notify();
@@ -449,7 +452,7 @@ impl Engine {
         }
     }
 
-    /// Takes over what a process that died left undone.
+    /// Finishes the work of a process that died: decides its last commit, and schedules a log sync that is due.
     pub(crate) fn supervise(&self) {
         // A failure has stopped the database with its reason.
         drop(self.recover_commit(false));

@@ -17,7 +17,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What opening leaves to the engine.
+/// The locks, files and log of a recovered database, from which an engine is built.
 pub(super) struct Opened {
     pub layout: Layout,
     pub locks: Locks,
@@ -164,7 +164,7 @@ impl Recovery<'_> {
         }
         let log = Log::open(disk.clone(), self.layout, meta.binding.lineage, scanned).map_err(&io_error)?;
         let mut next = meta.clone();
-        // A file that changed may be longer or shorter than the pages that count, without anything to replay.
+        // A file that changed may have the wrong length, even if there is nothing to replay.
         if replay || changed {
             let page_size = meta.binding.page_size;
             let mut applier = Applier::new(database.clone(), page_size, from.pages).map_err(&io_error)?;

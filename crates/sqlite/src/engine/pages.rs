@@ -1,4 +1,6 @@
 //! The hashes of a database's pages, as far as they are known, and its rolling checksum.
+//!
+//! The rolling checksum is the XOR of all page hashes, so a commit updates it from the pages that it changes.
 
 use crate::engine::PageNumber;
 use crate::record::{lock_page, page_hash};

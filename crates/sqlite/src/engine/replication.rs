@@ -1,4 +1,7 @@
-//! The engine's interface for the replicator.
+//! The engine's interface for the replicator: reads the commit log, and saves replication progress in `meta`.
+//!
+//! That progress is the claim (the write that made this database the stream's owner, under a new epoch), the batch in
+//! flight, and the log position that the stream has acknowledged.
 
 use super::{Acknowledgement, Binding, ClaimWon, Engine, InFlightBatch, LogPosition, Progress};
 use std::io;
@@ -73,8 +76,8 @@ impl Engine {
 
     /// Records a batch as in flight before it is sent, and syncs the log up to `batch.to`.
     ///
-    /// A power loss may drop this record and the latest acknowledgements. The check before the next claim then
-    /// recognizes the batches by comparing them with the log.
+    /// A power loss may drop this update of `meta` and the latest acknowledgements. The check before the next claim
+    /// then recognizes the batches by comparing them with the log.
     /// # Errors
     /// `InvalidInput` if the range is unconfirmed or does not start at the acknowledged position, or an I/O error.
     pub fn save_in_flight(&self, batch: InFlightBatch) -> io::Result<()> {

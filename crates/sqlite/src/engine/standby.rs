@@ -1,4 +1,4 @@
-//! Appends commits of another machine to a database that is behind its stream.
+//! Appends another machine's commits to a standby: a database that follows its stream and has not written to it.
 //!
 //! If SQLite has the database open, each commit also goes into the `-wal` and the wal-index, as if another connection
 //! had made it. Readers then keep their snapshots. The caller holds the write lock.

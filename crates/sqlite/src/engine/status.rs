@@ -1,4 +1,4 @@
-//! Builds and publishes the status page.
+//! Builds the status page, a JSON document, and publishes it in `status.json` for other processes to read.
 
 use super::inspect::{WRITE_FAILED, page};
 use super::{Engine, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Timer ticks for which new commit counts alone wait. Replacing the file costs a disk write, and `read_status`
-/// takes the counts from the log anyway.
+/// Timer ticks by which publishing is delayed if only the commit counts changed. Replacing the file costs a disk write,
+/// and `read_status` takes the counts from the log anyway.
 const COUNTS_TICKS: u8 = 25;
 
 /// When the status page is next published. The timer's period is the rate limit.

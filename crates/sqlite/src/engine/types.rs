@@ -9,9 +9,9 @@ use thiserror::Error;
 /// The number of a database page, counted from 1.
 pub type PageNumber = u32;
 
-/// A byte position in the endless sequence of record bytes of one log lineage.
+/// A byte position in one commit log, counted from the log's creation.
 ///
-/// Positions are local: a stream counts its own offsets, and a restored database starts a new lineage.
+/// Positions are local: a stream counts its own offsets, and a restored database starts a new log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogPosition(pub u64);
 
@@ -91,7 +91,7 @@ pub enum StopCode {
     History,
     /// The stream was deleted and created again.
     Recreated,
-    /// The server forgot our epoch and others wrote since.
+    /// The server expired our producer state, and another writer has written since.
     Expired,
     /// Something else wrote to the stream.
     ForeignWrite,
@@ -127,7 +127,8 @@ impl StopCode {
         }
     }
 
-    /// Whether the reason persists across restarts. A reset does; a local failure is reassessed by recovery.
+    /// Whether this is a reset: the stream can no longer be continued from these files. A reset persists across
+    /// restarts; a local failure is reassessed by recovery.
     #[must_use]
     pub fn is_reset(self) -> bool {
         !matches!(self, Self::LogFailed | Self::Closed)
@@ -187,7 +188,7 @@ pub enum AppendFailed {
     /// The commit's page 1 takes the database out of WAL mode.
     #[error("journal_mode: a bound database must stay in WAL mode")]
     LeavesWal,
-    /// The record before was neither confirmed nor cut.
+    /// The previous record was neither confirmed nor removed.
     #[error("the previous record was neither confirmed nor removed")]
     Unconfirmed,
     /// The pages are not ascending, or the database would have none.
@@ -208,7 +209,7 @@ pub struct Binding {
     pub protocol: u32,
     /// Bytes of a database page.
     pub page_size: u32,
-    /// Names this log; a copy of the folder has the same one.
+    /// The ID of the local commit log; a copy of the folder has the same one.
     pub lineage: [u8; 16],
 }
 
@@ -242,15 +243,15 @@ pub struct Acknowledgement {
     pub next_seq: u64,
 }
 
-/// A won claim.
+/// The result of a successful claim: the write that makes this database the stream's owner, under a new epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClaimWon {
     /// The producer epoch, now ours.
     pub epoch: u64,
     /// The end of the claim's own bytes in the stream.
     pub stream_end: Offset,
-    /// Where sending continues. It may be below the acknowledged position: a claim voids a partly sent record, which is
-    /// then sent again from its start.
+    /// Where sending continues. It may be below the acknowledged position: a claim discards a partly sent record, which
+    /// is then sent again from its start.
     pub resume: LogPosition,
     /// The sequence number of the next append, 1 after a claim.
     pub next_seq: u64,

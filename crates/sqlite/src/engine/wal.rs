@@ -1,5 +1,5 @@
-//! Decides a commit from SQLite's `-wal`: a record is committed exactly if the published wal-index covers its last
-//! frame.
+//! Decides whether a logged commit succeeded, from SQLite's `-wal`. A record is committed if and only if the published
+//! wal-index covers its last frame.
 //!
 //! The writer applies this rule when it releases the write lock. If it dies first, another process does.
 
@@ -47,7 +47,7 @@ impl Engine {
         self.shared.set(Word::Writer, self.shared.id);
     }
 
-    /// Decides this process's commit, if it began one.
+    /// Confirms or removes this process's commit, if it began one.
     pub(crate) fn end_commit(&self) -> io::Result<()> {
         if self.shared.get(Word::Writer) != self.shared.id {
             return Ok(());
@@ -62,7 +62,8 @@ impl Engine {
         decided
     }
 
-    /// Decides the commit of a process that died. A caller that holds SQLite's write lock knows that it did.
+    /// Confirms or removes the commit of a process that died. If the caller holds SQLite's write lock, the writer of an
+    /// undecided commit is known to be dead.
     pub(crate) fn recover_commit(&self, has_write_lock: bool) -> io::Result<()> {
         let writer = self.shared.get(Word::Writer);
         if writer == 0 || (!has_write_lock && self.shared.is_alive(writer)) {

@@ -1,4 +1,4 @@
-//! The host's SQLite routines (`sqlite3_api_routines`).
+//! Calls into the host, the SQLite library that loaded the extension, through its table `sqlite3_api_routines`.
 //!
 //! The table only ever grows at its end, so a routine is known by its index. Only indices that SQLite 3.40.1 has may
 //! be used here: an older table simply ends before a newer one's members.
@@ -47,7 +47,7 @@ pub use statement::SqlValue;
 impl Api {
     /// Wraps the routine table that SQLite passes to an extension's entry point.
     /// # Errors
-    /// An error text in the host's memory, or null where that cannot be had, if the pointer is null or the library
+    /// An error text in the host's memory, or null if none can be allocated, if the pointer is null or the library
     /// older than [`VERSION_MIN`].
     ///
     /// # Safety
@@ -118,7 +118,7 @@ impl Api {
         }
     }
 
-    /// Frees memory of the host's.
+    /// Frees memory that the host allocated.
     ///
     /// # Safety
     /// `memory` is null or came from the host's allocator and is not used afterwards.

@@ -1,4 +1,6 @@
-//! A read-only replica that follows a database's stream and never claims it.
+//! Keeps a read-only replica of a database up to date from its stream. It never writes to the stream.
+//!
+//! Commits are applied to a private working copy first, and the changed pages are then copied to the replica's file.
 
 mod position;
 mod replica;

@@ -41,7 +41,7 @@ pub(super) struct Replica<'a> {
     disk: &'a Arc<dyn Disk>,
     layout: &'a Layout,
     url: String,
-    /// Where the file is, once that is known.
+    /// The commit that the file holds, once that is known.
     position: Option<Position>,
     _lock: Arc<dyn File>,
 }
@@ -176,7 +176,8 @@ impl<'a> Replica<'a> {
         Saved { url: self.url.clone(), positions }.write(&**self.disk, self.layout)
     }
 
-    /// Returns a handle that keeps readers out until it is dropped. New readers never wait behind a long one for long.
+    /// Returns a handle that keeps readers out until it is dropped. During a long read transaction, new readers are
+    /// blocked only briefly.
     fn lock_out_readers(&self) -> io::Result<Arc<dyn File>> {
         let open = || self.disk.open(&self.layout.database, OpenMode::Write);
         loop {

@@ -1,4 +1,4 @@
-//! `highwater_bind(path, url[, options])`.
+//! The SQL function `highwater_bind(path, url[, options])`, which sets a database file up to replicate to a stream.
 
 use crate::bind::{BindOptions, Bound};
 use crate::ffi::code;

@@ -1,4 +1,4 @@
-//! `highwater_branch(source_url, new_url[, options])`.
+//! The SQL function `highwater_branch(source_url, new_url[, options])`, which creates a branch on the server.
 
 use super::bind::Options;
 use crate::branch::{self, BranchPoint};
@@ -7,8 +7,8 @@ use crate::vfs::failure::Failure;
 use highwater_base::Millis;
 use serde_json::{Map, Value};
 
-/// Creates a branch, and returns it as JSON. The options are `commit` or `time_ms`, and those of `highwater_bind` that
-/// reach the server.
+/// Creates a branch, and returns it as JSON. The options are `commit` or `time_ms`, and the connection options of
+/// `highwater_bind`.
 /// # Errors
 /// `SQLITE_ERROR` with the reason.
 pub fn branch(source: &str, new: &str, options: &str) -> Result<String, Failure> {

@@ -1,7 +1,7 @@
-//! The SQL functions.
+//! Defines the extension's SQL functions on a connection. A host is one SQLite library that loaded the extension.
 //!
-//! All but those in the outbox's schema are `SQLITE_DIRECTONLY`: a schema that came from elsewhere cannot bind or wait
-//! by being read.
+//! All but those in the outbox's schema are `SQLITE_DIRECTONLY`: a view or trigger in an untrusted schema cannot call
+//! them to bind a file or to wait.
 
 mod bind;
 mod branch;

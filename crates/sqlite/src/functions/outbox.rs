@@ -1,4 +1,7 @@
 //! The outbox's SQL functions: those that the application calls, and those that the table's triggers call.
+//!
+//! The outbox is a table whose rows the relay thread sends to queues. A row's stamp identifies the commit log and the
+//! commit that inserted it. Pruning deletes rows that were sent.
 
 use super::{Arguments, FunctionResult};
 use crate::branch::LINEAGE_PREFIX_BYTES;

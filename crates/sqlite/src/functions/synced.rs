@@ -1,4 +1,6 @@
-//! `highwater_synced`, and its two halves for language bindings.
+//! `highwater_synced`, which waits until the commits so far are replicated.
+//!
+//! Language bindings call it in two steps: `highwater_sync_point` starts the call, and `highwater_sync_wait` waits.
 
 use crate::ffi::code;
 use crate::host;
@@ -38,7 +40,7 @@ pub fn wait(path: &Path, point: &str, timeout: Duration, interrupted: Interrupte
     }
 }
 
-/// The database need not have a connection.
+/// Runs `body` with the database and its replication. The database need not have a connection.
 fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, Failure>) -> Result<T, Failure> {
     let closed = || Failure::new(code::ERROR, "closed: replication is not running for this database");
     host::registry().with_replication(path, |database, replication| body(database, replication.ok_or_else(closed)?))

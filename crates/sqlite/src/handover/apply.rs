@@ -66,7 +66,7 @@ impl<'a> CatchUp<'a> {
 
     /// Records how far the stream was read.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn finish(self) -> io::Result<()> {
         let engine = self.target.engine;
         let before = engine.progress();

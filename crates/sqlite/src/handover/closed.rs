@@ -1,4 +1,7 @@
-//! Catches up a database that no process has open.
+//! Brings a database that no process has open up to date, after another machine has written to its stream.
+//!
+//! It replays the missing commits if it can, and otherwise restores the database and replaces the file. A file with
+//! commits that the stream never acknowledged is kept in `lost/`.
 
 use super::fetch::{self, Round};
 use crate::batch::Until;
@@ -47,7 +50,8 @@ pub(super) enum Check {
     CaughtUp(CaughtUp),
 }
 
-/// Makes a database that another machine has taken over a standby that holds every commit of the stream. It claims nothing.
+/// If another machine has taken the stream over, makes this database a standby that holds every commit of the stream.
+/// It does not take ownership back.
 pub(super) fn catch_up(
     disk: &Arc<dyn Disk>,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Reads what a database lacks from its stream.
+//! Downloads the commits that a local database lacks from its stream, and applies them.
 
 use super::apply::CatchUp;
 use crate::batch::StreamFault;

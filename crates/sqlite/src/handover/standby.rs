@@ -1,4 +1,6 @@
-//! An open database that follows another machine's commits until its own first write takes the stream over.
+//! A standby: an open database that applies another machine's commits until its own first write takes the stream over.
+//!
+//! To take over, it appends a claim with a higher producer epoch, which fences the previous owner.
 
 use super::fetch::{self, Round};
 use crate::batch::{CONTENT_TYPE, Claim, ClaimNote, PRODUCER_ID, encode_claim};
@@ -81,8 +83,8 @@ impl Standby {
 
     /// Claims the stream before the first write.
     ///
-    /// Without a response the write goes ahead if the stream was at rest, and the replicator claims later. After an active
-    /// owner this file probably lacks commits, and a local one would get it fenced.
+    /// If the server does not respond, the write goes ahead only if the stream was idle, and the replicator claims
+    /// later. If an owner was active, this file probably lacks commits, and a local commit would get it fenced.
     pub fn take_over(&self) -> Result<(), Stale> {
         let found = self.remote(TAKEOVER_TIMEOUT).and_then(|remote| Ok((self.head(&remote)?, remote)));
         if let Some((Some(head), remote)) = self.record(found) {
@@ -96,7 +98,7 @@ impl Standby {
                     self.save(claim, &remote);
                     self.engine.leave_standby();
                 }
-                // The old owner is fenced now, so the next attempt finds the stream at rest.
+                // The old owner is fenced now, so the next attempt finds no further commits.
                 Some(_) => return Err(MISSED_COMMIT),
                 None if self.has_unread_commits(&head) => return Err(MISSED_COMMIT),
                 None => {}
@@ -152,7 +154,8 @@ impl Standby {
         }
     }
 
-    /// `None` ends the standby: the replicator reports what happened to the stream when it is next used.
+    /// The stream's head, or `None` if the stream is gone or was replaced. That ends the standby: the replicator
+    /// reports what happened to the stream when it is next used.
     fn head(&self, remote: &Remote) -> Result<Option<Head>, StreamError> {
         let head = fetch::head_of(remote, &self.engine.binding())?;
         let shared = &self.engine.shared;

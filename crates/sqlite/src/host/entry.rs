@@ -1,4 +1,4 @@
-//! The symbols that SQLite looks for, and the entry point for hosts written in Rust.
+//! The extension's entry points: the symbols that SQLite looks for, and one for Rust programs that link SQLite.
 
 use crate::ffi::{Api, ApiRoutines, Connection, code};
 use crate::functions;

@@ -32,7 +32,7 @@ pub struct Host {
     pub number: usize,
     /// Its routines.
     pub api: Api,
-    /// Its default VFS before the extension came.
+    /// Its default VFS before the extension was loaded.
     below: *mut Vfs,
     registry: Arc<Registry>,
     passing: OnceLock<Result<Registered, c_int>>,
@@ -52,7 +52,7 @@ pub fn registry() -> &'static Arc<Registry> {
     })
 }
 
-/// SQLite libraries in one process: one per language runtime and one per bundling module, of which few meet.
+/// The limit on SQLite libraries in one process. Each language runtime, and each module that bundles SQLite, has one.
 pub const HOSTS_MAX: usize = 8;
 
 static HOSTS: Mutex<Vec<&'static Host>> = Mutex::new(Vec::new());

@@ -1,8 +1,9 @@
 //! The commit log: segments of records. It is the only local durable copy of a commit until the database file has it.
 //!
 //! There is one writer, serialized by SQLite's write lock. Reads of confirmed bytes and syncs run concurrently with it.
-//! Positions satisfy `synced <= written` and `confirmed <= written`. Between `confirmed` and `written` there is at most
-//! one record, which may still be rolled back. See `docs/formats/commit-log.md` for the format.
+//! Positions satisfy `synced <= written` and `confirmed <= written`. `confirmed` is the end of the committed records.
+//! Between it and `written` there is at most one record, which may still be rolled back. See
+//! `docs/formats/commit-log.md` for the format.
 
 mod index;
 mod scan;
@@ -75,7 +76,7 @@ impl Appending {
     }
 }
 
-/// Such a failure to open a file lost no write, so the operation can be repeated.
+/// Whether an open failed for lack of file descriptors. That loses no write, so the operation can be repeated.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
@@ -394,8 +395,8 @@ impl Log {
             .is_ok_and(|segments| segments.get(1).is_some_and(|next| *next <= needed))
     }
 
-    /// Forgets records and removes segments below `needed`, which `meta` no longer needs durably. If
-    /// a segment goes, the one after it must be durable first, its name included: see [`Log::can_release`].
+    /// Forgets records and removes segments below `needed`. The durable `meta` must no longer need them. Before a
+    /// segment is removed, the next one and its directory entry must be durable: see [`Log::can_release`].
     /// # Errors
     /// Any I/O error; left-overs are removed at the next open.
     pub fn release(&self, needed: LogPosition) -> io::Result<()> {

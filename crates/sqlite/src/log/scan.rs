@@ -1,4 +1,7 @@
-//! Scans and validates a log during recovery.
+//! Scans and validates the commit log during recovery, and reads its records back.
+//!
+//! An invalid record is a torn tail (a write that a crash interrupted), unless `meta` or a later record shows that it
+//! had been synced. Then it is corruption, and the log is rejected.
 
 use super::{Entry, Index, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::engine::{Layout, LogPosition};
@@ -54,9 +57,9 @@ pub struct Scanned {
     pub segments: VecDeque<LogPosition>,
     /// The whole records from the start of the scan on.
     pub index: Index,
-    /// Segments after a torn tail.
+    /// Segments after a torn tail, to be deleted.
     pub condemned: Vec<LogPosition>,
-    /// Segments that were released before.
+    /// Segments before the start of the scan, which are no longer needed.
     pub obsolete: Vec<LogPosition>,
     /// Whether all of it was known to be durable already.
     pub clean: bool,
@@ -69,7 +72,7 @@ struct InvalidRecord {
     error: RecordError,
 }
 
-/// Scans the log from `base` on, a record's start, whose position `meta` remembers.
+/// Scans the log from `base`, a record boundary that is saved in `meta`.
 ///
 /// `floor` is the position below which `meta` knows the log to be durable.
 /// # Errors

@@ -1,4 +1,4 @@
-//! The header of a segment.
+//! The header of a segment, which is one file of the commit log.
 
 use crate::engine::LogPosition;
 use crate::record::RecordError;

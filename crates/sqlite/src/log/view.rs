@@ -1,4 +1,4 @@
-//! What one process knows about a log that others append to: its segments and its record boundaries.
+//! One process's cache of the commit log's segments and record boundaries. Other processes may append to the log.
 
 use super::index::{Entry, Index};
 use super::scan;

@@ -1,4 +1,4 @@
-//! The `meta` file, which alternates between two slots.
+//! Reads and writes the `meta` file. It has two checksummed slots, so that a torn write leaves the last synced one.
 
 use super::Meta;
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub enum MetaError {
     Io(#[from] io::Error),
 }
 
-/// The open file, and which slot must not be touched.
+/// The open file, and which slot holds the last synced save.
 pub struct MetaFile {
     file: Arc<dyn File>,
     generation: u64,
@@ -104,7 +104,7 @@ impl MetaFile {
         if sync { self.sync() } else { Ok(()) }
     }
 
-    /// Makes the last save durable; free if it is.
+    /// Makes the last save durable; a no-op if it already is.
     /// # Errors
     /// Any I/O error.
     pub fn sync(&mut self) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! A bound database's metadata: its binding, and the positions of its log, file and stream.
+//! A database's metadata: the stream that it is bound to, and how far its commit log is checkpointed and replicated.
 //!
 //! It is stored in two checksummed slots. See `docs/formats/commit-log.md` for the format.
 
@@ -49,7 +49,7 @@ pub struct Fingerprint {
 /// Everything in a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
-    /// The stream binding, and the lineage of the log.
+    /// The stream binding, and the ID of the log.
     pub binding: Binding,
     /// The producer epoch last claimed; 0 for none.
     pub epoch: u64,
@@ -75,7 +75,7 @@ pub struct Meta {
     pub unsynced: bool,
     /// The machine's boot at which the file was last opened for writing.
     pub boot_id: Option<[u8; 16]>,
-    /// The reset that stopped this database permanently.
+    /// Why this database stopped permanently, if it has.
     pub stop: Option<StopReason>,
 }
 
@@ -101,7 +101,7 @@ impl Meta {
         }
     }
 
-    /// Gives up ownership, and forgets a stop by another owner.
+    /// Gives up ownership, and forgets that another owner fenced this database.
     pub(crate) fn become_standby(&mut self) {
         self.epoch = 0;
         self.next_seq = 0;

@@ -1,7 +1,8 @@
-//! The relay's decisions: when to read the table, which rows to send, and which rows may be deleted.
+//! The state machine of the outbox relay: decides when to read the table, which rows to send to their queues, and which
+//! rows may be deleted.
 //!
 //! It keeps a few values per queue and none per row. Any earlier state of it, or an empty one, is safe to continue
-//! from: that only sends some rows again.
+//! from: that only sends some rows again. A queue's rows are held while sending to it fails.
 
 use super::schema::{Row, Sequence, Stamp};
 use highwater_base::planted::{self, Bug};
@@ -156,7 +157,7 @@ struct Unreplicated {
 struct Ages {
     /// The sent rows up to this ID are old enough.
     old_id: i64,
-    /// Those up to this ID were sent before `noted_at_ms`.
+    /// The sent rows up to this ID were sent before `noted_at_ms`.
     young_id: i64,
     noted_at_ms: u64,
 }
@@ -178,7 +179,7 @@ impl Ages {
 /// The relay's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// By queue and source: the last row that the queue confirmed.
+    /// By queue and source (the commit log that inserted the row): the last row that the queue confirmed.
     confirmed: BTreeMap<String, BTreeMap<String, Sequence>>,
     /// The IDs of the first and the last confirmed row that may still be in the table.
     sent_ids: Option<(i64, i64)>,
@@ -189,7 +190,8 @@ pub struct Machine {
     newest: Option<Row>,
     /// The rows up to this ID are in acknowledged commits.
     replicated_id: i64,
-    /// The oldest and the newest scan whose rows are not. Waiting only for the newest could last for ever under load.
+    /// The oldest and the newest scan whose rows are not acknowledged yet. Waiting only for the newest could last for
+    /// ever under load.
     unreplicated: Vec<Unreplicated>,
     /// Every row of the commits up to here was scanned.
     scanned_commit: u64,
@@ -322,7 +324,7 @@ impl Machine {
 
     fn first_sent_id<T: Table>(&self, table: &T) -> Result<Option<i64>, T::Error> {
         let Some((mut from, last)) = self.sent_ids else { return Ok(None) };
-        // Unless a queue is held, the first row is the one.
+        // Unless a queue is held, the first row in the range was sent.
         let mut limit = 1;
         loop {
             let rows = table.rows(from..=last, None, limit)?;

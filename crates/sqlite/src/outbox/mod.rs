@@ -9,9 +9,9 @@
 //! - [`detect`]: finds out without SQLite whether a database has an outbox
 //!
 //! # Invariants
-//! A row is sent only after its commit is acknowledged, and each queue's rows are sent in order. The queue drops a row
-//! at or below its watermark for the row's source, so sending one again is always safe. A row is deleted only after
-//! the queue has confirmed it.
+//! A row is sent only after its commit is acknowledged, and each queue's rows are sent in order. A queue remembers the
+//! last row that it stored from each source (a commit log), and drops any row up to that one, so sending one again is
+//! always safe. A row is deleted only after the queue has confirmed it.
 
 pub mod detect;
 pub mod machine;

@@ -17,14 +17,14 @@ pub const ID_MAX: i64 = (1 << 53) - 1;
 /// A row ID alone would not do: after a point-in-time restore, new rows get the IDs of rows that were already sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The lineage of the commit log, in hexadecimal. Binding and restoring start a new one.
+    /// The lineage (ID) of the commit log, in hexadecimal. Binding and restoring start a new one.
     pub source: String,
     /// The commit's number, which only rises within a lineage.
     pub commit: u64,
 }
 
 impl Stamp {
-    /// The source of the commits of a lineage.
+    /// The `source` field for a commit log with this lineage.
     #[must_use]
     pub fn source_of(lineage: [u8; 16]) -> String {
         format!("{:032x}", u128::from_be_bytes(lineage))

@@ -1,4 +1,4 @@
-//! The file in which a database's processes share the relay's state, and the status that follows from it.
+//! The file in which a database's processes share the outbox relay's state, and the status that is derived from it.
 //!
 //! It is a cache, overwritten in place and never synced. Without it, the rows still in the table are sent again.
 

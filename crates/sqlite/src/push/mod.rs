@@ -1,4 +1,6 @@
-//! Sends the commits that an earlier process left pending.
+//! `highwater db push`: replicates the commits that an earlier process left pending in the local log.
+//!
+//! Sending needs a claim, the write that takes ownership of the stream and fences any other owner.
 
 use crate::engine::{Engine, Layout, OpenError};
 use crate::replicator::connect::Remote;

@@ -1,11 +1,11 @@
-//! The hash of a page, of which the database checksum is made.
+//! Page hashes. The database checksum is the XOR of the hashes of all pages.
 
 use crate::engine::types::PageNumber;
 
 /// The byte of a database file at which SQLite locks; the page around it is never written.
 const LOCK_BYTE: u32 = 0x4000_0000;
 
-/// The page that is never stored, never sent, and zero.
+/// The number of SQLite's lock-byte page, which is never stored or sent, and counts as zeros.
 #[must_use]
 pub fn lock_page(page_size: u32) -> PageNumber {
     LOCK_BYTE / page_size + 1

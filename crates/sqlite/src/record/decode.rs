@@ -113,7 +113,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// A decoder that gives the images.
+    /// A decoder that returns the page images.
     /// # Errors
     /// Those of the decompressor.
     pub fn new() -> io::Result<Self> {

@@ -1,4 +1,4 @@
-//! The record of one commit: its bytes, its checksums, and the database checksum that it carries along.
+//! The format of a commit record: the pages that one commit changed, and the database checksum after it.
 //!
 //! The bytes are described in `docs/formats/commit-log.md`. They are made once, at commit, by [`Encoder`], and read by
 //! [`Decoder`] in the log, in a restore and in a verification alike. Both hold one chunk of pages at a time, whatever

@@ -1,4 +1,5 @@
-//! One page of a version 3 record: the byte ranges in which it differs from its previous image, or from zeros.
+//! Delta encoding of one page in a version 3 record: the byte ranges that differ from its previous image, or from
+//! zeros.
 //!
 //! A range overwrites bytes, whatever they were. Replaying a run of commits therefore gives the same page from any
 //! mix of the images that it had during that run, which is what a torn write leaves.

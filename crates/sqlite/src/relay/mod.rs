@@ -1,4 +1,4 @@
-//! The relay: sends a database's outbox rows to their queues, as `outbox::machine` decides.
+//! The relay: sends the rows of a database's outbox table to their queues, as `outbox::machine` decides.
 //!
 //! Its thread starts when there is work, and ends when it is idle. Each step runs under a lock that the database's
 //! processes share. It reads through a connection of its own, and never writes the database or claims the stream.
@@ -33,7 +33,8 @@ const TICK: Duration = Duration::from_millis(50);
 const LOCK_RETRY: Duration = Duration::from_millis(5);
 /// Time without work after which the thread ends.
 const IDLE: Duration = Duration::from_secs(5);
-/// Failed attempts after which a held queue is reported. They take about three seconds, which outlasts a failover.
+/// Failed attempts after which a queue's rows are reported as held (stuck). They take about three seconds, which
+/// outlasts a failover.
 const NOTICE_ATTEMPTS: u32 = 7;
 
 /// One process's relay for one database.

@@ -8,7 +8,7 @@ use highwater_client::Options;
 use highwater_client::queue::{self, QueueError, Queues};
 use std::time::Duration;
 
-/// Time without progress after which a request fails. The server gives up on a spool after half of it.
+/// Time without progress after which a request fails. The server's own timeout for a spool is half of this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Characters of an error that are kept for the status.

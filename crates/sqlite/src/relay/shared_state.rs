@@ -1,4 +1,4 @@
-//! This process's copy of the relay's state, which all processes of a database share through a file.
+//! This process's cache of the outbox relay's state, which all processes of a database share through a file.
 
 use crate::branch;
 use crate::engine::{Engine, wall};
@@ -49,7 +49,7 @@ impl Outbox {
 
     /// That path, if the stream is a branch.
     pub fn branch_path(&self) -> Option<String> {
-        // An unreadable marker may be a branch's.
+        // If `branch.json` cannot be read, assume a branch.
         let is_branch = !matches!(branch::source(self.engine.disk(), &self.engine.layout().database), Ok(None));
         is_branch.then(|| self.stream_path())
     }

@@ -39,7 +39,7 @@ fn enter() -> RwLockReadGuard<'static, ()> {
 #[derive(Default)]
 pub(super) struct Reader(Option<OwnConnection>);
 
-// SAFETY: a thread-safe SQLite lets a connection move between threads, and the relay starts on no other.
+// SAFETY: a thread-safe SQLite lets a connection move between threads, and the relay starts only on such a build.
 unsafe impl Send for Reader {}
 
 impl Reader {

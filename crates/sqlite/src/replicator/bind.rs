@@ -1,4 +1,4 @@
-//! Binding a file to a stream.
+//! The network side of binding a file to a stream: finds or creates the stream, and checks that it is empty.
 
 use super::connect::Remote;
 use super::errors::StreamError;

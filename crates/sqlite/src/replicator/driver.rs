@@ -1,7 +1,8 @@
-//! Drives one process's replicator machine on the sender threads.
+//! Drives a database's replicator state machine in one process: performs its actions on the sender threads.
 //!
-//! Only the holder of the replicator lock sends. It releases the lock when it is idle or faces a long backoff, so a
-//! suspended or misconfigured process does not block the others. The next holder continues the same epoch from `meta`.
+//! Of the processes that share the database, only the holder of the replicator lock sends. It releases the lock when it
+//! is idle or faces a long backoff, so a suspended or misconfigured process does not block the others. The next holder
+//! continues the same producer epoch from `meta`, so it need not claim (take ownership of) the stream again.
 
 use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Request, Snapshot, Start, WaiterId};
 use super::perform::Performer;
@@ -29,7 +30,7 @@ const CONNECTION_IDLE_MS: u64 = 10_000;
 const LOCAL_RETRY_MS: u64 = 1_000;
 /// How often a process looks for work that a dead one left.
 const POLL_MS: u64 = 500;
-/// The same while another process holds the lock.
+/// How often a process with work retries the replicator lock while another process holds it.
 const TAKEOVER_MS: u64 = 25;
 /// Delay after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
 const LINGER_MS: u64 = 2;
@@ -42,8 +43,8 @@ const BULK_BYTES: u64 = 64 << 10;
 
 /// The longest time for which a caller of `synced()` waits in its own request. The sender threads then repeat it.
 pub(super) const DIRECT: Duration = Duration::from_millis(500);
-/// A caller sends its own request only if the last one took less than this. A new TLS connection then still fits
-/// into [`DIRECT`], and beside a slower request, waking a thread costs nothing.
+/// A caller sends its own request only if the last one took less than this. A new TLS connection then still fits into
+/// [`DIRECT`], and compared with a slower request, the cost of waking a thread is negligible.
 const DIRECT_RESPONSE_MS_MAX: u64 = 100;
 
 /// Called about every [`POLL_MS`], with whether this process may write to the stream.
@@ -411,7 +412,8 @@ impl Driver {
             Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),
             Err(error) => {
                 if error.kind() == io::ErrorKind::InvalidData {
-                    // A process with another zstd may have built the batch in flight. A new claim settles it.
+                    // A process with another zstd may have built the batch in flight. A new claim shows whether it was
+                    // applied.
                     self.engine.shared.set(Word::Claimed, 0);
                     self.engine.shared.increment(Word::ReplicationSteps);
                 }

@@ -1,4 +1,4 @@
-//! Performs one request: builds its body from the log and sends it.
+//! Performs one request of the replicator state machine: builds its body from the commit log and sends it.
 
 use super::machine::{LogView, PreparedBatch, Reply, Request};
 use crate::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_compressed_data, encode_data_header};

@@ -1,4 +1,4 @@
-//! The replication of one open database, as its callers see it.
+//! The public handle for replicating one open database: start, wait for commits (`synced()`), drain and stop.
 
 use super::driver::{DIRECT, Driver, Poll};
 use super::errors::{StreamError, SyncedError};
@@ -45,7 +45,7 @@ impl Replication {
     ///
     /// The engine's close drains and stops it.
     /// # Errors
-    /// `Url` and `Setup`: nothing of it needs the network.
+    /// `Url` and `Setup`. Starting does not use the network.
     pub fn start(engine: Arc<Engine>, client: highwater_client::Options) -> Result<Arc<Self>, StreamError> {
         Self::start_with(engine, client.into())
     }
@@ -65,7 +65,7 @@ impl Replication {
         Ok(replication)
     }
 
-    /// The engine's hooks do not keep the replication alive.
+    /// Installs the engine's hooks. They hold weak references, so they do not keep the replication alive.
     fn hook(self: &Arc<Self>) {
         let engine = &self.driver.engine;
         let weak = Arc::downgrade(&self.driver);
@@ -222,7 +222,7 @@ impl Replication {
         let engine = &self.driver.engine;
         let end = self.driver.engine.confirmed_end();
         let drained = || engine.progress().acknowledged >= end;
-        // Closing is no reason for a claim.
+        // Closing alone must not claim the stream, which would fence another owner.
         if !drained() && !at_most.is_zero() && self.driver.active.load(SeqCst) {
             self.push();
             let too_late = |left: Duration| Report::load(&engine.shared).retry_in_ms() > Some(left.as_millis() as u64);

@@ -1,4 +1,4 @@
-//! The replicator's status, shared so that every process reports the last attempt of any.
+//! The replicator's status in shared memory, so that every process reports the latest attempt, whichever one made it.
 
 use super::errors::StreamError;
 use super::machine::{Condition, Snapshot};

@@ -1,4 +1,4 @@
-//! A server over real sockets, for tests: one stream, the key table of its producer, and faults on request.
+//! A test server over real sockets: one stream, its producer's state, and injected faults.
 
 use super::machine::tests::model::{CLUSTER, INCARNATION, Raw, Server};
 use crate::batch::CONTENT_TYPE;

@@ -1,4 +1,4 @@
-//! Downloads an image that is stored as chunks.
+//! Downloads a snapshot image (a copy of the database) that is stored as chunks of pages.
 //!
 //! Chunks that an interrupted attempt left in the file are kept. If the snapshot is replaced meanwhile, the missing
 //! ones come from a later image, and the replay of the commits up to that image makes the file consistent.

@@ -1,4 +1,4 @@
-//! The commits that a stream can be restored to.
+//! Lists the commits that a database can be restored to from its stream.
 
 use super::source::{RestoreProgress, Source};
 use crate::batch::{Boundary, Commit, Sink, StreamReader, Until};
@@ -67,7 +67,7 @@ impl Sink for History {
     fn describe(&mut self, commit: Commit) {
         let (oldest, _) = self.oldest.get_or_insert((commit.lsn, commit.time));
         if commit.lsn < *oldest {
-            // It only makes the oldest image consistent.
+            // This commit cannot be restored. It is only replayed to make the oldest snapshot image consistent.
             return;
         }
         self.commits.push_back(commit);

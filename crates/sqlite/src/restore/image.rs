@@ -1,7 +1,9 @@
-//! Downloads an image that is one record, and finishes it from later snapshots if the server replaces it meanwhile.
+//! Downloads a snapshot image (a copy of the database) that is stored as one commit record. If the server replaces the
+//! snapshot meanwhile, the remaining pages come from a later one.
 //!
-//! The pages then come from different commits. Each commit holds whole pages, so replaying the stream from the first
-//! image's commit to the last one's makes the file consistent. It is verified there against the last image's checksum.
+//! The pages then come from different commits. Each commit overwrites the bytes that it changed, so replaying the
+//! stream from the first image's commit to the last one's makes the file consistent. It is verified there against the
+//! last image's checksum.
 
 use super::source::{Count, RESTARTS_MAX, Source};
 use super::store::corrupt_snapshot;

@@ -1,4 +1,6 @@
-//! Rebuilding a database from a snapshot image and the commits after it.
+//! Rebuilds a database from a snapshot image and the commits after it.
+//!
+//! An image is a copy of the database. A snapshot holds one or more, and its manifest lists them.
 
 use super::store::{ChunkStore, corrupt_snapshot};
 use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};

@@ -1,4 +1,5 @@
-//! Verified reads of a stream's manifest and chunks.
+//! Verified reads of a snapshot that is stored as chunks: the manifest, which lists its images, and their chunks of
+//! pages.
 
 use crate::batch::chunks::{Chunk, ChunkId, Chunked, chunk_id, decode_index};
 use crate::replicator::StreamError;

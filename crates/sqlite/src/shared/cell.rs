@@ -1,4 +1,4 @@
-//! Shared values of several words. Readers take no lock; writers of one value must exclude each other.
+//! Multi-word values in shared memory. Readers take no lock; writers of one value must exclude each other.
 //!
 //! A value is a version and two buffers. A writer fills the unused buffer and then increments the version, so its
 //! death leaves the old value or the new one.

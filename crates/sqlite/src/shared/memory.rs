@@ -1,4 +1,6 @@
 //! The layout of the shared memory: a header, and tables that grow without moving.
+//!
+//! A member is a process that has the database open. Each has a unique ID, and a slot in the member table.
 
 use highwater_disk::memory::{self, Memory};
 use highwater_disk::{Disk, File, OpenMode};
@@ -61,7 +63,7 @@ pub(crate) enum Word {
     Writer,
     /// That commit's last `-wal` frame.
     CommitFrame,
-    /// That commit writes a gap page.
+    /// That commit writes a gap: a page that an earlier commit added without writing it.
     WritesGap,
     /// No page below this one is a gap; 0 if there are none.
     FirstGap,
@@ -78,7 +80,7 @@ pub(crate) enum Word {
     /// Overrides `max_pending_bytes` unless 0.
     BacklogMax,
 
-    /// The epoch in `meta` was won by these processes and can be continued.
+    /// One of the attached processes claimed the stream under the epoch in `meta`, so any of them can continue it.
     Claimed,
     /// Counts replication steps that make another process's replicator state stale.
     ReplicationSteps,
@@ -95,7 +97,7 @@ pub(crate) enum Word {
     Standby,
     /// The server's clock at the last claim.
     ClaimTime,
-    /// When a standby last saw the stream grow; 0 if it has since seen it at rest.
+    /// When a standby last saw the stream grow; 0 if the stream has since been idle for a while.
     OwnerSeenAt,
     /// The last commit that may have inserted outbox rows; 0 if the database has no outbox.
     OutboxCommit,
@@ -169,7 +171,7 @@ impl Shared {
         self.files.is_none()
     }
 
-    /// Whether a member is still attached. In doubt it is, so that its locks stay.
+    /// Whether a member is still attached. If that cannot be determined, it counts as attached and keeps its locks.
     pub fn is_alive(&self, id: u64) -> bool {
         let lock = self.files.as_ref().filter(|_| id != self.id).and_then(|(_, lock)| lock.upgrade());
         lock.is_none_or(|lock| lock.is_range_locked(id, 1).unwrap_or(true))
@@ -262,7 +264,8 @@ impl Shared {
         if self.is_allocated(table, index) { Ok(self.entry(table, index)?.load(SeqCst)) } else { Ok(0) }
     }
 
-    /// In a forked child: SQLite writes to the wal-index when it rolls back an inherited transaction.
+    /// Stops sharing the memory in a forked child, because SQLite writes to the wal-index when it rolls back an
+    /// inherited transaction.
     pub fn unshare(&self) {
         self.header.unshare();
         for memory in self.chunks.iter().flatten().filter_map(OnceLock::get) {

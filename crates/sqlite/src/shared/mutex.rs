@@ -1,4 +1,5 @@
-//! Mutexes between threads and processes. The word names the holder, so a dead holder is detected and replaced.
+//! Mutexes in shared memory, between threads and processes. Each is a word that holds the ID of the process that locked
+//! it, so the lock of a dead process can be taken over.
 
 use super::memory::{LOCKS, Shared};
 use highwater_disk::memory;
@@ -11,7 +12,7 @@ const POLL: Duration = Duration::from_millis(10);
 /// Set when a thread waits. The other bits are the holder's ID.
 const CONTENDED: u64 = 1;
 
-/// In the order in which they may be taken.
+/// The shared locks, in the order in which they may be taken.
 #[derive(Clone, Copy)]
 pub(crate) enum Lock {
     Snapshot,

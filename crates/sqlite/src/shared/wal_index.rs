@@ -1,4 +1,4 @@
-//! The wal-index in shared memory.
+//! SQLite's wal-index, which maps page numbers to `-wal` frames, in the database's shared memory.
 //!
 //! SQLite maps it in regions of 32 KiB and keeps their addresses, so a region never moves and is freed only with the
 //! database. Its header is two copies of 48 bytes, followed by the checkpoint's counters.
@@ -131,7 +131,7 @@ impl Index {
 
     /// Whether the database file holds every published frame, given that a checkpoint copied up to `frame`.
     ///
-    /// Any other checkpoint skips the pages that have a later frame, so the file is then at no commit at all.
+    /// Any other checkpoint skips the pages that have a later frame, so the file then matches no single commit.
     pub(crate) fn is_complete_checkpoint(&self, frame: u32) -> bool {
         self.frame_max() == Some(frame)
     }

@@ -1,5 +1,7 @@
-//! The start of an attempt. On a server without chunks also its rest: build and publish a snapshot, read it back, then
-//! move retention.
+//! Runs one snapshot attempt. If the server stores chunks, `incremental` does the work after the first checks.
+//!
+//! Otherwise this module rebuilds the images (copies of the database) from the stream, publishes them, reads them back,
+//! and then advances retention, which deletes the history before the point-in-time window.
 
 use super::policy::{PolicyInput, State};
 use super::upload::{Verifier, bytes_max, upload};
@@ -56,7 +58,7 @@ impl<'a> Attempt<'a> {
     pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
         let replacing = trigger == Trigger::Command || state.corrupt_attempts >= CORRUPT_ATTEMPTS_MAX;
         let mut source = self.find(state, replacing)?;
-        // A later owner may have chosen another window.
+        // Only the stream's last writer may take snapshots: a later owner may have chosen another window.
         if !(self.is_last_writer)(source.snapshot.head.next) {
             if trigger != Trigger::Command {
                 return Ok(());
@@ -125,7 +127,7 @@ impl<'a> Attempt<'a> {
             .into())
     }
 
-    /// See [`Source::open_with`] for `replacing`.
+    /// Reads the stream's current snapshot, and updates `state` from it. See [`Source::open_with`] for `replacing`.
     pub fn find(&self, state: &mut State, replacing: bool) -> Result<Source<'a>, StreamError> {
         let source = Source { by_arrival: true, ..Source::open_with(self.remote, replacing)? };
         let binding = &self.meta.binding;

@@ -1,5 +1,7 @@
-//! One attempt on a server that stores chunks: upload new images, verify the one that the window will start from,
-//! publish the manifest, then move retention.
+//! An incremental snapshot attempt, for a server that stores images (copies of the database) as chunks.
+//!
+//! It uploads the new images, verifies the one that the point-in-time window will start from, publishes the manifest
+//! that lists them, and then advances retention, which deletes older history.
 
 use super::build::{Attempt, Trigger, tolerate};
 use super::live::LiveImage;

@@ -1,4 +1,6 @@
-//! When a snapshot is due and what has expired. No I/O and no clock.
+//! Decides when a snapshot is due and which history has expired. No I/O and no clock.
+//!
+//! The window is how long history is kept for point-in-time restores. An image is one database copy in a snapshot.
 
 use crate::batch::Boundary;
 use crate::batch::manifest::{CHUNKED_IMAGES_MAX, Image};
@@ -6,12 +8,12 @@ use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
 use serde::{Deserialize, Serialize};
 
-/// Less than this replays in a few milliseconds.
+/// A shorter stream after the snapshot replays in a few milliseconds, and does not warrant a new one.
 const TAIL_BYTES_MIN: u64 = 1 << 20;
-/// However small its record, a commit takes a restore as long as this many bytes do.
+/// The minimum cost of replaying one commit, expressed in stream bytes.
 const COMMIT_BYTES_MIN: u64 = 2 << 10;
-/// Up to this size, a database is rebuilt in memory at the start of the window. A larger one keeps earlier images
-/// instead, until they have left the window.
+/// For a database up to this size, the image at the start of the window is rebuilt in memory. A larger one keeps
+/// earlier images instead, until they have left the window.
 pub(super) const REBUILT_BYTES_MAX: u64 = 32 << 20;
 const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
@@ -19,12 +21,12 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 /// than the last under steady load.
 const PAUSE_FACTOR: u64 = 4;
 
-/// While writes continue, this many times the database's size stays behind the end of the stream. A restore that is
-/// still downloading an earlier snapshot needs those commits.
+/// While writes continue, retention keeps the last bytes of the stream: this many times the database's size. A restore
+/// that is still downloading an earlier snapshot needs those commits.
 const TRAILING_FACTOR: u64 = 8;
 /// The longest time for which trailing commits outlive the window.
 const TRAILING_MS_MAX: u64 = 600_000;
-/// Expiry alone causes at most one snapshot in the time that the database takes at this rate (64 KiB a second).
+/// Expiry alone causes at most one snapshot per the database's size divided by this rate (64 KiB a second).
 const EXPIRY_BYTES_PER_MS: u64 = 65;
 
 /// The stream's snapshot as last seen, and the result of the last attempt. Times are Unix milliseconds.

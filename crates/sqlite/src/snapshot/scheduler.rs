@@ -64,7 +64,7 @@ impl Scheduler {
         }
     }
 
-    /// At exit.
+    /// At process exit, runs a snapshot of a small database if one is due, and waits up to `at_most` for it.
     pub fn finish(self: &Arc<Self>, at_most: Duration) {
         let started = Instant::now();
         let wait = || {

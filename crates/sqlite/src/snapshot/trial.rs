@@ -1,4 +1,7 @@
-//! Verifies an image whose pages are of several commits, by a restore that stores only the pages that its replay changes.
+//! Verifies a snapshot image whose pages come from several commits, by a trial restore.
+//!
+//! The trial replays the commits that make the image consistent. To save disk space, it stores only the pages that
+//! those commits change.
 
 use super::uploader::Uploader;
 use crate::batch::chunks::Chunked;

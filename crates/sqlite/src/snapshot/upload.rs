@@ -1,4 +1,4 @@
-//! Verifying and uploading a snapshot.
+//! Verifies and uploads a snapshot of whole images, for a server that does not store chunks.
 
 use crate::batch::manifest::{MANIFEST_BYTES, Manifest};
 use crate::bind::BindError;

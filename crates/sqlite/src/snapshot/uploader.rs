@@ -1,4 +1,4 @@
-//! Uploads the chunks that the server lacks, and publishes the manifest that lists them.
+//! Uploads the chunks of a snapshot that the server lacks, and publishes the manifest that lists them.
 
 use crate::batch::chunks::{Chunk, ChunkId, Chunked, INDEX_ENTRIES, chunk_bytes, chunk_id, encode_index};
 use crate::batch::manifest::{Image, Manifest};

@@ -137,7 +137,7 @@ pub fn verify_with(
     result
 }
 
-/// Compares beside other processes. `None` unless the file holds every commit throughout.
+/// Compares while other processes have the database open. `None` unless the file holds every commit throughout.
 fn verify_attached(
     disk: &Arc<dyn Disk>,
     path: &Path,

@@ -1,4 +1,7 @@
-//! Taking ownership: check the stream, claim it, and check it again.
+//! Takes ownership of the stream by appending a claim, which starts a higher producer epoch and fences the old owner.
+//!
+//! The gap, the stream's bytes after our last acknowledged write, must hold only our own writes. It is checked before
+//! the claim, and whatever arrived just ahead of the claim is checked afterwards.
 
 use super::gap::{Foreign, Gap};
 use super::types::{Condition, Reply, Request};
@@ -20,7 +23,7 @@ pub(super) struct ClaimAttempt {
     tail: Offset,
     /// The claim must be above this epoch.
     pub(super) floor: u64,
-    /// The server had forgotten our epoch.
+    /// The server had expired our producer state.
     pub(super) expired: bool,
     claim: Option<Claim>,
     /// Some attempt of this claim ended without a definite rejection.
@@ -305,7 +308,7 @@ impl Machine {
             }
         }
         self.acknowledged = attempt.gap.sent();
-        // The claim voids a partly sent record, so send it again from its first byte.
+        // The claim makes readers discard a partly sent record, so send it again from its first byte.
         let resume = environment.log.record_start(self.acknowledged).unwrap_or(self.acknowledged);
         self.acknowledged = resume;
         self.acknowledged_lsn = environment.log.lsn_below(resume).unwrap_or(self.acknowledged_lsn);

@@ -1,4 +1,7 @@
-//! Error handling that all kinds of request share.
+//! Dispatches the replicator's replies, and handles the errors that all kinds of request share.
+//!
+//! A failure leads to a retry with backoff, a probe (a check of the stream's metadata that may explain it), or a block
+//! (slow retries, for a condition that needs an operator).
 
 use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, Probe, State, pace};
@@ -197,7 +200,7 @@ impl Machine {
     }
 
     fn block_after_probe(&mut self, condition: Condition, response: &Answer<Head>, environment: &mut Environment<'_>) {
-        // The probe explained the rejection, so the first healthy one ends the block.
+        // The probe explained the rejection, so the first successful probe ends the block.
         if let Some(probe) = &mut self.probe {
             probe.fallback_error = None;
         }

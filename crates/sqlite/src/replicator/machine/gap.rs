@@ -1,4 +1,4 @@
-//! Checks whether the bytes after our acknowledged end are our own or another writer's.
+//! Checks whether the gap, the stream's bytes after our last acknowledged write, is our own or another writer's.
 
 use crate::batch::{Batch, Body, Splitter};
 use crate::engine::{LogPosition, StopCode};
@@ -10,9 +10,10 @@ use std::io;
 pub(crate) type Holds<'a> = &'a dyn Fn(LogPosition, &[u8]) -> io::Result<bool>;
 
 /// Reads the stream from our acknowledged end on, and accepts only what we wrote: batches of our epoch that continue
-/// our log, and then claims of our lineage.
+/// our log, and then claims that carry our lineage (the ID of our commit log).
 ///
-/// After a crash there is at most one such batch. A power loss can also take the record of earlier acknowledgements.
+/// After a crash there is at most one such batch. After a power loss there may be more, because `meta` can lose its
+/// latest acknowledgements.
 #[derive(Debug)]
 pub(crate) struct Gap {
     splitter: Splitter,

@@ -1,8 +1,10 @@
 //! The replicator as a state machine: events in, actions out; no clock, no entropy, no I/O of its own.
 //!
-//! At most one request is in flight. Appends need a successful claim, and a claim needs a write or a `synced()` call.
-//! Before claiming, the machine checks the server's identity, the stream's identity, and that only our own writes follow
-//! our acknowledged end.
+//! At most one request is in flight. Appends need a successful claim: a write that takes ownership of the stream under
+//! a higher epoch. A claim needs a local write or a `synced()` call, which waits for replication. Before claiming, the
+//! machine checks the server's identity, the stream's identity, and that only our own writes follow our acknowledged
+//! end. In the diagram, these checks read the stream's metadata (head), its first bytes (opening), and the bytes after
+//! that end (gap). A proof read shows `synced()` that no other writer has followed.
 //!
 //! ```text
 //!   unclaimed -- a write, synced() --> claiming: head, opening, gap, claim --> owner: append, append, … or a proof read

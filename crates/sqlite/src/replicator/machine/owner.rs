@@ -1,4 +1,7 @@
-//! The owner state: sends batches one at a time, and proves ownership for `synced()`.
+//! The replicator's state while it owns the stream: sends batches of the log one at a time.
+//!
+//! A `synced()` call also needs proof that no other writer has followed: an append's receipt, or an empty read at our
+//! end of the stream.
 
 use super::types::{Condition, PreparedBatch, Reply, Request};
 use super::{Action, ClaimAttempt, Environment, Machine, State};
@@ -277,7 +280,7 @@ impl Machine {
         );
     }
 
-    /// Builds a reset's reason, with advice for the operator.
+    /// Builds the reason for a reset (a permanent stop), with advice for the operator.
     pub(super) fn reset_reason(&self, code: StopCode, what: &str) -> StopReason {
         let advice = match code {
             // The stream was replaced or rolled back, so acknowledged commits may exist only in these files.

@@ -1,4 +1,7 @@
 //! Tracks the callers that wait in `synced()`.
+//!
+//! A call resolves once its commit is acknowledged, and a request that started after the call has proved that no other
+//! writer followed. Requests are numbered in order; `round` is that number.
 
 use super::types::WaiterId;
 use std::collections::BTreeMap;

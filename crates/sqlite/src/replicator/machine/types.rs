@@ -17,7 +17,7 @@ pub struct Start {
     pub incarnation: Incarnation,
     /// The cluster ID at the time of binding.
     pub cluster_id: String,
-    /// Names the local log.
+    /// The ID of the local commit log.
     pub lineage: [u8; 16],
     /// Every log byte below is held by the stream.
     pub acknowledged: LogPosition,
@@ -76,7 +76,7 @@ pub enum Event {
     Stopped(StopReason),
     /// The outstanding request ended.
     Answered {
-        /// The token it carried.
+        /// The credential that it carried.
         token: TokenId,
         /// How it ended.
         reply: Box<Reply>,
@@ -143,7 +143,7 @@ pub enum Request {
         /// How many at the most.
         bytes_max: u64,
     },
-    /// A claim.
+    /// A write that takes ownership of the stream under a new epoch.
     Claim(Claim),
     /// A batch.
     Append(PreparedBatch),

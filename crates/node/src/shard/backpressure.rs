@@ -12,13 +12,21 @@ const fn file_bytes_for(bytes: u64) -> u64 {
 }
 
 impl<T: Token> ShardCore<T> {
-    /// The error that a write of `bytes` would get now, if any. A write that frees space may use the WAL's reserve.
+    /// The error that a write of `bytes` would get now, if any. A write that frees space may use the WAL's reserve,
+    /// except the part for locking PDS accounts.
     #[must_use]
     pub fn pressure(&self, bytes: u64, frees_space: bool) -> Option<Unavailable> {
+        let left_bytes = if frees_space { self.lock_reserve_bytes() } else { 0 };
+        self.pressure_leaving(bytes, left_bytes, frees_space)
+    }
+
+    /// As [`Self::pressure`], for a write that must leave `left_bytes` more in the WAL.
+    fn pressure_leaving(&self, bytes: u64, left_bytes: u64, frees_space: bool) -> Option<Unavailable> {
         if self.failed.is_some() {
             return Some(Unavailable::ApplyStopped);
         }
-        if self.wal_lacks_space(bytes, frees_space) || bytes > frame_bytes_max(self.options.wal_segment_bytes) {
+        let is_too_large = bytes > frame_bytes_max(self.options.wal_segment_bytes);
+        if is_too_large || self.wal_lacks_space(bytes + left_bytes, frees_space) {
             return Some(Unavailable::WalDiskPressure);
         }
         (self.uncommitted_bytes + bytes > self.options.uncommitted_bytes_max && self.uncommitted_bytes > 0)
@@ -50,7 +58,7 @@ impl<T: Token> ShardCore<T> {
         match request {
             _ if !request.is_write() => None,
             // Acks must leave enough WAL space for a purge.
-            Request::Settle(_) if self.wal_lacks_space(self.reserve_bytes(true), true) => {
+            Request::Settle(_) if self.wal_lacks_space(self.reserve_bytes(true) + self.lock_reserve_bytes(), true) => {
                 Some(Unavailable::WalDiskPressure)
             }
             _ => self.pressure(1_024, true),
@@ -60,7 +68,7 @@ impl<T: Token> ShardCore<T> {
     /// As [`Self::pressure`], for entries of the PDS.
     pub(super) fn pds_pressure(&self, entries: &[Vec<u8>], space: Space) -> Option<Unavailable> {
         let bytes: u64 = entries.iter().map(|entry| entry.len() as u64 + 64).sum();
-        let Space::Leaving(reserve) = space else { return self.pressure(bytes, true) };
+        let Space::Leaving(reserve) = space else { return self.pressure_leaving(bytes, 0, true) };
         if self.wal_lacks_space(bytes + reserve, true) {
             return Some(Unavailable::WalDiskPressure);
         }
@@ -101,6 +109,11 @@ impl<T: Token> ShardCore<T> {
     /// an eighth of that for internal records.
     fn reserve_bytes(&self, frees_space: bool) -> u64 {
         self.options.wal_segment_bytes / if frees_space { 64 } else { 8 }
+    }
+
+    /// The part of the reserve that only the PDS may use, so that deletes and acks cannot make an account lock fail.
+    fn lock_reserve_bytes(&self) -> u64 {
+        if self.slots.contains_key(&self.pds_number()) { self.options.wal_segment_bytes / 32 } else { 0 }
     }
 
     /// Bytes of the segments that hold what is still needed, as far as is known here.

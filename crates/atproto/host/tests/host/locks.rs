@@ -1,11 +1,13 @@
 //! Locking an account always succeeds: on a full disk, with a full WAL, and under heavy writes. See
 //! `docs/adr/0010-room-for-locks.md`.
 
-use crate::support::{Server, SetClock, batch, options, put};
+use crate::support::{Server, SetClock, batch, join, open_node, options, put};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_host::{Change, CommitError, Pending, WriteRefused, Written};
+use highwater_node::Unavailable;
 use highwater_pds::AccountId;
+use highwater_stream::{Create, Operation as StreamOperation};
 
 type Writing = Pending<Result<Written, WriteRefused>>;
 
@@ -67,6 +69,38 @@ fn write_batch_cannot_use_the_lock_reserve() {
             }
         }
     }
+}
+
+/// Deletes, like a queue's receives and acks, go on after other writes have stopped.
+#[test]
+fn streams_cannot_use_the_lock_reserve() {
+    let (disk, clock) = (SimDisk::new(21), SetClock::new());
+    let node = open_node(&disk);
+    let (host, worker, boot) = join(&node, &disk, &clock).expect("it opens").expect("it leads");
+    let mut server = Server { disk, clock, host, worker, boot };
+    let account = server.account();
+    server.disk.set_capacity(Some(server.disk.used_bytes()));
+
+    let handle = node.handle();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let write_until_full = |operation: &dyn Fn() -> StreamOperation| {
+        let rejection = (0..1_000).find_map(|n| runtime.block_on(handle.write(format!("s{n}"), operation())).err());
+        assert_eq!(rejection, Some(Unavailable::WalDiskPressure));
+    };
+    write_until_full(&|| {
+        StreamOperation::Create(Create {
+            content_type: "text/plain".to_owned(),
+            closed: false,
+            incarnation: None,
+            new_incarnation: handle.issue_incarnation(),
+            expiry: None,
+            body: bytes::Bytes::new(),
+        })
+    });
+    write_until_full(&|| StreamOperation::Delete { incarnation: None });
+
+    let pending = server.host.change(account, Change::Lock);
+    assert_eq!(server.settle(pending), Ok(true));
 }
 
 /// Regression: a lock that depended on a rejected write failed with "try again" and was never retried.

@@ -1,13 +1,13 @@
 //! Directories of layout 1 are migrated without an event, wherever the power is cut.
 
 use crate::blobs::{read, referring, upload};
-use crate::support::{DATA, Server, SetClock, exists, options, record, try_open};
+use crate::support::{DATA, Server, SetClock, exists, join, open_node, options, record, try_open};
 use bytes::Bytes;
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, SimDisk, create_directory_durably};
+use highwater_host::files;
 use highwater_host::layout::Paths;
 use highwater_host::partition::Command;
-use highwater_host::{Host, files};
 use highwater_pds::AccountId;
 use highwater_repo::{Cid, Codec};
 use highwater_wal::{Frame, Log, Rollback};
@@ -133,32 +133,11 @@ fn a_download_continues_when_its_blob_is_imported() {
 fn migration_on_a_node_survives_a_power_cut_at_every_operation() {
     let legacy = legacy();
     let clock = SetClock::new();
-    let open_node = |disk: &SimDisk| {
-        let log = options().log;
-        let config = highwater_node::Config {
-            groups: 1,
-            wal_segment_bytes: log.segment_bytes,
-            wal_bytes_max: log.log_bytes_max,
-            ..highwater_node::Config::new("/data")
-        };
-        let clock = Arc::new(highwater_disk::SystemClock::new());
-        highwater_node::Node::open(config, Arc::new(disk.clone()), clock, Box::new(highwater_disk::SystemRandom))
-            .expect("the node opens")
-    };
-    let join = |node: &highwater_node::Node, disk: &SimDisk| {
-        let dependencies = highwater_host::Dependencies {
-            disk: Arc::new(disk.clone()),
-            clock: clock.clone(),
-            random: Box::new(highwater_disk::SystemRandom),
-            sealer: None,
-        };
-        Host::join(&node.handle().pds(), options(), dependencies)
-    };
     for cut in 0.. {
         let disk = legacy.disk.fork(cut);
         let node = open_node(&disk);
         disk.stop_at(disk.operations() + cut);
-        if let Ok(Some((_, mut worker, _))) = join(&node, &disk) {
+        if let Ok(Some((_, mut worker, _))) = join(&node, &disk, &clock) {
             worker.run_once();
         }
         let was_cut = disk.stopped();
@@ -167,7 +146,7 @@ fn migration_on_a_node_survives_a_power_cut_at_every_operation() {
         disk.power_loss();
         let node = open_node(&disk);
         let (host, worker, boot) =
-            join(&node, &disk).unwrap_or_else(|error| panic!("cut {cut}: {error}")).expect("it leads");
+            join(&node, &disk, &clock).unwrap_or_else(|error| panic!("cut {cut}: {error}")).expect("it leads");
         let server = Server { disk: disk.clone(), clock: clock.clone(), host, worker, boot };
         assert_eq!((server.boot.frames, server.frames()), (0, legacy.frames.clone()), "cut {cut}");
         assert!(

@@ -4,11 +4,12 @@
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis};
-use highwater_disk::{Disk, SimDisk};
+use highwater_disk::{Disk, SimDisk, SystemClock, SystemRandom};
 use highwater_host::{
     Action, Boot, Delivery, Dependencies, Host, NewAccount, OpenError, Options, Pending, RecordWrite, Subscription,
     Worker, WriteBatch, WriteRefused, Written,
 };
+use highwater_node::{Config, Node};
 use highwater_pds::AccountId;
 use highwater_repo::data::{Decoder, Map, Value, encode};
 use highwater_repo::key::Curve;
@@ -67,6 +68,30 @@ pub fn try_open(disk: &SimDisk, clock: &Arc<SetClock>, options: Options, seed: u
     };
     let (host, worker, boot) = Host::open(options, dependencies)?;
     Ok(Server { disk: disk.clone(), clock: Arc::clone(clock), host, worker, boot })
+}
+
+/// A server's node, whose WAL holds streams too.
+pub fn open_node(disk: &SimDisk) -> Node {
+    let log = options().log;
+    let config = Config {
+        groups: 1,
+        wal_segment_bytes: log.segment_bytes,
+        wal_bytes_max: log.log_bytes_max,
+        ..Config::new("/data")
+    };
+    let clock = Arc::new(SystemClock::new());
+    Node::open(config, Arc::new(disk.clone()), clock, Box::new(SystemRandom)).expect("the node opens")
+}
+
+/// Opens the PDS on a server's node.
+pub fn join(node: &Node, disk: &SimDisk, clock: &Arc<SetClock>) -> Result<Option<(Host, Worker, Boot)>, OpenError> {
+    let dependencies = Dependencies {
+        disk: Arc::new(disk.clone()),
+        clock: clock.clone(),
+        random: Box::new(SystemRandom),
+        sealer: None,
+    };
+    Host::join(&node.handle().pds(), options(), dependencies)
 }
 
 pub fn new_account() -> NewAccount {

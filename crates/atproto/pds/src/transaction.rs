@@ -1,4 +1,7 @@
-//! Builds an account's transactions: commits, fresh commits, and events that relays have missed.
+//! Builds the transactions that log an account's commits together with their firehose events.
+//!
+//! To *announce* a status or a commit is to send its event to relays. Events that relays have missed go ahead of the
+//! next commit. A *fresh commit* signs unchanged data at a new revision, and the *head* is the account's latest commit.
 
 use crate::account::{Account, Position};
 use crate::blob;
@@ -37,10 +40,10 @@ pub enum Refused {
     /// The account's status forbids writes.
     #[error("the account is {}", .0.as_str())]
     Inactive(crate::account::Status),
-    /// It was erased.
+    /// The account was erased.
     #[error("the account was erased; its DID and handle cannot be reused")]
     Erased,
-    /// It moved to another host or was retired.
+    /// The account moved to another server or was retired.
     #[error("the account was decommissioned")]
     Decommissioned,
     /// The account has a newer commit by now.

@@ -1,4 +1,4 @@
-//! Named values of the server, such as invite codes and emailed tokens. Each may expire.
+//! Named values that are stored for the whole server, such as invite codes and emailed tokens. Each may expire.
 
 use crate::time::Micros;
 use bytes::Bytes;

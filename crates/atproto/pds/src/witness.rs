@@ -1,12 +1,14 @@
-//! High-water marks stored outside the PDS directory, so that a rolled-back or lost directory does not reuse sequence
-//! numbers or revisions.
+//! The *witness*: high-water marks stored outside the PDS directory.
+//!
+//! Startup compares them with the state to detect a directory that was rolled back or lost. A restore uses them so
+//! that firehose sequence numbers and repository revisions are not reused.
 
 use crate::sequence::SEQ_MAX;
 use crate::state::State;
 use highwater_repo::Tid;
 
-/// The highest values that any run of this server has recorded. It is written at startup, at shutdown, at each
-/// checkpoint, and between raising the floor and the next event.
+/// The highest values that this server has ever recorded. It is written at startup, at shutdown, at each checkpoint,
+/// and after a restore has skipped sequence numbers, before the next event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Witness {
     /// The nonce of the startup that wrote it.
@@ -20,8 +22,9 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Merges the durable state with the previous witness. A lost run's sequence number and revision are kept. Its
-    /// account ID is dropped once a restore has passed its sequence numbers.
+    /// Merges the durable state with the previous witness, which is ahead of the state after a rollback. The higher
+    /// sequence number and revision are kept. The previous account ID is dropped once the state has passed the previous
+    /// sequence number, as it does in a restore.
     #[must_use]
     pub fn of(state: &State, before: Option<Self>) -> Self {
         let before = before.unwrap_or_default();

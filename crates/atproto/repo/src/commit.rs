@@ -124,7 +124,8 @@ pub struct Fresh {
     pub stored: Range<usize>,
 }
 
-/// Signs a new commit for an existing tree. After a restore or a lift, this supersedes whatever consumers hold.
+/// Signs a new commit for an existing tree. After a restore, or when an account is unlocked, it supersedes the commits
+/// that firehose consumers hold.
 #[must_use]
 pub fn fresh(did: Did, rev: Tid, data: Cid, key: &SigningKey) -> Fresh {
     let commit = Commit::sign(did, rev, data, key);

@@ -20,7 +20,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// Starts an export of a commit and its sealed tree.
+    /// Starts an export of a commit and its tree, which must be sealed (every node has its CID).
     #[must_use]
     pub fn new(commit: &Cid, block: &Bytes, tree: &Tree) -> Self {
         Self { beginning: Some(car::archive(commit, [(commit, block)])), walk: Walk::new(tree), record: None }

@@ -95,7 +95,7 @@ pub enum WriteError {
 /// Validated writes that have been applied to a copy of the tree but not signed.
 #[derive(Debug, Clone)]
 pub struct Staged {
-    /// The tree after them, sealed.
+    /// The tree after the writes, with the CIDs of all nodes computed.
     pub tree: Tree,
     /// The operations, in order.
     pub operations: Vec<Operation>,
@@ -128,7 +128,8 @@ pub struct Prepared {
     pub made: Vec<(Cid, Bytes)>,
 }
 
-/// Applies writes to a copy of a sealed tree. All limits are checked here, before signing.
+/// Applies writes to a copy of a sealed tree (one whose nodes all have CIDs). All limits are checked here, before
+/// signing.
 /// # Errors
 /// [`WriteError`].
 pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Staged, WriteError> {

@@ -1,4 +1,4 @@
-//! Covering proofs: the nodes needed to invert a change without the rest of the tree.
+//! Covering proofs: the tree nodes that a consumer needs to invert (undo) a change without the rest of the tree.
 
 use super::tree::{Subtree, Tree};
 use super::{Blocks, TreeError};

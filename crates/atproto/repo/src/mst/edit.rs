@@ -1,4 +1,4 @@
-//! Inserts and removes keys.
+//! Inserts and removes keys in the Merkle search tree.
 
 use super::node::{Leaf, Node};
 use super::tree::{Subtree, Tree};

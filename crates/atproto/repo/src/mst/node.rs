@@ -1,4 +1,4 @@
-//! A tree node and its block encoding.
+//! A node of the Merkle search tree, and its block encoding.
 
 use super::tree::Subtree;
 use super::{ENTRIES_MAX, KEY_BYTES_MAX, layer_of};

@@ -1,4 +1,4 @@
-//! Range scans in key order, which load only the nodes within the range.
+//! Range scans of the Merkle search tree in key order, which load only the nodes within the range.
 
 use super::node::Node;
 use super::tree::{Subtree, Tree};

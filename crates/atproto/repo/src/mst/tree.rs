@@ -1,4 +1,7 @@
-//! The tree handle and lazily loaded subtrees.
+//! The handle of a Merkle search tree, and its lazily loaded subtrees.
+//!
+//! An edited node has no CID until the tree is *sealed*, which encodes and hashes all edited nodes. A key's hash
+//! determines its *layer*, the height of its node above the bottom of the tree.
 
 use super::node::{Leaf, Node};
 use super::{Blocks, ENTRIES_MAX, NodeError, TreeError, layer_of};

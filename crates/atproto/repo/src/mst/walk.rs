@@ -1,4 +1,4 @@
-//! Traverses a tree in export order.
+//! Traverses a Merkle search tree in the order of a CAR export.
 
 use super::tree::{Subtree, Tree};
 use super::{Blocks, NodeError, TreeError};

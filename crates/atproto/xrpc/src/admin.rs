@@ -1,4 +1,6 @@
 //! The `com.atproto.admin` methods, which require the admin password.
+//!
+//! Takedowns of records and blobs are stored as *private values*: named values of an account that are never published.
 
 use crate::call::Call;
 use crate::context::Context;
@@ -175,7 +177,7 @@ pub async fn update_subject_status(mut call: Call) -> Result {
     for change in [takedown, deactivated].into_iter().flatten() {
         directory::change_status(&call.context, id.into(), change).await?;
     }
-    // Afterwards, so that a full disk cannot prevent the takedown.
+    // The reference is stored after the status change, so that a full disk cannot prevent the takedown.
     if let Some(reference) = reference.filter(|reference| *reference != takedown_ref(&call, id)) {
         call.context.store_private(id.into(), vec![(TAKEDOWN_REF, reference)]).await?;
     }

@@ -5,7 +5,7 @@ pub(crate) const NO_RECORD: &str = "Could not locate record:";
 pub(crate) const NO_PROFILE: &str = "Profile not found";
 pub(crate) const UNRESOLVED_HANDLE: &str = "Unable to resolve handle";
 pub(crate) const WRONG_LOGIN: &str = "Invalid identifier or password";
-/// With `InvalidToken`, these two make the app ask for the account password.
+/// With `InvalidToken`, this text and the next make the app ask for the account password.
 pub(crate) const WRONG_SCOPE: &str = "Bad token scope";
 pub(crate) const WRONG_METHOD: &str = "Bad token method";
 pub(crate) const FORBIDDEN_PREFERENCES: &str = "Do not have authorization to set preferences";

@@ -105,7 +105,7 @@ async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
     write(upload, chunk.freeze()).await
 }
 
-/// The account named by the `did` parameter, if it is served.
+/// The account named by the `did` parameter, if the caller may read its repository.
 fn served(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     let row = call.context.host.state(|state| state.by_did(did).cloned());

@@ -11,7 +11,7 @@ use highwater_repo::data::Encoded;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Preferences stay in memory.
+/// The size limit of an account's preferences, which stay in memory.
 const PREFERENCES_BYTES_MAX: usize = 256 << 10;
 /// Holds the birth date, so app passwords neither see nor replace it. It is stored separately for that reason.
 const PERSONAL_TYPE: &str = "app.bsky.actor.defs#personalDetailsPref";
@@ -22,7 +22,7 @@ const AGE_TYPE: &str = "app.bsky.actor.defs#declaredAgePref";
 const GENERAL_STORE: &str = "preferences";
 const PERSONAL_STORE: &str = "preferences.personal";
 
-/// Names of the private values that a session may use.
+/// The names under which the account's preferences are stored, limited to those that this session may use.
 fn stores(scope: Scope) -> &'static [&'static str] {
     if scope == Scope::Full { &[GENERAL_STORE, PERSONAL_STORE] } else { &[GENERAL_STORE] }
 }

@@ -1,8 +1,8 @@
-//! Keeps `did:plc` accounts and the directory in agreement.
+//! Keeps `did:plc` accounts consistent with their DID documents in the PLC directory.
 //!
-//! What is about to be published is first stored in a private value of the account, and the value is deleted in the
-//! transaction that announces the change. [`settle`] finishes whatever such values describe, so a crash or an
-//! unreachable directory only delays a change.
+//! A change is first stored in a *private value* (a named, unpublished value of the account), and then published to the
+//! directory. The transaction that announces it on the firehose deletes the value. [`settle`] finishes whatever such
+//! values describe, so a crash or an unreachable directory only delays a change.
 
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -29,10 +29,10 @@ const NEXT_HANDLE: &str = "plc.handle";
 const IMPORTED: &str = "repo.imported";
 const PENDING: [&str; 4] = [GENESIS, NEXT_KEY, NEXT_HANDLE, RESTORED];
 const RETRY: Duration = Duration::from_secs(5);
-/// A handle mismatch may last, so the directory is asked about it only in one of this many rounds.
+/// A handle mismatch may persist, so `upkeep` queries the directory about it only once in this many rounds.
 const MISMATCH_ROUNDS: u64 = 120;
 
-/// Whether the account waits for the directory.
+/// Whether the account has an unfinished change, or must be compared with the directory after a restore.
 pub(crate) fn is_pending(state: &highwater_pds::State, id: AccountId) -> bool {
     PENDING.iter().any(|name| !state.private.get(id, name).is_empty())
 }
@@ -66,9 +66,9 @@ fn next_key(context: &Context, id: AccountId) -> Result<Option<StoredKey>> {
     Ok(Some(key.into()))
 }
 
-/// Finishes an account's pending changes.
+/// Finishes an account's pending changes: publishes them, then updates the account to match its DID document.
 pub(crate) async fn settle(context: &Context, id: AccountId) -> Result<()> {
-    // Before the lock, because this takes that of another account.
+    // This locks another account, so it must run before this account is locked.
     if [RESTORED, MISMATCH].iter().any(|name| context.private_text(id, name).is_some()) {
         handles::vacate(context, id).await?;
     }
@@ -206,7 +206,7 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
     }
     let _exclusive = context.lock_account(caller.account).await;
     if change == Change::Deactivate {
-        // Otherwise the end of a restore would undo it.
+        // Otherwise `settle` would reactivate the account when it finishes the restore.
         if context.private_text(caller.account, RESTORED).is_some() {
             context.store_private(caller.clone(), vec![(RESTORED, "deactivated".into())]).await?;
         }
@@ -222,7 +222,7 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
         .await
 }
 
-/// Settles every account that waits for the directory, until the server stops.
+/// Retries the pending changes of all accounts until the server stops.
 pub(crate) async fn upkeep(context: Arc<Context>) {
     let mut reported = BTreeSet::new();
     for round in 0.. {

@@ -1,4 +1,4 @@
-//! Queries to recursive name servers, because the system resolver cannot look up TXT records.
+//! A DNS client that queries recursive name servers, because the system resolver cannot look up TXT records.
 
 use highwater_http::outbound::{Resolver, Resolving};
 use simple_dns::rdata::RData;

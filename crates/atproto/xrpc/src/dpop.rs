@@ -1,7 +1,7 @@
-//! DPoP proofs, their nonces, and the memory of values that may be used once.
+//! Verifies DPoP proofs, which bind an OAuth token to a client's key. Also issues their nonces and detects replays.
 //!
-//! Nonces rest on a secret of this process. After a restart, a failover or a restore, every earlier proof is therefore
-//! invalid, and the proofs seen so far need not be stored.
+//! Nonces are derived from a secret of this process. After a restart, a failover or a restore, every earlier proof is
+//! therefore invalid, and the proofs seen so far need not be stored.
 //!
 //! Source: RFC 9449.
 
@@ -20,7 +20,7 @@ pub(crate) const SKEW_SECONDS: u64 = 300;
 /// Values per period, at up to 18 bytes each. That allows 10,000 proofs a second.
 const SEEN_MAX: usize = 3_600_000;
 
-/// Remembers values for one to two periods.
+/// A replay cache for single-use values. It remembers each for one to two periods.
 pub(crate) struct Seen {
     period_ms: u64,
     hasher: RandomState,

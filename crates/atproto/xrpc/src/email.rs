@@ -1,4 +1,4 @@
-//! Methods that rest on an account's email address: confirmation, change, password reset and deletion.
+//! XRPC methods that use an account's email address: confirmation, address change, password reset and account deletion.
 
 use crate::call::Call;
 use crate::context::Context;
@@ -149,7 +149,7 @@ pub async fn delete_account(mut call: Call) -> Result {
     let Input { did, password, token } = call.json().await?;
     let received = call.received();
     let caller = received.verify_password(&did, &password).await?;
-    // The erasure voids the token.
+    // The token need not be deleted, because erasing the account invalidates it.
     tokens::check(&call.context, caller.account, Purpose::DeleteAccount, &token)?;
     call.context.change(caller, Change::Erase).await?;
     Ok(nothing())

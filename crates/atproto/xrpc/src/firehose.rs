@@ -65,7 +65,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     Ok(switching_protocols.into_response())
 }
 
-/// A subscription, with what counts it against the limits.
+/// A firehose subscription, with its connection permit and its entry in the list of subscriber addresses.
 pub(crate) struct Subscriber {
     frames: SubscriptionFrames,
     permit: Permit,

@@ -1,4 +1,7 @@
-//! Which handle an account may take, and how it follows the one in its DID document.
+//! Validates handles, and updates an account's handle to match its DID document.
+//!
+//! The *zone* is the domain under which this server allocates handles. A handle outside it is valid only if its own
+//! domain resolves to the account's DID.
 
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
@@ -8,10 +11,11 @@ use highwater_pds::identity::Update;
 use highwater_pds::{Account, AccountId};
 use highwater_repo::syntax::Handle;
 
-/// The private value with a handle that the DID document names, and that the account could not take.
+/// The name of the private value (unpublished account data) that records a mismatch: a handle that the DID document
+/// names, but that the account could not take.
 pub(crate) const MISMATCH: &str = "plc.mismatch";
 
-/// Parses a handle as people type it. One outside the zone needs the DID that its domain must name.
+/// Parses a handle as people type it, and checks that it may be used. A handle outside the zone must resolve to `did`.
 pub(crate) async fn allowed(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
     let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
     if text.parse::<Handle>().is_err() {
@@ -50,8 +54,9 @@ pub(crate) async fn follow(context: &Context, row: &Account, document: &Document
     update.private.push((MISMATCH.to_owned(), published.to_string().into()));
 }
 
-/// Frees the handle in an account's document, if another account has it and that account's document no longer names
-/// it. That account gets a placeholder until it takes its own handle, so any chain of changes can be followed.
+/// Frees the handle that this account's DID document names, if another account holds it and that account's own document
+/// no longer names it. The other account gets a placeholder until it takes its new handle, so that any chain of renames
+/// can be applied.
 pub(crate) async fn vacate(context: &Context, id: AccountId) -> Result<()> {
     let (row, services, url) = (context.account(id)?, &context.services, &context.options.public_url);
     let document = plc::current(services, row.did.as_str()).await?.document;
@@ -79,7 +84,7 @@ pub(crate) async fn vacate(context: &Context, id: AccountId) -> Result<()> {
     context.update_identity(holder.id.into(), update).await
 }
 
-/// The accounts that lack the handle of their document, each with that handle.
+/// The accounts whose handle differs from the one in their DID document, each with the document's handle.
 pub(crate) fn mismatches(context: &Context) -> Vec<(Account, String)> {
     context.host.state(|state| {
         let rows = state.private.all(MISMATCH).filter_map(|(id, published)| {
@@ -90,7 +95,7 @@ pub(crate) fn mismatches(context: &Context) -> Vec<(Account, String)> {
     })
 }
 
-/// Whether a handle can be taken without asking another host.
+/// Whether a handle is in the zone and free, so that taking it needs no DNS or HTTPS lookup.
 pub(crate) fn is_free_in_zone(context: &Context, text: &str) -> bool {
     let zone = context.host.zone();
     !zone.is_reserved(text) && zone.handle(text).is_ok_and(|handle| context.host.check_handle(&handle).is_ok())

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 const LOOKUP: Limits = Limits { timeout: Duration::from_secs(5), response_bytes_max: 64 << 10 };
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(4_096).expect("not zero");
 const FOUND_MS: u64 = 10 * 60_000;
-/// Short, because the owner may be editing DNS records right now.
+/// How long a failed lookup is cached. It is short, because the owner may be editing DNS records right now.
 const FAILED_MS: u64 = 10_000;
 const ENDPOINT_BYTES_MAX: usize = 512;
 const REDIRECTS_MAX: usize = 3;

@@ -15,9 +15,9 @@ use std::sync::Arc;
 /// The limit on codes per request, and on uses per code.
 const COUNT_MAX: usize = 1_000;
 const OPERATOR: &str = "admin";
-/// The private value that is set while an account may get no new codes.
+/// The name of the private value (unpublished account data) that is set while an account may get no new codes.
 pub(crate) const DISABLED: &str = "invites.disabled";
-/// The private value with the operator's reason for the last change of that.
+/// The name of the private value with the operator's reason for last disabling or enabling an account's invites.
 pub(crate) const NOTE: &str = "invites.note";
 
 /// A code's stored state, in the form of `com.atproto.server.defs#inviteCode`.
@@ -25,7 +25,7 @@ pub(crate) const NOTE: &str = "invites.note";
 #[serde(rename_all = "camelCase")]
 struct Invite {
     code: String,
-    /// All uses, including the spent ones.
+    /// The total number of uses allowed, including the spent ones.
     available: usize,
     disabled: bool,
     for_account: String,
@@ -48,7 +48,7 @@ fn all(context: &Context) -> impl Iterator<Item = Invite> + use<> {
     context.values(&name("")).into_iter().map(|(_, invite)| invite)
 }
 
-/// The value that records one use of a code by a DID or handle. Store it inside [`Context::exclusively`].
+/// Returns the code's stored value with one more use, by a DID or handle. Store it inside [`Context::exclusively`].
 pub(crate) fn used(context: &Context, code: &str, by: &str) -> Result<ServerValue> {
     let invite = context.value(&name(code)).filter(|one: &Invite| !one.disabled && one.uses.len() < one.available);
     let mut invite = invite.ok_or_else(|| Error::new(Name::InvalidInviteCode, "Provided invite code not available"))?;

@@ -1,4 +1,4 @@
-//! The subset of JOSE that the protocol needs.
+//! Signs and verifies JSON Web Tokens: the subset of JOSE that the AT Protocol needs.
 //!
 //! A token never chooses its own algorithm. *Session tokens* are issued by this server with HMAC-SHA256 and one of two
 //! constant headers. *Service tokens* are signed by an account's key, which determines the algorithm. The caller

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use thiserror::Error;
 
-/// Deeper than any NSID, so only a loop of symbolic links gets here.
+/// The limit on folder nesting. It is deeper than any NSID, so only a loop of symbolic links reaches it.
 const DEPTH_MAX: usize = 16;
 
 /// A file or folder of lexicons that cannot be used.

@@ -29,7 +29,7 @@ pub enum Points {
     Update = 2,
     /// Deleting a record.
     Delete = 1,
-    /// Deactivating or reactivating the account, which sends up to two events.
+    /// Changing the account's status or identity, or importing its repository. A status change sends up to two events.
     Stand = 4,
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Bytes buffered before each step of an import, which needs a blocking thread.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Authenticates a change that sends events, and charges for them.
+/// Authenticates a change that sends firehose events, and charges it to the account's write rate limit.
 fn charged(call: &Call, need: Need<'_>) -> Result<Caller> {
     let access = call.owner_for(need)?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;

@@ -1,4 +1,6 @@
-//! DID documents, handle resolution and the server's self-description.
+//! Serves DID documents, handle resolution and the server's self-description.
+//!
+//! The *zone* is the domain under which this server allocates handles and `did:web` names.
 
 use crate::app_texts::UNRESOLVED_HANDLE;
 use crate::call::Call;

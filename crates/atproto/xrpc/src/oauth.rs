@@ -1,6 +1,7 @@
 //! The OAuth authorization server. `request::oauth` checks its tokens on XRPC requests.
 //!
-//! A pushed request is not stored until the owner has logged in: it travels, signed, in its `request_uri`.
+//! A pushed authorization request is not stored until the account's owner has logged in. Until then, it is signed and
+//! encoded in its own `request_uri`.
 //!
 //! Source: atproto OAuth specification; RFC 6749, 7009, 7523, 7636, 9126, 9207.
 
@@ -58,7 +59,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let status = StatusCode::from_u16(error.name().row().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         match error.name() {
-            // A lock or a takedown can be lifted, and keeps the sessions.
+            // The operator can undo a lock or a takedown, and neither ends the account's sessions.
             Name::AccountTakedown => failure("invalid_grant", error.message()).temporary(),
             // An account that is only deactivated can use its sessions, so this one was decommissioned.
             Name::ExpiredToken | Name::AuthenticationRequired | Name::AccountDeactivated => {

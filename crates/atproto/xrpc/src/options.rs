@@ -103,7 +103,7 @@ impl Default for StreamOptions {
 }
 
 impl Options {
-    /// The defaults, with the zone's own host as the public URL.
+    /// The defaults, with the public URL derived from the zone (the domain of this server's handles).
     #[must_use]
     pub fn new(zone: &Zone) -> Self {
         Self {

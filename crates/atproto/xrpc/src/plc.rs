@@ -1,4 +1,6 @@
-//! `did:plc` operations, and the directory that stores them.
+//! Builds and signs `did:plc` operations, and is the client of the PLC directory that stores them.
+//!
+//! Each operation replaces a DID's document, and must be signed by a *rotation key* that the previous one lists.
 //!
 //! Source: did:plc specification, version 0.1.
 
@@ -37,7 +39,7 @@ pub(crate) struct Service {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Document {
-    /// The strongest first.
+    /// The keys that may sign the next operation, highest priority first.
     pub rotation_keys: Vec<String>,
     pub verification_methods: BTreeMap<String, String>,
     pub also_known_as: Vec<String>,

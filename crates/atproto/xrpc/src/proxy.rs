@@ -28,10 +28,11 @@ const APPVIEW: &str = "bsky_appview";
 const REPORT_PATH: &str = "/xrpc/com.atproto.moderation.createReport";
 const NOTIFICATIONS: &str = "bsky_notif";
 
-/// These name their service in the body, whatever the `atproto-proxy` header says.
+/// Push notification methods, which name their service in the body. The `atproto-proxy` header is ignored for them.
 const PUSH_METHODS: [&str; 2] = ["app.bsky.notification.registerPush", "app.bsky.notification.unregisterPush"];
 
-/// Everything else is dropped, including cookies and the client's address.
+/// The request headers to forward, besides `x-atproto-*`. All others are dropped, including cookies and the client's
+/// address.
 const REQUEST_HEADERS: [&str; 6] = [
     "accept-encoding",
     "accept-language",

@@ -1,4 +1,5 @@
-//! Adds an account's newest posts and profile to AppView responses that predate them.
+//! Read-after-write consistency for proxied reads: adds an account's newest posts and profile to responses from an
+//! AppView that has not indexed them yet.
 
 use crate::call;
 use crate::context::Context;
@@ -136,7 +137,7 @@ impl Merge {
         Some(format!("{}/xrpc/com.atproto.sync.getBlob?did={did}&cid={cid}", self.url))
     }
 
-    /// Other kinds of embed need data that only the AppView has.
+    /// Builds the view of an image or link embed. Other kinds need data that only the AppView has.
     fn embed_view(&self, embed: &Value) -> Option<Value> {
         match embed["$type"].as_str()? {
             "app.bsky.embed.images" => {

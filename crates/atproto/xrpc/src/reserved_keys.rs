@@ -1,4 +1,5 @@
-//! Signing keys that are created before their account, so that a PLC operation can name them.
+//! Reserves signing keys for accounts that will move to this server, so that a PLC operation can name the key before
+//! the account exists.
 
 use crate::call::Call;
 use crate::context::Context;
@@ -19,7 +20,7 @@ fn name(holder: &str) -> String {
     format!("{SINGLE_USE}key.{holder}")
 }
 
-/// The key reserved for a DID or under a public key, and the value that spends it.
+/// The key reserved for a DID or under a public key, and the value to store to delete the reservation.
 pub(crate) fn find(context: &Context, holder: &str) -> Option<(StoredKey, ServerValue)> {
     let key: PendingKey = context.value(&name(holder))?;
     Some((key.into(), values::deleted(name(holder))))
@@ -27,7 +28,7 @@ pub(crate) fn find(context: &Context, holder: &str) -> Option<(StoredKey, Server
 
 /// Returns the public key. This blocks.
 fn reserve(context: &Context, did: Option<&str>) -> Result<String> {
-    // An account that returns keeps its key.
+    // An account that moves back to this server keeps its key.
     if let Some(row) = did.and_then(|did| context.identified(did)).filter(|row| !row.standing.erased) {
         return Ok(row.key.public);
     }

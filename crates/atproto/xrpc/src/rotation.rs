@@ -1,4 +1,5 @@
-//! Checks at startup that the server's rotation key can change the DID documents of its accounts.
+//! Checks at startup that the accounts' `did:plc` documents list the server's rotation key, which it needs to change
+//! them. If a sampled document does not, a warning goes to the log and the status.
 
 use crate::context::Context;
 use crate::error::Result;

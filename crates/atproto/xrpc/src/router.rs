@@ -14,7 +14,7 @@ use axum::routing::{any, get};
 use highwater_http::cors::Policy;
 use std::sync::Arc;
 
-/// Any page may call: requests are authenticated by bearer tokens, never by cookies.
+/// Any web origin is allowed, because XRPC requests are authenticated by bearer tokens, never by cookies.
 static CORS: Policy = Policy {
     methods: "GET, HEAD, POST, OPTIONS",
     request_headers: "Authorization, Content-Type, DPoP, Atproto-Proxy, Atproto-Accept-Labelers, If-None-Match",

@@ -1,4 +1,5 @@
-//! Settings for proxying, identity resolution, validation and the blob quota.
+//! Settings and clients for external services (AppView, PLC directory, DNS and SMTP), with the lexicons and the blob
+//! quota.
 
 use crate::dns::Dns;
 use crate::mail::Mailer;
@@ -27,9 +28,9 @@ pub struct Services {
     pub plc_url: Option<String>,
     /// For TXT records of handles.
     pub dns: Dns,
-    /// For hosts that users name.
+    /// The HTTP client for hosts that users name.
     pub outbound: Outbound,
-    /// For the AppView and the PLC directory.
+    /// The HTTP client for the AppView and the PLC directory, which the operator names. It may reach private addresses.
     pub(crate) configured: Outbound,
     /// Limits of a proxied request. The size limit also applies to the request body.
     pub proxy: Limits,

@@ -4,7 +4,8 @@ use crate::context::Context;
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
 
-/// The name of the private value that hides a record. It holds the `takedown` object of the admin API.
+/// The name of the private value (unpublished account data) that hides a record. It holds the `takedown` object of the
+/// admin API.
 pub(crate) fn of_record(path: &str) -> String {
     format!("takedown.record.{path}")
 }

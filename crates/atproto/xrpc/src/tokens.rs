@@ -85,7 +85,7 @@ pub(crate) async fn send(context: &Arc<Context>, caller: Caller, purpose: Purpos
     );
     let subject = format!("Your code for @{}", row.handle);
     let mut outcome = deliver(mailer, &email, &subject, &text).await;
-    // Every other request reports a failure to the person, who can repeat it.
+    // Only a password reset is retried. Other requests report the failure to the user, who can repeat them.
     if purpose != Purpose::ResetPassword {
         return outcome;
     }

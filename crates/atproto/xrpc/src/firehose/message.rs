@@ -1,4 +1,4 @@
-//! WebSocket frames, through tungstenite.
+//! Encodes the server's WebSocket frames and parses the client's, using tungstenite.
 
 use bytes::Bytes;
 use std::io;
@@ -8,7 +8,7 @@ use tungstenite::{Error, Message};
 
 /// The size limit of a control message.
 const CONTROL_BYTES_MAX: u64 = 125;
-/// Data messages of clients are ignored, but they are buffered first.
+/// The size limit of a client's data message. Such messages are ignored, but they are buffered first.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A WebSocket opcode.

@@ -1,4 +1,4 @@
-//! Bodies that travel between nodes in parts.
+//! Splits HTTP bodies into chunks (`Part`) for forwarding between nodes, and reassembles them.
 
 use super::message::{Data, Part};
 use axum::body::{Body, HttpBody};
@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 
 /// A part is sent once it has this many bytes.
 const PART_BYTES: usize = 256 << 10;
-/// Or once no more have come for this long, so that a streamed body stays streamed.
+/// A smaller part is sent once no bytes have arrived for this long, so that a streamed body stays streamed.
 const PART_PAUSE: Duration = Duration::from_millis(20);
-/// How long a body may be silent.
+/// The idle timeout of a body.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Reads the next part of a body. `None` if it failed or stalled.
@@ -37,7 +37,8 @@ pub(super) async fn read_part(body: &mut Body) -> Option<Part> {
     Some(Part { data: Data(data.freeze()), is_last })
 }
 
-/// A body that starts with `first` and goes on with what is sent. It fails if the sender is dropped before the last part.
+/// Creates a body that yields `first` and then the parts from the returned sender. The body fails if the sender is
+/// dropped before the last part.
 pub(super) fn channel(first: Part, length: Option<u64>) -> (mpsc::Sender<Part>, Body) {
     let (sender, parts) = mpsc::channel(1);
     (sender, Body::new(PartsBody { first: Some(first), parts, remaining: length, has_ended: false }))

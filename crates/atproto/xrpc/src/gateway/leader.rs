@@ -1,4 +1,7 @@
-//! The leader's side: serves forwarded requests, and keeps their transfers between two calls.
+//! Serves the requests that other nodes forward to the PDS leader.
+//!
+//! An upload, a download or a firehose subscription can take several peer calls. Between calls, its state is kept here
+//! as a *transfer*, under a random ID.
 
 use super::body::{self, SILENCE_MAX};
 use super::message::{Call, Data, Head, Headers, Part, Reply};
@@ -28,13 +31,13 @@ enum Transfer {
     Firehose(Box<Subscriber>),
 }
 
-/// The front end of one session of the PDS.
+/// Serves forwarded requests for one period in which this node leads the PDS.
 pub(super) struct Leader {
     pub context: Arc<Context>,
     pub routers: Routers,
-    /// Those that wait for their next call, and since when. `None` once the session is over.
+    /// The transfers that wait for their next call, and since when. `None` once this node has stopped leading.
     transfers: Mutex<Option<BTreeMap<u64, (Transfer, Instant)>>>,
-    /// Each call holds it for reading while it runs.
+    /// Each running call holds a read lock, so that `drain` can tell when none is running.
     calls: RwLock<()>,
     takes_subscriptions: AtomicBool,
     takes_requests: AtomicBool,
@@ -66,7 +69,7 @@ impl Leader {
         self.transfers().as_mut()?.remove(&id).map(|(transfer, _)| transfer)
     }
 
-    /// Drops the transfers of nodes that have gone silent.
+    /// Drops the transfers whose next call is overdue.
     pub fn expire_transfers(&self) {
         if let Some(transfers) = self.transfers().as_mut() {
             transfers.retain(|_, (_, since)| since.elapsed() < 2 * SILENCE_MAX);
@@ -85,7 +88,7 @@ impl Leader {
         }
     }
 
-    /// Takes no new request, and returns once the others are done.
+    /// Rejects new requests, and returns once those in flight have finished.
     pub async fn drain(&self) {
         self.takes_requests.store(false, Ordering::SeqCst);
         loop {

@@ -1,6 +1,7 @@
-//! The calls with which a node forwards a request to the leader (`docs/formats/peer.md`).
+//! The peer messages with which a node forwards a request to the PDS leader (`docs/formats/peer.md`).
 //!
-//! Changing them needs a new peer protocol version.
+//! A request that takes several calls is a *transfer*, and the `u64` in a message is its ID. Changing these types needs
+//! a new peer protocol version.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -69,11 +70,11 @@ pub(super) enum Call {
 pub(super) enum Reply {
     /// This node does not lead, and has done nothing.
     NotServing,
-    /// The transfer is unknown, or broke.
+    /// The transfer is unknown or has failed.
     Failed,
     /// Send the rest of the body under this ID.
     Continue(u64),
-    /// The ID is that of the rest of the body, if there is more.
+    /// A response and the start of its body. `rest` is the transfer ID for the remainder, if there is more.
     Response {
         status: u16,
         headers: Headers,
@@ -88,7 +89,7 @@ pub(super) enum Reply {
     },
     /// Firehose messages, and the cursor after them.
     Frames(Vec<Data>, Option<u64>),
-    /// Close the socket for good, after this error message.
+    /// Close the socket without subscribing again, after sending this error frame if there is one.
     End(Option<Data>),
 }
 

@@ -1,7 +1,7 @@
-//! Takes any PDS request on any node, and brings it to the node that leads the PDS.
+//! Accepts PDS requests on any node, and forwards them to the node that leads the PDS.
 //!
-//! A request that may have been executed is never sent again. A firehose socket stays with the node that accepted it, which
-//! follows each new leader by cursor.
+//! A write that may have been executed is never sent again. A firehose socket stays on the node that accepted it. After
+//! a failover, that node subscribes at the new leader from its last cursor.
 
 mod body;
 mod leader;
@@ -40,18 +40,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long the leader may take for one call. A resync of every account is the slowest.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Subscriptions in a row that may end without an event. More mean that the events are unreadable.
+/// How often in a row a subscription may fail without a successful poll. More failures mean that the events are
+/// unreadable.
 const BREAKS_MAX: u32 = 10;
 
 const FIREHOSE: &str = "/xrpc/com.atproto.sync.subscribeRepos";
-/// It writes to a path on the server's own machine.
+/// This route is not forwarded, because it writes to a path on the server's own machine.
 const BACKUP: &str = "/v1/pds/backup";
 const NO_LEADER: &str = "the PDS has no leader; see `highwater cluster status`";
 
 #[derive(Clone)]
 enum Role {
     Leading(Arc<Leader>),
-    /// With the reason, if this node could not serve even as the leader.
+    /// Not the leader. Holds the reason if this node could not serve even as the leader.
     Following(Option<String>),
 }
 
@@ -72,7 +73,7 @@ impl Frames for ForwardedFrames {
 }
 
 impl Gateway {
-    /// Creates it, and has it serve the other nodes on the current runtime.
+    /// Creates the gateway, and starts serving calls from other nodes on the current Tokio runtime.
     #[must_use]
     pub fn start(link: Link) -> Arc<Self> {
         let role = watch::Sender::new(Role::Following(None));
@@ -113,7 +114,7 @@ impl Gateway {
         }
     }
 
-    /// Drops what other nodes have left unfinished. Call it every few seconds.
+    /// Drops the forwarded transfers that other nodes have abandoned. Call it every few seconds.
     pub fn expire_transfers(&self) {
         if let Some(leader) = self.leader() {
             leader.expire_transfers();
@@ -162,7 +163,7 @@ impl Gateway {
         let deadline = Instant::now() + LEADER_WAIT;
         let (mut head, mut body) = request.into_parts();
         let length = body.size_hint().exact();
-        // Read for another node, which did not take it.
+        // The start of the body, once it has been read for forwarding. It is kept for the next attempt.
         let mut first: Option<Part> = None;
         while Instant::now() < deadline {
             let leader = self.leader();
@@ -301,7 +302,8 @@ impl Gateway {
         Ok(accepted.into_response())
     }
 
-    /// Feeds a socket from one leader after another, until the socket closes or no leader is found.
+    /// Pulls firehose frames from the leader for one socket, and subscribes again after a failure. Ends when the socket
+    /// closes or no leader is found.
     async fn pull_frames(
         self: Arc<Self>,
         (mut node, mut id): (u64, u64),
@@ -341,7 +343,7 @@ impl Gateway {
     }
 }
 
-/// An error that no router has given the CORS header.
+/// An error response with the CORS header, which the router would otherwise have added.
 fn gateway_error(error: Error) -> Response {
     error.with(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*")).into_response()
 }

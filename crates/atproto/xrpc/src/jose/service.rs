@@ -5,7 +5,8 @@ use highwater_repo::key::{Curve, PublicKey, SIGNATURE_BYTES, SigningKey};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Maximum lifetime of a token for one method, in seconds. A token cannot be revoked, so it can outlive a lock by this long.
+/// Maximum lifetime of a token for one method, in seconds. A token cannot be revoked, so it can stay valid this long
+/// after its account is locked.
 pub const SERVICE_METHOD_SECONDS_MAX: u64 = 3_600;
 
 /// Maximum lifetime of a token for any method, and the default lifetime.
@@ -140,7 +141,7 @@ impl UnverifiedToken {
         &self.claims.iss
     }
 
-    /// The released name of [`Self::verify`].
+    /// The name of [`Self::verify`] in an earlier release, kept for compatibility.
     #[doc(hidden)]
     pub fn judge(self, key: &PublicKey, expected: &ServiceExpected) -> Result<ServiceClaims, ServiceError> {
         self.verify(key, expected)

@@ -8,7 +8,7 @@ use sha2::Sha256;
 use std::fmt;
 use thiserror::Error;
 
-/// The lifetime of an access token. A lock takes effect sooner, because every request reads the account's row.
+/// The lifetime of an access token. Locking an account takes effect sooner, because every request reads its status.
 pub const ACCESS_SECONDS: u64 = 120 * 60;
 
 /// The exact headers. A token with any other spelling is not ours.
@@ -38,7 +38,7 @@ impl TokenScope {
     pub fn of(grant: &Grant) -> Self {
         match grant {
             Grant::Full => Self::Access,
-            // No token of this kind gives access, so none can stand in for an OAuth token.
+            // The refresh scope grants no access, so a session token can never be used in place of an OAuth token.
             Grant::OAuth(_) => Self::Refresh,
             Grant::AppPassword { privileged: false, .. } => Self::AppPass,
             Grant::AppPassword { privileged: true, .. } => Self::AppPassPrivileged,
@@ -55,7 +55,7 @@ pub struct SessionClaims {
     pub subject: String,
     /// The session ID.
     pub session: SessionId,
-    /// The session generation.
+    /// The session's generation, which increases each time its tokens are rotated.
     pub generation: u32,
     /// When it was issued, in seconds since 1970.
     pub issued: u64,

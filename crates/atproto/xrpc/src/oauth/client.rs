@@ -1,4 +1,6 @@
-//! Client metadata, redirect URIs and client authentication.
+//! Fetches an OAuth client's metadata, checks its redirect URIs, and authenticates it.
+//!
+//! A confidential client authenticates with an *assertion*: a single-use JWT signed with one of its published keys.
 
 use super::{Failure, Outcome, failure};
 use crate::call::{self, Received};
@@ -18,12 +20,12 @@ use serde_json::Value;
 
 const LOOPBACK_CLIENT: &str = "http://localhost";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-/// Starts the names of the server values that record used assertions.
+/// The name prefix of the stored values that record used assertions.
 const ASSERTION_PREFIX: &str = "assertion.";
 /// An assertion is accepted from `SKEW_SECONDS` before its `iat` through the whole second that long after it.
 const ASSERTION_SECONDS: u64 = 2 * SKEW_SECONDS + 1;
-/// Anyone can push a request. Beyond this many stored assertions, those of pushed requests stay in memory, so that a flood
-/// neither fills the state nor locks other clients out.
+/// The limit on stored assertions, since anyone can push an authorization request. Beyond it, the assertions of pushed
+/// requests are recorded only in memory, so that a flood neither fills the state nor locks other clients out.
 const PUSH_ASSERTIONS_MAX: usize = 10_000;
 
 /// Where a client authenticates.
@@ -52,7 +54,8 @@ fn invalid(why: impl Into<String>) -> Failure {
     failure("invalid_client", why)
 }
 
-/// Fetches a JSON document that a client names. A failure may pass, so it must not make the client drop its session.
+/// Fetches a JSON document that a client names. A failure may be temporary, so it must not make the client drop its
+/// session.
 async fn fetch(call: &Received, url: &str) -> Outcome<Value> {
     let _permit = call.context.lookups.take(call.party, 1)?;
     let unavailable =
@@ -201,8 +204,8 @@ impl Client {
         Ok(Some(ClientKey { kid: kid.to_owned(), thumbprint }))
     }
 
-    /// Accepts an assertion's ID once. Unlike a DPoP proof, an assertion has no nonce that a new leader would void, so its
-    /// ID is stored in the replicated state.
+    /// Records an assertion's ID, and rejects one that was used before. Unlike a DPoP proof, an assertion has no nonce
+    /// that a failover would invalidate, so its ID is stored in the replicated state.
     async fn spend_assertion(&self, context: &Context, id: &str, endpoint: Endpoint) -> Outcome<()> {
         // The check in memory is atomic, which the one against the state is not.
         let is_new = context.assertions.insert((&self.client_id, id), context.clock.monotonic());

@@ -1,4 +1,4 @@
-//! The consent page, where the owner logs in and grants or denies a request.
+//! The OAuth consent page, where an account's owner logs in and grants or denies a client's authorization request.
 
 use super::push::Pushed;
 use super::token::{self, Code};

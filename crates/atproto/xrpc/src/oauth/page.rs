@@ -1,4 +1,4 @@
-//! Renders the pages. The template escapes every value.
+//! Renders the OAuth HTML pages. The template escapes every value.
 
 use super::Failure;
 use axum::http::{StatusCode, header};

@@ -1,4 +1,6 @@
-//! Pushed authorization requests.
+//! Pushed authorization requests (RFC 9126), with which an OAuth client starts a login.
+//!
+//! The client posts its parameters and gets a `request_uri` to open in the browser. That URI holds the signed request.
 
 use super::client::{Client, Endpoint};
 use super::{Outcome, failure, json_response, proof_key, sets};

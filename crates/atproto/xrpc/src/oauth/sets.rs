@@ -1,4 +1,5 @@
-//! Resolves permission sets: schemas that an `include:` scope names, published as signed records.
+//! Resolves OAuth permission sets. A set is a list of permissions that an `include:` scope names. It is published as a
+//! lexicon schema in a signed repository record.
 
 use super::{Outcome, failure};
 use crate::call::Received;
@@ -15,10 +16,10 @@ use std::collections::BTreeMap;
 
 const SCHEMAS: &str = "com.atproto.lexicon.schema";
 const SETS_MAX: usize = 16;
-/// The permissions are stored in the account's row, once for each session.
+/// The size limit of the expanded scopes, which are stored with the account once for each session.
 const PERMISSIONS_BYTES_MAX: usize = 32 << 10;
 
-/// The scopes, each `include:` followed by what it grants now.
+/// Returns the scopes, with each `include:` followed by the scopes that its set grants now.
 pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<String> {
     let (context, mut expanded, mut sets) = (&call.context, Vec::new(), 0);
     for scope in scopes.split(' ') {

@@ -1,4 +1,4 @@
-//! The token and revocation endpoints.
+//! The OAuth token and revocation endpoints.
 
 use super::client::{Client, Endpoint};
 use super::push::Pushed;
@@ -21,10 +21,10 @@ const CODE: &str = "code";
 const REFRESH_TOKEN: &str = "refresh";
 const CODE_SECONDS: u64 = 300;
 const ACCESS_SECONDS: u64 = 15 * 60;
-/// The whole life of a public client's session. A confidential client's lasts while it refreshes.
+/// The total lifetime of a public client's session. A confidential client's session lasts as long as it is refreshed.
 const PUBLIC_SESSION_SECONDS: u64 = 14 * 86_400;
 
-/// A granted request that waits for its token request.
+/// The stored state of an authorization code: a granted request that the client has not yet exchanged for tokens.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Code {
     pub request: Pushed,

@@ -67,7 +67,7 @@ pub(super) fn describe_in(state: &highwater_pds::State, account: &Account) -> Va
 /// `GET /v1/pds/accounts`
 pub(super) async fn list(State(operator): State<Operator>) -> Response {
     let accounts: Vec<Value> = operator.context.host.state(|state| {
-        // A DID that has returned still has the row of its erased account.
+        // A DID that was erased and has moved here again also has the row of its erased account.
         let is_latest = |row: &&Account| state.by_did(row.did.as_str()).is_some_and(|latest| latest.id == row.id);
         state.accounts.values().filter(is_latest).map(|account| describe_in(state, account)).collect()
     });

@@ -1,4 +1,4 @@
-//! Management routes that `highwater pds account import` uses.
+//! Management routes for `highwater pds account import`, which moves an account here from another server.
 
 use super::accounts::find;
 use super::{Failure, Operator, Outcome, json_response, read};
@@ -38,7 +38,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     let (services, url) = (&context.services, &context.options.public_url);
     let invalid = |message: String| Failure::new("INVALID_REQUEST", message);
     let did: Did = lost.did.parse().map_err(|_| invalid("invalid DID".into()))?;
-    // The account has no ID yet, so all reclaims share one lock.
+    // The account has no ID yet, so all requests to this route share one lock.
     let _exclusive = context.lock_account(AccountId(0)).await;
     let current = plc::current(services, &lost.did).await?;
     if !current.document.is_hosted_at(url) {
@@ -49,7 +49,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
         let what = if row.standing.erased { "its account was erased" } else { "its account has another password" };
         return Err(Failure::new("ALREADY_EXISTS", format!("{did} has already moved here, and {what}")));
     }
-    // Any other server could claim a DID that it never hosted.
+    // Check the DID's history, because the server in `from` could claim a DID that it never hosted.
     match plc::previous_host(services, &lost.did, url).await? {
         Some(previous) if previous == lost.from => {}
         Some(previous) => return Err(invalid(format!("{did} moved here from {previous}; import it from there"))),
@@ -67,7 +67,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     let password_hash =
         context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;
     let key = context.host.new_key()?;
-    // Published first: until the account exists, a repeated request starts over with another key.
+    // Publish before creating the account, so that a retry after a failure can start over with another key.
     let publishing = plc::amend(services, &lost.did, &current, |document| {
         document.set_key(&key.public);
         document.set_handle(&handle);

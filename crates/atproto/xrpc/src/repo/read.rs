@@ -28,7 +28,7 @@ const COLLECTIONS_MAX: usize = 1_000;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Finds a served account by DID or handle.
+/// Finds the account that `repo` names by DID or handle, if the caller may read its repository.
 fn account(call: &Call) -> Result<(Host, Account)> {
     let repo = call.query.required("repo")?;
     let row = call.context.host.state(|state| state.named(repo).cloned());

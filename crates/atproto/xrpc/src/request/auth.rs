@@ -39,7 +39,7 @@ impl Access {
 
 /// Authenticates requests.
 pub trait Authenticator: Send + Sync + fmt::Debug + 'static {
-    /// Authenticates a request. The account's row is read each time, so a lock takes effect immediately.
+    /// Authenticates a request. The account's status is read each time, so locking it takes effect immediately.
     /// # Errors
     /// `AuthMissing`, `InvalidToken`, `ExpiredToken`, or the error for the account's status.
     fn access(&self, context: &Context, head: &Parts) -> Result<Access, Error>;

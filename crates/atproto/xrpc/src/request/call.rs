@@ -91,7 +91,7 @@ impl Call {
     /// # Errors
     /// As [`crate::Authenticator::access`].
     pub fn access(&self) -> Result<Access> {
-        // A method must name the scope that it needs, so that a new one is closed to OAuth clients by default.
+        // OAuth needs `access_for` with an explicit scope, so that a new method is closed to OAuth clients by default.
         if self.uses_oauth() {
             return Err(Error::new(Name::Forbidden, "OAuth credentials are not supported for this endpoint"));
         }

@@ -65,9 +65,9 @@ pub struct Context {
     pub(crate) upstream: Pool,
     pub(crate) lookups: Pool,
     pub(crate) imports: Pool,
-    /// Held while a single-use value is read and spent.
+    /// Held while a single-use value, such as an invite code, is checked and consumed.
     pub(super) spending: Arc<tokio::sync::Mutex<()>>,
-    /// One of these is held while an account's DID document changes.
+    /// Locks that accounts share by ID. One is held while an account's DID document changes.
     pub(super) publishing: [tokio::sync::Mutex<()>; 32],
     pub(crate) proofs: dpop::Verifier,
     /// The IDs of recent client assertions. They are also in the PDS state, for the next leader.

@@ -1,7 +1,7 @@
 //! OAuth sessions, and the authentication of requests that use them.
 //!
-//! An OAuth session is one of the account's ordinary sessions, so a lock or a new password ends it in the same way. Its
-//! tokens name a generation, and only the newest generation is valid.
+//! An OAuth session is one of the account's ordinary sessions, so an account lock or a new password affects it in the
+//! same way. Each refresh starts a new *generation* of tokens, and only the newest generation is valid.
 
 use crate::auth::{Access, Scope};
 use crate::call::Call;
@@ -67,7 +67,8 @@ pub(crate) struct Delegated {
 }
 
 impl Context {
-    /// The name under which values are signed. It changes with each restore, which voids them all.
+    /// The purpose string under which values are signed. It includes the ID of the latest restore from backup, so a
+    /// restore invalidates all signed values.
     fn signing_purpose(&self, purpose: &str) -> String {
         let restore = self.host.state(|state| state.restore.as_ref().map(|restore| restore.id));
         format!("{purpose} {}", restore.unwrap_or_default())
@@ -132,7 +133,7 @@ impl Call {
             return Err(challenge(Name::InvalidOauthToken, "the token is bound to another DPoP key"));
         }
         let (account, authority) = (AccountId(handle.account), Authority::Session(SessionId(handle.session)));
-        // Direct messages are left to the scopes. Account management stays closed, as for an app password.
+        // The OAuth scopes decide access to direct messages. Account management is denied, as for an app password.
         let access = Access { account, scope: Scope::AppPasswordPrivileged, authority };
         self.account.get_or_init(|| account);
         Ok(self.oauth.get_or_init(|| Delegated { access, permissions: consent.permissions }))
@@ -157,7 +158,8 @@ impl Call {
         if self.uses_oauth() { self.access_for(need) } else { self.owner() }
     }
 
-    /// Checks a further need of an authenticated request. Password sessions have no scopes, and always pass.
+    /// Checks that an authenticated request's scopes also permit `need`. Password sessions have no scopes, and always
+    /// pass.
     pub(crate) fn require(&self, need: Need<'_>) -> Result<()> {
         if !self.uses_oauth() || scope::permits(&self.delegated()?.permissions, need) {
             return Ok(());

@@ -1,10 +1,10 @@
-//! Session and admin authentication.
+//! Authenticates password sessions and the administrator, and applies account changes for a caller.
 //!
-//! A token only identifies a session. The account's row decides whether that session is open and what it may do, so a
-//! lock, a logout or a revoked password takes effect immediately.
+//! A token only identifies a session. The account's stored state (its *row*) decides whether that session is open and
+//! what it may do, so an account lock, a logout or a revoked password takes effect immediately.
 //!
-//! Session changes are synced to the WAL before the response. A rotation lost in a crash would invalidate the token
-//! that the client already holds.
+//! Session changes are synced to the WAL before the response. A token rotation lost in a crash would invalidate the
+//! token that the client already holds.
 
 use crate::app_texts::{WRONG_LOGIN, WRONG_SCOPE};
 use crate::auth::{Access, Authenticator, Scope};

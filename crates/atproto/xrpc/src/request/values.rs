@@ -1,4 +1,7 @@
-//! Reads and spends values in the PDS state: invite codes, tokens and an account's private values.
+//! Helpers that read accounts and named values from the PDS state, and the locks that serialize changes to them.
+//!
+//! A *server value* belongs to no account and may expire, such as an invite code or an emailed token. A *private value*
+//! belongs to one account and is never published, such as its email address.
 
 use crate::call;
 use crate::context::Context;
@@ -83,8 +86,8 @@ impl Context {
         found.into_iter().filter_map(parse).collect()
     }
 
-    /// Runs `work` on a blocking thread, one at a time. Work that reads a single-use value and then waits for its
-    /// deletion therefore spends it once, even if its client disconnects.
+    /// Runs `work` on a blocking thread, under a server-wide lock. Work that reads a single-use value and then waits
+    /// for its deletion therefore uses it only once, even if its client disconnects.
     pub(crate) async fn exclusively<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
@@ -97,7 +100,7 @@ impl Context {
         working.await?
     }
 
-    /// Orders the changes of one account's DID document.
+    /// Serializes changes to one account's DID document. This is a mutex, unrelated to the operator's account lock.
     pub(crate) async fn lock_account(&self, id: AccountId) -> MutexGuard<'_, ()> {
         self.publishing[id.0 as usize % self.publishing.len()].lock().await
     }

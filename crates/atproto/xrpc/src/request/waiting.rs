@@ -1,4 +1,5 @@
-//! What clients are told about an account that waits for the PLC directory, after a sign-up or a restore.
+//! Handles requests for an account that is *waiting*: after a sign-up or a restore, its DID document has not yet been
+//! confirmed with the PLC directory.
 //!
 //! Such an account is stored as deactivated. Clients would take that as final, so they get a 503 instead.
 
@@ -8,11 +9,11 @@ use crate::response;
 use highwater_pds::identity::{RESTORED, WAS_ACTIVE};
 use highwater_pds::{Account, AccountId};
 
-/// The private value with the signed first operation of a new account.
+/// The name of the private value (unpublished account data) with a new account's signed first PLC operation.
 pub(crate) const GENESIS: &str = "plc.genesis";
 
 impl Context {
-    /// Fails with a retryable error if the account waits.
+    /// Fails with a retryable error if the account is waiting for the PLC directory.
     pub(crate) fn check_not_waiting(&self, id: AccountId) -> Result<()> {
         let is_waiting = self.host.state(|state| {
             let is_pending = [GENESIS, RESTORED].iter().any(|name| !state.private.get(id, name).is_empty());
@@ -24,13 +25,13 @@ impl Context {
         Ok(())
     }
 
-    /// As [`Account::may_act`], with the error of an account that waits.
+    /// As [`Account::may_act`], but a waiting account gets the retryable error.
     pub(crate) fn may_act(&self, id: AccountId) -> Result<()> {
         self.check_not_waiting(id)?;
         Ok(self.account(id)?.may_act()?)
     }
 
-    /// Whether the account waits, and its owner has not deactivated it.
+    /// Whether the account is waiting for the PLC directory, and its owner has not deactivated it.
     pub(crate) fn is_active_after_wait(&self, row: &Account) -> bool {
         match self.private_text(row.id, RESTORED) {
             Some(before) => before == WAS_ACTIVE,

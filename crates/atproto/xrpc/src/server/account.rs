@@ -21,8 +21,8 @@ pub async fn deactivate_account(call: Call) -> Result {
     change_status(call, Change::Deactivate).await
 }
 
-/// Changes the account's status. This costs points, because relays limit events per host and one account could
-/// otherwise starve the rest.
+/// Changes the account's status. This counts against its write rate limit, because relays limit events per host and one
+/// account could otherwise starve the rest.
 async fn change_status(call: Call, change: Change) -> Result {
     let access = call.owner()?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;

@@ -65,7 +65,7 @@ fn check_operation(context: &Context, operation: &Value, handle: &Handle, key: &
     checked.map_err(|error| Error::new(Name::IncompatibleDidDoc, format!("plcOp: {}", error.message())))
 }
 
-/// The account that the same request has already created, although its sender got an error or no response.
+/// The account that an earlier attempt of this request created, although the client got an error or no response.
 async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
     let context = &call.context;
     let row = context.identified(&new.handle)?;
@@ -107,7 +107,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
     if new.plc_op.is_some() && new.did.is_none() {
         return Err(Error::invalid("plcOp needs the did that it changes"));
     }
-    // Checked before the costly steps, and again when it is spent.
+    // The code is checked before the costly steps, and again when its use is stored.
     if let Some(code) = &new.invite_code {
         invites::used(context, code, "")?;
     }
@@ -158,7 +158,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
             let values = invite.into_iter().chain(spent).collect();
             return Ok(context.host.sign_up(SignUp { did, handle, key, password_hash, private, values })?);
         };
-        // The DID proved control, and is hosted elsewhere: it gets its old account back, deactivated.
+        // The caller controls the DID, which is hosted elsewhere now. It gets its old account back, deactivated.
         row.may_have_sessions()?;
         private.push((EMAIL_CONFIRMED.to_owned(), bytes::Bytes::new()));
         let deactivated = (!row.standing.deactivated).then_some(true);

@@ -1,4 +1,4 @@
-//! BLAKE3-256.
+//! BLAKE3-256 digests and their hexadecimal form.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

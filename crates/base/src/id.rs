@@ -1,4 +1,7 @@
 //! Identifiers of nodes, Raft groups and WAL owners.
+//!
+//! A WAL frame's *owner* is the log that it belongs to: a Raft group, the control group (keys and accounts), the PDS,
+//! or a spool (a replicated log that stores queues).
 
 use std::fmt;
 

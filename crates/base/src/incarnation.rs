@@ -1,4 +1,4 @@
-//! Incarnation IDs of streams.
+//! Incarnation IDs, which let a client detect that a stream was recreated or restored from a backup.
 
 use crate::random::Random;
 use serde::{Deserialize, Serialize};

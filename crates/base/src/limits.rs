@@ -1,4 +1,4 @@
-//! The system's limits, each with its reason.
+//! Limits on requests, streams, snapshots and producers, each with its reason.
 
 /// The largest request body, advertised as `Ursula-Max-Request-Bytes`.
 ///
@@ -14,10 +14,10 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// With parts of 256 KiB the largest snapshot still fits; a list of them is 32 KiB in a stream's record.
 pub const SNAPSHOT_PARTS_MAX: usize = 4_096;
 
-/// Unused staged parts of one stream: enough for two snapshot uploads in progress.
+/// Staged parts (uploaded, but not yet in a snapshot) of one stream: enough for two snapshot uploads in progress.
 pub const STAGED_PARTS_MAX: u64 = 8_192;
 
-/// Bytes of these parts; the same two snapshots.
+/// Bytes of one stream's unused staged parts: enough for two snapshots.
 pub const STAGED_BYTES_MAX: u64 = 2 * SNAPSHOT_BYTES_MAX;
 
 /// Milliseconds after which an unused staged part is removed: one day.

@@ -1,6 +1,7 @@
-//! Deliberate faults, for proving that the simulator finds them.
+//! Deliberate bugs that tests switch on, to prove that the simulator finds them.
 //!
-//! Compiled to nothing without the feature `planted`. With it, a test plants one fault for its own thread.
+//! Production code checks `active` at the place of each bug. Without the feature `planted`, that is always false and
+//! compiles to nothing. With it, a test *plants* (enables) one bug for its own thread.
 
 /// A fault that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,11 +18,11 @@ pub enum Bug {
     DropPart,
     /// A database that is behind its stream ignores the commits that it lacks.
     SkipCatchUp,
-    /// `synced()` claims the stream with nothing to send.
+    /// `synced()` takes ownership of the stream although it has nothing to send.
     IdleClaim,
-    /// Retention goes by the application's clock alone.
+    /// Retention uses only the application's clock.
     TrustLocalClock,
-    /// Retention goes by the time that a commit carries alone.
+    /// Retention uses only the time that a commit carries.
     TrustCommitTime,
     /// A stream is stored without its retention start offset.
     ForgetRetained,
@@ -33,7 +34,7 @@ pub enum Bug {
     MiscountParts,
     /// A stream keeps its incarnation ID after a restore from backup.
     KeepTokens,
-    /// A PDS restore raises the sequence floor only after its own events.
+    /// A PDS restore skips the sequence numbers that may have been used only after it has sent its own events.
     RaiseFloorLate,
     /// A PDS restore removes its marker before it has logged its events.
     RemoveMarkerEarly,
@@ -43,19 +44,19 @@ pub enum Bug {
     CutReplay,
     /// The event at the switch from replay to live delivery is sent twice.
     RepeatAtCutover,
-    /// Lifting an account lock sends no `#sync` event.
+    /// Unlocking an account sends no `#sync` event.
     LiftWithoutSync,
     /// Cursors are checked against the newest event instead of the highest number that may have been used.
     ForgetCeiling,
     /// The PDS announces an account's status without recording that it did.
     ForgetAnnounced,
-    /// A PDS restore does not raise the sequence floor.
+    /// A PDS restore does not skip the sequence numbers that may have been used since the backup.
     KeepFloor,
     /// A PDS restore announces statuses but signs no new commits.
     SkipFreshCommits,
     /// A no-op or a rejection is returned before the state that it depends on is durable.
     AnswerEarly,
-    /// A PDS restore ignores the witness file.
+    /// A PDS restore ignores the high-water marks stored outside its directory.
     ForgetWitness,
     /// A Raft leader commits an entry that only it has stored.
     MinorityCommit,
@@ -63,13 +64,13 @@ pub enum Bug {
     UnsyncedVote,
     /// A Raft leader serves a linearizable read without asking a majority.
     StaleLeaderRead,
-    /// A spool election ends after a single seal.
+    /// A spool election ends after sealing (fencing) a single replica.
     TooFewSeals,
-    /// A sealed copy keeps confirming entries of an older epoch.
+    /// A sealed (fenced) spool replica keeps confirming entries of an older epoch.
     SealIgnored,
     /// A spool election compares log lengths and ignores epochs.
     FurthestByLsn,
-    /// A copy that lost its storage counts as an empty voter.
+    /// A spool replica that lost its storage counts as an empty voter.
     EmptyCopyVotes,
     /// A restarted primary resumes its epoch.
     ResumeEpoch,

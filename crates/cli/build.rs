@@ -1,4 +1,4 @@
-//! `cargo install` keeps only executables, so there the executable carries the SQLite extension.
+//! Embeds the SQLite extension in the executable for `cargo install`, which keeps only executables.
 
 use std::env::{var, var_os};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
-//! One way to name a server for every client command: `--url` or `HIGHWATER_URL`, with short paths for streams.
+//! Gives every client command the same way to name its server (`--url` or `HIGHWATER_URL`), and expands short stream
+//! paths to URLs.
 //!
-//! A positional argument's parser cannot see `--url`, so the command line is parsed twice. The first pass finds the server.
+//! A positional argument's parser cannot see `--url`, so the command line is parsed twice. The first pass finds the
+//! server.
 
 use crate::values;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
@@ -65,7 +67,7 @@ fn is_stream_group(command: &str) -> bool {
 }
 
 fn is_stream(command: &str, arg: &Arg) -> bool {
-    // A branch's own path, like a fork's, is on its source's server.
+    // The path of a new branch, like that of a fork, is resolved against its source's server.
     let is_branch = command == "db branch" && arg.get_id() == "url";
     let names_stream = ["url", "source", "destination"].contains(&arg.get_id().as_str());
     arg.is_positional() && names_stream && is_stream_group(command) && !SERVER_COMMANDS.contains(&command) && !is_branch

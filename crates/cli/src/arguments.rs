@@ -1,4 +1,4 @@
-//! The command line.
+//! The top-level command line of `highwater`, as clap definitions.
 
 use crate::cluster::arguments::ClusterCommand;
 use crate::db::arguments::DbCommand;

@@ -1,4 +1,4 @@
-//! `highwater backup …` and `highwater restore`.
+//! `highwater backup` and `highwater restore`: create, verify and restore backups of a server.
 
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::exit::{self, Status};
@@ -104,7 +104,8 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     instead.map_or(Ok(()), |instead| Err(exit::with(Status::Partly, instead)))
 }
 
-/// Has a cluster verify the partitions that are corrupt in a backup. Returns whether any of them has a new leader now.
+/// Asks the cluster to verify the replicated partitions that are corrupt in a backup. Returns whether any of them
+/// has a new leader now.
 fn replace_corrupt_leaders(url: &str, faults: &[BackupFault]) -> bool {
     let partitions = faults.iter().filter_map(|fault| fault.file.strip_prefix("store/")?.split('/').next());
     let target = Target { url: crate::values::url(url), key: None, json: false };
@@ -151,10 +152,11 @@ impl backup::pds::Files for PdsFiles {
     }
 }
 
-/// Includes the PDS in the node's backups: that of the `running` host, or else the leader's or the data directory's.
+/// Includes the PDS in the node's backups. It is taken from the runtime that `running` returns, or else from the PDS
+/// leader or the data directory.
 pub fn include_pds(handle: &Handle, data: &Path, running: impl Fn() -> Option<Host> + Send + Sync + 'static) {
     let data = data.to_owned();
-    // The node owns the provider, so a link would keep it alive for ever.
+    // The node owns this callback, so a strong reference would keep the node alive forever.
     let node = handle.downgrade();
     handle.back_up_pds_with(Box::new(move || {
         let handle = node().ok_or("the server is shutting down")?;
@@ -230,7 +232,7 @@ fn of_directory(
     include_pds(&handle, data, || None);
     let copied =
         runtime.block_on(handle.begin_backup(except_damaged)).context("no backup was taken").and_then(|plan| {
-            // Nothing is sent to a stopped server.
+            // A stopped server receives no outbox jobs, so the backup cannot miss any.
             let plan = BackupPlan { may_lack_jobs: false, ..plan };
             let copied = copy(&plan, &Local { handle: &handle, id: &plan.id }, to, since);
             handle.end_backup(&plan.id);

@@ -1,4 +1,4 @@
-//! `highwater clock`: what to do after a server's system clock jumped.
+//! `highwater clock accept`: makes a server follow its system clock again after that clock has jumped.
 
 use crate::manage::Server;
 use crate::manage::arguments::Target;

@@ -302,7 +302,7 @@ impl Settings {
         }
     }
 
-    /// Bytes per second that the scrub reads.
+    /// Bytes per second that the scrub (the background corruption check) reads.
     ///
     /// # Errors
     /// If it is not a number.

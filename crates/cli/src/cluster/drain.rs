@@ -1,4 +1,4 @@
-//! `highwater cluster drain`.
+//! `highwater cluster drain`: moves every replica off a node, and waits until the node is removed from the cluster.
 
 use super::status;
 use crate::exit::{self, Status};

@@ -108,7 +108,8 @@ impl Joined {
     }
 }
 
-/// Local checks come first, so that a mistake does not leave the cluster with a member that cannot start.
+/// Adds a node to the cluster and prepares its data directory. Local checks come first, so that a mistake does not
+/// leave the cluster with a member that cannot start.
 pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64>) -> Result<Joined> {
     let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
     let disk = OsDisk::private_in(data);

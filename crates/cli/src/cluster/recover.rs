@@ -1,4 +1,5 @@
-//! `highwater cluster recover`: makes a survivor of a lost majority a single node.
+//! `highwater cluster recover`, which turns a surviving member into a single node after a majority is lost for good,
+//! and `highwater cluster export-lost`.
 
 use super::arguments::Recover;
 use crate::arguments::ServeArguments;

@@ -18,7 +18,8 @@ pub fn fetch(server: &Server) -> Result<ClusterStatus> {
     serde_json::from_value(server.get(PATH)?).context("the response is not a cluster status")
 }
 
-/// Polls until `pending` names nothing more to wait for, and shows what it names as progress.
+/// Polls the status until `pending` returns `None`. Until then, it returns the reason to wait, which is shown as
+/// progress.
 pub fn wait(
     server: &Server,
     timeout: Duration,
@@ -44,8 +45,8 @@ pub fn wait(
     }
 }
 
-/// Waits until the cluster is healthy and every replica and spool copy has applied what was committed by then. Under load
-/// the lag itself never reaches zero.
+/// Waits until the cluster is healthy and every replica of a group or spool has applied what was committed by then.
+/// Under load the lag itself never reaches zero.
 pub fn wait_caught_up(server: &Server, timeout: Duration) -> Result<ClusterStatus> {
     let mut targets = BTreeMap::new();
     wait(server, timeout, |status| {

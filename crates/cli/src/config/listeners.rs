@@ -29,7 +29,7 @@ pub struct ListenerSettings {
     pub proxies: Vec<Network>,
     /// Its public URL, without a trailing slash.
     pub url_public: Option<String>,
-    /// The web origins that may use it in open mode.
+    /// The web origins that may use it while the server has no API keys.
     pub origins: Vec<String>,
 }
 

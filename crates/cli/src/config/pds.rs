@@ -162,7 +162,7 @@ const BLOB_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
 /// The validated PDS settings.
 #[derive(Debug, Clone)]
 pub struct PdsSettings {
-    /// The zone, if one is set.
+    /// The zone (the domain under which account names are allocated), if one is set.
     pub zone: Option<Zone>,
     /// The public URL, without a trailing slash.
     pub url_public: Option<String>,
@@ -180,7 +180,7 @@ pub struct PdsSettings {
     pub blob_bytes_max: u64,
     /// The key file that encrypts secrets.
     pub encryption_file: Option<PathBuf>,
-    /// The external witness file.
+    /// The file outside the data directory that records the highest sequence number and revision issued.
     pub witness_path: Option<PathBuf>,
     /// The relays' URLs, without a trailing slash.
     pub relays: Vec<String>,

@@ -1,4 +1,4 @@
-//! Asks before a command does what cannot be undone.
+//! Confirmation prompts for commands that cannot be undone.
 
 use crate::exit::{self, Status};
 use crate::values;

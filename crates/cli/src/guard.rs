@@ -122,7 +122,8 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// A service manager signals every process of a service. Unlike ignoring a signal, a handler is not inherited.
+/// Keeps the guard alive when a service manager signals every process of the service. It installs empty handlers,
+/// because the command would inherit an ignored signal.
 fn survive_signals() {
     extern "C" fn nothing(_: c_int) {}
     // SAFETY: the handler does nothing.
@@ -130,7 +131,7 @@ fn survive_signals() {
         for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
             libc::signal(signal, nothing as extern "C" fn(c_int) as libc::sighandler_t);
         }
-        // If the parent ignored it, the command's status would be discarded.
+        // If the parent left SIGCHLD ignored, the command's exit status would be discarded.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);
     }
 }

@@ -25,7 +25,7 @@ fn example(name: &str, command: &Command) -> Option<&'static str> {
     })
 }
 
-/// `queue set` shares these flags, so they have no default of their own.
+/// Adds the server's defaults to the help text. The flags have no clap defaults, because `queue set` shares them.
 fn with_queue_defaults(command: Command) -> Command {
     let defaults = Settings::default();
     command.mut_args(|arg| {

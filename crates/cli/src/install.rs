@@ -51,7 +51,8 @@ fn find(bin: &Path, name: &str) -> Result<PathBuf> {
     })
 }
 
-/// Each build has its own directory, and the file is replaced by a rename, because a process may have it mapped.
+/// Writes the embedded library below `data`. Each build has its own directory, and the file is replaced by a rename,
+/// because a process may have it mapped.
 fn unpack(library: &[u8], data: &Path, name: &str) -> Result<PathBuf> {
     let folder = data.join(Digest::of(library).to_string().replace(|c: char| !c.is_alphanumeric(), ""));
     let (path, temporary) = (folder.join(name), folder.join(format!("{}.new", std::process::id())));

@@ -1,4 +1,4 @@
-//! Data goes to standard output, progress to standard error.
+//! Prints tables, JSON and progress for commands. Data goes to standard output, progress to standard error.
 //!
 //! Tenants choose much of the text that commands print, so control characters are escaped here. This module's
 //! `println!` and `eprintln!` replace the standard ones throughout the program.

@@ -1,4 +1,5 @@
-//! `highwater subscription …`.
+//! `highwater subscription`: manages subscriptions, which keep a consumer's offsets in streams and notify it of new
+//! data.
 
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};

@@ -1,11 +1,11 @@
-//! Sizes, durations and addresses as people type them.
+//! Parses the sizes, durations and addresses in command-line arguments.
 
 use clap::{Arg, Command};
 use highwater_client::Nodes;
 use std::any::TypeId;
 use std::net::SocketAddr;
 
-/// Gives every argument the parser that its name calls for, so that no command is left out.
+/// Chooses every argument's parser from its name and type, so that all commands accept the same units.
 pub fn apply(command: Command) -> Command {
     command.mut_args(parser).mut_subcommands(apply)
 }

@@ -1,4 +1,4 @@
-//! Binding a file to a stream.
+//! `highwater db bind`: sets up a SQLite file to replicate its commits to a stream. Such a file is called bound.
 
 use super::disk;
 use crate::exit;

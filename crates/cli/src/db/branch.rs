@@ -1,4 +1,4 @@
-//! `highwater db branch`.
+//! `highwater db branch`: creates a writable copy of a database on its server, without copying its pages.
 
 use super::times::show;
 use crate::{exit, output, values};

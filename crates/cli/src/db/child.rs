@@ -46,7 +46,7 @@ impl Supervisor {
                 libc::sigaddset(&raw mut signals, signal);
             }
             libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, std::ptr::null_mut());
-            // If the parent ignored it, the command's status would be discarded.
+            // If the parent left SIGCHLD ignored, the command's exit status would be discarded.
             libc::signal(libc::SIGCHLD, libc::SIG_DFL);
             signals
         };
@@ -86,7 +86,7 @@ impl Supervisor {
     }
 }
 
-/// As process 1 of a container it inherits every orphan, so it waits for any child.
+/// Waits for `pid`, and reaps any other child on the way: process 1 of a container inherits every orphan.
 fn wait_for(pid: libc::pid_t) -> ExitStatus {
     loop {
         let mut status = 0;
@@ -115,7 +115,7 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
                 // SAFETY: sending a signal touches no memory.
                 unsafe { libc::kill(pid, signal) };
             }
-            // A process manager may repeat its signal, and that must not end the push. Ctrl-C does.
+            // A process manager may repeat its signal, which must not stop the sending of pending commits. Ctrl-C does.
             Phase::Finishing if signal == libc::SIGINT && from_terminal => {
                 eprintln!("highwater: interrupted; `highwater db push` sends what is still pending");
                 std::process::exit(SIGNALLED + signal);

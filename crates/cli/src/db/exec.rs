@@ -1,4 +1,8 @@
 //! `db exec`: prepares a database, runs a command on it, and sends what the command left pending.
+//!
+//! Preparing creates or restores the file, or catches it up with its stream. A commit is pending until the stream has
+//! it. To adopt is to replicate changes that were made without the SQLite extension. A standby is a file that follows
+//! its stream, and takes it over at its first write.
 
 use super::child::Supervisor;
 use super::{disk, push, repair};
@@ -79,7 +83,8 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
         }
         _ => {}
     }
-    // Recovery puts every commit into the file, where stock SQLite sees it, and finds what would stop the command.
+    // Opening runs recovery, which puts every commit into the file, where stock SQLite sees it. It also reports errors
+    // that would stop the command.
     let options = OpenOptions { sync_close_ms: 0, ..OpenOptions::default() };
     let opened =
         if arguments.adopt { Engine::open(disk(), file, options) } else { Engine::attach(disk(), file, options) };
@@ -100,7 +105,7 @@ fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> Connect
         drop(progress);
         let lost_race = match &prepared {
             Ok(Prepared::Bound(Bound::Created)) => push::send(file, Some(timeout_s), client()).is_err(),
-            // The winner has claimed the stream and not sent the database yet.
+            // The winner has become the stream's writer, but has not sent the database yet.
             Err(error) => matches!(error.code(), "empty" | "recreated"),
             Ok(_) => false,
         };

@@ -1,4 +1,4 @@
-//! Keeping a read-only replica.
+//! `highwater db follow`: keeps a read-only replica of a database up to date from its stream.
 
 use super::{disk, times};
 use crate::exit;

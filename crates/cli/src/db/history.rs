@@ -1,4 +1,5 @@
-//! A database's history: listing it, limiting it, and taking snapshots.
+//! `highwater db history`, `retention` and `snapshot`: list the commits that can be restored, set how long they are
+//! kept, and take a snapshot.
 
 use super::disk;
 use super::times::{Window, show, show_window};
@@ -23,7 +24,7 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
         .map_err(exit::of(StreamError::code))?;
     drop(progress);
-    // The boundary's time is the latest so far, which is another commit's if a clock was ahead.
+    // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.
     let last_time = history
         .commits
         .iter()

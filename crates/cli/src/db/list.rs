@@ -1,4 +1,4 @@
-//! `highwater db list`.
+//! `highwater db list`: lists the databases on a server.
 
 use super::times::show_window;
 use crate::exit::{self, Status};
@@ -10,7 +10,7 @@ use highwater_client::Nodes;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-/// Says what the response of a server without this route means.
+/// Explains a 404, which means that the server has no route for listing databases.
 fn explain(error: anyhow::Error) -> anyhow::Error {
     if exit::is(&error, Status::NotFound) {
         return exit::with(Status::Failed, format!("{error}; this server does not list databases"));

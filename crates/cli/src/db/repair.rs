@@ -1,4 +1,7 @@
-//! `db adopt`, `db export-lost` and `db set-url`.
+//! Commands that repair a replicated database.
+//!
+//! `db adopt` replicates changes that were made without the SQLite extension. `db export-lost` saves the commits that
+//! the stream lacks in a plain SQLite file. `db set-url` records the stream's new address.
 
 use super::{disk, push};
 use crate::exit;
@@ -9,13 +12,13 @@ use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 use std::path::Path;
 
-/// Shows pages of `file` as bytes.
+/// A progress callback that takes page counts and displays them as bytes of `file`.
 fn progress(what: &'static str, file: &Path) -> impl FnMut(u64, u64) {
     let (mut progress, bytes) = (Progress::new(what), file.metadata().map_or(0, |file| file.len()));
     move |done, pages| progress.set(bytes / pages * done, bytes)
 }
 
-/// Returns the commit that holds another program's changes, if there were any.
+/// Logs another program's changes as a commit, and returns its number. `None` if there were no changes.
 pub fn log_changes(file: &Path, force: bool) -> Result<Option<u64>> {
     repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of(RepairError::code))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const MILLISECONDS: (&str, u128) = ("milliseconds", 1);
 
-/// Milliseconds, or `None` for ever.
+/// A retention window in milliseconds. `None` keeps history forever.
 #[derive(Debug, Clone, Copy)]
 pub struct Window(pub Option<u64>);
 
@@ -24,7 +24,7 @@ pub fn show_window(ms: Option<u64>) -> String {
     ms.map_or("forever".into(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string())
 }
 
-/// A time without a zone is UTC.
+/// Parses an absolute time, or a relative one such as `10m ago`. A time without a zone is UTC.
 pub fn time(text: &str) -> Result<Millis, String> {
     if let Some(ago) = text.trim().strip_suffix("ago") {
         return Ok(Millis(SystemClock::new().wall().0.saturating_sub(values::duration(ago, MILLISECONDS)?)));

@@ -1,4 +1,6 @@
 //! The Unix socket through which commands reach a running lab: one JSON request and one JSON response.
+//!
+//! A lab is the local test cluster that `highwater lab up` runs.
 
 use super::arguments::Action;
 use super::layout::Node;
@@ -27,7 +29,7 @@ pub enum State {
 
 pub type States = Vec<(Node, State)>;
 
-/// Has the lab do an action, if any, and returns the states of its nodes afterwards.
+/// Sends an action, if any, to the running lab, and returns the states of its nodes afterwards.
 pub fn send(dir: &Path, action: Option<Action>) -> Result<States> {
     let socket = at_socket(dir, UnixStream::connect).map_err(|error| {
         let message = format!("no lab is running in {} ({error}). Start one with `highwater lab up`", dir.display());

@@ -1,4 +1,5 @@
-//! A lab's directory: `lab.json` with the ports, and each node's data, log and process ID.
+//! The directory and ports of a lab (a local test cluster): `lab.json` with the ports, and each node's data, log and
+//! process ID.
 
 use super::arguments::Up;
 use crate::cluster::arguments::Addresses;

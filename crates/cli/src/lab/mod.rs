@@ -1,6 +1,7 @@
 //! `highwater lab`: a cluster of real processes on loopback, with fault injection.
 //!
-//! `up` runs the supervisor. Everything that waits is a client of it, so that one slow command blocks no other.
+//! `up` runs the supervisor, which owns the node processes. Commands send it requests and do their own waiting, so that
+//! one slow command blocks no other.
 
 pub mod arguments;
 mod control;

@@ -1,4 +1,7 @@
-//! TCP proxies in front of the peer listeners. A cut link delivers nothing and reports no error, like a real partition.
+//! TCP proxies between the nodes of `highwater lab`, which simulate network partitions.
+//!
+//! Each node's peer listener is behind a proxy. A cut link delivers nothing and reports no error, like a real
+//! partition.
 
 use super::layout::{Node, bind, loopback};
 use highwater_peer::Hello;
@@ -14,7 +17,7 @@ const HEAL_POLL: Duration = Duration::from_millis(20);
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<BTreeSet<Cut>>>);
 
-/// A node, and the only node that it cannot send to. Without that, it is cut off from all in both directions.
+/// `(node, Some(to))` blocks what `node` sends to `to`. `(node, None)` blocks all its peer traffic in both directions.
 type Cut = (u64, Option<u64>);
 
 impl Network {

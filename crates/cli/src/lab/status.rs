@@ -20,7 +20,7 @@ pub fn server(node: &Node) -> Result<Server> {
 pub fn print(states: &States, json: bool) -> Result<()> {
     let probe = |node, state| matches!(state, State::Running | State::Cut).then(|| readiness(node)).flatten();
     let probed = Vec::from_iter(states.iter().map(|(node, state)| (node, *state, probe(node, *state))));
-    // The majority has the current view.
+    // Prefer a node that is not cut off and is ready: it is in the majority, which has the current state.
     let responding = probed.iter().filter(|(_, _, ready)| ready.is_some());
     let best = responding.max_by_key(|(_, state, ready)| (*state == State::Running, *ready));
     let view = best.map(|(node, ..)| server(node)?.get(cluster::status::PATH)).transpose();

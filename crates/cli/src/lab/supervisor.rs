@@ -1,4 +1,4 @@
-//! Owns the processes of a lab and acts on them.
+//! Runs the node processes of `highwater lab`, and carries out requests to start, stop, pause, wipe or disconnect them.
 
 use super::arguments::Action;
 use super::control::{State, States};

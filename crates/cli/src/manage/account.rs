@@ -1,4 +1,5 @@
-//! `highwater account …`.
+//! `highwater account`: creates, changes, lists and deletes accounts (tenants, not PDS accounts), and shows their
+//! usage.
 
 use super::arguments::AccountCommand;
 use super::{Server, columns, joined, segment, text};

@@ -123,7 +123,8 @@ impl NewKey {
         })
     }
 
-    /// A member cannot change the keys alone, so it gets a request that it proposes after its next start.
+    /// Stores a request for the key, which the node proposes after its next start. A cluster member cannot change the
+    /// keys without a majority.
     fn queue_for_next_start(&self, data: &Path) -> Result<Value> {
         if self.account.is_some() || !self.scopes.iter().any(|scope| scope == Scope::Admin.name()) {
             let advice =

@@ -1,4 +1,5 @@
-//! `highwater key|account|plan …`: access control on a running server.
+//! `highwater key|account|plan …`: access control on a running server, and the admin HTTP client that other commands
+//! share.
 
 mod account;
 pub mod arguments;

@@ -1,4 +1,4 @@
-//! `highwater pds account …`.
+//! `highwater pds account`: administers the AT Protocol accounts of a running PDS.
 
 use super::arguments::{One, PdsAccountCommand};
 use super::{identity, import};
@@ -80,7 +80,7 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     Ok(())
 }
 
-/// Formats an account status.
+/// Formats an account's status (`position` in the API): `active`, or why it is not.
 pub fn position(value: &Value) -> String {
     match (value["active"].as_bool(), value["status"].as_str()) {
         (Some(true), _) => "active".to_owned(),
@@ -127,7 +127,7 @@ fn show(one: &One) -> Result<()> {
     ])
 }
 
-/// Describes an account's last announced status relative to its current one.
+/// Describes the status last announced on the firehose, and whether a newer one is waiting to be announced.
 fn announcement(account: &Value) -> String {
     let (now, announced) = (position(&account["position"]), position(&account["announced"]));
     if now == announced { announced } else { format!("{announced} (announcement pending)") }

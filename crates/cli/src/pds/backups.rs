@@ -143,7 +143,7 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
 /// Verifies a directory without changing it.
 pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
     let sealer = encryption_file.map(crate::config::sealer).transpose()?;
-    // Verification does not depend on the zone.
+    // Verification does not depend on the zone (the PDS's domain), so any value will do.
     let options = highwater_host::Options::new(directory, "localhost:1");
     let dependencies = Dependencies {
         disk: Arc::new(OsDisk::new()),

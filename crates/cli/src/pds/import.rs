@@ -168,7 +168,7 @@ impl Move {
         self.new.get("server.checkAccountStatus", &[])
     }
 
-    /// A repository that has been active here gives way only to that of the DID's current host.
+    /// Refuses to overwrite a repository that has been active here, unless the old server is the DID's current host.
     fn check_replaceable(&self) -> Result<()> {
         let state = self.server.get(&format!("/v1/pds/accounts/{}/import", segment(&self.did)))?;
         if state["is_copy"] == true || hosts_did(&self.old)? {
@@ -271,7 +271,7 @@ impl Move {
         }
     }
 
-    /// Has the old server sign an operation that names this one, and publishes it.
+    /// Has the old server sign a PLC operation that points the DID at this server, and publishes it.
     fn switch_identity(&self, token: Option<&str>) -> Result<()> {
         let token = match token {
             Some(token) => token.to_owned(),
@@ -324,7 +324,7 @@ fn moved_document(current: &Value, old: &Value, mut new: Value) -> Value {
     new
 }
 
-/// Reports how much of a repository has passed. Its size is not known in advance.
+/// A reader that reports how many bytes of a repository were copied. The total is not known in advance.
 struct Counting<R> {
     inner: R,
     bytes: u64,

@@ -167,7 +167,8 @@ fn restore_of(restore: &Value) -> String {
     format!("{} {done}, {} accounts, report {}", text(&restore["id"]), restore["accounts"], text(&restore["report"]))
 }
 
-/// Describes the external witness, on which a restore of the volume would rely.
+/// Describes the witness file, which records the highest sequence number issued. It is kept outside the data volume, so
+/// that a restore of the volume does not reuse numbers.
 fn witness_of(witness: &Value) -> String {
     match (witness["error"].as_str(), witness["path"].as_str()) {
         (Some(error), _) => format!("NOT WRITTEN, so a restore could reuse sequence numbers: {error}"),

@@ -1,4 +1,8 @@
-//! `highwater pds mark-restored` and `forget`, which write the restore marker.
+//! `highwater pds mark-restored` and `forget`, which prepare a stopped server's PDS after a restore or a loss of its
+//! data.
+//!
+//! Both write the restore marker. This file makes the next start continue above the firehose sequence numbers that were
+//! already issued.
 
 use crate::exit::{self, Status};
 use crate::output;
@@ -26,7 +30,7 @@ struct Report {
     replaced: bool,
 }
 
-/// What the operator knows about the run that was lost.
+/// What the operator knows about the history that was lost: the highest values that the PDS had issued.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lost {
     /// The newest revision.
@@ -124,7 +128,7 @@ fn revision(text: Option<&str>) -> Result<Option<Tid>> {
     text.map(parse).transpose()
 }
 
-/// Rejects `--min-rev` and `--min-seq` on a member whose mark the other replicas would override.
+/// Rejects `--min-rev` and `--min-seq` on a cluster member, if the other PDS replicas would override its marker.
 fn check_minimums_apply(data: &Path, lost: &Lost) -> Result<()> {
     let root = data.parent().filter(|_| data.ends_with(crate::serve::pds::DIRECTORY) && !is_member(data));
     let root = root.unwrap_or(data);

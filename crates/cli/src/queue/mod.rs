@@ -1,4 +1,5 @@
-//! `highwater queue` and `highwater spool`.
+//! `highwater queue` and `highwater spool`: commands for message queues, and for the spools that store and replicate
+//! them.
 
 pub mod arguments;
 mod mistakes;

@@ -57,7 +57,8 @@ impl<R: Read> Read for LineFeeds<R> {
     }
 }
 
-/// Batches the lines that have arrived, so that a slow pipe delays none.
+/// Sends each line of standard input as a message. A batch takes only lines that have already arrived, so that a slow
+/// pipe delays none.
 fn lines(attribute_bytes: usize, mut flush: impl FnMut(Vec<Vec<u8>>) -> Result<()>) -> Result<()> {
     let (mut input, mut batch) =
         (BufReader::with_capacity(256 << 10, LineFeeds(crate::input::text(stdin())?)), Vec::<Vec<u8>>::new());

@@ -1,4 +1,4 @@
-//! `highwater spool`.
+//! `highwater spool`: manages spools. A spool stores and replicates a set of queues, and a copy is one of its replicas.
 
 use super::arguments::SpoolCommand as Command;
 use super::print;
@@ -63,7 +63,7 @@ fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {
     }
 }
 
-/// Each line's `message` is the body of a request that sends it again.
+/// Prints the messages of a diverged copy as JSON lines. Each line's `message` is a request body that sends it again.
 fn export(directory: &Path) -> Result<()> {
     let mut copy = DivergedCopy::open(Arc::new(OsDisk::new()), &directory.canonicalize()?)?;
     while let Some((queue, page)) = copy.next_page()? {

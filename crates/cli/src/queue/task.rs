@@ -1,4 +1,5 @@
-//! Waits for a redrive or a move, and reports its outcome.
+//! Waits for a background task on the server, and reports its outcome. A task is a redrive of dead letters, or a
+//! queue's move to another spool.
 
 use super::print;
 use anyhow::{Result, bail, ensure};

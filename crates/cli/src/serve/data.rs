@@ -34,7 +34,7 @@ pub fn check_single(data: &Path) -> anyhow::Result<()> {
     ))
 }
 
-/// Why the PDS is not in this directory of node `node`, and must not be created there.
+/// The reason why node `node` must not open or create the PDS in this directory, if there is one.
 pub fn pds_absent(data: &Path, node: u64) -> std::io::Result<Option<String>> {
     if let Some(member) = Member::read(&OsDisk::new(), data)?.filter(|member| member.pds_node != node) {
         return Ok(Some(format!("the PDS runs on node {}", member.pds_node)));

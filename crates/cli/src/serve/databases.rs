@@ -1,4 +1,5 @@
-//! Gives the server's database routes the SQLite extension's format.
+//! Implements `DatabaseFormat` with the SQLite extension's stream format, so that the HTTP server can describe and
+//! branch databases.
 
 use bytes::Bytes;
 use highwater_base::Offset;

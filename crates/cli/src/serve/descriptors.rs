@@ -1,6 +1,6 @@
-//! Divides the process's file descriptors between storage, spools and connections.
+//! Divides the process's file descriptors between storage, spools (which store queues) and connections.
 //!
-//! A log that cannot open its next segment stops the server, so the others only get what storage cannot need.
+//! The server stops if the WAL cannot open its next segment, so storage gets all that it may need first.
 
 use highwater_cluster::spool::ACTIVE_SPOOLS_MAX;
 use highwater_cluster::topology::NODES_MAX;
@@ -20,7 +20,7 @@ const THREAD_FILES: u64 = 4;
 const PEER_FILES: u64 = 4 * NODES_MAX as u64 + 64;
 /// Connections that are allowed however low the limit is.
 const CONNECTIONS_MIN: usize = 16;
-/// The same for spools.
+/// Spools that are allowed however low the limit is.
 const SPOOLS_MIN: u64 = 4;
 
 /// Raises the soft limit to the hard limit, and lowers the limits on spools and connections to fit.

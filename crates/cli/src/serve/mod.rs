@@ -81,7 +81,7 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
     Ok(planned)
 }
 
-/// The first local, unproxied PDS listener. Without a zone, its port is part of the accounts' names.
+/// The first local, unproxied PDS listener. If `pds.zone` is not set, its port is part of the accounts' names.
 pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
     let mut local = planned.iter().filter(|listener| listener.settings.services.xrpc && listener.is_direct());
     local.next().map(|listener| listener.address)
@@ -132,7 +132,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::Accounts::host);
     crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
-    // Until here these two end the process at once, so that a long recovery can be interrupted.
+    // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let signals = Signals { terminate, interrupt, hang_up };
     announce_ready(&listeners, &data, &handle, settings.log_is_json()?)?;
@@ -242,7 +242,7 @@ fn certificates(planned: &[Planned]) -> Vec<Tls> {
     planned.iter().filter_map(|listener| listener.tls.clone()).collect()
 }
 
-/// Registered before the server says that it is ready, so that none of them kills it.
+/// Signal listeners. They are registered before the server reports that it is ready, so that no such signal kills it.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,

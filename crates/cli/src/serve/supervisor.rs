@@ -14,8 +14,8 @@ pub fn stopping() {
     send_notification(&[NotifyState::Stopping]);
 }
 
-/// Sends watchdog pings if `WatchdogSec` is set. It pings only while the shard responds, so that a hung server is
-/// restarted.
+/// Sends watchdog pings if `WatchdogSec` is set, but only while the node's event loop responds, so that a hung server
+/// is restarted.
 pub async fn watch(handle: Handle) {
     let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {
@@ -36,7 +36,7 @@ fn send_notification(states: &[NotifyState<'_>]) {
 }
 
 fn notify(states: &[NotifyState<'_>]) -> std::io::Result<()> {
-    // The library takes an abstract address for a path.
+    // The library would treat an abstract socket address as a file path.
     #[cfg(target_os = "linux")]
     if let [b'@', name @ ..] = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default().as_encoded_bytes() {
         use std::os::linux::net::SocketAddrExt as _;

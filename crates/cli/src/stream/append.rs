@@ -1,4 +1,4 @@
-//! Appending standard input or a file.
+//! `highwater stream append`: appends standard input or a file to a stream, and retries without creating duplicates.
 
 use super::batches::{Batches, PIPE_LINGER};
 use super::producer::{self, PROBE};

@@ -1,4 +1,4 @@
-//! Cuts an input into request bodies as it arrives.
+//! Splits the input of `stream append` into request bodies as it arrives.
 
 use anyhow::{Context as _, Result};
 use serde_json::Deserializer;

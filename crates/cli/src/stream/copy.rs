@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const BASE_HINT: &str = " (a copy that began after offset 0 needs --offset)";
 
-/// Copies what the source holds now. A destination that holds the start of it is continued.
+/// Copies the source's current data. If the destination already holds a prefix of it, the copy resumes from there.
 /// `base` is the source's offset of the copy's first byte.
 pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bool) -> Result<()> {
     let from = fetch_head(source)?;

@@ -1,4 +1,5 @@
-//! The addresses of `highwater stream fork`, and a stream's relatives.
+//! Helpers for forks, which are streams that branch from a source stream: resolves the URLs of `highwater stream fork`,
+//! and lists a stream's source and forks.
 
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;

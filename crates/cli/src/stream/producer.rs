@@ -1,8 +1,8 @@
-//! Chooses the producer ID and sequence number that `stream append` writes with.
+//! Chooses the producer key (ID, epoch and sequence number) that makes the writes of `stream append` idempotent.
 //!
-//! A stream remembers a limited number of producers, so runs reuse IDs. A lock file gives a run sole use of its ID, and
-//! the server reports where the previous run stopped. Runs share an epoch, because expired epochs raise the stream's
-//! floor for every other producer.
+//! A stream remembers a limited number of producers, so invocations reuse IDs. A lock file gives an invocation sole use
+//! of its ID, and the server reports where the previous one stopped. They also share an epoch: when a producer expires,
+//! its epoch raises the stream's floor, which every producer's new epoch must exceed.
 
 use highwater_base::Random as _;
 use highwater_base::limits::PRODUCER_NUMBER_MAX;
@@ -23,7 +23,8 @@ pub fn acquire() -> (Key, Option<Arc<dyn File>>) {
     (Key { id, epoch: 0, seq: PROBE }, lock)
 }
 
-/// The ID comes from the file's identity, so a copied or recreated lock file has another.
+/// Locks the first free lock file, and returns its file identity for use in the producer ID. A copied or recreated file
+/// therefore gives another ID.
 fn lock_slot(directory: PathBuf) -> Option<(u64, Arc<dyn File>)> {
     let disk = OsDisk::private();
     disk.create_directory(&directory).ok()?;

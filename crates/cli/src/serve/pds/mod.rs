@@ -1,7 +1,11 @@
 //! Opens, serves and closes the PDS within the server process.
 //!
 //! If the PDS fails to open, the other services still run. Its routes return 503, and the status and the log give the
-//! reason. In a cluster, each term in which this node leads has a host and routers of its own.
+//! reason.
+//!
+//! A session is one period in which this node leads the PDS: in a cluster, one term. Each has its own runtime (`Host`)
+//! and routers. The zone is the PDS's domain. A witness file records the highest sequence number issued, so that a
+//! restore does not reuse any.
 
 mod relays;
 mod status;
@@ -56,7 +60,7 @@ pub struct Accounts {
     supervisor: Option<JoinHandle<Result<()>>>,
 }
 
-/// What outlives a session.
+/// The state that is kept across sessions.
 struct PdsNode {
     settings: PdsSettings,
     config: Config,
@@ -155,7 +159,7 @@ impl PdsNode {
         let shared =
             shared.filter(|_| self.link.is_replicated()).and_then(|identity| identity.zone.parse::<Zone>().ok());
         match (&self.settings.zone, shared) {
-            // Sessions name the zone, so every node of a local cluster must use the same port in it.
+            // Login sessions name the zone, so every node of a local cluster must use the same port in it.
             (None, Some(zone)) if zone.host() == "localhost" && self.local.is_some() => Ok(zone),
             (None, Some(_)) => Err(NO_ZONE.to_owned()),
             _ => self.settings.zone_at(self.local).ok_or_else(|| NO_ZONE.to_owned()),
@@ -183,7 +187,7 @@ impl PdsNode {
         None
     }
 
-    /// A leader's host writes its own witness files.
+    /// Writes a follower's witness files. On the leader, the runtime writes them.
     async fn record_witnesses(self: &Arc<Self>) -> Result<()> {
         let node = Arc::clone(self);
         let record = move || {
@@ -273,7 +277,7 @@ impl PdsNode {
             let is_due = match self.gateway.problem() {
                 // On a single node only the operator can change anything.
                 Some(_) if self.link.membership().is_none() => false,
-                // What kept this node from serving a PDS with one replica need not keep it from serving the cluster's.
+                // Also retry as soon as replication begins or ends, because the failure may no longer apply.
                 Some(_) => attempted.elapsed() >= RETRY || self.link.is_replicated() != was_replicated,
                 None => self.link.phase() == Phase::Leading || attempted.elapsed() >= UPKEEP,
             };
@@ -334,7 +338,7 @@ impl Accounts {
         self.supervisor = Some(tokio::spawn(supervisor));
     }
 
-    /// Returns the host of the current session, whenever it is called.
+    /// Returns a function that gives the runtime of the session that is current when it is called.
     pub fn host(&self) -> impl Fn() -> Option<Host> + Send + Sync + use<> {
         let page = self.node.page.subscribe();
         move || page.borrow().as_ref().map(|page| page.0.clone())

@@ -1,4 +1,7 @@
 //! Keeps the configured relays connected, by making the requests that `highwater_pds::relay` schedules.
+//!
+//! An AT Protocol relay subscribes to this PDS's firehose. This module checks each relay with `getHostStatus`, and asks
+//! it to subscribe with `requestCrawl`.
 
 use crate::config::PdsSettings;
 use highwater_base::Clock as _;

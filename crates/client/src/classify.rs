@@ -1,4 +1,4 @@
-//! Classifies a response by what it proves about a write.
+//! Classifies the response to a write as done, rejected, redirected or unknown, by what it proves.
 
 use crate::error_body::ErrorBody;
 use crate::headers::Headers;
@@ -9,7 +9,7 @@ use highwater_base::{Digest, Incarnation, Offset};
 /// The kind of write, which determines the headers that a success must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteKind {
-    /// An append, claim or close with a producer key.
+    /// An append, a claim (the first write of an epoch) or a close, with a producer key.
     Keyed,
     /// An append or close without one.
     Keyless,

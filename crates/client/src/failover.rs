@@ -43,7 +43,8 @@ impl Failover {
         }
         let reads = request.method.is_safe();
         let (first, confirmed) = (self.current.load(Relaxed), self.confirmed.load(Relaxed));
-        // A write to a paused node could not be sent again, so an unconfirmed node is probed first.
+        // A write that gets no response, as from a paused node, cannot be retried. So an unconfirmed node is probed
+        // first.
         let turn = |step: usize| ((first + step) % origins.len(), !reads && (step > 0 || !confirmed));
         let mut queue: VecDeque<_> = (0..origins.len()).map(turn).collect();
         let (mut rejection, mut causes, mut why) = (None, Vec::new(), Why::Refused);
@@ -86,7 +87,7 @@ impl Failover {
         rejection.ok_or_else(|| Unanswered { why, said: causes.join("; ") })
     }
 
-    /// Checks a further node's cluster id before it gets data. Only the HEAD of a stream reports that id.
+    /// Checks a failover node's cluster ID before any data is sent to it. Only the HEAD of a stream reports that ID.
     fn identify(
         &self,
         url: &str,

@@ -46,7 +46,7 @@ impl Expiry {
 /// A stream's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
-    /// Its incarnation ID.
+    /// Its incarnation ID, which changes when the stream is recreated or the server is restored.
     pub incarnation: Incarnation,
     /// The offset after its last byte.
     pub next: Offset,

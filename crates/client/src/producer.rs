@@ -1,4 +1,7 @@
 //! Parses responses to keyed writes: receipts and producer rejections.
+//!
+//! A keyed write has a producer key (ID, epoch and sequence number), which makes it idempotent. A claim is the write
+//! with sequence number 0. It begins a new epoch and closes the previous one, which fences the previous writer.
 
 use crate::headers::{HeaderFault, Headers, producer_number};
 use highwater_base::{Incarnation, Offset};
@@ -183,7 +186,7 @@ fn forbidden(headers: &Headers) -> Result<Option<ProducerRejection>, HeaderFault
         Outcome::ProducerExpired => stray(ProducerRejection::Expired { epoch }),
         Outcome::EpochClosed(by) => {
             let closed = closed.ok_or(HeaderFault::Missing("producer-closed-epoch"))?;
-            // A claim closes an earlier epoch; a history event closes the current one.
+            // A claim closes an earlier epoch; a restore or an accepted data loss closes the current one.
             let fits = match by {
                 ClosedBy::Claim => closed.epoch < epoch,
                 ClosedBy::History => closed.epoch == epoch,

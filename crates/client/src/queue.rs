@@ -1,4 +1,7 @@
-//! Queues and spools. Unlike a stream request, a queue request is retried for as long as that is safe.
+//! The client for queues and for the spools that store them.
+//!
+//! A received message is leased, and the caller settles the lease, for example with an ack. Unlike a stream request, a
+//! queue request is retried for as long as that is safe.
 
 use crate::exchange::{Client, Request, Unanswered, Why};
 use base64::Engine as _;
@@ -294,7 +297,7 @@ impl Queues {
         self.retry(&method, path, body, &repeat)
     }
 
-    /// The server must respond before the connection times out.
+    /// How long the server may wait before it responds: half of the connection's timeout, and at least a second.
     fn wait_seconds(&self) -> u64 {
         (self.client.timeout().as_secs() / 2).max(1)
     }

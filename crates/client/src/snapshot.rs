@@ -1,4 +1,7 @@
-//! A stream's snapshot and retention.
+//! Requests for a stream's snapshot and retention.
+//!
+//! A snapshot is the stream's state at an offset, which lets the data before that offset be deleted. It is uploaded as
+//! one body, as staged parts, or as content-addressed chunks with a manifest that lists them.
 
 use crate::classify::{Answer, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
@@ -130,7 +133,7 @@ impl<'a> Snapshots<'a> {
         self.download(Method::HEAD, &chunk_path(id)).map(drop)
     }
 
-    /// Stores a chunk. Unless the next manifest lists it, it is deleted then.
+    /// Stores a chunk. It is deleted when the next manifest is published, unless that lists it.
     #[must_use]
     pub fn put_chunk(self, id: ChunkId, bytes: &[u8]) -> Answer<()> {
         let request = self.request(Method::PUT, &chunk_path(id), Some(bytes));

@@ -1,4 +1,7 @@
 //! Typed requests to one stream.
+//!
+//! An incarnation ID identifies one history of a stream, and changes when the stream is recreated or the server is
+//! restored. A claim is a producer's first write in a new epoch, which fences the previous epoch.
 
 use crate::classify::{Answer, Outcome, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;

@@ -127,7 +127,7 @@ impl Connector for ProgressConnector {
 pub(crate) struct ProgressTransport {
     stream: TcpStream,
     buffers: LazyBuffers,
-    /// Output that is written with the next, or before the next read.
+    /// Output that is buffered until the next large write or the next read.
     held: Vec<u8>,
     /// With failover: the agent and origin for probing this node.
     probed: Option<(Agent, String)>,
@@ -194,7 +194,7 @@ impl ProgressTransport {
         Ok(())
     }
 
-    /// Fails if it is pointless to wait any longer.
+    /// Fails if there was no progress for the whole timeout or, with failover, if a silent node is not ready.
     fn check_stall(&self, progressed: Instant, what: &str) -> Result<(), Error> {
         let silence = progressed.elapsed();
         if silence >= self.timeout {

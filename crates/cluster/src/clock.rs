@@ -1,4 +1,4 @@
-//! The time that expiry, retention, delays and dedup windows follow.
+//! The cluster's wall-clock time, which expiry, retention, delays and dedup windows use.
 //!
 //! It runs on the monotonic clock, and steps only to a time that a majority of the nodes' system clocks supports. A node
 //! without peers follows its own system clock, except across a jump. See `docs/operations/clocks.md`.
@@ -17,7 +17,7 @@ const EQUAL_MS: u64 = 1_000;
 /// Delayed reports make peers look slow, so a step back waits until the majority has asked for it this long.
 const STEP_BACK_DELAY_MS: u64 = 2_000;
 
-/// What supports a node's time.
+/// Whether a node's time is confirmed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -79,13 +79,14 @@ impl ClusterClock {
         Some(offset_of(peer.health()?.system_time, peer.reported_at).saturating_sub(self.offset))
     }
 
-    /// What supports the time.
+    /// Whether the time is confirmed.
     #[must_use]
     pub fn state(&self) -> ClockState {
         self.state
     }
 
-    /// Whether data may be deleted for its age. After a jump forwards, both clocks agree on what the earlier one expires.
+    /// Whether data may be deleted for its age. That is safe after a forward jump: the time is then behind the system
+    /// clock, so whatever has expired by it has expired by both.
     #[must_use]
     pub fn may_expire(&self) -> bool {
         match self.state {
@@ -158,7 +159,7 @@ impl ClusterClock {
         let mut inherited = None;
         for node in others {
             let peer = peers.get(node);
-            // A peer of an older version reports no clock, and has no say.
+            // A peer of an older version reports no clock, and is not counted as a voter.
             if peer.is_some_and(Peer::reports_no_health) {
                 continue;
             }
@@ -192,8 +193,8 @@ impl ClusterClock {
             self.follow_majority(&clocks, majority, monotonic);
         }
         if self.state == ClockState::Unconfirmed {
-            // Writes are stamped meanwhile. A late stamp would expire older data at once, so the earliest clock counts.
-            // An early one would expire the new data later, so a clock that is known to be behind does not.
+            // Writes need timestamps meanwhile. One too far ahead would expire older data at once, so use the earliest
+            // clock. One too far back would make the new data expire too soon, so skip clocks known to be behind.
             self.offset = steady_clocks.into_iter().min().unwrap_or(clocks[0]);
         }
     }

@@ -1,7 +1,7 @@
-//! Which replicas disagree about their history, and which of them is wrong.
+//! Detects replicas whose applied entries differ, and decides which of them is wrong.
 //!
-//! Two replicas in conflict exchange no messages, so neither counts as a copy for the other. One gives way only when
-//! a majority agrees against it.
+//! Two replicas in conflict exchange no messages, so neither counts toward the other's quorum. A replica is considered
+//! wrong only when a majority agrees against it.
 
 use crate::history::History;
 use crate::peers::Peers;

@@ -1,7 +1,9 @@
-//! How the control leader elects primaries and replaces copies.
+//! Elects the primary of each spool, and replaces its copies. Runs on the leader of the control group.
 //!
-//! Every node applies the control log, so committing a new epoch is the request to seal, and a copy's next report is its
-//! response. See `docs/internals/spools.md`.
+//! A spool stores queues, and a copy is one of its replicas. An election begins when a new epoch is committed to the
+//! control log, which every node applies. Each copy then seals: it durably promises to reject older epochs, and puts
+//! the end of its log in its next status report. `numSync` is how many copies besides the primary confirm each write.
+//! See `docs/internals/spools.md`.
 
 use crate::health::Health;
 use crate::lease::{DRIFT_MS, LEASE_MS};
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 /// With `numSync = 0`: how long after the primary's lease the spool still waits for it, before it risks loss.
 const ASYNC_WAIT_MS: u64 = 5_000;
 
-/// The same for a primary that reports a stalled disk or isolation. It has then been unable to work for seconds already.
+/// The same wait for a primary that reports a stalled disk or isolation, and so has not worked for seconds already.
 const IMPAIRED_WAIT_MS: u64 = 500;
 
 /// About how long the control group takes to replace its leader.
@@ -27,7 +29,7 @@ const CONTROL_ELECTION_MS: u64 = 3_000;
 /// How long an election that could end waits for further copies that are up.
 const STRAGGLER_MS: u64 = 500;
 
-/// The same for the successor of a handover, which is abandoned if another copy is elected.
+/// How long it waits for the successor of a handover. The handover is abandoned if another copy is elected.
 const SUCCESSOR_MS: u64 = 3_000;
 
 /// How soon after one election an impaired primary may be deposed. It can win again, if no other copy has its writes.
@@ -46,7 +48,7 @@ struct Timers {
     give_up_at: u64,
     /// The epoch of the latest election.
     elected_epoch: u64,
-    /// The end of that primary's own wait for its predecessor.
+    /// Until when that primary delivers no messages, because its predecessor's lease may still run.
     hold_end: u64,
 }
 
@@ -168,7 +170,7 @@ impl SpoolView<'_> {
             Some(primary) if self.should_depose(primary.id) => Some(Decision::Begin(epoch + 1)),
             Some(primary) if same_process && primary.term < epoch => None,
             Some(primary) if same_process && primary.successor.is_none() => self.replace_copies(primary),
-            // An only copy needs no lease, and may be serving beyond a partition.
+            // A spool's only copy needs no lease, and may still be serving on the other side of a network partition.
             None if spool.replicas == 1 && !self.peers.is_up(node) && spool.nodes.contains(&node) => None,
             None if self.peers.get(node).is_none() && self.now < self.timers.epoch_at + SILENCE_MS_MAX => None,
             _ => Some(Decision::Begin(epoch + 1)),
@@ -272,7 +274,8 @@ impl SpoolView<'_> {
         })
     }
 
-    /// A new copy is counted before an old one leaves, which only raises the number of seals that an election needs.
+    /// The next step in replacing a copy. A new copy is counted before an old one leaves, which is safe because it only
+    /// raises the number of seals that an election needs.
     fn replace_copies(&self, primary: &ReplicaReport) -> Option<Decision> {
         let Spool { copies, retiring, nodes, .. } = self.spool;
         if let Some(id) = retiring.iter().find(|id| primary.dispensable.contains(id)) {

@@ -1,7 +1,8 @@
-//! Gives each account's default spool more copies when there are nodes for them.
+//! Adds copies (replicas) to each account's default spool, which stores its queues, when there are nodes for them.
 //!
-//! `numReplicas` rises at once. The new `numSync` stays pending, and elections keep the old rule, until the primary reports
-//! that enough copies hold every acknowledged write. See `docs/internals/spools.md`.
+//! `numReplicas` is the number of copies, and rises at once. `numSync` is how many besides the primary confirm each
+//! write. Its new value stays pending, and elections use the old one, until the primary reports that enough copies hold
+//! every acknowledged write. See `docs/internals/spools.md`.
 
 use crate::partition::PartitionId;
 use crate::peers::Peers;
@@ -54,7 +55,7 @@ impl Topology {
         changes
     }
 
-    /// The changes that record a higher `numSync` which a primary already keeps.
+    /// The changes that record a higher `numSync` which a primary reports that it already enforces.
     #[must_use]
     pub fn sync_changes(&self, groups: u32, peers: &Peers) -> Vec<Change> {
         let change = |(&number, &pending): (&u32, &usize)| {

@@ -1,4 +1,4 @@
-//! Whether a node can do its work, as it reports to the others.
+//! The health that a node reports to its peers (disk, links and clock), and how fit that makes it to lead.
 
 use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Whether it can take no part in a handover, so that others must take its work from it.
+    /// Whether it is stalled or isolated. It then cannot hand over, so other nodes must take its leaderships from it.
     #[must_use]
     pub fn is_unable(&self) -> bool {
         self.stalled || self.impairment == Some(Impairment::Isolated)

@@ -1,4 +1,4 @@
-//! Checksums of the entries that a replica has applied.
+//! Checksums of the log entries that a replica has applied, which replicas compare to detect divergence.
 //!
 //! Each term has its own running checksum, which starts at the term's first entry. Replicas therefore need no common
 //! starting point: one that was stored without checksums has them again from its next term on.
@@ -23,7 +23,7 @@ pub struct Point {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// Of the entries of that term up to this one. `None` if the replica did not see the term begin.
+    /// The checksum of that term's entries up to this one. `None` if the replica did not see the term begin.
     pub checksum: Option<u32>,
 }
 

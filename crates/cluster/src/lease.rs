@@ -1,7 +1,7 @@
-//! A node's right to act as the primary of a replicated spool.
+//! Node leases: a node's time-limited right to act as the primary of a replicated spool (a store of queues).
 //!
-//! Every report asks for a renewal. The lease runs on the holder's monotonic clock from the sending of that report, so
-//! it ends before the control leader thinks it does.
+//! The leader of the control group grants them, and every status report of a node requests a renewal. The lease runs on
+//! the holder's monotonic clock from the sending of that report, so it ends before the control leader thinks it does.
 
 use crate::peers::Peers;
 use crate::report::Grants;
@@ -16,14 +16,14 @@ pub const DRIFT_MS: u64 = 200;
 /// Milliseconds between two rounds of renewals.
 const ROUND_MS: u64 = 300;
 
-/// When the lease of `process` ends, by the grants that it may use.
+/// When the lease of `process` ends, or 0 if it has none. A grant counts only once its control entry is applied.
 #[must_use]
 pub fn lease_end(peers: &Peers, process: u64, control_applied: u64) -> u64 {
     let grants = peers.up().map(|(_, peer)| &peer.report.grants).filter(|grants| grants.index <= control_applied);
     grants.filter_map(|grants| grants.clocks.get(&process)).max().map_or(0, |clock| clock + LEASE_MS)
 }
 
-/// The control leader's side.
+/// Renews the nodes' leases, on the control leader.
 #[derive(Debug, Default)]
 pub struct Granter {
     /// The renewals for the next report.

@@ -4,6 +4,10 @@
 //! Says which nodes exist, which of them hold each partition, which are alive, and what a leader does next to bring
 //! its group to that placement.
 //!
+//! A partition is one replicated log: a Raft group of streams, the control group (cluster metadata, keys and accounts),
+//! the PDS, or a spool. A spool stores queues. Its replicas are called copies, and the control group's leader elects
+//! one of them as its primary.
+//!
 //! # Modules
 //! - `partition`: the identity of a partition
 //! - [`topology`]: the replicated list of nodes and the placement of groups

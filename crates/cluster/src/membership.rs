@@ -1,4 +1,5 @@
-//! The next step that brings a Raft group to its placement. Each leader decides for its own group.
+//! Chooses the next membership change or leadership transfer that moves a Raft group to its placement, which is the set
+//! of nodes that should hold it. Each leader decides for its own group.
 
 use crate::health::Fitness;
 use crate::peers::Peers;
@@ -24,7 +25,8 @@ pub struct Leader<'a> {
     pub partition: u32,
     /// The leader's own state.
     pub own: &'a ReplicaReport,
-    /// Where the group should be. Empty if that is not known, and the leader then only gives way.
+    /// Where the group should be. If that is not known it is empty, and the only possible step is a leadership
+    /// transfer.
     pub placement: &'a Placement,
     /// All nodes.
     pub peers: &'a Peers,

@@ -1,4 +1,5 @@
-//! The identity of a partition.
+//! Identifies a partition: one replicated log, which is a stream group, the control group, a spool (of queues) or the
+//! PDS.
 //!
 //! Packets, reports and errors name a partition by a number: stream groups come first, then the control group, then the
 //! spools. The PDS has a fixed number above them all. Only this module knows that order.
@@ -110,7 +111,7 @@ impl PartitionId {
 pub struct Lineage(u32);
 
 impl Lineage {
-    /// That of a PDS which has not served yet, and of a cluster that does not replicate its PDS.
+    /// The lineage of a PDS that has not served yet, and of a cluster that does not replicate its PDS.
     pub const NONE: Self = Self(0);
 
     /// A new lineage, from random bits.

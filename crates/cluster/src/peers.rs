@@ -1,4 +1,5 @@
-//! Liveness, leader routing and rollback detection, from the nodes' reports.
+//! Tracks the status reports of all nodes: which nodes are up, which replica leads each partition, and which replicas
+//! were rolled back, that is, restarted with less data than they had reported.
 
 use crate::health::{Fitness, Health};
 use crate::report::{NodeReport, ReplicaId, ReplicaReport};
@@ -47,7 +48,7 @@ impl Peer {
         self.report.v3.health.as_ref()
     }
 
-    /// Whether it has reported, and without its health.
+    /// Whether it has sent a report that has no health, as a peer of protocol version 2 does.
     pub(crate) fn reports_no_health(&self) -> bool {
         self.process != 0 && self.health().is_none()
     }

@@ -1,4 +1,5 @@
-//! Spreads replicas over zones, and then replicas and leaders evenly over nodes, moving few replicas.
+//! Assigns the replicas of stream groups to nodes. It spreads them over zones (failure domains) first, then balances
+//! replicas and leaders over nodes, and moves few replicas.
 //!
 //! Runs while a topology change is applied, so every version must compute the same result.
 

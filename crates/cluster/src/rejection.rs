@@ -29,13 +29,13 @@ pub enum Rejection {
     /// There is no such spool.
     #[error("the spool does not exist")]
     SpoolNotFound,
-    /// The account has a spool of that name; its number.
+    /// The account already has a spool of that name. Holds that spool's number.
     #[error("a spool with this name already exists")]
     SpoolExists(u32),
     /// The spool holds queues.
     #[error("the spool still holds queues. Delete or move them first")]
     SpoolNotEmpty,
-    /// The queue is not where the change expected it; where it is.
+    /// The queue is not in the spool that the change expected. Holds its current spool, if any.
     #[error("the queue was created, moved or deleted meanwhile")]
     QueueElsewhere(Option<u32>),
     /// A limit of the cluster is reached.

@@ -1,4 +1,7 @@
 //! The status report that each node sends to the others, several times a second.
+//!
+//! It covers the node's replicas of Raft groups and of spools, which store queues. A spool's replicas are called
+//! copies. Its primary, epoch and LSN correspond to Raft's leader, term and log index.
 
 use crate::health::Health;
 use crate::history::Point;
@@ -61,7 +64,7 @@ pub struct ReplicaReport {
     pub confirmed: BTreeMap<ReplicaId, u64>,
     /// The copy to which a primary is ready to hand over.
     pub successor: Option<ReplicaId>,
-    /// Retiring copies on which, a primary knows, no acknowledged write depends.
+    /// On a primary: the copies being removed that no acknowledged write depends on any more.
     pub dispensable: Vec<ReplicaId>,
     /// Fields of protocol version 3.
     #[serde(skip)]
@@ -118,7 +121,7 @@ pub struct NodeReportV3 {
     pub version: u16,
     /// Its clocks, disk and links.
     pub health: Option<Health>,
-    /// Replicas that it keeps in `divergent/`.
+    /// How many diverged replicas it has saved in `divergent/`.
     pub divergent_copies: u32,
 }
 

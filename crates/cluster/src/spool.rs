@@ -1,4 +1,8 @@
-//! The replicated record of each spool, and which spool holds each queue.
+//! The control group's record of each spool, and of which spool holds each queue.
+//!
+//! A spool stores queues on `numReplicas` copies (replicas). A write commits once the primary and `numSync` other
+//! copies have it. Each epoch has at most one primary. During an election a copy seals: it durably promises to reject
+//! older epochs. An LSN is a position in the spool's log. See `docs/internals/spools.md`.
 
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
@@ -11,16 +15,16 @@ use std::sync::Arc;
 /// The spool that every account has. Users cannot create one of this name.
 pub const DEFAULT_SPOOL: &str = "default";
 
-/// Spools that have copies. Each is part of every report of its nodes.
+/// The limit on spools that have copies. Each is part of every report of its nodes.
 pub const ACTIVE_SPOOLS_MAX: usize = 1_024;
 
-/// Spools of a cluster, with the default spools that were never used.
+/// The limit on a cluster's spools, including default spools that were never used.
 pub const SPOOLS_MAX: usize = 32_768;
 
-/// Queues of a cluster.
+/// The limit on a cluster's queues.
 pub const QUEUES_MAX: usize = 20_000;
 
-/// Copies of one spool.
+/// The limit on one spool's copies.
 pub const REPLICAS_MAX: usize = 7;
 
 /// Elections that a spool's history keeps. Those with possible loss are dropped last.
@@ -79,7 +83,7 @@ impl Spool {
         self.history.last().filter(|last| last.epoch == self.epoch)
     }
 
-    /// How many sealed copies include a holder of every acknowledged write.
+    /// How many copies must seal to guarantee that one of them holds every acknowledged write.
     #[must_use]
     pub fn seals_needed(&self) -> usize {
         self.copies.len().saturating_sub(self.sync).max(1)
@@ -164,7 +168,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Whether it lacks a node, or has two in one zone. An only copy waits for its absent node.
+    /// Whether it has too few nodes, or two in one zone. A spool with a single copy is not moved off an absent node.
     fn is_misplaced(&self, present: &[u64], absent: &[u64], zones: &Zones) -> bool {
         if self.replicas == 1 && self.nodes.iter().any(|node| absent.contains(node)) {
             return false;
@@ -213,7 +217,7 @@ pub enum SpoolChange {
     Activate(u32, Vec<u64>),
     /// Deletes a spool that has no queues.
     Delete(u32),
-    /// Creates, moves or deletes a queue's entry, if it is still at `from`.
+    /// Changes which spool a queue is assigned to, if that is still `from`. `None` means that the queue does not exist.
     Bind {
         /// The queue's account.
         account: String,
@@ -476,7 +480,8 @@ impl Spools {
         }
     }
 
-    /// `pending_sync` has the `numSync` that a primary may already require.
+    /// Checks that the `left` data nodes are enough for every spool on `node`. `pending_sync` gives the `numSync` that
+    /// a primary may already require.
     pub(crate) fn check_drain(
         &self,
         node: u64,

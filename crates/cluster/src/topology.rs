@@ -13,7 +13,7 @@ use highwater_base::wire;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes of a cluster. Each node connects to every other.
+/// The limit on a cluster's nodes. Each node connects to every other.
 pub const NODES_MAX: usize = 32;
 
 /// The format version, with a high bit that distinguishes these records from commands about keys and accounts.
@@ -22,7 +22,7 @@ pub const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
 /// The tag of a stored topology that includes [`TopologyV3`].
 const TAG_V3: [u8; 2] = 0x8002_u16.to_le_bytes();
 
-/// The tag of one that also has the lineage of the PDS.
+/// The tag of a stored topology that also has the lineage of the PDS.
 const TAG_V6: [u8; 2] = 0x8003_u16.to_le_bytes();
 
 /// A node's part in the cluster.
@@ -110,11 +110,11 @@ pub enum Change {
         /// Its new `numSync`.
         sync: usize,
     },
-    /// Makes the cluster replicate the PDS of a lineage. Replicas of any other are given up.
+    /// Makes the cluster replicate one lineage (continuous history) of the PDS. Replicas of any other are given up.
     SetPds {
         /// The lineage.
         lineage: Lineage,
-        /// The one that the cluster must have had, so that the change is not repeated after a later one.
+        /// The expected current lineage, so that a repeat of this change cannot undo a later one.
         replaces: Lineage,
     },
 }
@@ -425,7 +425,7 @@ impl Topology {
         PartitionId::permanent(groups).chain(spools).chain(self.replicates_pds().then_some(PartitionId::Pds))
     }
 
-    /// Whether the PDS has replicas on several nodes, as far as there are nodes.
+    /// Whether the cluster replicates the PDS.
     #[must_use]
     pub fn replicates_pds(&self) -> bool {
         self.pds != Lineage::NONE
@@ -437,7 +437,7 @@ impl Topology {
         let voters = match id {
             PartitionId::Streams(group) => self.groups.get(group as usize),
             PartitionId::Control => return self.control_placement(),
-            // With the first stream group, which is already spread over zones and follows drains.
+            // Use the nodes of the first stream group, which is already spread over zones and follows drains.
             PartitionId::Pds if self.replicates_pds() => self.groups.first(),
             PartitionId::Pds => return Placement { voters: vec![self.pds_node], learners: Vec::new() },
             PartitionId::Spool(spool) => self.spools.by_number.get(&spool).map(|spool| &spool.nodes),

@@ -1,4 +1,5 @@
-//! Changes that the control leader makes by itself when nodes move, fail and return.
+//! Topology changes that the control group's leader proposes automatically: a node has a new address, has been down for
+//! too long, or has returned.
 
 use crate::peers::Peers;
 use crate::placement::REPLICAS;
@@ -23,12 +24,13 @@ impl Topology {
 /// Finds the members that have been down for too long. It lasts for one control leadership.
 #[derive(Debug, Default)]
 pub struct AbsenceWatch {
-    /// When this leader first saw each member listed. The delay of one that it never heard runs from then.
+    /// When this leader first saw each member in the topology. A member never heard from counts as down since then.
     listed_since: BTreeMap<u64, u64>,
 }
 
 impl AbsenceWatch {
-    /// Takes back a node that has returned, or gives up one that has been down for too long, if another can take its replicas.
+    /// Marks a returned node as present, or one that has been down for too long as absent if others can take its
+    /// replicas.
     /// `now` is monotonic.
     pub fn next_change(&mut self, topology: &Topology, peers: &Peers, now: u64) -> Option<Change> {
         for (id, _) in topology.members() {

@@ -1,4 +1,7 @@
 //! One replica of one Raft group.
+//!
+//! A `Group` does no I/O. Its caller, the driver, feeds it ticks, messages and proposals, and then does the work in
+//! each `Ready`: it persists a batch, sends messages and applies committed entries.
 
 mod cluster;
 

@@ -9,7 +9,7 @@
 //! - [`group`]: the replica: propose, tick, step, ready, persisted, read index
 //! - `membership`: single-step membership changes
 //! - `log`: unapplied entries in memory and applied ones in an [`Archive`], as the crate `raft` reads them
-//! - [`entry`]: entries, hard state, configuration and the base of a log, with their stored form
+//! - [`entry`]: entries, hard state, membership and snapshot metadata (the log's base), with their stored form
 //! - [`message`]: messages between replicas, and their codec
 //! - [`recovery`]: a log as it was found on disk, validated before `raft` sees it
 //!

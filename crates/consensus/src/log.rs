@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Applied entries that the host keeps on disk for lagging replicas. It ends at the last applied entry.
+/// Applied entries that the caller keeps on disk for lagging replicas. It ends at the last applied entry.
 pub trait Archive: Send + Sync {
     /// Index and term of the entry before the first one kept.
     fn base(&self) -> (u64, u64);
@@ -19,7 +19,7 @@ pub trait Archive: Send + Sync {
     fn entry(&self, index: u64) -> Option<crate::entry::Entry>;
 }
 
-/// Contiguous entries after a base. Only the term of the base entry is kept, for log matching.
+/// Contiguous entries after the base, which is the last compacted entry. Only its term is kept, for log matching.
 ///
 /// Invariant: `entries[i].index == base_index + 1 + i`.
 pub(crate) struct MemoryLog {
@@ -159,7 +159,7 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // Only says where this log begins. The follower's host fetches the files.
+        // The snapshot has no data, and only says where this log begins. The follower's node fetches the files.
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = self.oldest();

@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! The same commands give the same state. A rejection changes nothing. Commands, state and results hold only hashes of
-//! API keys, but the secrets of SQS credentials, which signature checks need.
+//! API keys. They do hold the secrets of SQS credentials, which signature checks need.
 //! A server that has had a key accepts anonymous requests again only after every key is revoked; expiry alone
 //! never opens it.
 //!

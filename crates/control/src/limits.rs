@@ -1,4 +1,4 @@
-//! Size limits and name syntax.
+//! Size limits and name syntax for API keys, accounts and plans. A bucket is the first segment of a stream's path.
 
 use highwater_base::limits::PATH_BYTES_MAX;
 

@@ -128,7 +128,7 @@ pub(crate) enum Record {
     Plan(Plan),
 }
 
-/// The object of the key.
+/// The object key (store key) of an API key.
 pub(crate) fn key_object(id: KeyId) -> u64 {
     u64::from(KIND_KEY) << KIND_SHIFT | id.get()
 }

@@ -1,4 +1,4 @@
-//! The published state, with authentication and authorization checks.
+//! An immutable view of all API keys, accounts and plans, against which requests are authenticated and authorized.
 
 use crate::credential::{Credential, KeyId};
 use crate::limits::{bucket_of, covers};

@@ -1,4 +1,4 @@
-//! The operating system's files.
+//! Implements `Disk` and `File` on the operating system's file systems.
 
 use crate::memory::{Mapped, Memory};
 use crate::traits::{Disk, File, OpenMode};

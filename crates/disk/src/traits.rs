@@ -1,4 +1,5 @@
-//! The `Disk` and `File` traits, and their guarantees.
+//! The file system abstraction: the `Disk` and `File` traits and their durability guarantees. Real and simulated disks
+//! implement them.
 
 use crate::memory::Memory;
 use std::io;
@@ -169,8 +170,8 @@ pub trait File: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Gives up this process's hold on the handle's locks while references to it remain, as a forked child must.
-    /// The handle is unusable afterwards.
+    /// Gives up this process's share of the handle's locks while references to the handle remain, as a forked child
+    /// must. The handle is unusable afterwards.
     fn disown(&self) {}
 
     /// Allocates a range and maps it as shared memory. `offset` is a multiple of 64 KiB, and ranges are equal or

@@ -1,4 +1,4 @@
-//! An in-memory disk that guarantees only what was synced.
+//! A simulated in-memory disk for crash tests. It guarantees only what was synced.
 //!
 //! After [`SimDisk::power_loss`], a file holds everything that was synced. The seed decides about the rest: it is all
 //! lost, or all kept, or each page is old, new, intermediate, or torn at 512 bytes. Lengths change independently of
@@ -218,17 +218,17 @@ impl SimDisk {
         lock(&self.state).used
     }
 
-    /// The next such operation on a path that contains `path` fails with EIO.
+    /// Makes the next `operation` on a path that contains `path` fail with EIO.
     pub fn fail_next(&self, operation: Operation, path: &str) {
         self.fail(operation, path, 0, 1, EIO);
     }
 
-    /// Such operations on any path succeed `after` times more, and then one fails with EIO.
+    /// Lets `operation` succeed `after` more times on any path, and then fail once with EIO.
     pub fn fail_after(&self, after: u64, operation: Operation) {
         self.fail(operation, "", after, 1, EIO);
     }
 
-    /// Such operations on a path that contains `path` succeed `after` times more, then fail `times` times with the
+    /// Lets `operation` succeed `after` more times on a path that contains `path`, and then fail `times` times with the
     /// operating system's `error` ([`EIO`], [`ENOSPC`]).
     pub fn fail(&self, operation: Operation, path: &str, after: u64, times: u64, error: i32) {
         lock(&self.state).faults.add(operation, path, after, times, error);

@@ -1,4 +1,8 @@
-//! The names of the protocol's headers, and some constant values.
+//! The names of the stream protocol's headers, and some constant values.
+//!
+//! A "keyed write" carries a producer's ID, epoch and sequence number, so that retries are deduplicated. A "claim"
+//! starts a new epoch and fences the previous one. The "floor" is the highest epoch among a stream's expired producers.
+//! A "history event" is a restore of the server. Ursula is another Durable Streams server, whose header names are kept.
 
 use axum::http::{HeaderName, HeaderValue};
 

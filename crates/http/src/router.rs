@@ -92,7 +92,7 @@ impl<S: Service> App<S> {
     }
 }
 
-/// The routes.
+/// Builds a router that serves all routes over `service`.
 ///
 /// [`crate::serve`] refuses to serve them on any but a loopback listener. Only [`crate::Server`] also delivers
 /// subscriptions and cleans up after expired forks.
@@ -136,8 +136,8 @@ fn without_body(mut response: Response) -> Response {
     response
 }
 
-/// What happens before and after every handler. Two calls rather than one wrapper, whose future would hold several
-/// copies of the request.
+/// The per-request work before and after every handler: authorization, shared headers and metrics. It is two calls
+/// rather than one wrapper, whose future would hold several copies of the request.
 struct Exchange {
     streams: bool,
     xrpc: bool,
@@ -245,8 +245,9 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
     let current_view = context.guard.view();
     let is_stale = current_view.is_err();
     let view = current_view.or_else(|unavailable| {
-        // An operator needs monitoring most while there is no majority, and it reveals no stored data. The queue service
-        // rejects a delivery unless its queue allows that.
+        // Without a majority, fall back to the last known keys for two kinds of request. An operator needs monitoring
+        // most at that time, and it reveals no stored data. For a delivery, the queue service rejects stale keys unless
+        // the queue allows them.
         let node = context.of_node().filter(|_| is_monitoring(head) || is_delivery(head));
         node.and_then(|node| node.service.stale_control_view()).ok_or(unavailable)
     });

@@ -1,4 +1,7 @@
-//! The interface between the handlers and the node.
+//! The `Service` trait, through which HTTP handlers call the node (the storage and replication layer).
+//!
+//! In a nested result, the outer error means that the node could not serve the request, and the inner one that the
+//! stream rejected it. "Nothing was proposed" means that the write never entered the Raft log, so it had no effect.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -49,10 +52,10 @@ pub trait Service: Clone + Send + Sync + 'static {
         operation: highwater_control::Operation,
     ) -> impl Future<Output = Result<ControlAnswer, Unavailable>> + Send;
 
-    /// The recent total size of these buckets.
+    /// The recent total size of the streams in these buckets. A bucket is the first segment of a stream path.
     fn stored_bytes(&self, buckets: &[String]) -> u64;
 
-    /// The same for an account's queues.
+    /// The recent total size of an account's queues.
     fn queue_bytes(&self, _account: &str) -> u64 {
         0
     }
@@ -70,7 +73,8 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// A backpressure error. Nothing was proposed.
     fn admit(&self, bytes: u64) -> Result<Self::Admission, Unavailable>;
 
-    /// Resolves a conditional keyed write from its headers alone, if it is a retry or a key conflict.
+    /// Resolves a write with an incarnation precondition and a producer key from its headers alone, if it is a retry or
+    /// a key conflict.
     /// # Errors
     /// The group is unavailable. Nothing was proposed.
     fn early(

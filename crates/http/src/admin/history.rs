@@ -22,11 +22,11 @@ pub(crate) struct Sample {
     /// Responses of this node, and those of them with a 5xx status.
     requests: f64,
     errors: f64,
-    /// Log entries and streams of the groups that this node holds.
+    /// The rate of applied log entries, and the stream count, in the Raft groups on this node.
     stream_writes: f64,
     streams: u64,
     disk_free_bytes: Option<u64>,
-    /// Of all queues of the cluster. Absent while a spool has no primary.
+    /// Totals over all queues of the cluster. Absent while a spool (a replicated set of queues) has no primary.
     #[serde(flatten)]
     queues: Option<QueueSample>,
 }
@@ -121,7 +121,8 @@ impl Reading {
         }
     }
 
-    /// Counts only the queues of both readings. Any other would add its whole past at once.
+    /// How much a counter grew over the queues that are in both readings. Any other queue would add its lifetime total
+    /// at once.
     fn growth(&self, before: &Self, counter: fn(&Description) -> u64) -> u64 {
         let mut growth = 0;
         for (spool, queues) in &self.queues {

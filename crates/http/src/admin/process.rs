@@ -1,4 +1,4 @@
-//! Build and process metrics, under the names that Prometheus clients share.
+//! Build and process metrics, under the standard names of Prometheus client libraries.
 
 use crate::core::metrics::{encode, family, label, number};
 use highwater_base::Millis;
@@ -7,9 +7,9 @@ use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::OnceLock;
 
-/// What the system does not report is left out.
+/// Appends the metrics, except those that the operating system does not report.
 pub(super) fn render(uptime_ms: u64, now: Millis, out: &mut String) {
-    // Computed once: alerts take any change for a restart.
+    // Computed once, because alerts treat any change as a restart.
     static STARTED: OnceLock<u64> = OnceLock::new();
     let started = *STARTED.get_or_init(|| now.0.saturating_sub(uptime_ms) / 1_000);
     let version = [(label("version", env!("CARGO_PKG_VERSION")), 1)];

@@ -1,11 +1,11 @@
-//! Metrics of spools, and of the queues that this node serves.
+//! Renders the metrics of spools (replicated sets of queues), and of the queues whose primary is this node.
 
 use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
 use highwater_node::queues::{CopyState, SpoolStatus};
 use highwater_queue::api::Description;
 
-/// A name, a type, a description and the value.
+/// A metric family: its name, type, help text, and a function that extracts the value.
 type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
 const SPOOLS: &[Family<SpoolStatus>] = &[

@@ -1,4 +1,4 @@
-//! Health, readiness, metrics and status.
+//! Handlers of the monitoring routes: health and readiness probes, metrics, status and problems.
 
 use crate::admin::state::Admin;
 use crate::auth::Authority;
@@ -37,7 +37,7 @@ pub(crate) async fn live() -> Response {
 pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Request) -> Response {
     let arrival = Arrival::of(request.extensions());
     let no_store = [(header::CACHE_CONTROL, "no-store")];
-    // A member forwards requests, so it needs no group of its own.
+    // A cluster member forwards requests, so it needs no serving Raft group of its own.
     let member = app.of_node().is_some_and(|node| node.service.is_member());
     match node_status(&app).await {
         Ok(status) if member && status.failed.is_none() && !app.service.ready() => {

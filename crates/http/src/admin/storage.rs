@@ -1,4 +1,5 @@
-//! Renders the metrics of disk use per Raft group, of the scrub and of the object store.
+//! Renders the metrics of disk use per Raft group, of the scrub (the background check for corruption), and of the
+//! object store, which holds "cold" data files.
 
 use crate::core::metrics::{family, label, number};
 use highwater_node::{ColdStatus, GroupStatus, Status};

@@ -1,4 +1,4 @@
-//! `GET /v1/admin/streams` and `/v1/admin/forks`: a paged list of all streams, and the relatives of one.
+//! `GET /v1/admin/streams` and `/v1/admin/forks`: a paged list of all streams, and one stream's source and forks.
 
 use crate::admin::manage::{invalid, json_response, only};
 use crate::context::Context;

@@ -1,8 +1,9 @@
 //! Authentication and authorization with API keys.
 //!
-//! While no key exists, a loopback listener is open (see `access`). Once one exists, every request except the probes
-//! needs a key, which is looked up in the control plane's view. Scope and path are checked before the node is
-//! contacted, so a rejection reveals nothing about what exists. Repeated failures are slowed down.
+//! While no key exists, a loopback listener serves requests without one ("open mode", see `access`). Once one exists,
+//! every request except the probes needs a key, which is looked up in a `View`: an immutable snapshot of all keys,
+//! accounts and plans. Scope and path are checked before the node is contacted, so a rejection reveals nothing about
+//! what exists. Repeated failures are slowed down.
 
 mod live;
 mod open_requests;
@@ -49,7 +50,7 @@ pub(crate) struct Guard {
     throttle: Throttle,
     rates: Rates,
     open_requests: OpenRequests,
-    /// The subscriptions and links of each account a moment ago.
+    /// Each account's recent count of subscriptions, and of the streams linked to them.
     subscription_usage: Mutex<BTreeMap<(String, Resource), u64>>,
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Guard {
 pub(crate) struct Authority {
     /// The control state it was checked against.
     pub view: Arc<View>,
-    /// That state is the last that this node knew before it lost the majority.
+    /// Whether `view` may be outdated: it is the last that this node saw before it lost contact with the majority.
     pub is_stale: bool,
     /// Its key; absent in open mode.
     key: Option<Arc<Key>>,
@@ -219,7 +220,7 @@ impl Authority {
             .ok_or_else(|| Error::new(Code::Internal, "internal error: the request was not authorized"))
     }
 
-    /// The outdated control state that the request was admitted by, if it was.
+    /// The control state that admitted the request, if that state was stale.
     fn stale_view(&self) -> Option<Arc<View>> {
         self.is_stale.then(|| Arc::clone(&self.view))
     }
@@ -244,7 +245,7 @@ impl Authority {
         Ok(Self { permitted: Some(Permitted { scopes, path: path.into() }), ..self.clone() })
     }
 
-    /// Checks a permission that has no path.
+    /// Checks that the key has a scope, regardless of path.
     /// # Errors
     /// `FORBIDDEN`.
     pub(crate) fn permit_anywhere(&self, scope: Scope) -> Result<(), Error> {

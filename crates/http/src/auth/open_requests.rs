@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Only the operator creates accounts, so no entry needs to be evicted.
+/// Counters by account name. Only the operator creates accounts, so no entry needs to be evicted.
 #[derive(Debug, Default)]
 pub(super) struct OpenRequests(Mutex<BTreeMap<String, Arc<AtomicU64>>>);
 

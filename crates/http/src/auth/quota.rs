@@ -1,4 +1,5 @@
-//! Storage quotas over an account's buckets and queues.
+//! Enforces an account's storage quota, which covers its queues and the streams in its buckets. A bucket is the first
+//! segment of a stream path.
 
 use crate::error::{Code, Error};
 use crate::service::Service;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-/// The buckets of every account with a rate limit.
+/// The token buckets of every account with a rate limit.
 #[derive(Debug, Clone)]
 pub(super) struct Rates(Arc<Shared>);
 

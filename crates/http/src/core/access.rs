@@ -1,4 +1,4 @@
-//! Access control in open mode, which admits only direct requests from this machine.
+//! Access control in open mode (no API key exists), which admits only direct requests from this machine.
 //!
 //! Without keys, the only protection is that no one else can reach the listener. This module blocks three ways around
 //! that:
@@ -7,8 +7,8 @@
 //! - Another site's page in a local browser, detected by `Origin` or `Sec-Fetch-Site`. It can neither read nor write
 //!   unless its origin is configured.
 //!
-//! An allowed page may use only the streams. Otherwise it could create the first key without a preflight, and no one
-//! would ever see that key.
+//! A page from an allowed origin may use only the streams. Otherwise it could create the first API key with a request
+//! that needs no CORS preflight. The owner would never see that key, and would be locked out.
 
 use crate::core::cors::AllowedOrigins;
 use crate::core::paths::{below_streams, is_sqs, is_xrpc};

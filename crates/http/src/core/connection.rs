@@ -42,9 +42,9 @@ pub(crate) struct Acceptor {
     pub options: HttpOptions,
     pub closing: Closing,
     pub traffic: Arc<Traffic>,
-    /// Connection permits for listeners that serve streams.
+    /// Connection permits for public listeners, which serve streams or the PDS.
     pub permits: Permits,
-    /// Separate permits for the other listeners, so that an operator can connect when those are full.
+    /// Separate permits for admin-only listeners, so that an operator can connect when the public ones are full.
     pub admin_permits: Permits,
     /// Has no HTTP/1 timer, because each connection has its own.
     pub builder: Builder<TokioExecutor>,
@@ -140,7 +140,8 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
     builder
 }
 
-/// The routes for one connection, which attach its origin to every request.
+/// The routes for one connection. It attaches the connection's `Arrival` (peer address, TLS and listener policy) to
+/// every request.
 ///
 /// An upgraded connection stops being HTTP here, but keeps its permit until its new owner drops it.
 struct ConnectionService {

@@ -105,8 +105,9 @@ pub(crate) fn mark_stream(headers: &mut HeaderMap, allowed_origins: &AllowedOrig
     STREAMS.allow(origin, headers);
 }
 
-/// Marks a successful append that has no `Origin`. Browsers send that header with every POST, and the response has no body
-/// and is not cached, so the rest of [`mark_stream`], two thirds of its bytes, would have no reader.
+/// Adds minimal CORS headers to a successful append whose request had no `Origin`. Browsers send that header with every
+/// POST, and the response has no body and is not cached, so no client would use the other headers of [`mark_stream`].
+/// They would be two thirds of the response's bytes.
 pub(crate) fn mark_plain_append(headers: &mut HeaderMap) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN);
     mark_shared(headers);

@@ -10,7 +10,7 @@ pub(crate) fn parse_time(text: &str) -> Option<Millis> {
     Some(Millis(u64::try_from(time.timestamp_millis()).unwrap_or(0)))
 }
 
-/// In UTC, to the millisecond.
+/// Formats a time in UTC, to the millisecond.
 pub(crate) fn render(at: Millis) -> String {
     let time = i64::try_from(at.0).ok().and_then(DateTime::from_timestamp_millis);
     time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)

@@ -43,7 +43,7 @@ pub trait StatusSource: Send + Sync {
     /// Its metrics; may block for a moment.
     fn numbers(&self) -> Vec<Number>;
 
-    /// Why it takes no requests at the moment, if it does not. Must not block.
+    /// Why the service is unavailable, or `None` if it is serving. Must not block.
     fn unavailable(&self) -> Option<String> {
         None
     }

@@ -1,6 +1,7 @@
-//! The cursor of a list of streams: a group, and an object key in it.
+//! The pagination cursor of stream listings, `GROUP-KEY`: a Raft group's number, and the object key within that group
+//! at which the listing continues.
 
-/// An empty cursor is the start.
+/// Parses a cursor. An empty one is the start of the listing.
 pub(crate) fn parse(cursor: &str) -> Option<(u32, u64)> {
     if cursor.is_empty() {
         return Some((0, 0));

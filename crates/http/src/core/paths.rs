@@ -1,4 +1,4 @@
-//! Which service a path belongs to.
+//! Classifies requests by path, for routing, access checks and metrics.
 
 use axum::http::{HeaderMap, Method};
 
@@ -32,7 +32,7 @@ pub(crate) fn is_sqs(method: &Method, path: &str, headers: &HeaderMap) -> bool {
         && (headers.contains_key("x-amz-target") || headers.contains_key("x-amz-date"))
 }
 
-/// The action of an SQS request. The Query protocol names none here.
+/// The action in an SQS request's `X-Amz-Target` header. The older Query protocol does not send that header.
 pub(crate) fn sqs_action(headers: &HeaderMap) -> Option<&str> {
     let target = headers.get("x-amz-target")?.to_str().unwrap_or_default();
     Some(target.strip_prefix("AmazonSQS.").unwrap_or(target))
@@ -50,7 +50,7 @@ pub(crate) fn is_queues(path: &str) -> bool {
         .any(|root| below(path, root))
 }
 
-/// The same, with the queue API's admin paths.
+/// Whether a path belongs to the queue API, including its admin paths.
 pub(crate) fn is_queue_api(path: &str) -> bool {
     is_queues(path) || below(path, "/v1/admin/spools")
 }
@@ -65,7 +65,7 @@ pub(crate) fn is_receive(path: &str) -> bool {
     below_queue(path) == Some("receive")
 }
 
-/// Whether a POST to this path can change leases alone, and so can be served without a majority.
+/// Whether a POST to this path can change only leases, and so can be served without a majority of the cluster.
 pub(crate) fn is_lease_operation(path: &str) -> bool {
     matches!(below_queue(path), Some("receive" | "extend" | "release" | "settle"))
 }

@@ -1,4 +1,5 @@
-//! A listener's policy (services, proxies and origins), and the origin of each request.
+//! A listener's policy (its services, trusted proxies and allowed web origins), and `Arrival`, which records how a
+//! request reached the server.
 
 use crate::core::network::Network;
 use crate::core::paths;

@@ -1,4 +1,4 @@
-//! What a connection calls to get a response.
+//! Passes each request of a connection to axum's router, or directly to its handler on hot paths.
 
 use crate::core::paths::{below_streams, is_queue_api, is_sqs, is_xrpc};
 use axum::Router;

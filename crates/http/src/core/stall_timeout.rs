@@ -167,7 +167,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for StallTimeout<T> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Below TLS a flush writes what an earlier write only encrypted.
+        // With TLS, a flush sends what an earlier write only encrypted, so it can stall too.
         let this = self.get_mut();
         let flushed = Pin::new(&mut this.io).poll_flush(cx);
         this.bound(cx, flushed, |()| 0)

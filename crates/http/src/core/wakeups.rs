@@ -1,4 +1,4 @@
-//! Cheaper wake-ups for connection tasks.
+//! Reduces the cost of waking connection tasks: batches wake-ups from other threads, and skips needless polls.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -118,7 +118,8 @@ fn code(rejection: &StreamRejection) -> Code {
     }
 }
 
-/// A fencing 403 always has the epoch and one outcome. Clients do not treat any other 403 as fencing.
+/// Adds the headers of a 403 that fences a producer: always the epoch and one outcome. Clients do not treat any other
+/// 403 as fencing.
 fn producer(error: Error, epoch: u64, outcome: &'static str, closed: Option<ClosedEpoch>) -> Error {
     let error = error.with(names::PRODUCER_EPOCH, epoch).with(names::PRODUCER_OUTCOME, outcome);
     match closed {
@@ -130,7 +131,8 @@ fn producer(error: Error, epoch: u64, outcome: &'static str, closed: Option<Clos
 }
 
 impl From<Unavailable> for Error {
-    /// `NO_LEADER` only where nothing was proposed; whatever may have been proposed is `OUTCOME_UNKNOWN` or `INTERNAL`.
+    /// Gives `NO_LEADER` only if nothing was proposed. A write that may have been proposed gets `OUTCOME_UNKNOWN` or
+    /// `INTERNAL`.
     fn from(unavailable: Unavailable) -> Self {
         let message = unavailable.to_string();
         let code = match unavailable {

@@ -1,4 +1,4 @@
-//! The problems in a cluster's status.
+//! Derives problem and warning messages for an operator from a cluster's status. A spool is a replicated set of queues.
 
 use super::skew;
 use highwater_node::api::SKEW_MS_MAX;
@@ -32,7 +32,7 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
     (!status.healthy).then(|| problems(status).join("; "))
 }
 
-/// The same, one problem at a time.
+/// Why the cluster is not healthy, as one message per problem.
 #[must_use]
 pub fn problems(status: &ClusterStatus) -> Vec<String> {
     if status.healthy {
@@ -91,7 +91,7 @@ pub fn warnings(status: &ClusterStatus) -> Vec<String> {
     warnings
 }
 
-/// As [`warnings`], beside the problems of the node that made the status, which already cover its clock.
+/// As [`warnings`], but without the clock skew of the reporting node, whose own problem list already covers it.
 #[must_use]
 pub fn warnings_of_others(mut status: ClusterStatus) -> Vec<String> {
     for node in status.nodes.iter_mut().filter(|node| node.id == status.node_id) {

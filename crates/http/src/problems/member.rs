@@ -1,4 +1,4 @@
-//! The problems of a node together with those of its cluster, each stated once.
+//! Merges a node's own problem messages with those of its cluster, without duplicates.
 
 use super::{cluster, node};
 use highwater_node::api::Impairment;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 const NO_MAJORITY: &str = "this node cannot reach a majority of the cluster, so it rejects most requests";
 
-/// Whether the node that made the status reaches a majority, as far as it knows.
+/// Whether the reporting node reaches a majority of the control group's voters, as far as it knows.
 pub(crate) fn has_majority(status: &ClusterStatus) -> bool {
     let own = status.nodes.iter().find(|node| node.id == status.node_id);
     let is_isolated = own.is_some_and(|node| node.impairment == Some(Impairment::Isolated));

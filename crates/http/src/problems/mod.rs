@@ -1,4 +1,5 @@
-//! What an operator must know about a server, in words. The console and `highwater status` both show it.
+//! Turns node and cluster status into problem messages for an operator. The console and `highwater status` both show
+//! them.
 
 pub mod cluster;
 pub(crate) mod member;

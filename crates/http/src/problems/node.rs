@@ -1,11 +1,12 @@
-//! The problems in one node's status. It is read as JSON, because the command line also asks older servers.
+//! Derives problem messages for an operator from one node's status. The status is read as untyped JSON, because the
+//! command line also queries older servers.
 
 use super::skew;
 use highwater_node::api::{ClockState, Impairment, NodeHealth, SKEW_MS_MAX};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-/// Why there is no PDS when no zone is set and no listener is for this machine alone.
+/// The reason given for an absent PDS when `pds.zone` is not set and no listener is local-only.
 pub const NO_ZONE: &str =
     "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
 
@@ -22,13 +23,13 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("-")
 }
 
-/// `status` is the response of `/v1/admin/status`.
+/// Lists a node's problems. `status` is the response of `/v1/admin/status`.
 #[must_use]
 pub fn problems(status: &Value) -> Vec<String> {
     problems_given(status, true)
 }
 
-/// Without a majority, this omits the problems that follow from that.
+/// As `problems`. If the node cannot reach a majority, problems that merely follow from that are omitted.
 pub(super) fn problems_given(status: &Value, has_majority: bool) -> Vec<String> {
     let (node, pds) = (&status["node"], &status["pds"]);
     let conditions = [

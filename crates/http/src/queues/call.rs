@@ -1,4 +1,5 @@
-//! One request: its caller, its input and its way to the spool.
+//! `Call`, the per-request context of the queue API. It checks the caller's permissions, reads the body within memory
+//! budgets, and runs the operation on the queue's spool (the replicated set of queues that holds it).
 
 use super::input;
 use super::problem::{Kind, Problem};
@@ -29,7 +30,7 @@ use std::time::Duration;
 const SEND_BYTES_MAX: u64 = 8 * MESSAGE_BYTES_MAX as u64;
 const OTHER_BYTES_MAX: u64 = 512 << 10;
 
-/// How long a write waits for confirmations, and the most that `Prefer: wait` may ask for.
+/// The default time that a write waits for replicas to confirm it, and the most that `Prefer: wait` may request.
 const WAIT_SECONDS: u64 = 30;
 const WAIT_SECONDS_MAX: u64 = 300;
 
@@ -42,7 +43,7 @@ pub(crate) struct Queues {
     pub(super) context: Context<Handle>,
     /// The memory budget of request bodies other than sends.
     bodies: ReadBudget,
-    /// The same for sends whose signature is not checked yet, which must not take the budget of writes.
+    /// The memory budget of SQS sends whose signature is not checked yet. They must not use the node's write budget.
     unverified_sends: ReadBudget,
     send_options: HttpOptions,
     other_options: HttpOptions,
@@ -63,7 +64,7 @@ impl Queues {
         }
     }
 
-    /// Reads a body without the budget of writes. A send then needs [`Call::admit`].
+    /// Reads a body without charging the node's write budget. A send then needs [`Call::admit`].
     pub(crate) async fn read_body(&self, head: &Parts, body: Body, send: bool) -> Result<Bytes, Error> {
         let (budget, options) =
             if send { (&self.unverified_sends, &self.send_options) } else { (&self.bodies, &self.other_options) };
@@ -111,7 +112,7 @@ pub(crate) struct Call<'a> {
     /// The first and the second parameter of the path.
     pub name: &'a str,
     pub item: &'a str,
-    /// From the spool's latest response.
+    /// The spool's epoch in its latest reply, for the response headers.
     pub epoch: Option<u64>,
     pub durability: Option<Durability>,
     /// How long a write waits, whatever `Prefer` says.
@@ -172,7 +173,7 @@ impl<'a> Call<'a> {
         self.key.is_none_or(|key| prefixes_cover(&key.prefixes, name))
     }
 
-    /// What limits a task that this request starts.
+    /// The key's ID and queue name prefixes, which restrict a background task that this request starts.
     pub fn caller(&self) -> Caller {
         let Some(key) = self.key else { return Caller::default() };
         Caller { key: Some(key.id.to_string()), prefixes: key.prefixes.clone() }
@@ -204,7 +205,7 @@ impl<'a> Call<'a> {
             self.admitted = Some((whole.admission, whole._more));
             whole.bytes
         } else {
-            // Not the budget of writes: receives and acks must go on while the disk is full or sends pile up.
+            // Do not use the node's write budget: receives and acks must go on while the disk is full or sends pile up.
             self.app.read_body(head, body, false).await?
         };
         auth::reauthorize(&context.guard, node, head)?;
@@ -234,7 +235,7 @@ impl<'a> Call<'a> {
         Ok(self.run_in_spool(request).await?.1)
     }
 
-    /// The same, with the spool's number.
+    /// As `run`, and also returns the spool's number.
     pub async fn run_in_spool(&mut self, request: Request) -> Result<(u32, Outcome), Problem> {
         if self.authority.is_stale && !Box::pin(self.allows_stale_key(&request)).await {
             return Err(auth::unavailable().into());
@@ -245,7 +246,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Whether a key that may have been revoked unnoticed is enough: for no write, and only if the queue says so.
+    /// Whether the request may run while this node's keys are stale, so that it could have missed a revocation. Writes
+    /// never may, and other requests only if the queue sets `receive_without_majority`.
     async fn allows_stale_key(&self, request: &Request) -> bool {
         if request.is_write() {
             return false;
@@ -254,7 +256,7 @@ impl<'a> Call<'a> {
         matches!(described, Ok(Served { response: Outcome::Queue(queue, _), .. }) if queue.settings.receive_without_majority)
     }
 
-    /// Notes the response headers.
+    /// Saves a reply's epoch and durability for the response headers. Returns the spool's number and the outcome.
     pub fn served(&mut self, served: Served) -> (u32, Outcome) {
         self.epoch = Some(served.epoch);
         self.durability = served.durability;
@@ -279,7 +281,7 @@ impl<'a> Call<'a> {
         found.ok_or_else(|| Problem::new(Kind::SpoolNotFound, "the spool does not exist"))
     }
 
-    /// Empty if the spool has been deleted.
+    /// The name of the spool with this number; empty if it has been deleted.
     pub fn spool_name(&self, number: u32) -> String {
         self.node.routes().topology.spools.by_number.get(&number).map(|spool| spool.name.clone()).unwrap_or_default()
     }

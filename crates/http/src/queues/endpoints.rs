@@ -1,4 +1,5 @@
-//! Every operation of the queue API.
+//! The table of queue API endpoints, with each one's method, path, scopes, handler and schemas, and the lookup that
+//! routes a request.
 
 use super::call::{Call, Json};
 use super::input::{self, Empty};
@@ -28,7 +29,7 @@ pub(super) fn schemas<T: ToSchema>() -> Schemas {
 pub(super) struct Endpoint {
     pub method: &'static str,
     pub path: &'static str,
-    /// Any one of these is enough.
+    /// The key needs any one of these scopes.
     pub scopes: &'static [Scope],
     pub handler: Handler,
     pub id: &'static str,

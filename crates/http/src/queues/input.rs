@@ -1,4 +1,4 @@
-//! Parses bodies and queries, naming the field at fault.
+//! Parses the queue API's JSON bodies and query strings. Errors name the invalid field.
 
 use super::problem::{Kind, Problem};
 use highwater_queue::limits::{ATTRIBUTES_MAX, BATCH_MAX};
@@ -17,7 +17,7 @@ const TREE_BYTES_MAX: usize = 2 << 20;
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(super) struct Empty {}
 
-/// An empty body stands for `{}`.
+/// Parses a JSON object. An empty body counts as `{}`.
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let bytes = match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii() {
         [] => b"{}",
@@ -70,7 +70,7 @@ pub(super) fn query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
 }
 
 fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
-    // Both may quote megabytes of input.
+    // The path and the message may each quote megabytes of input.
     let short = |text: String| String::from_iter(text.chars().take(400));
     let (path, message) = (short(error.path().to_string()), short(error.inner().to_string()));
     let named = message.strip_prefix("missing field `").or(message.strip_prefix("duplicate field `"));
@@ -91,7 +91,8 @@ pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -
     T::deserialize(from).map(Some)
 }
 
-/// Stops at the limit: parsed entries take many times the memory of their text.
+/// A visitor that fails once a list or map exceeds its entry limit, because parsed entries take many times the memory
+/// of their text.
 struct Bounded<T>(T);
 
 pub(crate) fn batch<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Vec<T>, D::Error> {

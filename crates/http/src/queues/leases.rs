@@ -1,4 +1,5 @@
-//! Receiving messages and settling their leases.
+//! Handlers that receive messages and settle their leases. A lease reserves a message for one worker for a limited
+//! time. To settle it is to ack, nack, release, extend or dead-letter it.
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;

@@ -27,7 +27,7 @@ pub(super) enum Encoding {
     Base64,
 }
 
-/// A content with only its body set.
+/// Decodes a message body into a `Content` whose other fields are defaults.
 pub(super) fn decode_body(body: String, encoding: Option<Encoding>) -> Result<Content, Problem> {
     let binary = encoding == Some(Encoding::Base64);
     let mut body = body.into_bytes();
@@ -47,7 +47,7 @@ pub(super) fn encode_body(content: &Content) -> (String, Encoding) {
     }
 }
 
-/// A binary body is in base64.
+/// A message's body as text. A binary body is encoded in base64.
 pub(crate) fn body_text(content: &Content) -> String {
     encode_body(content).0
 }
@@ -196,7 +196,8 @@ impl NewMessage {
                     let delay_ms_max = RETENTION_SECONDS_MAX * 1_000;
                     let mut delay = date::parse_time(&time).map(|due| due.since(now));
                     if self.origin.is_some() {
-                        // An outbox checked the time by its own clock. A rejection would hold all its later rows.
+                        // A database's outbox checked the time by its own clock. Clamp it, because a rejection would
+                        // block all of the outbox's later rows.
                         delay = delay.map(|ms| ms.min(delay_ms_max));
                     }
                     let delay = delay.filter(|ms| *ms <= delay_ms_max);

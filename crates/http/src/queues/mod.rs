@@ -1,4 +1,6 @@
-//! The queue service. One table, in `endpoints`, drives routing, authorization and the OpenAPI document.
+//! The HTTP API of message queues. One table, in `endpoints`, drives routing, authorization and the OpenAPI document.
+//!
+//! Every queue belongs to a spool: a set of queues that is replicated as a unit, with one primary.
 
 mod call;
 mod endpoints;

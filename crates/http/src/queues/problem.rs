@@ -145,7 +145,8 @@ impl Problem {
         Self { kind, index: Some(index), ..self }
     }
 
-    /// For a send: points into `messages` if it was a batch.
+    /// Adapts the error of a send. For a batch, the field becomes a path into `messages`. For a single message, the
+    /// index is dropped.
     pub fn of_send(mut self, batch: bool) -> Self {
         match self.index.take().filter(|_| batch) {
             Some(index) => self.within("messages", index).item(index),

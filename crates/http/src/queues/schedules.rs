@@ -1,4 +1,4 @@
-//! Recurring messages.
+//! Handlers for a queue's schedules, which send a message at each tick of a cron expression.
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};

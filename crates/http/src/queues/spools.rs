@@ -1,4 +1,7 @@
-//! Spools, and what an operator can do to their copies.
+//! Handlers for spools. A spool is a set of queues that is replicated as a unit, and its replicas are called copies.
+//!
+//! Besides creating and deleting spools, an operator can hand over the primary role, force an election, and move a copy
+//! to another node.
 
 use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;

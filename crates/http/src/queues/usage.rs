@@ -1,4 +1,4 @@
-//! Limits, and what an account uses of them.
+//! `/v1/limits` and `/v1/usage`: the limits of the server and of an account's plan, and the account's current usage.
 
 use super::call::{Call, Reply, reply};
 use super::input::Empty;

@@ -1,4 +1,4 @@
-//! Translates between queue attributes and settings.
+//! Translates between SQS queue attributes and Highwater's queue settings.
 
 use super::error::{ErrorCode, SqsError};
 use super::identifiers::{is_fifo, queue_arn, queue_in_arn};

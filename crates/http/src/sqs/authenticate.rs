@@ -1,4 +1,5 @@
-//! Turns a valid signature into the authority of its API key.
+//! Authenticates an SQS request: verifies its AWS signature, and gives it the permissions of the API key that the
+//! credential belongs to. In open mode (no API key exists), no signature is needed.
 
 use super::Sqs;
 use super::error::{ErrorCode, SqsError};
@@ -23,7 +24,7 @@ fn unknown_access_key() -> SqsError {
     SqsError::new(ErrorCode::InvalidClientTokenId, "unknown access key ID. Create one with `highwater key sqs`")
 }
 
-/// Rejects what the headers alone rule out, so that its body takes no memory.
+/// Rejects a malformed signature or an unknown access key before the body is read, so that the body takes no memory.
 pub(super) fn check_before_body(
     app: &Sqs,
     head: &Parts,

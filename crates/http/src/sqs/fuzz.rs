@@ -1,4 +1,4 @@
-//! The entry point of the fuzz target.
+//! The fuzzing entry point for the SQS request and signature parsers.
 
 use super::action::Action;
 use super::request::{self, Operation, Parsed};

@@ -1,4 +1,4 @@
-//! Queue URLs, ARNs, message IDs and receipt handles.
+//! Formats and parses SQS identifiers: queue URLs, ARNs, message IDs and receipt handles.
 
 use super::error::{ErrorCode, SqsError};
 use crate::core::policy;
@@ -34,7 +34,8 @@ pub(super) fn queue_in_arn(parameter: &str, arn: &str) -> Result<String, SqsErro
     }
 }
 
-/// A UUID, since some clients parse it. A duplicate gets the original's, because it has the same ID and dedup key.
+/// A message's SQS ID. It is a UUID, since some clients parse it. A duplicate gets the same UUID as the original,
+/// because it has the same `id` and dedup key.
 pub(super) fn message_id(id: u64, key: Option<&str>, sent_at: Millis) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&id.to_le_bytes());
@@ -49,7 +50,7 @@ pub(super) fn message_id(id: u64, key: Option<&str>, sent_at: Millis) -> String 
     [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| HEXLOWER.encode(&bytes[part])).join("-")
 }
 
-/// Of fixed width, so that text and numbers sort alike.
+/// A FIFO sequence number, padded to a fixed width so that text and numeric order agree.
 pub(super) fn sequence_number(id: u64) -> String {
     format!("{id:020}")
 }
@@ -59,7 +60,7 @@ pub(super) fn sequence_number(id: u64) -> String {
 pub(super) struct ReceiptHandle {
     pub token: String,
     pub id: u64,
-    /// IDs are reused after a restore or lost writes.
+    /// Distinguishes messages with the same ID, which is reused after a restore or lost writes.
     pub sent_at: Millis,
 }
 

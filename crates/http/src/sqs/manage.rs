@@ -1,4 +1,4 @@
-//! Creating, listing, changing and deleting queues.
+//! The SQS actions that create, list, change and delete queues.
 
 use super::attributes;
 use super::error::{ErrorCode, SqsError};
@@ -84,7 +84,7 @@ fn with_changes(mut settings: Settings, changes: Vec<Setting>) -> Settings {
     settings
 }
 
-/// An existing queue must match only the attributes that were given.
+/// Creates a queue. If it exists, only the attributes that were given must match.
 async fn create(call: &mut Call<'_>, changes: Vec<Setting>) -> Result<(), SqsError> {
     check_dead_letter_queue(call, &changes)?;
     match describe(call).await {

@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
 pub(super) const DELAY_SECONDS_MAX: u64 = 900;
 const ATTRIBUTES_MAX: usize = 10;
-/// Of an attribute's name, and of its type.
+/// The length limit of an attribute's name, and of its type.
 const NAME_BYTES_MAX: usize = 256;
 /// The trace header does not count towards the size of a message.
 const TRACE_HEADER_BYTES_MAX: usize = 1_024;

@@ -1,4 +1,5 @@
-//! Receiving messages, deleting them and changing their visibility.
+//! The SQS actions that receive messages, delete them and change their visibility. A visibility timeout maps to a queue
+//! lease, and a delete or a visibility change "settles" that lease.
 
 use super::error::{ErrorCode, SqsError};
 use super::identifiers::{ACCOUNT_NUMBER, ReceiptHandle, is_fifo, message_id, queue_arn, sequence_number};
@@ -51,7 +52,7 @@ async fn lease_until_deadline(call: &mut Call<'_>, requested: &Receive) -> Resul
 
 pub(super) async fn receive(call: &mut Call<'_>, requested: &Receive, region: &str) -> Result<Response, SqsError> {
     let found = lease_until_deadline(call, requested).await?;
-    // Some clients take an empty list for a message.
+    // Omit `Messages` if there are none, because some clients mistake an empty list for a message.
     let mut output = json!({});
     if !found.is_empty() {
         output["Messages"] = found.iter().map(|delivery| render(delivery, requested, call.name, region)).collect();
@@ -85,7 +86,8 @@ fn selects(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The attributes of a native message are strings.
+/// The message attributes that match `patterns`. Those of a message sent through the native queue API have the type
+/// `String`.
 fn message_attributes(content: &Content, patterns: &[String]) -> BTreeMap<String, TypedValue> {
     let mut attributes = content.sqs.as_ref().map(|sqs| sqs.attributes.clone()).unwrap_or_default();
     for (name, value) in &content.attributes {
@@ -95,7 +97,7 @@ fn message_attributes(content: &Content, patterns: &[String]) -> BTreeMap<String
     attributes
 }
 
-/// Empty maps and their digests are left out, because some SDKs reject them.
+/// Renders one received message. Empty maps and their digests are left out, because some SDKs reject them.
 fn render(delivery: &Delivery, requested: &Receive, queue: &str, region: &str) -> Value {
     let content = &delivery.content;
     let body = queues::body_text(content);

@@ -1,4 +1,4 @@
-//! Parses a JSON request into an operation on one queue.
+//! Parses and validates an SQS JSON request into an operation on one queue.
 
 use super::action::Action;
 use super::attributes;
@@ -13,12 +13,13 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Entries of a batch, and messages of a receive.
+/// The limit on the entries of a batch, and on the messages of a receive.
 const BATCH_MAX: usize = 10;
 const ENTRY_ID_BYTES_MAX: usize = 80;
 const PAGE_MAX: u64 = 1_000;
 
-/// How long a failed receive is held if it names no wait, since the queue's own is unknown then.
+/// How long the response to a failed receive is delayed if the request has no `WaitTimeSeconds`. The queue's default
+/// wait is unknown then.
 pub(super) const UNSTATED_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Parsed {
@@ -258,7 +259,7 @@ impl Parameters {
     }
 
     fn receive(self, queue: &str) -> Result<Receive, SqsError> {
-        // Some frameworks send it to standard queues too.
+        // Some frameworks send an attempt ID to standard queues too. It is ignored there.
         let attempt_id = self.receive_request_attempt_id.filter(|_| is_fifo(queue));
         check_label("ReceiveRequestAttemptId", attempt_id.as_deref())?;
         let max = in_range("MaxNumberOfMessages", self.max_number_of_messages, 1..=BATCH_MAX as u64)?;

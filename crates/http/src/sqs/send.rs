@@ -17,7 +17,7 @@ fn stamp(call: &Call<'_>, message: &mut Message) {
     }
 }
 
-/// Absent attributes get no digest, because some SDKs reject one.
+/// The result for one sent message. Absent attributes get no digest, because some SDKs reject one.
 fn output(queue: &str, id: u64, content: &Content) -> Value {
     let mut output = json!({
         "MessageId": message_id(id, content.key.as_deref(), content.sent_at),

@@ -12,10 +12,11 @@ use sha2::{Digest, Sha256};
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MS_MAX: u64 = 15 * 60_000;
 
-/// Without the target, a captured `ListQueueTags` could be replayed as `PurgeQueue`.
+/// The headers that must be signed. Without `x-amz-target`, a captured `ListQueueTags` could be replayed as
+/// `PurgeQueue`.
 const REQUIRED_HEADERS: [&str; 2] = ["host", "x-amz-target"];
 
-/// What a request claims. Nothing in it is trusted before [`Signature::verify`].
+/// A request's parsed signature. Nothing in it is trusted before [`Signature::verify`].
 #[derive(Debug)]
 pub(super) struct Signature {
     pub access_key_id: String,

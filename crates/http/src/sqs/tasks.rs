@@ -1,4 +1,5 @@
-//! Message move tasks, which are redrives.
+//! SQS's message move tasks: start, cancel and list. They run as redrives, the background tasks that make dead letters
+//! deliverable again.
 
 use super::error::{ErrorCode, SqsError};
 use super::identifiers::queue_arn;
@@ -61,7 +62,7 @@ async fn change(call: &mut Call<'_>, change: Manage) -> Result<Box<Task>, SqsErr
     }
 }
 
-/// It begins with the queue, which a cancellation names in no other way.
+/// A task's `TaskHandle`. It begins with the queue's name, because a cancel request has no other way to name the queue.
 fn task_handle(task: &Task) -> String {
     format!("{}:{}:{}", task.queue, task.id, task.details.started_at)
 }

@@ -1,4 +1,4 @@
-//! POST: appends, claims, closes.
+//! POST on a stream: appends bytes, claims a producer epoch (which fences the previous writer), or closes the stream.
 
 use crate::core::body;
 use crate::core::headers;
@@ -48,8 +48,8 @@ impl AppendHead {
     }
 }
 
-/// Handles POST on a stream. The protocol fixes the order of checks: headers, routing, early result, backpressure,
-/// body, and last the checks against the stream's state.
+/// Handles POST on a stream. The protocol fixes the order of checks: headers, routing, a retry or key conflict that the
+/// headers already show, backpressure, body, and last the checks against the stream's state.
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,

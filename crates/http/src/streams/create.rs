@@ -98,7 +98,8 @@ async fn create_fork(
     let whole = app.read_body(body, head).await?;
     reader.recheck(&*app.guard.view()?, app.service.wall())?;
     if request.content_type.is_none() && !whole.bytes.is_empty() {
-        // The body is parsed by the source's type, which then must not change. A repeat may find only the fork.
+        // The body is parsed by the source's content type, so pin that type in the request. On a retry the source may
+        // be gone, and the existing fork gives the type.
         let known = match app.service.head(&request.source).await? {
             Err(_) => app.service.head(&path).await?,
             source => source,

@@ -1,5 +1,5 @@
-//! `Stream-Cursor`: lets a shared cache collapse readers that wait for the same bytes, without ever looping on a
-//! cached answer.
+//! Computes `Stream-Cursor`, a number that live readers echo in their next URL. It lets a shared cache, such as a CDN,
+//! collapse readers that wait for the same bytes. It always advances, so a reader never loops on a cached response.
 //!
 //! Source: PROTOCOL.md section 10, query-based caching and cursors.
 

@@ -55,7 +55,7 @@ fn normalise(text: &str) -> String {
     parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
-/// The `Stream-Seq` of a key-less writer.
+/// The `Stream-Seq` header: the compare-and-set sequence of a writer without a producer ID.
 pub(crate) fn stream_seq(headers: &HeaderMap) -> Result<Option<String>, Error> {
     let name = names::STREAM_SEQ;
     let Some(text) = single(headers, &name, Code::InvalidHeader)? else { return Ok(None) };

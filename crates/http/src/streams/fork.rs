@@ -1,4 +1,4 @@
-//! The headers that make a PUT create a fork.
+//! Parses the headers that make a PUT create a fork: a stream that shares a source stream's bytes up to an offset.
 
 use crate::core::headers::single;
 use crate::core::paths::below_streams;
@@ -10,10 +10,10 @@ use axum::http::HeaderMap;
 use highwater_base::Offset;
 use highwater_stream::fork::Request;
 
-/// The start of a stream in the protocol's reference server. Clients hard-code it.
+/// The first offset of a stream in the protocol's reference server. Clients hard-code it.
 const REFERENCE_START: &str = "0000000000000000_0000000000000000";
 
-/// The source and the anchor of a fork; `None` for an ordinary stream.
+/// Parses a fork's source and its fork point (`anchor`); `None` for an ordinary stream.
 pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Request>, Error> {
     let invalid = |message: &'static str| Error::new(Code::InvalidHeader, message);
     let field = |name| single(headers, &name, Code::InvalidHeader);

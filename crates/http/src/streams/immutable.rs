@@ -1,7 +1,7 @@
 //! GET and HEAD of immutable resources: chunks and snapshots of one incarnation.
 //!
-//! The path has the incarnation ID and offset in canonical form, so each resource has one URL and can be cached
-//! forever.
+//! An incarnation is one history of a stream: its ID changes when the stream is recreated or the server is restored.
+//! The path has that ID and the offset in canonical form, so each resource has one URL and can be cached forever.
 
 use crate::auth;
 use crate::core::headers::set;

@@ -1,4 +1,4 @@
-//! The stream service, below `/v1/stream`.
+//! The HTTP API of streams (append-only logs at a URL), below `/v1/stream`.
 //!
 //! `dispatch` picks the handler, one module per operation. `fields`, `expiry`, `path` and `query` parse requests, and
 //! `fuzz` exposes those parsers to fuzzers. `response`, `chunked`, `json` and `sse` render responses, and `fanout`

@@ -1,6 +1,6 @@
-//! The query of a read.
+//! Parses the query string of a stream read.
 //!
-//! Values are percent-decoded and never trimmed; parameters that the contract does not name are ignored.
+//! Values are percent-decoded and never trimmed. Unknown parameters are ignored.
 
 use crate::error::{Code, Error};
 use crate::streams::path::decode;

@@ -1,4 +1,4 @@
-//! GET: catch-up reads and long-polls.
+//! GET on a stream: catch-up reads, which return existing bytes, and long polls, which wait for new ones.
 
 use crate::auth;
 use crate::core::headers::set;

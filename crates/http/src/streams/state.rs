@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 #[derive(Debug, Clone)]
 pub(crate) struct Streams<S> {
     context: Context<S>,
-    /// Budget of shared events, charged in full to each SSE reader. `answers` counts the same bytes once.
+    /// A memory budget that charges shared SSE events in full to each client. `answers` counts the actual memory once.
     pub(super) shared: ReadBudget,
     /// Events that SSE readers of one stream share.
     pub(super) fanouts: Arc<Fanouts>,
-    /// Needs a real node.
+    /// `None` over a `Service` that is not a real node, such as a test double.
     pub(super) subscriptions: Option<Arc<Subscriptions>>,
 }
 

@@ -1,4 +1,5 @@
-//! `/v1/accounts`.
+//! The `/v1/accounts` handlers. An account is a tenant: it has a plan, and owns queues and buckets (first segments of
+//! stream paths). It is unrelated to a PDS account.
 
 use super::{by, change as ordered, internal, json_response, read, write_response};
 use crate::admin::state::Admin;
@@ -96,7 +97,7 @@ async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) ->
         return Err(internal());
     };
     if let Some(node) = app.of_node().filter(|_| created) {
-        // If this fails, the spool is recorded on its first use.
+        // Record the account's default spool (a replicated set of queues). If this fails, its first use does so.
         drop(node.service.spool_number(&account.name, DEFAULT_SPOOL).await);
     }
     let revoked = account.revoked.is_some();

@@ -1,4 +1,4 @@
-//! `/v1/keys`.
+//! The `/v1/keys` handlers: create, list, expire and revoke API keys, and issue their SQS credentials.
 
 use super::{by, change as ordered, internal, invalid, json_response, present, read, write_response};
 use crate::admin::state::Admin;

@@ -76,7 +76,7 @@ pub(super) async fn read<S: Service, T: DeserializeOwned>(
     serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("invalid request body: {error}")))
 }
 
-/// Proposes a control command.
+/// Proposes a change to the control group, the Raft group that holds keys, accounts and plans.
 async fn change<S: Service>(app: &Admin<S>, operation: Operation) -> Result<(Outcome, Durability), Error> {
     let answer = app.service.control(operation).await?;
     Ok((answer.result?, answer.durability))

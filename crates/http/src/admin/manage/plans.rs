@@ -1,4 +1,4 @@
-//! `/v1/plans`.
+//! The `/v1/plans` handlers. A plan is a named set of quotas and rate limits, which apply to each account on it.
 
 use super::{by, change as ordered, internal, invalid, json_response, read, write_response};
 use crate::admin::state::Admin;

@@ -1,4 +1,6 @@
-//! `POST /v1/databases`: forks a database's stream at a commit, with a snapshot that shares its chunks.
+//! `POST /v1/databases`: creates a branch, a writable copy of a database as of one commit.
+//!
+//! It forks the database's stream at that commit, and gives the fork a snapshot that shares the source's chunks.
 
 use super::format::{BranchPoint, BranchStart};
 use super::reader::{Databases, Opened};
@@ -18,7 +20,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroU64;
 
-/// How often the source's owner may replace the snapshot or move retention between the reads and the hold.
+/// The limit on attempts. One fails if the source's snapshot or retention changes between reading the source and
+/// forking it.
 const ATTEMPTS_MAX: u32 = 8;
 
 #[derive(Deserialize)]
@@ -108,7 +111,8 @@ fn stream_path(given: &str) -> Result<String, Error> {
     }
 }
 
-/// Even an equal branch is an error, because it may have been written to or be older than the caller expects.
+/// The error for a path that is taken. Even an identical branch is an error, because it may have been written to or be
+/// older than the caller expects.
 fn exists(path: &str) -> Error {
     Error::new(Code::StreamAlreadyExistsConflict, format!("the stream {path} exists; delete it or choose another path"))
 }

@@ -1,6 +1,7 @@
-//! What the database routes need to know about the contents of a database's stream.
+//! The `DatabaseFormat` trait, through which the database routes interpret a stream of SQLite commits.
 //!
-//! The format belongs to the SQLite extension, which the server's crates do not depend on. The program supplies it.
+//! The format belongs to the SQLite extension, which the server's crates do not depend on. The binary supplies the
+//! implementation.
 
 use bytes::Bytes;
 use highwater_base::{Millis, Offset};
@@ -13,7 +14,7 @@ pub struct StoredDatabase<'a> {
     pub retained: Offset,
     /// Its end.
     pub next: Offset,
-    /// The start of its snapshot.
+    /// Its snapshot's manifest, or the first bytes of a snapshot that has no chunks.
     pub manifest: Option<&'a [u8]>,
     /// Reads up to this many bytes from an offset on. It blocks.
     pub read: &'a dyn Fn(Offset, u64) -> io::Result<Bytes>,

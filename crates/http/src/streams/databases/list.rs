@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 /// Databases in one page. Each takes up to three reads.
 const LIMIT_MAX: usize = 100;
 
-/// Pages of streams that one request looks through, whatever they hold.
+/// The limit on pages of streams that one request scans, even if they hold no database.
 const SCANS_MAX: usize = 200;
 
 /// Databases in one request whose sources are looked up, whether or not they are listed themselves.
@@ -72,8 +72,8 @@ pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &Pa
     Ok(json!({ "databases": listed, "cursor": next.map(page_cursor::render) }))
 }
 
-/// The deleted ancestors that are listed with this database. A scan does not show them, so each comes with its first
-/// branch.
+/// The deleted ancestors to list with this database. A scan does not return deleted streams, so each is listed with its
+/// first branch.
 async fn deleted_sources(node: &Handle, path: &str) -> Result<Vec<String>, Error> {
     let mut sources: Vec<String> = Vec::new();
     let mut next = node.family(path).await?.ok().and_then(|family| family.source);
@@ -89,7 +89,7 @@ async fn deleted_sources(node: &Handle, path: &str) -> Result<Vec<String>, Error
     Ok(sources)
 }
 
-/// A deleted stream has the content type of its forks.
+/// Whether the stream at `path` holds a database. A deleted stream has the content type of its forks.
 async fn is_database(node: &Handle, path: &str) -> Result<bool, Error> {
     let mut next = Some(path.to_owned());
     while let Some(path) = next {
@@ -101,7 +101,7 @@ async fn is_database(node: &Handle, path: &str) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// `None` if it has been deleted and has no branches.
+/// One database's entry in the listing; `None` if it has been deleted and has no branches.
 async fn entry(
     node: &Handle,
     databases: &Databases,

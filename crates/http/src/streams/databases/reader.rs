@@ -1,4 +1,4 @@
-//! Runs the blocking code of a [`DatabaseFormat`] on a stream.
+//! Opens a database's stream and runs a [`DatabaseFormat`] parser over it on a blocking thread.
 
 use super::format::{DatabaseFormat, StoredDatabase};
 use crate::error::{Code, Error};
@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 /// Streams that are parsed at once. Each takes a thread and up to 24 MiB.
 const READERS_MAX: usize = 8;
 
-/// How often a snapshot may be replaced between finding and reading it.
+/// The limit on attempts to open a database. One fails if the snapshot is replaced between finding and reading it.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// The state of the database routes.

@@ -157,7 +157,7 @@ impl Fanout {
 
     async fn wanted(&self) {
         loop {
-            // The one permit that `Notify` keeps is enough: only the pump waits.
+            // The one permit that `Notify` keeps is enough: only the fan-out's task waits.
             let notified = self.wanted.notified();
             if self.buffer().is_wanted() {
                 return;

@@ -1,4 +1,7 @@
-//! `…/snapshot/chunks` and `…/snapshot/manifest`: snapshots that share chunks with earlier ones.
+//! Handlers of `…/snapshot/chunks` and `…/snapshot/manifest`, for incremental snapshots.
+//!
+//! A chunk is an immutable blob, named by its hash, that successive snapshots share. A client uploads the new chunks
+//! and then publishes a manifest: a small snapshot that refers to chunks.
 
 use crate::auth;
 use crate::context::Context;
@@ -73,7 +76,7 @@ pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, bo
     }
 }
 
-/// HEAD reads and hashes the chunk too, so that a client can check it without a download.
+/// Serves one chunk. HEAD reads and hashes it, so that a client can check it without a download.
 async fn read(
     app: &Context<Handle>,
     (path, incarnation): (&str, Option<Incarnation>),

@@ -1,4 +1,4 @@
-//! Parses the body of a parts commit: one part ID per line.
+//! Parses the body of a request that publishes a snapshot from previously uploaded parts: one part ID per line.
 
 use crate::error::{Code, Error};
 use highwater_base::Incarnation;

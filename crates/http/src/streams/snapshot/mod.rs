@@ -1,4 +1,5 @@
-//! Stream snapshots, which are published in one request or in parts, and read by range.
+//! Handlers for stream snapshots. A snapshot is a client's state at an offset of a stream, which lets older data be
+//! deleted. It is published in one request or in parts, and read by range.
 
 pub(crate) mod chunks;
 mod manifest;
@@ -20,7 +21,7 @@ use highwater_stream::{ReadFrom, StreamRejection};
 /// Digits of the largest offset.
 const OFFSET_DIGITS_MAX: usize = 20;
 
-/// The offset in a mutable path: up to 20 decimal digits.
+/// Parses an offset in a path: up to 20 decimal digits.
 ///
 /// # Errors
 /// `INVALID_OFFSET`.

@@ -1,4 +1,5 @@
-//! The dispatcher: on the node that leads the subscription log, observes streams and delivers wakes.
+//! The subscription dispatcher. On the node that leads the subscription log, it watches streams for new data and
+//! delivers wakes: notifications that are posted to a webhook or appended to a wake stream.
 //!
 //! Every attempt is logged before it is made, so a deposed leader cannot start one.
 
@@ -22,7 +23,8 @@ use tokio::task::{AbortHandle, JoinSet};
 /// Appends within one period share a log entry and a wake.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The period on other nodes and without subscriptions, and that of the survey for the status.
+/// The polling period when this node does not lead, or no subscription exists. The leader also refreshes the status
+/// this often.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
@@ -30,7 +32,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     Observe(u32),
-    /// By the subscription's nonce.
+    /// Delivers a wake for the subscription with this nonce.
     Deliver(u64),
     Compact,
     UpdateLimits,

@@ -13,7 +13,7 @@ enum State {
     Stopped,
     /// Its last delivery failed.
     Failing,
-    /// It leaves matching streams out.
+    /// It has reached its limit on linked streams, and does not follow further matches.
     AtLimit,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn stopped_reason(error: &Error) -> String {
     format!("{}; repeat the subscription's PUT with a valid key", error.message())
 }
 
-/// All subscriptions a moment ago. A healthy one has no problem.
+/// The recent health of every subscription, by ID. `None` means healthy.
 #[derive(Debug, Default)]
 pub(super) struct Health(pub BTreeMap<String, Option<Problem>>);
 
@@ -90,7 +90,7 @@ impl Health {
         json!({ "count": self.0.len(), "problems": Vec::from_iter(problems) })
     }
 
-    /// Like the metrics of queues, these exist only on a server that has any.
+    /// Appends the subscription metrics. Like those of queues, they are omitted while there are no subscriptions.
     pub fn render(&self, out: &mut String) {
         if self.0.is_empty() {
             return;

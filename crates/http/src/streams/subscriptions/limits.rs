@@ -1,4 +1,5 @@
-//! Copies the limits of accounts from their plans into the subscription log, where every node applies them alike.
+//! Copies each account's subscription limits from its plan into the replicated subscription log, so that every node
+//! applies the same limits when it replays the log.
 
 use super::state::Subscriptions;
 use crate::error::Error;
@@ -7,7 +8,7 @@ use highwater_stream::subscription::{Command, Limits};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Subscriptions {
-    /// Logs the limits that have changed, of `account` and of every account with a subscription.
+    /// Appends changed limits to the log, for `account` and for every account with a subscription.
     pub(super) async fn update_limits(&self, account: Option<&str>) -> Result<(), Error> {
         if !self.context.service.supports_account_limits() {
             return Ok(());

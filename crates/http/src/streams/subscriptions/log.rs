@@ -1,4 +1,5 @@
-//! The subscription log: an internal stream of commands, which each node replays into its own registry.
+//! The subscription log: an internal stream of commands that replicates subscriptions. Each node replays it into its
+//! own `Registry`, the state machine of all subscriptions.
 
 use crate::error::{Code, Error};
 use bytes::Bytes;
@@ -39,7 +40,7 @@ pub(super) struct Replica {
     waiting: BTreeMap<u64, oneshot::Sender<Result<Reply, Rejection>>>,
 }
 
-/// Errors of the internal stream must not look like errors of the client's request.
+/// Wraps an error of the internal stream, which must not look like an error of the client's request.
 fn failed(why: impl Display) -> Error {
     Error::new(Code::Internal, format!("cannot use the subscription log: {why}"))
 }
@@ -110,7 +111,7 @@ impl Log {
         Ok(self.node.head(PATH).await?.map_err(failed)?.snapshot.map_or(Offset(0), |snapshot| snapshot.offset))
     }
 
-    /// Does nothing if the snapshot is replaced meanwhile.
+    /// Replaces the registry with the latest snapshot. Does nothing if the snapshot is replaced meanwhile.
     async fn load_snapshot(&self) -> Result<(), Error> {
         let Ok(snapshot) = self.node.snapshot(PATH, None, self.snapshot_offset().await?).await? else { return Ok(()) };
         let mut bytes = Vec::new();
@@ -137,7 +138,7 @@ impl Log {
             }
             (Bytes::from(replica.registry.encode()), replica.applied)
         };
-        // A failed attempt waits as long as a successful one.
+        // Set this first, so that the next compaction waits as long after a failure as after a success.
         self.replica().compact_at = offset.0 + bytes.len() as u64;
         let (previous, incarnation, mut parts) = (self.snapshot_offset().await?, None, Vec::new());
         self.write(Operation::DiscardParts { incarnation }).await?;
@@ -159,7 +160,8 @@ impl Log {
             source,
         }))
         .await?;
-        // Other nodes may still have to replay recent entries to learn the results of their own.
+        // Trim only up to the previous snapshot. Other nodes may still have to replay recent entries to learn the
+        // results of their own proposals.
         self.write(Operation::Retain { incarnation, offset: previous }).await.map(drop)
     }
 }

@@ -1,4 +1,5 @@
-//! Subscriptions, below `/v1/stream/__ds`.
+//! Subscriptions, below `/v1/stream/__ds`. A subscription keeps a consumer's offsets in a set of streams, and sends it
+//! a notification (a "wake") when any of them has new data.
 //!
 //! `log` replicates the state machine, `observer` feeds it stream changes, `delivery` sends its wakes, and `api` serves
 //! requests. `wire` has the JSON bodies and `signing` the signatures and tokens. `limits` copies the accounts' limits

@@ -1,4 +1,5 @@
-//! Webhook signatures, their public keys, and the tokens of wakes.
+//! Signs webhooks with Ed25519 and renders the public keys. Also issues and verifies the bearer tokens with which a
+//! consumer responds to a wake (a notification of new data).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -49,7 +50,7 @@ pub(super) enum Holder {
 }
 
 impl Grant {
-    /// Has no dot, so that it cannot be confused with the start of an ID.
+    /// The grant as text. It has no dot, because a dot separates it from the subscription's ID in the MAC's input.
     fn encode(self) -> String {
         match self.holder {
             Holder::Owner => self.wake.to_string(),
@@ -78,7 +79,7 @@ pub(super) fn token(seed: &[u8; 32], id: &str, grant: Grant) -> String {
     format!("{}.{}", grant.encode(), mac(seed, id, grant))
 }
 
-/// What a token was issued for.
+/// Verifies a token for the subscription `id`, and returns what it grants.
 pub(super) fn verify(seeds: &[[u8; 32]], id: &str, token: &str) -> Option<Grant> {
     let (grant, presented) = token.split_once('.')?;
     let (grant, presented) = (Grant::parse(grant)?, blake3::Hash::from_hex(presented).ok()?);

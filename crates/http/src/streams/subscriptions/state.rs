@@ -69,7 +69,8 @@ impl Subscriptions {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Updates what the status, the metrics and the accounts' usage show. Only the dispatcher `logs` changes.
+    /// Updates what the status, the metrics and the accounts' usage show. `logs` also logs changes in health, and is
+    /// set only on the node that leads the subscription log.
     pub(super) fn refresh_status(&self, logs: bool) {
         let (mut health, mut usage) = (Health::default(), BTreeMap::new());
         for (id, subscription) in self.log.replica().registry.subscriptions() {

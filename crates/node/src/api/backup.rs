@@ -1,4 +1,4 @@
-//! Backup plans and errors, and the interface through which a backup reads the PDS's files.
+//! Backup plans (the list of files to copy) and errors, and the interface through which a backup reads the PDS's files.
 
 use super::Unavailable;
 use bytes::Bytes;
@@ -65,7 +65,8 @@ pub struct BackupPlan {
     /// Corrupt groups that were omitted on request.
     #[serde(default)]
     pub absent: Vec<AbsentGroup>,
-    /// Its checkpoints were so far apart that a database may have a commit whose outbox message is in no queue.
+    /// Whether its checkpoints were taken so far apart that it may hold a database commit without the queue message
+    /// that the commit's outbox sent.
     #[serde(default)]
     pub may_lack_jobs: bool,
     /// Its files, in order of their paths.
@@ -83,7 +84,8 @@ pub struct AbsentGroup {
 
 /// The prefix of PDS files, in a backup and in a data directory.
 pub const PREFIX: &str = "pds/";
-/// The listing: one line per file, with its length, a space and its path. The first read takes the PDS snapshot.
+/// The name of the virtual file that lists the PDS's files: one line per file, with its length, a space and its path.
+/// Its first read takes the PDS snapshot.
 pub(crate) const LISTING: &str = "pds.files";
 
 /// PDS files that stay unchanged until this is dropped. Paths are relative to the PDS directory.

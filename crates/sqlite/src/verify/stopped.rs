@@ -1,4 +1,4 @@
-//! Compares a stopped database with the current contents of its stream.
+//! Verifies a *stopped* database, one that an error has halted, against the current contents of its stream.
 //!
 //! The stream may have been rolled back or replaced, so it is unknown which commits it has. All of it is replayed and
 //! compared with the file, which contains every local commit.

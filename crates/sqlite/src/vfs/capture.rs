@@ -1,4 +1,4 @@
-//! Finds the commits in what SQLite writes to the `-wal`.
+//! Detects commits in SQLite's writes to the `-wal`, so that each can be recorded in the extension's own commit log.
 //!
 //! A frame is a header and a page. A header that gives the size of the database marks a commit, which is complete once
 //! both parts of that frame are written, in either order. A large transaction writes frames early, may overwrite their
@@ -16,7 +16,7 @@ const LOCK_BYTES_OFFSET: u32 = 0x4000_0000;
 /// Commit positions kept before those already in the database file are dropped: 16 KiB.
 const POSITIONS_KEPT: usize = 1_024;
 
-/// A write to the `-wal` that SQLite does not make in the course of a captured transaction.
+/// A write to the `-wal` that does not fit the way SQLite writes a transaction, and so cannot be captured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unexpected {
     /// The WAL write lock is not held: `locking_mode=EXCLUSIVE` does without it.
@@ -97,17 +97,17 @@ struct Transaction {
 #[derive(Debug)]
 pub struct Capture {
     page_size: u32,
-    /// The page of each frame, the first frame first. As long as SQLite's own index of them.
+    /// The page number of each frame, in frame order. It has as many entries as SQLite's wal-index.
     frames: Vec<PageNumber>,
     transaction: Option<Transaction>,
     /// The last frame and the record's end of confirmed commits, ascending.
     positions: Vec<(u32, LogPosition)>,
-    /// Everything below is in the database file, synced or not.
+    /// All commits before this log position are in the database file, synced or not.
     backfilled: LogPosition,
 }
 
 impl Capture {
-    /// Nothing written yet, over a database file that holds all of the log below `end`.
+    /// Starts with an empty `-wal`, and a database file that has every commit before log position `end`.
     #[must_use]
     pub fn new(page_size: u32, end: LogPosition) -> Self {
         Self { page_size, frames: Vec::new(), transaction: None, positions: Vec::new(), backfilled: end }

@@ -1,4 +1,8 @@
-//! One bound database that is open in this process, shared by all its connections.
+//! The state that all of a process's connections to one database share: its locks, transactions and checkpoints.
+//!
+//! The database is *bound*: its commits go to a local commit log and are replicated to a stream. A *standby* follows
+//! another machine's commits until its own first write. The *relay* sends outbox rows to their queues. To *backfill* is
+//! SQLite's term for copying `-wal` frames into the database file.
 
 mod wal;
 
@@ -55,12 +59,12 @@ pub struct Database {
     generation: u64,
     last_error: Mutex<String>,
     sqlite_version: AtomicI32,
-    /// `None` if commits are sent nowhere.
+    /// `None` if replication is disabled.
     standby: Option<Standby>,
     /// The connection whose last attempt to write found new commits of another machine.
     caught_up: AtomicU64,
     pub(crate) outbox: Arc<Outbox>,
-    /// Not set if commits are sent nowhere.
+    /// Not set if replication is disabled.
     pub(crate) relay: OnceLock<Arc<Relay>>,
     /// The relay's connection, which does not count as the application's.
     relay_connection: AtomicU64,
@@ -102,7 +106,7 @@ impl Database {
         Self { standby: Some(standby), ..self }
     }
 
-    /// What follows the stream, as long as the database is a standby.
+    /// The follower that applies the stream's commits. `None` unless the database is a standby.
     pub(crate) fn standby(&self) -> Option<&Standby> {
         self.standby.as_ref().filter(|_| self.engine.is_standby())
     }
@@ -119,7 +123,7 @@ impl Database {
         &self.file
     }
 
-    /// A number for one more connection, which SQLite opened under the name at this address.
+    /// Registers a new connection and returns its ID. `name` is the address of the file name that SQLite opened.
     #[must_use]
     pub fn connect(&self, name: usize) -> ConnectionId {
         let connection = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
@@ -251,7 +255,8 @@ impl Database {
 
     // The database file. SQLite writes it only in checkpoints.
 
-    /// Whether this connection is in a checkpoint: it holds the slot, or as the last one it holds the whole file.
+    /// Whether this connection is in a checkpoint: it holds the checkpoint slot, or the exclusive file lock that the
+    /// last connection takes.
     #[must_use]
     pub fn checkpoints(&self, connection: ConnectionId) -> bool {
         self.locks.read(|locks| locks.holds(connection, SLOT_CHECKPOINT) || locks.level(connection) == Level::Exclusive)
@@ -459,7 +464,7 @@ impl Database {
         capture.begin(connection, published).map_err(|error| self.unsupported(&error))
     }
 
-    /// Releases wal-index slots. Releasing the WAL write lock decides its transaction.
+    /// Releases wal-index slots. Releasing the WAL write lock ends its transaction, as committed or rolled back.
     pub fn release(&self, connection: ConnectionId, slots: Slots) {
         if !self.is_ours() {
             return;
@@ -495,7 +500,7 @@ impl Database {
         }
     }
 
-    /// Runs `body` while no writer is in its slot and none enters; not at all if one does not leave in time.
+    /// Blocks new writers, waits for the current one to finish, and runs `body`. Skips `body` if that wait times out.
     pub fn without_writers(&self, body: impl FnOnce()) {
         let Some(_paused) = self.engine.shared.try_lock(Lock::PauseWriters) else { return };
         self.locks.remove_dead();

@@ -76,7 +76,7 @@ pub trait VfsFile: Send + Sync {
         Err(Failure::code(code::IOERR_SHMMAP))
     }
 
-    /// Gives the wal-index up; `delete` says that it holds nothing any more.
+    /// Unmaps the wal-index. `delete` means that its contents are no longer needed.
     fn unmap_index(&self, _delete: bool) {}
 
     /// An error is about to be returned; remembers its text.
@@ -187,7 +187,7 @@ unsafe extern "C" fn x_close(file: *mut FileBase) -> c_int {
         let boxed = Box::from_raw((*slot).file);
         (*slot).base.methods = std::ptr::null();
         (*slot).file = std::ptr::null_mut();
-        // A close that panics leaves its database open in the registry, which the next open meets as it is.
+        // If the close panics, its database stays open in the registry, and the next open finds it there.
         drop(catch_unwind(AssertUnwindSafe(|| drop(boxed))));
     }
     code::OK
@@ -289,7 +289,7 @@ unsafe extern "C" fn x_shm_unmap(file: *mut FileBase, delete: c_int) -> c_int {
 }
 
 unsafe extern "C" fn x_fetch(_file: *mut FileBase, _offset: i64, _bytes: c_int, page: *mut *mut c_void) -> c_int {
-    // No page is ever mapped: a mapped page would be read past the -wal and past the check of a stopped database.
+    // Pages are never memory-mapped: such reads would bypass the `-wal` and the check for a stopped database.
     unsafe { *page = std::ptr::null_mut() };
     code::OK
 }

@@ -1,4 +1,4 @@
-//! The lock table of one database.
+//! The lock table of one database: each connection's file lock and wal-index locks, with SQLite's conflict rules.
 //!
 //! Other processes appear as one more connection. Requests never block; SQLite's busy handler does the waiting.
 

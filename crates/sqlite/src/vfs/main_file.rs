@@ -1,4 +1,6 @@
-//! The file of a bound database, as one connection has it open.
+//! Implements SQLite's file methods and our pragmas for one connection's main database file.
+//!
+//! The database is *bound*: its commits are logged and replicated to a stream. Only checkpoints may write the file.
 
 use crate::engine::Synchronous;
 use crate::ffi::{Api, code};
@@ -24,7 +26,7 @@ pub struct MainFile {
     registry: Arc<Registry>,
     database: Arc<Database>,
     connection: ConnectionId,
-    /// `None` for the relay's connection, which the registry closes itself.
+    /// `None` for the connection of the relay (the thread that sends outbox rows), which the registry closes itself.
     usage: Option<Use>,
     synchronous: AtomicU8,
     /// Whether the wal-index is mapped; only then may the connection write the file, in a checkpoint.

@@ -1,4 +1,4 @@
-//! The VFS: SQLite's files, with every commit of a bound database logged.
+//! The SQLite VFS that logs every commit of a *bound* database, one that is set up to replicate to a stream.
 //!
 //! Files of bound databases are ours ([`MainFile`], [`WalFile`]); everything else (temporary files, journals of other
 //! databases) goes to the VFS that was the default before, untouched.
@@ -46,7 +46,7 @@ pub enum Unbound {
     PassedThrough,
 }
 
-/// What the callbacks of a registered VFS know.
+/// The context of a registered VFS, available to its callbacks.
 struct Scope {
     api: Api,
     below: *mut Vfs,

@@ -1,4 +1,7 @@
-//! The databases that this process is attached to.
+//! The registry of this process's open databases: opens, shares and closes them, and flushes replication at exit.
+//!
+//! A database is *attached* while the process has its engine open. To *drain* it is to wait, for a limited time, until
+//! its pending commits are replicated and its outbox rows are sent.
 //!
 //! A replicated database stays attached after its last connection closes. The next connection is then cheap, commits
 //! keep replicating, and stock SQLite stays locked out.
@@ -194,9 +197,9 @@ impl Slot {
 #[derive(Default)]
 struct Maps {
     slots: BTreeMap<Key, Arc<Slot>>,
-    /// Those that are open, to be found without waiting for a slot.
+    /// The attached databases, so that a lookup need not wait for a slot's lock.
     open: BTreeMap<Key, Arc<Database>>,
-    /// Those whose last connection has closed, oldest first.
+    /// The attached databases whose last connection has closed, oldest first.
     idle: VecDeque<Key>,
     /// Default settings and token by real path. A forked child inherits them.
     presets: BTreeMap<OsString, (Settings, Option<String>)>,
@@ -461,7 +464,7 @@ impl Registry {
         slot.detach_if(|_| true).open.is_none()
     }
 
-    /// Lets a database that has stopped, and has no connections, be caught up.
+    /// Detaches a database that has stopped and has no connections, so that it can be caught up with its stream.
     pub(crate) fn detach_if_stopped(&self, path: &Path) {
         drop(self.slot(path).detach_if(|open| !open.is_reusable()));
     }

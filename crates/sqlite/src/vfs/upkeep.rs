@@ -2,7 +2,7 @@
 //!
 //! SQLite checkpoints every 1,000 pages, in the committing connection. If the application disables that, or readers
 //! keep it from finishing, the `-wal` and the log grow without limit. One thread per process, started on demand,
-//! checkpoints such databases. It also keeps standbys up to date.
+//! checkpoints such databases. It also updates *standbys*: databases that follow another machine's commits.
 
 use crate::ffi::api::background_uri;
 use crate::ffi::{Api, code};
@@ -22,7 +22,7 @@ const WAL_BYTES: u64 = 64 << 20;
 /// A standby's `-wal` is emptied above this size, because only SQLite's own commits restart it.
 const STANDBY_WAL_BYTES: u64 = 4 << 20;
 const STANDBY_CHECKPOINT_WAIT_MS: std::ffi::c_int = 100;
-/// Between two attempts at a database that a reader holds back, and between two polls of a standby.
+/// The delay between attempts at a checkpoint that a reader blocks, and between polls of a standby.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long the thread waits for more to do before it ends.
 const IDLE: Duration = Duration::from_secs(5);

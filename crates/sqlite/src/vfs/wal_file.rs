@@ -1,4 +1,6 @@
-//! The `-wal` of a bound database, as one connection has it open: unsynced scratch in the database's folder.
+//! Implements SQLite's file methods for one connection's `-wal` of a replicated database.
+//!
+//! The file is scratch space in the database's folder and is never synced. The commit log provides durability.
 
 use crate::ffi::{Api, code};
 use crate::vfs::database::Database;

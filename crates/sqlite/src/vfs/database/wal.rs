@@ -1,4 +1,5 @@
-//! SQLite's I/O on the `-wal`. The write that completes a commit also logs it.
+//! Handles SQLite's I/O on the `-wal`. The write that completes a commit also appends that commit to the commit log,
+//! the extension's own durable log from which the database is replicated.
 
 use super::Database;
 use crate::engine::{AppendFailed, CommitShape, PageNumber};
@@ -37,7 +38,8 @@ impl Database {
         self.is_ours() && self.engine.shared.get(Word::WalPages) > 0
     }
 
-    /// The last connection has copied all of the `-wal` into the database file. Other processes keep it open, so it stays.
+    /// Handles SQLite's deletion of the `-wal`, after the last connection has copied all of it into the database file.
+    /// The file is not removed, because other processes keep it open.
     /// # Errors
     /// Any I/O error.
     pub fn delete_wal(&self) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Chooses the live payload to copy out of mostly dead files.
+//! Plans a compaction: chooses the live payload to copy out of *victims*, data files that are mostly dead space.
 //!
 //! Compacting a file that is half dead copies no more than it frees. So each removed byte costs at most one copied
 //! byte.
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What compaction does with an extent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relocation {
-    /// It moves into a new run.
+    /// It is copied to a new location.
     Copy(FileExtent),
     /// It stays, but the index lists it again after the extents that moved.
     Stay(FileExtent),

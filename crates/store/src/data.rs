@@ -123,7 +123,7 @@ pub(crate) fn is_block(bytes: &[u8], file: u32) -> bool {
     next_block(bytes, file).is_some()
 }
 
-/// The size on disk of a run with `payload` bytes.
+/// The size on disk of a run (consecutive blocks of one object) with `payload` bytes.
 pub(crate) fn run_bytes(payload: u64) -> u64 {
     payload + payload.div_ceil(BLOCK_PAYLOAD_BYTES as u64) * BLOCK_HEADER_BYTES as u64
 }

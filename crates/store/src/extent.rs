@@ -23,7 +23,7 @@ pub(crate) const CLASS_EXTENTS_MAX: usize = 3;
 /// Runs of the two largest classes wait until they add up to a settled extent, which saves a busy stream a copy.
 const LARGE_BYTES: u64 = 256 << 10;
 
-/// Unsettled extents that may wait for that.
+/// The most unsettled extents that may accumulate while large runs wait to be merged.
 const LARGE_EXTENTS_MAX: usize = 2 * CLASS_EXTENTS_MAX;
 
 /// A contiguous part of an object, which one checkpoint wrote as one run of blocks in a data file.

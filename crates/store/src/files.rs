@@ -1,4 +1,7 @@
 //! One store's data files: names, open handles, reads and verification.
+//!
+//! A file may be *offloaded* to an object store, and later *recalled* (downloaded again). A *pin* defers all deletions
+//! while a checkpoint's files are copied.
 
 pub(crate) use crate::names::{number, path};
 
@@ -414,7 +417,7 @@ impl Files {
         self.handles().cold.iter().filter(|(_, cold)| cold.moved).map(|(file, _)| *file).collect()
     }
 
-    /// Whether an upload of the file was ever started.
+    /// Whether an upload of the file was ever started, which a local marker file records.
     pub fn has_marker(&self, file: u32) -> bool {
         self.handles().cold.contains_key(&file)
     }

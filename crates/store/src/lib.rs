@@ -1,4 +1,4 @@
-//! Long-term storage for the payload and state of one WAL owner.
+//! Long-term storage for the payload and state of one *owner*: a Raft group or other writer that shares the WAL.
 //!
 //! # Purpose
 //! The WAL makes writes durable; the store keeps them. An *object* is a byte sequence with a key and an opaque state,

@@ -8,7 +8,8 @@ use crate::data::FILE_BYTES_MAX;
 pub struct Options {
     /// Bytes of a data file, from 128 KiB to 64 MiB. Smaller files are for tests.
     pub file_bytes_max: u32,
-    /// The index's base is not rewritten while its deltas total fewer bytes than this.
+    /// The index's base (its full listing) is not rewritten while the deltas appended to it total fewer bytes than
+    /// this.
     pub index_delta_bytes_min: u64,
     /// It is always rewritten once they exceed this. Between the two limits, deltas may grow as large as the base.
     pub index_delta_bytes_max: u64,

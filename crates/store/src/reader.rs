@@ -1,4 +1,4 @@
-//! Executes read plans.
+//! Reads and verifies an object's bytes from data files and the WAL, at the locations that a `ReadPlan` lists.
 
 use crate::buffers;
 use crate::data::{BLOCK_BYTES, DataFault};

@@ -144,7 +144,8 @@ impl Store {
         if stored { Residence::Stored } else { Residence::Absent }
     }
 
-    /// For an object that is not resident. Memory knows every change since the index, so a changed one was removed.
+    /// Whether an object that is not resident is known not to exist. Changed objects are never evicted, so one that
+    /// changed and is not resident was removed.
     fn is_known_absent(&self, key: u64) -> bool {
         self.is_changed(key) || self.known_absent.keys.contains(&key)
     }

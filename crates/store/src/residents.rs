@@ -1,4 +1,4 @@
-//! The extents of resident objects.
+//! The in-memory map from each loaded (*resident*) object to its extents, the locations of its bytes in data files.
 
 use crate::extent::FileExtent;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -50,7 +50,7 @@ pub struct Scrubbed {
     pub next: Option<ScrubCursor>,
 }
 
-/// The extents of a slice, those of memory and those of the index together.
+/// The extents of a slice, both of objects in memory and of those that are only in the index.
 struct Gathered {
     extents: Vec<(u64, FileExtent)>,
     payload_bytes: u64,

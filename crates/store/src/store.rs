@@ -1,4 +1,8 @@
-//! One WAL owner's store: the interface for the thread that applies the owner's commands.
+//! The in-memory side of a store: records appends and removals, and plans reads, for the thread that applies commands.
+//!
+//! An *owner* is a writer of the shared WAL, such as a Raft group. An *object* is a byte sequence under a key, such as
+//! a stream, and its *extents* locate its bytes. It is *resident* if they are in memory, and *stored* if they are only
+//! in the index on disk.
 
 mod checkpoints;
 
@@ -42,7 +46,7 @@ pub struct Store {
     unsaved_states: BTreeMap<u64, Option<Bytes>>,
     /// New objects that have no record in the index yet.
     pub(crate) created: BTreeSet<u64>,
-    /// Keys that passed the filters but are not in this index.
+    /// Keys that passed the index's Bloom filters but are not in the index.
     pub(crate) known_absent: KnownAbsent,
     /// The live bytes of each data file: those that memory or the index on disk references.
     pub(crate) usage: Usage,
@@ -102,8 +106,8 @@ pub struct StoreStatus {
     pub unmoved_bytes: u64,
     /// Bytes of the index file.
     pub index_bytes: u64,
-    /// The size of the torn checkpoint that opening cut off the index. Normally it was never reported. If the WAL
-    /// starts above `applied`, it was, and the owner must not serve.
+    /// The size of the incomplete checkpoint that opening cut off the index. Normally that checkpoint was never
+    /// reported as durable. If the WAL starts above `applied`, it was, so data is lost and the owner must not serve.
     pub torn_bytes: u64,
 }
 
@@ -239,7 +243,7 @@ impl Store {
         }
     }
 
-    /// Returns whether it found any.
+    /// Drops the extents that `release_range` frees. Returns whether there were any.
     fn drop_extents(&mut self, object: u64, range: &Range<u64>) -> bool {
         let stored = self.residents.extents(object);
         let first = stored.partition_point(|extent| extent.start < range.start).max(1);

@@ -1,4 +1,4 @@
-//! The live and dead bytes of each data file.
+//! Counts each data file's live (still referenced) and dead bytes, to find the files to compact or delete.
 
 use crate::data::run_bytes;
 use crate::extent::FileExtent;

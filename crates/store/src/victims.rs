@@ -1,4 +1,4 @@
-//! Finds the victims of compaction: data files that are mostly dead.
+//! Finds the *victims* of compaction: data files of which half or more is dead, that is, no longer referenced.
 
 use crate::compaction::Plan;
 use crate::extent::{FileExtent, find};
@@ -19,12 +19,12 @@ impl Store {
     fn victims(&self) -> impl Iterator<Item = u32> {
         let active = self.active.map(|active| active.file);
         let dead = self.usage.iter().filter(move |(file, found)| Some(*file) != active && found.mostly_dead());
-        // An offloaded file must be recalled first.
+        // A file in the object store must be downloaded first.
         dead.map(|(file, _)| file).filter(|file| !self.uncompactable.contains(file) && !self.files.is_offloaded(*file))
     }
 
-    /// Whether the active file is worth compacting. At least a sixteenth of a full file must be dead, so that a small
-    /// store is not rewritten for every removed stream.
+    /// Whether the active file (the one that is appended to) is worth compacting. At least a sixteenth of a full file
+    /// must be dead, so that a small store is not rewritten for every removed stream.
     fn active_is_dead(&self) -> bool {
         let found = self.active.and_then(|active| self.usage.get(active.file));
         found.is_some_and(|found| {

@@ -1,4 +1,8 @@
 //! A checkpoint moves payload from the WAL into data files and records it in the index.
+//!
+//! The index file is a *base* that lists all objects, followed by one *delta* of changes per checkpoint. An *extent*
+//! locates part of an object's bytes, and a *run* is the consecutive blocks written for one object. The *active* data
+//! file is the one that takes new runs.
 
 mod payload;
 pub(crate) mod sweep;

@@ -1,4 +1,7 @@
-//! Writes a checkpoint's payload: data from the WAL, the extents merged with it, and compacted extents.
+//! Writes a checkpoint's payload to data files: new data from the WAL, and old data that is merged or compacted.
+//!
+//! A *run* is the consecutive blocks written for one object, and an *extent* locates a run in a file. A new run may
+//! *absorb* (rewrite) the object's trailing extents, which keeps their number low.
 
 use super::{Checkpoint, CheckpointFault, NewExtents, Work, file_fault, io_fault, write_fault};
 use crate::compaction::Relocation;
@@ -189,7 +192,8 @@ impl Checkpoint {
         Ok((joined, writer.end()))
     }
 
-    /// Reads the extents that a run merges. They are unsettled, so the buffer is at most 20 MiB.
+    /// Reads the extents that a run merges. Only a few extents below 4 MiB are ever merged, so the buffer is at most 20
+    /// MiB.
     ///
     /// Returns `None` if one is corrupt or was offloaded. All then stay where they are: readers get the error, and the
     /// WAL is not blocked.

@@ -1,4 +1,5 @@
-//! Compacts the payload of evicted objects.
+//! Compacts the payload of objects that are not in memory, by a scan of the index (the *sweep*). A *victim* is a mostly
+//! dead data file that compaction empties.
 //!
 //! Most live payload in a victim file belongs to objects that are not in memory. The checkpoint thread finds them in
 //! one pass over the index, up to the compaction's byte limit. Scanning the victim files instead would read their dead

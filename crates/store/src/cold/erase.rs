@@ -1,4 +1,6 @@
-//! Deletes the objects of data files that are no longer referenced.
+//! Deletes offloaded data files from the object store once the index no longer references them.
+//!
+//! Here an *object* is the uploaded copy of a data file, and its *marker* is the local file that records its name.
 
 use super::upload::MoveError;
 use super::{GenerationId, marker};
@@ -10,7 +12,8 @@ use std::io;
 pub enum Erased {
     /// It was deleted.
     Deleted,
-    /// Another generation of the directory wrote it and may still need it. It stays, and this store forgets it.
+    /// The data directory wrote it under another generation ID, as before a restore, and that generation may still need
+    /// it. It stays, and this store forgets it.
     Left,
     /// It is still needed.
     Kept,

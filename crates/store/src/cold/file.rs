@@ -1,4 +1,4 @@
-//! Reads an object through the `File` trait.
+//! Reads a data file that was offloaded to the object store, through the `File` trait.
 
 use super::{ColdError, ColdTier};
 use highwater_disk::File;

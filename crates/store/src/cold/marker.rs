@@ -1,4 +1,5 @@
-//! The marker file that records where an offloaded data file is (`docs/formats/store.md`).
+//! Reads and writes *markers*: small local files that record where in the object store a data file was uploaded, and
+//! whether the upload is complete (`docs/formats/store.md`).
 
 use super::{GenerationId, RemoteLocation};
 use highwater_base::OwnerId;

@@ -15,7 +15,7 @@
 //! ([`GenerationId`]) and never changes the objects of another.
 //!
 //! Checkpoints never call the object store, so it cannot block the WAL. Offloaded extents are not merged, and a file
-//! that is half dead is recalled before it is compacted.
+//! that is half dead is *recalled* (downloaded again) before it is compacted.
 
 mod erase;
 mod file;

@@ -1,4 +1,5 @@
-//! Chooses the data files to offload, recall or erase.
+//! Chooses the data files to upload to the object store (*offload*), download again (*recall*) or delete there
+//! (*erase*).
 
 use crate::reader::StoreReader;
 use crate::store::Store;

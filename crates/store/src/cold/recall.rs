@@ -1,4 +1,4 @@
-//! Downloads an offloaded data file.
+//! Downloads an offloaded data file from the object store, so that it can be compacted. This is called a *recall*.
 
 use super::marker::{Marker, temporary_path};
 use super::upload::{CHUNK_BYTES, MoveError};

@@ -1,4 +1,6 @@
-//! Uploads a data file to the object store.
+//! Moves a data file to the object store: verifies it, uploads it, reads it back, and removes the local copy.
+//!
+//! A local *marker* file records the uploaded object's name, and whether the move is complete.
 
 use super::marker::{FileDigest, Marker};
 use super::{ColdError, ColdFile, ColdTier, GenerationId, RemoteLocation};

@@ -1,4 +1,6 @@
 //! Index blocks: their headers, and the writer that packs a checkpoint's records into them.
+//!
+//! An index file starts with a *base* that lists all objects. Each later checkpoint appends a *delta* of its changes.
 
 use super::record::Record;
 use super::table::{Table, TableBuilder};

@@ -1,4 +1,6 @@
-//! Loads an index file, object by object.
+//! Loads an index file object by object, and repairs a tail that a crash left incomplete.
+//!
+//! The file is a *base* that lists all objects, followed by one *delta* of changes per checkpoint.
 
 use super::Position;
 use super::block::Identity;

@@ -1,4 +1,6 @@
-//! The objects of an index in key order: a merge of its layers that holds one block of each.
+//! Iterates over an index's objects in key order, by a k-way merge that holds one block of each layer in memory.
+//!
+//! The *layers* are the base, which lists all objects, and the deltas that later checkpoints appended.
 
 use super::record::{ObjectEntry, Record};
 use super::scan::{ScanError, corrupt, decode_records};
@@ -6,7 +8,8 @@ use super::view::View;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// After an error it continues, without the objects that may have records in the unreadable block.
+/// An iterator over an index's objects. After an error it continues, without the objects that may have records in the
+/// unreadable block.
 pub(crate) struct Objects<'a> {
     view: &'a View,
     from: u64,

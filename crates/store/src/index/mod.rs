@@ -1,4 +1,7 @@
-//! The index file: each object's state and extents. It is a sorted base followed by one sorted delta per checkpoint.
+//! The index file, which stores each object's state and its extents (the locations of its bytes in data files).
+//!
+//! It starts with a *base* that lists all objects. Each later checkpoint appends a *delta* of its changes. Both are
+//! sorted by key. Writing a new base creates a new file with a higher *generation* number.
 
 mod block;
 mod load;

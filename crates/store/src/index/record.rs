@@ -1,4 +1,4 @@
-//! Index records: a change to one object, or the end of a checkpoint.
+//! Encodes, decodes and applies index records. A record is a change to one object, or the end of a checkpoint.
 
 use crate::data;
 use crate::extent::{self, FileExtent};
@@ -208,7 +208,7 @@ impl ObjectEntry {
         Ok(())
     }
 
-    /// The object's records in a base.
+    /// The records that describe the whole object in a base, the full listing at the start of an index file.
     pub fn records(&self, key: u64) -> impl Iterator<Item = Record> + '_ {
         let first = &self.extents[..self.extents.len().min(EXTENTS_PER_RECORD_MAX)];
         let rest = self.extents[first.len()..].chunks(EXTENTS_PER_RECORD_MAX);

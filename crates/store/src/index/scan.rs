@@ -1,4 +1,7 @@
-//! Reads an index file: the base record by record, then each delta atomically.
+//! Reads and verifies an index file sequentially, and distinguishes a torn tail from corruption.
+//!
+//! The *base*, which lists all objects, is read record by record. Each *delta*, the changes of one later checkpoint,
+//! counts only if it is complete.
 
 use super::block::{self, ALIGNMENT, BlockHeader, HEADER_BYTES, HeaderFault, Identity, Kind};
 use super::record::{Head, Record};

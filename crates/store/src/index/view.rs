@@ -1,4 +1,4 @@
-//! The index as of one checkpoint, for any thread to search.
+//! A read-only snapshot of the index as of one checkpoint, in which any thread can look up objects by key.
 
 use super::block::{self, BlockHeader, HEADER_BYTES, Identity, Kind};
 use super::record::{ObjectEntry, Record};
@@ -9,7 +9,8 @@ use highwater_disk::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A base and its deltas. The file stays readable while this is held, even after a new base has replaced it.
+/// A base (the listing of all objects) and its deltas (the changes of later checkpoints). The file stays readable while
+/// this is held, even after a new base has replaced it.
 #[derive(Clone)]
 pub(crate) struct View {
     pub identity: Identity,

@@ -1,4 +1,8 @@
 //! Validates and applies appends.
+//!
+//! A producer *claims* an epoch with sequence number 0, which fences its earlier epochs. A stream's *epoch floor* is
+//! the highest epoch of any producer that it has forgotten. An *incarnation* ID changes when the stream is recreated or
+//! the server is restored.
 
 use crate::command::{Append, BodyFault, ProducerKey};
 use crate::history::Group;

@@ -1,6 +1,8 @@
 //! Chunks: immutable parts, named by their content, that a stream's successive snapshots and its forks share
 //! (docs/adr/0024-chunked-snapshots-and-branches.md).
 //!
+//! A *manifest* is a snapshot that refers to chunks. A fork's *hold* keeps the chunks of the snapshot it inherited.
+//!
 //! These types are stored in postcard form: add variants at the end, and reorder nothing.
 
 use crate::fork::ForkId;
@@ -8,10 +10,10 @@ use highwater_base::{Digest, Incarnation, Offset};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Chunks of one stream. They are listed in its record, which then takes a third of the largest index block.
+/// The most chunks of one stream. They are listed in its record, which then takes a third of the largest index block.
 pub const CHUNKS_MAX: usize = 1 << 19;
 
-/// Bytes of a manifest, the snapshot that refers to chunks. Longer lists belong in chunks.
+/// The size limit of a manifest, the snapshot that refers to chunks. Longer lists belong in chunks.
 pub const MANIFEST_BYTES_MAX: u64 = 16 << 10;
 
 /// The first 16 bytes of the BLAKE3 hash of a chunk.
@@ -66,7 +68,7 @@ pub(crate) struct Chunk {
     pub needed: Option<(u64, u64)>,
 }
 
-/// A stream's chunks, and what keeps each of them.
+/// A stream's chunks, and which snapshots and forks still need each.
 ///
 /// A range of generations for each chunk and one generation for each fork take the place of a list of chunks for each
 /// fork.

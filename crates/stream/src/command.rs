@@ -1,4 +1,7 @@
 //! The commands of the stream state machine.
+//!
+//! An *incarnation* ID identifies one stream among all that have had its path, and changes after a restore. A command
+//! that names an expected incarnation is rejected if the stream has another.
 
 use crate::chunk::Change;
 use crate::fork::Step;

@@ -1,4 +1,8 @@
-//! The steps by which a fork and its source agree across Raft groups (docs/adr/0013-forks-across-groups.md).
+//! The protocol that creates and removes a fork, whose source may be in another Raft group
+//! (docs/adr/0013-forks-across-groups.md).
+//!
+//! A *fork* is a stream that shares its source's bytes up to an offset. It begins as pending, gets a *hold* (the
+//! source's promise to keep those bytes), and is then committed. Removing the fork releases the hold.
 //!
 //! These types are stored in postcard form: add variants at the end, and reorder nothing.
 
@@ -8,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Direct forks of one stream. They are listed in its record, which each checkpoint after an append rewrites.
+/// The most direct forks of one stream. They are listed in its record, which each checkpoint after an append rewrites.
 pub const FORKS_MAX: usize = 4_096;
 
-/// Ancestors of one fork. A read of the oldest bytes makes one query for each.
+/// The most ancestors of one fork. A read of the oldest bytes makes one query for each.
 pub const DEPTH_MAX: u32 = 128;
 
 /// Identifies a fork. Unlike its incarnation ID, this survives a restore.

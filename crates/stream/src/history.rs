@@ -1,4 +1,7 @@
-//! Group-wide state: the current history, and when the current leader took over.
+//! The state that all streams of a Raft group share: the count of restores, and when the current leader took over.
+//!
+//! A *history event*, such as a restore from a backup, starts a new *history*. Every stream then gets a new incarnation
+//! ID, so that clients notice that its contents may have changed.
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};

@@ -4,6 +4,9 @@
 //! Applies commands such as create, append, claim, close and delete, and returns their outcomes. It assigns offsets but
 //! holds no data, which is kept by `store`.
 //!
+//! A *claim* is a producer's first write in a new epoch, and fences its earlier epochs. An *incarnation* ID changes
+//! when a stream is recreated or the server is restored.
+//!
 //! # Modules
 //! - [`command`]: commands and their encoding; [`outcome`], [`effect`]: results, rejections and effects on the store
 //! - [`machine`]: the streams of one group; `options`: its limits

@@ -1,4 +1,7 @@
 //! The results and rejections of commands and queries.
+//!
+//! A *keyed* write carries a producer ID, epoch and sequence number, so that retries are recognised. Sequence number 0
+//! *claims* the epoch. An *incarnation* ID changes when the stream is recreated or the server is restored.
 
 use crate::command::Expiry;
 use crate::effect::Effect;
@@ -75,7 +78,7 @@ pub enum Outcome {
         /// Whether the stream had expired and was removed.
         stream: bool,
     },
-    /// The group is in the event's history.
+    /// The history event (such as a restore) is now, or already was, recorded.
     HistoryBegun,
     /// Sliding expiries were restarted.
     Led,
@@ -179,7 +182,7 @@ pub enum StreamRejection {
     /// `PRODUCER_EXPIRED`, 403.
     #[error("this producer epoch has expired; claim one above the epoch floor")]
     ProducerExpired {
-        /// The stream's epoch floor.
+        /// The stream's epoch floor: the highest epoch of any producer that it has forgotten.
         floor: u64,
     },
     /// `INVALID_PRODUCER`, 400, with `Producer-Expected-Seq: 0`.

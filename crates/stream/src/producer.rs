@@ -1,5 +1,9 @@
 //! Producer records, and the rules for deduplication and fencing.
 //!
+//! A write with sequence number 0 *claims* its epoch, which fences earlier epochs. The *floor* is the highest epoch of
+//! any producer that the stream has forgotten. A *conditional* write names the stream's incarnation ID. The *history*
+//! number counts restores; a restore closes every epoch.
+//!
 //! A stream keeps each producer's epoch, its highest sequence number, and the receipt and digest of only its latest
 //! write. That suffices because a producer has at most one write with an unknown outcome.
 

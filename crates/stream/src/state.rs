@@ -1,4 +1,7 @@
 //! The in-memory state of one stream.
+//!
+//! The *history* number counts the group's restores, each of which gives the stream a new incarnation ID. A *hold* is a
+//! range of bytes that the stream keeps for one of its forks.
 
 use crate::chunk::Chunks;
 use crate::command::Expiry;
@@ -216,7 +219,8 @@ impl Stream {
 
     /// The ranges between [`Self::stored_from`] and the retained offset that no fork holds.
     ///
-    /// Only a stream with a branch gives them up, because every node then supports holes in an object.
+    /// They are freed only if a fork also holds the stream's chunks (a database branch), because every node then
+    /// supports holes in an object.
     pub fn holes(&self) -> Vec<Range<Offset>> {
         if self.chunks().is_none_or(|chunks| chunks.holds() == 0) {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Storage use per bucket, for quotas.
+//! Counts streams and bytes per bucket (the first segment of a stream's path), for quotas.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! Stores, finds and collects the chunks of [`crate::chunk`].
+//! Stores, finds and garbage-collects chunks, the content-addressed parts of snapshots ([`crate::chunk`]).
+//!
+//! A *manifest* is a snapshot that refers to chunks. A *hold* is a stream's promise to keep data for one of its forks.
 
 use super::{Done, Machine};
 use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};

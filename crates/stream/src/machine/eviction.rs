@@ -1,7 +1,7 @@
-//! Chooses the records that leave memory.
+//! Evicts the state machine's records from memory, to keep it within a budget.
 //!
-//! Streams follow the CLOCK policy. A name outlives its stream, because it saves one of the two index lookups of a later
-//! request for a seventh of the memory.
+//! Streams follow the CLOCK policy. A name record, which maps a path to its stream, stays in memory longer, because it
+//! saves one of the two index lookups of a later request for a seventh of the memory.
 
 use super::Machine;
 use super::residence::PAIR_BYTES;

@@ -1,4 +1,4 @@
-//! Expiry of streams and of unused staged parts.
+//! Expires streams, and staged parts (uploads for a snapshot) that no snapshot has used.
 //!
 //! Only commands change the state. An index says which streams are due, and the leader proposes their expiry.
 

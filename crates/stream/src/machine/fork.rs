@@ -1,4 +1,7 @@
-//! Forks: each group's side of the protocol in [`crate::fork`].
+//! Applies the steps that create and remove forks ([`crate::fork`]), at the fork's group and at its source's.
+//!
+//! A *hold* is the source's promise to keep a range of bytes for a fork. In an *audit*, the source checks with the fork
+//! of each hold that it still exists, so that stale holds are released.
 
 use super::chunk::set_manifest;
 use super::{Done, Machine};
@@ -27,7 +30,7 @@ impl Machine {
         std::mem::take(&mut self.cleanups)
     }
 
-    /// Where the own bytes of a fork in memory begin.
+    /// The offset at which a fork's own bytes begin, after the inherited ones. `None` unless it is a fork in memory.
     #[must_use]
     pub fn fork_offset(&self, object: u64) -> Option<Offset> {
         Some(self.streams.get(&object)?.origin()?.offset)

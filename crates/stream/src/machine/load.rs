@@ -1,4 +1,4 @@
-//! Loads a machine record by record, so that it need not all fit in memory.
+//! Loads the stream state machine from a checkpoint record by record, so that it need not all fit in memory.
 
 use super::{Machine, Options};
 use crate::history::Group;

@@ -1,4 +1,5 @@
-//! Maps a stored object back to its stream, for corruption reports and listings.
+//! Queries that describe streams: listings, a stream's source and forks, its end, and which stream owns a stored
+//! object.
 
 use super::Machine;
 use crate::fork::Phase;

@@ -1,7 +1,7 @@
 //! Tracks which records are in memory, and which a command or query needs.
 //!
-//! Streams, parts and names are loaded and evicted individually. This never affects a result: a command is applied only
-//! when its records are loaded, and only checkpointed records are evicted.
+//! Streams, snapshot parts and names (the index from paths to streams) are loaded and evicted individually. This never
+//! affects a result: a command is applied only when its records are loaded, and only checkpointed records are evicted.
 
 use super::{Machine, following};
 use crate::chunk::Change;
@@ -167,7 +167,7 @@ impl Machine {
         }
     }
 
-    /// The first key from `drawn` on that may be in use according to the store alone.
+    /// The first key from the random key `drawn` on that is unused in memory, if the store may have a record under it.
     fn missing_drawn(&self, drawn: Incarnation, stored: &dyn Fn(u64) -> bool) -> Option<u64> {
         let mut token = drawn;
         while self.uses(token.get()) {

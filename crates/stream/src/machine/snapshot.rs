@@ -1,4 +1,7 @@
-//! Snapshots, staged parts and retention.
+//! Applies the commands that upload and publish a stream's snapshot, and that discard the bytes it covers.
+//!
+//! A client sends a snapshot in one body, or first uploads (*stages*) it in parts. *Retention* discards the stream's
+//! bytes below an offset, which must not be past the latest snapshot.
 
 use super::{Done, Machine};
 use crate::chunk::Chunks;

@@ -1,4 +1,7 @@
 //! Commands of the subscription log, and their results.
+//!
+//! A subscription follows (*links*) streams. A *wake* notifies its webhook or wake stream of unacknowledged data, and a
+//! worker holds a lease on the wake while it processes that data.
 
 use super::links::Cursor;
 use super::pattern::Pattern;
@@ -36,7 +39,7 @@ pub enum Command {
     Configure(BTreeMap<String, Limits>),
 }
 
-/// What one account may have. It keeps what it already has beyond that.
+/// The limits of one account. An account that already exceeds them keeps what it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Subscriptions.

@@ -1,10 +1,10 @@
-//! The streams that one subscription follows, and its cursor in each.
+//! A subscription's *links*: the streams that it follows, and how far each is acknowledged.
 
 use crate::tail::{Position, Tail};
 use highwater_base::Offset;
 use serde::{Deserialize, Serialize};
 
-/// Streams of one subscription.
+/// The most streams of one subscription.
 pub const LINKS_MAX: usize = 50_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub(super) struct Link {
     seen: Position,
     pub tail: Option<Tail>,
     pub acked: Offset,
-    /// The last wake that listed this data: its generation, and the end that it gave.
+    /// The last wake (notification to the subscriber) that listed this data: its generation, and the end that it gave.
     pub offered: Option<(u64, Offset)>,
 }
 

@@ -1,5 +1,7 @@
 //! The state machine of all subscriptions (docs/adr/0014-subscriptions-on-a-stream.md).
 //!
+//! A subscription follows a set of streams, and notifies a webhook or another stream when they have new data.
+//!
 //! Commands are stored as JSON and the state in postcard form, so names and order are part of the format.
 
 mod command;

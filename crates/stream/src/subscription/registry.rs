@@ -1,4 +1,7 @@
-//! All subscriptions, and how they follow the stream groups.
+//! The registry of all subscriptions: applies their commands, enforces limits, and tracks the streams they follow.
+//!
+//! A *link* is one stream that one subscription follows. An *observation* reports which streams of a Raft group
+//! changed.
 
 use super::command::{Action, Command, Entry, Limits, Observation, Owner, Rejection, Reply, Settings};
 use super::links::{LINKS_MAX, Link};
@@ -9,13 +12,13 @@ use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every changed stream is compared with every subscription.
+/// The most subscriptions. It is limited because every changed stream is compared with every subscription.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 /// The limits of an account that has none configured, as in version 1.
 const UNCONFIGURED: Limits = Limits { subscriptions: 100, links: u64::MAX };
 
-/// Links of all subscriptions, which are all in memory.
+/// The most links of all subscriptions together, because they are all in memory.
 const ALL_LINKS_MAX: usize = 200_000;
 
 /// How long a replaced signing key stays published: well beyond the five-minute replay window.

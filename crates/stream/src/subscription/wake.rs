@@ -1,4 +1,8 @@
-//! One subscription: its wakes, leases and retries.
+//! The delivery state of one subscription: its wakes, leases and retries.
+//!
+//! A *wake* notifies the subscriber that streams have unacknowledged data, and its *offer* lists those streams with
+//! their ends. A worker holds a lease on the wake while it processes them. Each new wake has a higher *generation*,
+//! which fences earlier ones.
 
 use super::command::{Delivery, Entry, Owner, Rejection, Reply, Settings, Target};
 use super::links::{Cursor, Link};
@@ -8,7 +12,7 @@ use highwater_base::{Millis, Offset};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Streams in one wake: about 150 KB of JSON. The rest follow in the next one.
+/// The most streams in one wake: about 150 KB of JSON. The rest follow in the next one.
 const OFFERED_MAX: usize = 1_000;
 
 /// The shortest time that a delivery gets.
@@ -151,7 +155,7 @@ impl Subscription {
         Ok(self.wake(entry, self.settings.lease_ms, Some(worker.to_owned())))
     }
 
-    /// Continues a wake that nobody has leased, or begins the next generation.
+    /// Continues a wake that is not leased, or begins the next generation.
     fn wake(&mut self, entry: &Entry, for_ms: u64, holder: Option<String>) -> Reply {
         let continued = self.wake.take().filter(|wake| wake.holder.is_none()).map(|wake| wake.id);
         self.generation += u64::from(continued.is_none());

@@ -1,4 +1,5 @@
-//! The anchor: a file outside the log's directory that records how far the log was synced.
+//! Detects that the log was replaced by an older copy, with the *anchor*: a file outside the log's directory that
+//! records how far the log was synced.
 //!
 //! An older copy of a log is a valid log, so only a record kept elsewhere can reveal a rollback. The anchor is overwritten
 //! after each sync and is itself synced only on close. It may lag or be unreadable after a power failure, but it is never

@@ -1,4 +1,7 @@
 //! File operations in the log's directory.
+//!
+//! It holds the segments, the state file, and *spares*: preallocated files for future segments. The *reserve* file sets
+//! disk space aside, so that the state file can be replaced on a full disk.
 
 use crate::format::segment::{quarantined_name, segment_name, segment_number};
 use crate::format::state::State;

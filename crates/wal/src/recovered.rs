@@ -1,4 +1,5 @@
-//! The result of recovery.
+//! The result of WAL recovery: the surviving frames, and for each *owner* (a writer such as a Raft group) a verdict on
+//! whether it lost any.
 
 pub use crate::types::Verdict;
 

@@ -1,4 +1,7 @@
 //! Scans one segment for valid frames, corruption and a torn tail.
+//!
+//! Each sector ends with a *mark* that shows whether it was written for this segment. A finished segment ends with a
+//! *table* that lists each writer's range of frames. A *hole* is a place where frames may be missing.
 
 use crate::format::batch::{BATCH_HEADER, BatchHeader, BatchKind, FRAME_HEADER, FrameHeader, Table};
 use crate::format::sector::{DATA, PAGE_DATA, SECTOR, SectorState, classify, file_offset, mark};
@@ -79,8 +82,8 @@ impl SegmentImage {
         (1..self.pages).rev().find(touched).map_or(PAGE, |page| (page + 1) * PAGE)
     }
 
-    /// Whether a page is all zeros under a first mark that is nearly zero. Released logs skip such a page if it followed
-    /// the last batch at a restart, so there it is padding and not a hole.
+    /// Whether a page is all zeros under a first mark that is nearly zero. Logs written by released versions skip such
+    /// a page if it followed the last batch at a restart, so there it is padding and not a hole.
     fn is_padding(&self, page: u64) -> bool {
         let data = &self.data[(page * PAGE_DATA) as usize..][..PAGE_DATA as usize];
         mark(self.segment_id, page * SECTORS).count_ones() <= 2 && data.iter().all(|byte| *byte == 0)

@@ -1,4 +1,6 @@
-//! Frames, locations, options, verdicts, metrics and errors.
+//! The WAL's public types: frames, locations, options, recovery verdicts, metrics and errors.
+//!
+//! An *owner* is one of the writers that share the log, such as a Raft group.
 
 use bytes::Bytes;
 use highwater_base::OwnerId;
@@ -78,7 +80,7 @@ impl Default for Options {
     }
 }
 
-/// What to do with a log that is older than its anchor.
+/// What to do with a log that is older than its anchor, the file outside it that records how far it was synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rollback {
     /// Fail with [`OpenError::RolledBack`].
@@ -266,7 +268,7 @@ pub struct Metrics {
     pub segments_made: u64,
     /// Segments reclaimed.
     pub segments_released: u64,
-    /// Segments quarantined for marked owners.
+    /// Segments that left the log but whose files were kept, for owners that may have lost frames.
     pub segments_kept: u64,
     /// Bytes of the segments in use.
     pub log_bytes: u64,

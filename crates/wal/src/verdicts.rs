@@ -1,4 +1,7 @@
-//! Combines the scans of all segments into a verdict for each owner.
+//! Decides during recovery whether each *owner* (a writer such as a Raft group) lost frames, from all segment scans.
+//!
+//! Each owner's frames are numbered consecutively, so a gap shows a loss. A *hole* is a place in a segment where frames
+//! of unknown owners may be missing. A *mark* is a verdict of loss that the state file records.
 
 use crate::format::batch::Range;
 use crate::format::state::{LogOffset, OwnerState};

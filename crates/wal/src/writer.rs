@@ -96,7 +96,7 @@ struct Queue {
     stopping: bool,
     /// The writer thread, or a caller of [`WriterHandle::write_here`], is using the log.
     busy: bool,
-    /// The largest batch, in bytes on disk, that now costs one write and one short sync.
+    /// The largest batch, in bytes on disk, that can currently be written inline: with one write and one short sync.
     inline_bytes_max: u64,
     /// Why the writer no longer accepts work.
     ended: Option<Poisoned>,

@@ -1,4 +1,7 @@
-//! Batch headers, frame headers, and the table that ends a segment.
+//! Encodes and decodes batch headers, frame headers, and the table that ends a segment.
+//!
+//! A *frame* is one record of an *owner*, a writer such as a Raft group. A *batch* is the frames of one write. The
+//! *table* lists each owner's range of frames in the segment.
 
 use super::sector::SectorWriter;
 use super::{PAGE, SegmentId, u32_at, u64_at};

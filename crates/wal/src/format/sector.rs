@@ -1,4 +1,4 @@
-//! Sectors: 508 bytes of data and a 4-byte mark.
+//! Splits a segment's data into 512-byte sectors, each with 508 bytes of data and a 4-byte trailer called its *mark*.
 //!
 //! Segment files are recycled. The mark identifies the segment that wrote the sector, which distinguishes a torn write
 //! from corruption.

@@ -1,4 +1,7 @@
-//! The state file.
+//! Encodes and decodes the WAL's state file: how the last run ended, where the log starts, and how far it was synced.
+//!
+//! For each *owner* (a writer such as a Raft group) it also stores what is still needed, and a *mark*: the recorded
+//! verdict on whether that owner lost frames.
 
 use super::VERSION;
 use crate::types::Verdict;

@@ -1,4 +1,4 @@
-//! Appends batches, starts new segments and preallocates their files.
+//! Appends batches of frames to the log, starts new segments, and preallocates files for them (*spares*).
 
 use super::{Log, Owner, Segment, Tail};
 use crate::files::{Files, IoFailure, Spare};

@@ -1,4 +1,8 @@
-//! The log itself: blocking calls on a disk, without threads or clocks.
+//! The write-ahead log's main type, `Log`. Its calls block on the disk, and it uses no threads or clocks.
+//!
+//! An *owner* is a writer such as a Raft group. It is *marked* if it may have lost frames. A *spare* is a preallocated
+//! segment file. The *anchor* is a file outside the log that reveals a rollback. A failed write or sync *poisons* the
+//! log, which then accepts nothing more.
 
 mod append;
 mod open;
@@ -31,7 +35,7 @@ pub struct Log {
     options: Options,
     identity: u64,
     owners: BTreeMap<OwnerId, Owner>,
-    /// Owners that will release nothing more in this run.
+    /// Owners that will release nothing more until the log is reopened.
     abandoned: BTreeSet<OwnerId>,
     /// Oldest first. The last one accepts frames while `tail.open` is set.
     segments: Vec<Segment>,
@@ -168,7 +172,7 @@ impl Log {
         self.forget_owner(owner)
     }
 
-    /// Records that `owner` will neither append nor release again in this run.
+    /// Records that `owner` will neither append nor release again until the log is reopened.
     ///
     /// Its frames stay while the log has space. When the log would be full, the segments that only it needs are
     /// quarantined: their files are kept, they leave the log, and the owner is durably marked as damaged.

@@ -1,4 +1,7 @@
 //! Opens and recovers the log, and makes what survived durable before anything is appended.
+//!
+//! Recovery gives each *owner* (a writer such as a Raft group) a verdict, and *marks* those that may have lost frames.
+//! The *anchor*, a file outside the log that records how far it was synced, reveals a rollback to an older copy.
 
 use super::{Log, Owner, Segment, Tail};
 use crate::anchor::Anchor;

@@ -1,4 +1,7 @@
-//! Reclaims segments, and drops owners.
+//! Frees the WAL's oldest segments once no *owner* (a writer such as a Raft group) needs them, and drops owners.
+//!
+//! A *marked* owner may have lost frames, and an *abandoned* one will release nothing more until the log is reopened. A
+//! segment that only such owners need is *quarantined*: it leaves the log, but its file is kept.
 
 use super::{Log, Owner, Segment};
 use crate::files::{IoFailure, Spare};
@@ -98,7 +101,8 @@ impl Log {
         Ok(())
     }
 
-    /// Advances each owner's base to the start of segment `first`, which follows the `free` oldest.
+    /// Advances each owner's base, before which its frames are ignored, to the start of segment `first`. That segment
+    /// follows the `free` oldest.
     fn rebase(&mut self, free: usize, first: u64) {
         let base = LogOffset { segment: first, offset: 0 };
         for (owner, known) in &mut self.owners {

@@ -1,4 +1,6 @@
-//! Performs queued work on the log, for the writer thread and for inline writes.
+//! The WAL writer's loop: appends and syncs queued submissions, frees segments, and preallocates the next one's file.
+//!
+//! The same `Worker` serves *inline* writes, which a caller performs on its own thread while the writer is idle.
 
 use super::{Completion, Shared, Submission, panicked};
 use crate::log::{Log, SpareDone, SpareJob};

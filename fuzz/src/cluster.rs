@@ -1,4 +1,4 @@
-//! Fuzz targets for peer messages, cluster metadata and spools.
+//! Fuzz targets for peer messages, cluster metadata, and the logs and checkpoints of spools (queue partitions).
 
 use bytes::Bytes;
 use highwater_base::wire;

@@ -1,4 +1,4 @@
-//! The parsers of a database's outbox.
+//! A fuzz target for the parsers of a database's outbox, the table whose rows are sent as queue messages.
 
 use highwater_disk::{Disk as _, OpenMode};
 use highwater_sqlite::ffi::SqlValue;

@@ -1,4 +1,4 @@
-//! Fuzz targets for untrusted repository data: CAR files, values, commits and tree nodes.
+//! Fuzz targets for untrusted AT Protocol repository data: CAR files, values, commits and tree nodes.
 
 use bytes::Bytes;
 use highwater_repo::data::{decode, encode};

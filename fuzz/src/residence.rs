@@ -74,7 +74,7 @@ struct World {
     step: usize,
 }
 
-/// Small files, small blocks, early folds.
+/// Small files and blocks, and low delta limits so that the index is rewritten often.
 fn options() -> Options {
     Options {
         file_bytes_max: 128 << 10,

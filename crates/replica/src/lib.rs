@@ -1,21 +1,24 @@
 //! Primary-backup replication of the log of one spool (a set of message queues). A *copy* is a replica.
 //!
 //! # Purpose
-//! One [`SpoolCopy`] is one copy of one spool. The control group issues epochs and elects primaries; this crate streams
-//! the log, counts confirmations and truncates conflicting tails. It stores the same records as a Raft replica: an entry's term
-//! is its epoch, its index its LSN, and the hard state's term the promised epoch.
+//! A [`SpoolCopy`] is one replica of one spool. The control group (the Raft group for cluster metadata) issues epochs
+//! and elects primaries. This crate streams the log, counts acknowledgements and truncates conflicting tails.
+//!
+//! A replica stores the same records as a Raft replica. An entry's term is its epoch, and its index is its LSN. The
+//! hard state's term is the *promised epoch*: the replica has promised to reject all earlier ones.
 //!
 //! # Modules
-//! - `copy`: a copy in either role: sealing (rejecting older epochs), storing, applying
+//! - `copy`: what primaries and followers share: fencing older epochs (sealing), storing and applying entries
 //! - `primary`: streaming, the commit position, handover
 //! - `follower`: matching the primary's log
-//! - `log`: the unapplied entries in memory, and access to the applied ones in the archive
-//! - `message`: messages between copies
+//! - `log`: unapplied entries in memory, and access to applied entries on disk
+//! - `message`: messages between replicas
 //!
 //! # Invariants
-//! A write is committed when it is durable on the primary and on `numSync` other copies. A confirmation leaves only after
-//! what it confirms is durable. A copy takes nothing from an epoch below its promise. A process leads only an epoch that
-//! it was itself elected to.
+//! - A write is committed when it is durable on the primary and on `numSync` other replicas.
+//! - A replica acknowledges data only after it is durable.
+//! - A replica accepts nothing from an epoch below its promised epoch.
+//! - A process acts as primary only in an epoch for which that same process was elected.
 //!
 //! # Must not depend on
 //! Clocks, randomness or I/O.

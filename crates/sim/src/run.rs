@@ -2,6 +2,8 @@
 //!
 //! The safety phase injects faults. In the liveness phase they stop, and all pending work must finish. The durability
 //! scan cuts the power everywhere and checks all acknowledged data.
+//!
+//! The *world* is the whole simulated system: the server, its clients, the SQLite processes and the network.
 
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::message::Party;
@@ -17,7 +19,7 @@ const HEAL_EVENTS: u64 = 60_000;
 
 /// Milliseconds after which every expiring stream has expired. This exceeds any backward clock jump in a run.
 const RUN_OUT_MS: i64 = 10 * 365 * 24 * 3_600_000;
-/// Tenths of a second after which all of them are removed.
+/// The number of 100 ms ticks that the server gets to remove all expired streams.
 const RUN_OUT_TICKS: u32 = 30;
 
 /// The summary of a successful run.
@@ -112,7 +114,7 @@ fn live(world: &mut World) -> Checked {
     scan(world)
 }
 
-/// Each database, which now has nothing to send, starts again and calls `synced()` as a health check does.
+/// Restarts each database, which has nothing left to replicate, and calls `synced()` as a health check would.
 fn restart_idle_databases(world: &mut World) -> Checked {
     for index in 0..world.databases.len() {
         world.databases[index].close(&mut world.oracle);
@@ -161,7 +163,7 @@ fn converge(world: &mut World) -> Checked {
     if converged(world) { Ok(()) } else { Err(world.not_converged("the world does not converge")) }
 }
 
-/// Restores a database again if all its processes have lost the stream, as an operator would.
+/// Restores a database into a new process if all its processes have stopped permanently, as an operator would.
 fn replace_retired(world: &mut World) -> Checked {
     if !world.server.serves() {
         return Ok(());
@@ -212,7 +214,8 @@ fn scan(world: &mut World) -> Checked {
     expire_everything(world)
 }
 
-/// Advances time until every expiring stream and staged part has expired, then checks what remains.
+/// Advances time until every stream with an expiry and every unpublished snapshot part has expired, then checks what
+/// remains.
 fn expire_everything(world: &mut World) -> Checked {
     world.server.jump(RUN_OUT_MS);
     world.oracle.clock_jumped();

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Incarnation, Millis};
 
-/// The group's state apart from its streams.
+/// The Raft group's state that belongs to no single stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Group {
     /// The number of history events, such as restores.
     pub events: u64,
     /// The nonce of the latest history event, if there is one.
     pub nonce: u64,
-    /// When the current leader took over. Sliding expiries count from no earlier than this.
+    /// When the current leader took over. A leader change restarts every sliding TTL (idle timeout) from this time.
     pub lead: Millis,
 }
 
@@ -46,7 +46,7 @@ impl Group {
         Ok(group)
     }
 
-    /// The current incarnation ID of a stream that was last written under `token` in an earlier history.
+    /// Derives a stream's current incarnation ID from `token`, the ID that it had before the latest history event.
     ///
     /// It is derived on demand, so a history event costs nothing per stream. The nonce distinguishes two events even if
     /// a restore undid the first.

@@ -1,4 +1,7 @@
-//! Requests in flight end when the key, the account or the open mode that allowed them does.
+//! Tests that in-flight requests end when they lose authorization.
+//!
+//! That happens when their API key expires, the key or account is revoked, or the bucket changes owner. Requests
+//! without a key end when the server's first key is created.
 
 use crate::fake::{Fake, Stage};
 use crate::keys::{Keyed, PATH, TEXT, secret, value};
@@ -8,7 +11,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::time::Duration;
 
-/// On another server, an event stream outlived its key.
+/// Guards against a bug seen in another product, where an SSE response continued after its key became invalid.
 #[test]
 fn a_live_read_ends_with_its_key() {
     type End = fn(&Keyed, &str);
@@ -39,7 +42,8 @@ fn a_live_read_ends_with_its_key() {
             reader.write_all(&request("GET", &target, &[("authorization", &bearer)], b"")).expect("taken");
             eventually(|| keyed.fake.waiting() == 1);
             end(&keyed, &id);
-            // The connection's own timeout is far below the minute for which it would have waited.
+            // The socket's read timeout is 10 s, so the test fails if the server lets the live read run to its own
+            // timeout.
             if live == "sse" {
                 let mut events = String::new();
                 while !events.ends_with("0\r\n\r\n") {
@@ -162,7 +166,7 @@ fn long_response_is_aborted_on_revocation() {
         assert_eq!(&begin, b"HTTP/1.1 200", "{target}");
         assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
         let mut rest = Vec::new();
-        // Reset or closed, but before the length that was stated.
+        // The connection may be reset or closed, but must end before `Content-Length` bytes arrive.
         reader.read_to_end(&mut rest).ok();
         let head = rest.windows(4).position(|at| at == b"\r\n\r\n").expect("a head");
         let length = String::from_utf8_lossy(&rest[..head]).to_lowercase();

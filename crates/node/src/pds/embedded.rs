@@ -1,5 +1,5 @@
-//! An embedded node, which runs only the PDS partition, on its own WAL. It has no threads: its callers run its syncs,
-//! timers and checkpoints.
+//! A node embedded in the caller, which runs only the PDS's Raft group, on its own WAL. It starts no threads: syncs,
+//! timers and checkpoints run on the calling thread.
 
 use super::stopped::recovery;
 use crate::api::Unavailable;
@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const TICK_MS: u64 = 100;
-/// Ticks that one call of [`Embedded::maintain`] makes up for: enough to end the pause after a failed checkpoint.
+/// The most missed ticks that one call of [`Embedded::maintain`] runs. This covers the retry delay after a failed
+/// checkpoint.
 const TICKS_MAX: u64 = 11;
 
 pub(super) struct Embedded(Mutex<Option<Running>>);
@@ -32,7 +33,7 @@ struct Running {
 }
 
 impl Running {
-    /// Gives the core an input, and does the disk work that follows, except for checkpoints.
+    /// Passes an input to the state machine (`ShardCore`), and runs the resulting disk I/O, except for checkpoints.
     fn feed(&mut self, input: Input<u64>) {
         self.solo.turn([input]);
         self.settle();
@@ -84,13 +85,14 @@ impl Embedded {
         }
     }
 
-    /// Makes a request, and runs checkpoints if its response waits for one.
+    /// Submits a request and blocks for its response. Runs checkpoints meanwhile, since the response may depend on one.
     pub fn call(&self, input: impl FnOnce(u64) -> Input<u64>) -> Result<Answer, Unavailable> {
         let token = {
             let mut guard = self.lock();
             let running = guard.as_mut().ok_or(Unavailable::GroupRestarting)?;
             running.next_token += 1;
-            // So that a write which would not fit is rejected before it is proposed.
+            // Preallocate a WAL segment and update the free space, so that a write that does not fit is rejected before
+            // it is proposed.
             running.solo.make_spare();
             running.feed(input(running.next_token));
             running.next_token
@@ -123,7 +125,7 @@ impl Embedded {
         }
     }
 
-    /// Runs the checkpoint that is due, without blocking reads and writes. Returns whether one was.
+    /// Runs a checkpoint if one is due, without blocking reads and writes. Returns whether it ran one.
     fn checkpoint(&self) -> bool {
         let mut guard = self.lock();
         let Some(running) = guard.as_mut() else { return false };
@@ -139,7 +141,7 @@ impl Embedded {
         true
     }
 
-    /// Lets time pass up to `monotonic`, and runs a checkpoint if one is due.
+    /// Advances the timers to `monotonic` (in milliseconds), and runs a checkpoint if one is due.
     pub fn maintain(&self, monotonic: u64) {
         let mut guard = self.lock();
         let Some(running) = guard.as_mut() else { return };

@@ -1,6 +1,7 @@
 //! Faults that leave a node running: a wrong clock, a stalled, slow or nearly full disk, and links that work one way.
 //!
-//! Two happen at a time. Wherever enough replicas are unaffected, the work must have moved to them after ten seconds.
+//! Each *episode* injects two faults. After ten seconds, every partition with enough healthy replicas must be led by
+//! one of them.
 
 use super::faults::{self, heal, victim};
 use super::world::{Cluster, DATA, EPOCH, GROUPS, PDS, Workload};
@@ -18,7 +19,7 @@ const HANDOVER_MS: u64 = 10_000;
 /// Longer than the retention of messages, the dedup window and the lifetime of streams in the workloads.
 const JUMP_MS: i64 = 5 * 86_400_000;
 
-/// A little less than the two WAL segments that sends must leave free.
+/// A little less than two WAL segments, the free space that a node needs to accept queue messages.
 const NEARLY_FULL_BYTES: u64 = 250 << 10;
 
 /// The faults that are in effect. They outlast a restart.
@@ -38,7 +39,7 @@ impl Impairments {
     }
 }
 
-/// The nodes that an episode's faults keep from working.
+/// The nodes that an episode's faults have impaired.
 #[derive(Default)]
 struct Affected {
     nodes: BTreeSet<u64>,
@@ -75,7 +76,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
 fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let node = victim(cluster);
     cluster.run_for(2_000, workload)?;
-    // Leaderships that are still to return to their preferred nodes would change the terms too.
+    // Skip the check unless every leader is on its preferred node, because moving it there also changes the term.
     let settled = cluster.up.values().all(|process| {
         let core = process.solo.core();
         // The PDS has no preferred node.
@@ -105,7 +106,7 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
         inject(cluster, &mut affected);
     }
     cluster.run_for(300, workload)?;
-    // A stall shows only once the node has something to store.
+    // A stalled disk can be detected only when the node has a write pending.
     let idle = |node: &u64| cluster.up.get(node).is_none_or(|process| process.solo.appends_waiting() == 0);
     let noticeable = !cluster.impairments.stalled.iter().any(idle);
     cluster.run_for(HANDOVER_MS - 300, workload)?;
@@ -174,7 +175,8 @@ fn partitions(core: &ShardCore<u64>) -> impl Iterator<Item = u32> {
     core.routes().topology.partitions(GROUPS).map(|id| id.number(GROUPS))
 }
 
-/// Every partition that has enough unaffected replicas is served by one of them, and the status shows the trouble.
+/// Checks that every partition with enough unaffected replicas has a healthy leader. A leader that a fault hit must
+/// have recovered, and must not be reported as impaired.
 fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     let unaffected = |node: &u64| !affected.nodes.contains(node) && !affected.link_ends.contains(node);
     // The ends of a single link each form a majority with a third node.
@@ -196,13 +198,13 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     }
     for number in partitions(core).filter(|number| can_work(*number)) {
         let leader = core.routes().leaders.get(&number);
-        // A link to a node that no other reaches either is no reason to give up work.
+        // If one end of a broken link has another fault too, the link is no reason for the other end to step down.
         let link_matters = affected.link_ends.is_disjoint(&affected.nodes);
         let impaired = |node: &u64| {
             link_matters && affected.link_ends.contains(node)
                 || core.peers().health(*node).is_none_or(|health| health.impairment.is_some())
         };
-        // A node that was restarted may have come back in time.
+        // A node that crashed may have restarted in time to lead again.
         let moved = leader.is_some_and(|node| unaffected(node) || is_restored(cluster, *node) && !impaired(node));
         hold(Invariant::ImpairedNodeFailsOver, moved, || {
             let reports = Vec::from_iter(
@@ -215,7 +217,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     Ok(())
 }
 
-/// Whether a node has none of the faults, apart from a clock.
+/// Whether a node is free of disk faults and is not isolated. A wrong clock is ignored.
 fn is_restored(cluster: &Cluster, node: u64) -> bool {
     let full = cluster.disks[&node].free_bytes(DATA.as_ref()).is_ok_and(|free| free < NEARLY_FULL_BYTES);
     let cut =

@@ -1,4 +1,5 @@
-//! The requests that bind, restore and verify send to a stream, with retries.
+//! Blocking requests to a database's stream, with retries. They are used to bind (attach a database file to a stream),
+//! restore and verify.
 
 use super::errors::StreamError;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 /// within half a minute.
 const ATTEMPTS_MAX: u32 = 12;
 
-/// A stream that a command talks to.
+/// A client for one remote stream, with its retry limits.
 #[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) stream: Stream,
@@ -47,12 +48,12 @@ impl Remote {
         self.stream.url().to_string()
     }
 
-    /// The server's clock, if a response has shown it.
+    /// The server's time, if a response has reported it.
     pub(crate) fn server_time(&self) -> Option<Millis> {
         self.stream.client().server_time()
     }
 
-    /// The stream's metadata; `None` if our server reports that it does not exist.
+    /// Fetches the stream's metadata. Returns `None` only if the 404 comes from a Highwater server.
     pub(crate) fn find(&self) -> Result<Option<Found>, StreamError> {
         let mut identity = None;
         let answer = self.with_retries(|| {
@@ -100,7 +101,7 @@ impl Remote {
             return Err(StreamError::Foreign { url: self.url(), found });
         }
         if head.retained > Offset(0) {
-            // Its snapshot identifies it.
+            // Retention removed the header, so the format can only be checked from the snapshot.
             return Ok(true);
         }
         if head.next == Offset(0) {
@@ -120,7 +121,7 @@ impl Remote {
         }
     }
 
-    /// The bytes from `at` on, as the leader has them.
+    /// Reads from the leader, starting at offset `at`.
     pub(crate) fn read(
         &self,
         at: Offset,
@@ -147,7 +148,7 @@ impl Remote {
         }
     }
 
-    /// The binding for a database on this stream.
+    /// Builds the record that ties a database file to this stream.
     pub(crate) fn bound(&self, found: &Found, end: Offset) -> BoundStream {
         BoundStream {
             url: self.url(),
@@ -164,7 +165,7 @@ impl Remote {
         for attempts in 1.. {
             let answer = attempt();
             let is_temporary = match &answer.outcome {
-                // A web page at the URL does not go away.
+                // An unrecognized 2xx response is probably an unrelated web page, so try only three times.
                 Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
                 Outcome::Refused(rejection) => matches!(rejection.status, 408 | 429 | 500..=599),
                 _ => false,

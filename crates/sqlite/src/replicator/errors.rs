@@ -5,7 +5,8 @@ use crate::engine::StopReason;
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
-/// Why `synced()` did not resolve. Replication continues in every case except a stop.
+/// Why `synced()`, which waits for the server to acknowledge commits, failed. Replication continues unless the error is
+/// `Stopped`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SyncedError {
     /// The wait timed out.
@@ -19,10 +20,10 @@ pub enum SyncedError {
         commits: u64,
         /// Milliseconds waited.
         waited_ms: u64,
-        /// The status page's condition and last error; empty if unknown.
+        /// The replication state and last error, as the database's status reports them. Empty if unknown.
         trouble: String,
     },
-    /// The database stopped: it was fenced, or its stream is no longer the one it knew.
+    /// The database stopped, for example because another writer fenced it or its stream was replaced.
     #[error("{0}")]
     Stopped(StopReason),
     /// The process forked, and this is the child.
@@ -66,7 +67,7 @@ pub enum StreamError {
     NoServerIdentity {
         /// The address.
         url: String,
-        /// What came back.
+        /// A description of the response.
         found: String,
     },
     /// The server uses another protocol version.
@@ -74,9 +75,9 @@ pub enum StreamError {
     ProtocolMismatch {
         /// The address.
         url: String,
-        /// Theirs.
+        /// The server's protocol version.
         found: u32,
-        /// Ours.
+        /// This client's protocol version.
         expected: u32,
     },
     /// The stream does not exist.
@@ -93,7 +94,7 @@ pub enum StreamError {
         /// What it holds.
         found: String,
     },
-    /// A file is to be bound to a stream that holds a database already.
+    /// A database file cannot be bound (attached) to the stream, because the stream already holds a database.
     #[error(
         "not_empty: {url} already holds a database; restore it to a new path with `highwater db restore {url} FILE`, \
          or bind this file to another URL"
@@ -114,7 +115,7 @@ pub enum StreamError {
         /// The address.
         url: String,
     },
-    /// The stream's beginning was dropped, and it can be read from a snapshot only.
+    /// Retention removed the start of the stream, so reading must begin from a snapshot.
     #[error(
         "retained: retention has removed that part of {url}, which starts at offset {retained}; `highwater db history` \
          shows what can be restored"
@@ -122,13 +123,13 @@ pub enum StreamError {
     Retained {
         /// The address.
         url: String,
-        /// Its first byte.
+        /// The offset of the oldest byte that remains.
         retained: u64,
     },
     /// The server or a proxy rejected the request.
     #[error("{code}: {url} answered {found}")]
     Refused {
-        /// The condition, as the status page would name it.
+        /// The error code, as the database's status would report it.
         code: &'static str,
         /// The address.
         url: String,
@@ -140,20 +141,20 @@ pub enum StreamError {
     Unreachable {
         /// The address.
         url: String,
-        /// Why.
+        /// The connection error.
         found: String,
     },
-    /// The stream's bytes are not what the format says.
+    /// The stream's data is corrupt.
     #[error("damaged: the stream {url} cannot be read past offset {offset}: {found}")]
     Damaged {
         /// The address.
         url: String,
-        /// Where.
+        /// The offset of the corruption.
         offset: u64,
         /// What is wrong there.
         found: String,
     },
-    /// The stream changed its history, or was replaced, while it was read.
+    /// The stream was restored or recreated during the read.
     #[error("recreated: the stream {url} was replaced during the read; try again")]
     Replaced {
         /// The address.

@@ -1,4 +1,4 @@
-//! Compaction reclaims the space of mostly dead data files.
+//! Tests of compaction, which reclaims the space of data files that hold mostly deleted (dead) data.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, small};
 use highwater_base::Random;
@@ -8,7 +8,7 @@ use highwater_store::ReadError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Ten objects of 60,000 bytes, of which every third stays; what stays is spread over all files.
+/// Writes ten objects of 60,000 bytes and keeps every third, so that live data is spread over all files.
 fn mostly_dead(disk: &SimDisk) -> World {
     let mut world = World::new(disk, small());
     for object in 0..10 {
@@ -40,7 +40,7 @@ fn mostly_dead_file_is_compacted() {
     assert!(!world.store.compaction_due());
 }
 
-/// A reader's plan outlives the file, and a new plan finds the bytes.
+/// A read plan lists file locations. If compaction removes the file, the read fails with `Moved` and a new plan works.
 #[test]
 fn read_during_compaction_replans_and_succeeds() {
     let mut world = mostly_dead(&new_disk(1));
@@ -54,7 +54,7 @@ fn read_during_compaction_replans_and_succeeds() {
     assert_eq!(world.read(0, 0, 60_000).expect("the new location"), bytes);
 }
 
-/// A copy would give a corrupt block a valid checksum.
+/// Compaction must not copy a corrupt block, because the copy would get a valid checksum.
 #[test]
 fn compaction_skips_only_the_corrupt_extent() {
     let disk = new_disk(1);
@@ -139,7 +139,7 @@ fn power_loss_during_compaction_loses_nothing() {
         }
         let (log, commands) = dead.map(|world| (world.log, world.commands)).unwrap_or_default();
         let world = World::open(Arc::new(disk.clone()), small(), log, commands);
-        // Opening checks states and payload against the commands that the found state covers.
+        // `World::open` checks the recovered states and payload against the commands up to the recovered position.
         let mut world = world.unwrap_or_else(|error| panic!("{context}: {error}"));
         let applied = world.store.status().applied;
         assert!(applied == done || applied == begun, "{context}: {applied}");
@@ -150,8 +150,9 @@ fn power_loss_during_compaction_loses_nothing() {
     }
 }
 
-/// In Ursula's reports 107 and 111, the log and the journal never shrank after deletions. Here streams are created,
-/// grown and deleted for a long time, and disk use stays within a small multiple of the live data.
+/// Creates, grows and deletes streams for a long time. Disk use must stay within a small multiple of the live data.
+/// Ursula, another stream server, had bugs (its reports 107 and 111) in which deletions never shrank the log and
+/// journal.
 #[test]
 fn disk_use_stays_bounded_by_live_data() {
     let disk = new_disk(1);

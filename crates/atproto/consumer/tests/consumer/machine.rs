@@ -1,4 +1,4 @@
-//! An in-memory driver of the PDS state machine. Every transaction is durable and sent immediately.
+//! Test fixture: runs the PDS state machine in memory. Every transaction commits and sends its firehose events at once.
 
 use crate::stream::did;
 use bytes::Bytes;
@@ -78,7 +78,8 @@ impl Machine {
         }
     }
 
-    /// Commits a status change, or its fallback if there is no space for events.
+    /// Commits an account status change. If the log is full (`has_space` is false), commits the version without
+    /// firehose events, if there is one.
     fn transition(&mut self, transition: Transition, has_space: bool) {
         if has_space {
             self.commit_draft(&transition.draft);
@@ -101,7 +102,7 @@ impl Machine {
         let handle = format!("{name}.pds.example").parse().expect("a handle");
         let account = Account::new((id, did(&name), handle), stored, self.now);
         let transition = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("a new account");
-        // Without space, the account is created unannounced or not at all.
+        // If the log is full, the account is created without firehose events, or not at all.
         self.transition(transition, has_space);
     }
 
@@ -113,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Writes, if the account may.
+    /// Commits record writes to the account's repository. Fails if the account's status forbids writes.
     pub fn write(&mut self, id: AccountId, writes: &[Write]) -> Result<(), Refused> {
         let account = self.state.accounts[&id].clone();
         transaction::may_write(&account)?;
@@ -129,7 +130,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Restarts, forgetting numbers that never became durable. Returns the number of events sent at startup.
+    /// Simulates a restart, which forgets sequence numbers that never became durable. Returns the number of events sent
+    /// at startup.
     pub fn boot(&mut self) -> usize {
         self.sequence = self.state.sequence.clone();
         self.announce_due()
@@ -186,7 +188,7 @@ impl Machine {
         info.into_iter().chain(kept.map(|(.., message)| message.clone())).collect()
     }
 
-    /// The records of an account that has any.
+    /// The path and CID of each record in the account's repository.
     pub fn records(&self, account: &Account) -> Vec<(String, Cid)> {
         let Some(head) = account.head else { return Vec::new() };
         let (mut walk, mut records) = (Walk::new(&Tree::open(head.data, &self.blocks).expect("intact")), Vec::new());

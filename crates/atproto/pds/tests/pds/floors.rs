@@ -1,6 +1,8 @@
-//! Property tests: no sequence number is reused, under any series of backups, restores and clock changes.
+//! Property tests: no firehose sequence number is reused, under any series of backups, restores and clock changes.
 //!
-//! The *lost run* is what the server did after the backup was taken, which a restore discards.
+//! The *lost run* is what the server did after the backup was taken, which a restore discards. A restore raises the
+//! *floor* of new sequence numbers to skip those that the lost run may have issued. A *witness* is a file that records
+//! the highest number issued, and is stored outside the PDS directory.
 
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::restore::{self, Lost, Marker, Plan, RestoreError};
@@ -15,7 +17,7 @@ const SENT_MAX: u64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// Send this many frames.
+    /// Send this many firehose events.
     Send(u64),
     Backup,
     /// Restore one of the backups.
@@ -40,7 +42,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The source of knowledge about the lost run's numbers.
+/// Where a restore learns the highest sequence number that the lost run issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HighWaterMark {
     /// A file outside the volume.

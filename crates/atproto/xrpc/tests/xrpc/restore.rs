@@ -1,4 +1,8 @@
-//! A restore revives nothing that was spent, and follows the directory, which was not restored.
+//! Tests of a PDS that was restored from a backup.
+//!
+//! Invites, one-time tokens and refresh tokens in the backup must be rejected, because they may have been used since.
+//! The PLC directory is not rolled back, so the PDS must catch up with each account's current DID document (handle,
+//! signing key and endpoint). Only then does it *announce* the account, by sending its firehose events.
 
 use crate::auth_server::{AuthServer, PASSWORD, refused};
 use crate::identity::is_signed_by_published_key;
@@ -27,7 +31,8 @@ fn back_up(network: &Network, home: AuthServer) -> (AuthServer, TempDir) {
     (network.server_in(directory), backup)
 }
 
-/// Clients are told to retry, and never that the account is deactivated or unknown.
+/// Asserts that requests for an unannounced account get a retryable 503. The account must never appear deactivated or
+/// unknown.
 fn assert_waits(home: &AuthServer, person: &Person) {
     let did = &person.did;
     let session = home.try_login(did, PASSWORD).ok();

@@ -1,4 +1,7 @@
-//! The replicated state of the PDS, and its objects in the store (`docs/formats/pds-directory.md`).
+//! The Raft state machine of the PDS (`docs/formats/pds-directory.md`).
+//!
+//! A checkpoint has two parts. Firehose events, account data and blobs are *objects* in the store, each under a `u64`
+//! key. The remaining state is one metadata record, called `machine` here.
 
 use crate::api::pds::{Command, Identity};
 use crate::runtime::error::PartitionError;
@@ -19,14 +22,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The key of the object that holds all firehose events.
 pub const EVENTS: u64 = 1;
 
-/// Starts the machine's bytes in a checkpoint. In directory layout 1 they are only the encoded [`State`], which starts
-/// with a small version number.
+/// The prefix of a checkpoint's metadata record. In directory layout 1 the record has no prefix: it is only the encoded
+/// [`State`], which starts with a small version number.
 const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
 
-// An object key is the account ID shifted left by two bits.
+// The key of an account's object is the account ID shifted left by two bits. The low bits give the object's type.
 const _: () = assert!(AccountId::MAX <= u64::MAX >> 2);
 
-/// The key of the object that holds an account's row and blocks.
+/// The key of the object that holds an account's metadata (its *row*) and repository blocks.
 #[must_use]
 pub fn row_object(account: AccountId) -> u64 {
     account.0 << 2 | 2
@@ -45,8 +48,8 @@ fn upload_object(upload: u64) -> u64 {
     upload << 3 | 5
 }
 
-/// Prepares the store for an operation on `object`. PDS objects are always resident, so one that is not resident does
-/// not exist, and any match in the index's table belongs to another object.
+/// Prepares the store for an operation on `object`. All PDS objects are kept in memory, so one that is not in memory
+/// does not exist. A match in the on-disk index's filters is a false positive.
 fn with_object(store: &mut Store, object: u64) -> &mut Store {
     store.note_absent(object);
     store
@@ -55,13 +58,13 @@ fn with_object(store: &mut Store, object: u64) -> &mut Store {
 /// The metadata of the PDS's Raft group.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Group {
-    /// Identifies its history. A restore starts a new lineage.
+    /// Identifies one continuous history of the PDS. A restore starts a new one.
     pub lineage: Lineage,
-    /// The settings with which it last became ready.
+    /// The settings that the PDS had when it last became ready.
     pub identity: Option<Identity>,
     /// Whether the startup work after a creation, a migration or a restore is done.
     pub is_ready: bool,
-    /// Whether it was taken out of a cluster, and so may have lost writes that relays have seen.
+    /// Whether this state was detached from its cluster. If so, it may lack writes that relays have seen.
     pub needs_restore: bool,
 }
 
@@ -90,7 +93,7 @@ pub struct PdsState {
 }
 
 impl PdsState {
-    /// Loads a checkpoint from the machine's bytes and the store's objects.
+    /// Loads a checkpoint from its metadata record and the store's objects.
     /// # Errors
     /// The store is unreadable or corrupt.
     pub fn load(machine: &Bytes, opening: Opening) -> Result<(Self, Store), String> {
@@ -110,7 +113,7 @@ impl PdsState {
         Ok(Self { state: State::decode_rest(Bytes::copy_from_slice(rest))?, group, ..Self::default() })
     }
 
-    /// The lineage in the machine's bytes of a checkpoint, if they are intact and have one.
+    /// Reads the lineage from a checkpoint's metadata record. Returns `None` if the record is corrupt or has none.
     pub(crate) fn stored_lineage(machine: &[u8]) -> Option<Lineage> {
         let (group, _) = wire::decode_prefix::<Group>(machine.strip_prefix(&TAG)?).ok()?;
         Some(group.lineage)
@@ -280,7 +283,7 @@ impl PdsState {
         self.changed.insert(object);
     }
 
-    /// The states of the objects that changed since the last call; `None` for one that is gone.
+    /// The encoded state of each object that changed since the last call, or `None` if it was deleted.
     pub fn take_changed(&mut self) -> Vec<(u64, Option<Bytes>)> {
         let changed = self.state.take_changed();
         let private = self.state.private.take_changed();

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// Which server, and by what right.
+/// The server and the API key to use with it.
 #[derive(Debug, Args)]
 pub struct Target {
     /// Server URL

@@ -1,4 +1,5 @@
-//! The follower on valid streams.
+//! Tests that the follower, a firehose consumer that verifies events and keeps a copy of each repository, stays in sync
+//! with a server whose events are valid.
 
 use crate::stream::{BEGIN, Server, create, delete, did, error, info, path, update};
 use bytes::Bytes;
@@ -172,7 +173,7 @@ fn commits_wait_for_a_pending_fetch() {
     assert_matches(&follower, &server);
 }
 
-/// An export may be ahead of the stream, so the next events are already applied.
+/// A fetched repository may be ahead of the firehose, and then already includes the next commits.
 #[test]
 fn events_older_than_a_fetch_are_ignored_as_expected() {
     let mut server = Server::with(&["one"]);

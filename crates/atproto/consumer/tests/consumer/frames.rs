@@ -1,4 +1,4 @@
-//! Decoding of byte-exact messages, valid and invalid.
+//! Tests the decoding of valid and invalid firehose messages, which are spelled out here as CBOR bytes.
 
 use bytes::Bytes;
 use highwater_consumer::Frame;

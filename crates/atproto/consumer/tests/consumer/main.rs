@@ -1,4 +1,4 @@
-//! Tests of the follower and the relay model, on valid and invalid streams.
+//! Tests of the follower (a verifying firehose consumer) and the relay model, on valid and invalid firehose streams.
 
 mod follower;
 mod frames;

@@ -1,4 +1,5 @@
-//! Checks the PDS state machine with a follower over random account histories.
+//! Runs the PDS state machine through random account histories, and checks that a follower (a verifying firehose
+//! consumer) finds no violation and ends with the server's state.
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
@@ -23,7 +24,7 @@ struct History {
     /// The number of events delivered to the follower.
     read: usize,
     found: Vec<Output>,
-    /// Accounts that the lost run announced and the backup cannot correct.
+    /// Accounts left out of the checks, because the restore sends no event to correct what the lost run sent for them.
     unknown: BTreeSet<AccountId>,
 }
 
@@ -155,7 +156,7 @@ impl History {
     }
 }
 
-/// Covers creation, writes, every status change, events that do not fit, and restarts.
+/// Covers creation, writes, every status change, events for which the WAL has no space, and restarts.
 #[test]
 fn follower_converges_over_random_histories() {
     let mut events = 0;
@@ -176,7 +177,7 @@ fn follower_converges_over_random_histories() {
     assert!(events > 700, "{events} events");
 }
 
-/// The restore is interrupted by crashes. The lost run's follower must converge on the backup and continue.
+/// Crashes interrupt the restore. A follower that read the lost run must converge on the backup and continue.
 #[test]
 fn follower_converges_after_interrupted_restores() {
     for seed in 100..108 {

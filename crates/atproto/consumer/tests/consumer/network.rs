@@ -1,4 +1,5 @@
-//! A server and a relay in virtual time, connected by a socket with a limited buffer.
+//! A test fixture that connects a simulated PDS to the relay model, in virtual time, through a socket with a limited
+//! buffer.
 
 use crate::stream::{TIME, did, error, info};
 use bytes::Bytes;
@@ -90,7 +91,7 @@ impl Network {
         self.ceiling
     }
 
-    /// Simulates a restore.
+    /// Simulates a restore: drops all events, skips sequence numbers, and sends `#account` and `#sync` for each DID.
     pub fn restore(&mut self, dids: &[Did], rev: Tid) {
         let before = self.ceiling;
         self.window.clear();

@@ -1,4 +1,5 @@
-//! The relay model's behaviour, in virtual time.
+//! Tests the model of the network's relay in virtual time: its rate and account limits, reconnection, cursors, and
+//! which events it drops. A *host* is the PDS that the relay reads.
 
 use crate::network::{Network, account, dids, sync};
 use crate::stream::{BEGIN, Server, create, did, update};
@@ -90,8 +91,8 @@ fn resumed() -> Network {
     network
 }
 
-/// indigo#1231: a server's numbers restarted below the relay's cursor, and every crawl request redialed with the same
-/// cursor. Only a floor above that cursor helps.
+/// If a server's sequence numbers restart below the relay's cursor, every crawl request redials with that same cursor
+/// and fails. The relay recovers only once the server's numbers exceed the cursor.
 #[test]
 fn future_cursor_sticks_until_numbers_pass_it() {
     let mut network = resumed();

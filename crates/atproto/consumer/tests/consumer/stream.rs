@@ -1,4 +1,4 @@
-//! A conforming in-memory server whose messages a test can modify before encoding.
+//! An in-memory PDS for tests that sends valid firehose messages. A test can modify a commit before it is encoded.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -54,7 +54,7 @@ pub struct CommitEvent {
     pub operations: Vec<Operation>,
     pub commit: Commit,
     pub root: Cid,
-    /// The first is the commit's.
+    /// The blocks of the event's CAR file, starting with the commit block.
     pub blocks: Vec<(Cid, Bytes)>,
     /// Blocks that are new: nodes and records.
     pub made: Vec<Cid>,
@@ -242,7 +242,7 @@ impl Server {
         self.send_commit(&event)
     }
 
-    /// A fresh commit over the present tree, which is not sent yet.
+    /// Signs a commit of the unchanged tree at a new revision, without sending an event.
     pub fn recommit(&mut self, name: &str) -> Commit {
         let rev = self.rev(name);
         let bot = self.bot(name);
@@ -266,7 +266,8 @@ impl Server {
         self.event("#sync", 5, rest, &did(name), Some(rev))
     }
 
-    /// Simulates a restore: raises the floor and announces every account with a fresh commit.
+    /// Simulates a restore: skips sequence numbers, then sends `#account` and `#sync` at a new revision for every
+    /// account.
     pub fn restore(&mut self) {
         self.sequence += 1_000_000_000_000;
         self.sent.clear();

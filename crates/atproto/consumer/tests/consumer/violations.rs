@@ -1,4 +1,5 @@
-//! Streams with one violation each. The follower must name it and keep its state intact.
+//! Tests firehose streams with one protocol violation each. The follower (the verifying consumer) must report the
+//! violation and keep its copy of the repository intact.
 
 use crate::follower::{assert_matches, follower, read, read_all};
 use crate::stream::{BEGIN, CommitEvent, Server, create, delete, did, error, info, path, record, update};
@@ -195,7 +196,7 @@ fn invalid_records_are_detected() {
     }
 }
 
-/// cirrus#169: one commit without `prevData` made a strict relay freeze a repository for 106 days.
+/// One commit without `prevData` can make a strict relay stop following a repository.
 #[test]
 fn missing_prev_data_is_detected() {
     assert_violation(
@@ -204,7 +205,7 @@ fn missing_prev_data_is_detected() {
     );
 }
 
-/// atproto#3580: commits A, B and C of one account were sent as A, C, B.
+/// A faulty server sends commits A, B and C of one account in the order A, C, B.
 #[test]
 fn reordered_commits_are_detected() {
     let (mut server, mut follower) = followed();
@@ -222,7 +223,7 @@ fn reordered_commits_are_detected() {
     assert_matches(&follower, &server);
 }
 
-/// atproto#2400: a cursor skipped an event that was written at the same time as another.
+/// A faulty server skips an event when it resumes from a cursor, as can happen with concurrent writes.
 #[test]
 fn skipped_event_is_detected_by_the_next() {
     let (mut server, mut follower) = followed();
@@ -265,7 +266,7 @@ fn future_revision_is_a_violation_and_old_one_is_ignored() {
     let found = read(&mut follower, &mut server, message);
     let sequence = server.sequence;
     assert_eq!(found, [Output::Ignored { sequence, did: did("one"), rev: event.rev, held: event.rev, fetched: false }]);
-    // A restore without a fresh commit would send a revision that consumers already have.
+    // A restore that signed no new commit would send a revision that consumers already have.
     let message = server.sync("one", &event.commit);
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Ignored { .. }]));
 }
@@ -301,7 +302,7 @@ fn sync_must_hold_exactly_its_commit() {
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Advanced { .. }]));
 }
 
-/// An announced gap explains a broken chain.
+/// After an `OutdatedCursor` message, a missing commit is expected.
 #[test]
 fn announced_gap_is_not_a_violation() {
     let (mut server, mut follower) = followed();

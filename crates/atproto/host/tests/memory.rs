@@ -1,4 +1,4 @@
-//! Memory use per account, under load and at rest.
+//! Tests the limits on memory use per account, under load and when idle.
 //!
 //! Allocations are counted for the whole process, so this binary has only one test.
 
@@ -68,7 +68,7 @@ impl Server {
         self.worker.run_once();
     }
 
-    /// Allocated bytes, excluding the frame ring, which has its own global limit.
+    /// Allocated bytes, excluding the buffer of recent firehose frames, which has its own global limit.
     fn held(&self) -> i64 {
         counting::held() - self.host.status().ring.bytes as i64
     }

@@ -1,4 +1,5 @@
-//! Tests of blob storage on a simulated disk.
+//! Tests of blob files on a simulated disk: uploads, deletion and the *sweep*, a startup scan that removes orphan files
+//! and reports missing ones. A blob's *row* is its metadata in the PDS state.
 
 use super::*;
 use highwater_disk::SimDisk;

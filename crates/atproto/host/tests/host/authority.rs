@@ -1,4 +1,4 @@
-//! Requests whose credential is revoked before their transaction runs.
+//! Tests that a request is rejected if its credential is revoked after authentication but before its transaction runs.
 
 use crate::support::{Server, batch, put};
 use highwater_host::{AccessError, Authority, Caller, Change as Lifecycle, Pending, Refused, WriteRefused};

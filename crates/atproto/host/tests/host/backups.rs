@@ -1,4 +1,4 @@
-//! Backups and their verification.
+//! Tests that a backup of a running PDS is consistent, and that `verify` detects faults without changing any file.
 
 use crate::support::{DATA, Server, SetClock, batch, options, put, seqs, try_open};
 use bytes::Bytes;
@@ -110,7 +110,7 @@ impl SecretCipher for BrokenCipher {
     }
 }
 
-/// Reporting corruption could make the operator restore an older backup over good data.
+/// A file from a newer release must not be called corrupt, or the operator might restore a backup over good data.
 #[test]
 fn newer_version_is_not_reported_as_corrupt() {
     let later = |bytes: Vec<u8>| {
@@ -178,8 +178,8 @@ impl Watcher for Writes {
     }
 }
 
-/// Regression: the backup read its floor last. With concurrent writes the floor was above all its data, which looks
-/// like a truncated WAL.
+/// Regression: the backup read the sequence floor (the high-water mark of firehose sequence numbers) last. With
+/// concurrent writes the floor was above all of the backup's events, which looks like a truncated WAL.
 #[test]
 fn backup_is_consistent_under_concurrent_writes() {
     let mut server = Server::new(5);

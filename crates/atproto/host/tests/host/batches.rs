@@ -1,4 +1,4 @@
-//! Several writes to one key in one commit.
+//! Tests that several writes to one record key in one commit apply in order, and fail together if one is invalid.
 
 use crate::support::{Server, check_chains, record, write_of};
 use highwater_host::Action::{Create, Delete, Put, Remove, Update};

@@ -1,4 +1,4 @@
-//! Blobs and sessions of a running PDS, with power failures.
+//! Tests when the PDS serves, expires and deletes blobs, and that blobs and refresh tokens survive power failures.
 
 use crate::support::{self, Server, SetClock, options, write_of};
 use highwater_disk::SimDisk;

@@ -1,4 +1,4 @@
-//! A corrupt latest checkpoint is reported, and no file is deleted.
+//! Tests that the PDS refuses to open, and deletes no file, if its latest checkpoint is corrupt.
 
 use crate::support::{DATA, Server, SetClock, try_open};
 use highwater_disk::{Disk, SimDisk};
@@ -32,7 +32,7 @@ fn log_segments(disk: &SimDisk) -> usize {
     disk.list(&log).expect("listed").iter().filter(|name| name.ends_with(".segment")).count()
 }
 
-/// Flips a bit at the end of the latest index delta, and checks that opening fails.
+/// Flips a bit in the index's latest update, which starts at offset `delta`, and checks that opening fails.
 fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
     let (path, end) = index(disk);
     assert!(delta < end, "a delta was written");

@@ -1,4 +1,8 @@
-//! Sequence numbers are never reused, whichever backups are restored in whichever order.
+//! Tests that firehose sequence numbers are never reused, whichever backups are restored in whichever order.
+//!
+//! A restore raises the *floor*, a number that all later sequence numbers exceed. A *witness* is a file outside the PDS
+//! directory that records the highest numbers issued, so it survives a rollback of that directory. The *marker* is a
+//! file with which the operator tells startup that the directory was restored.
 
 use crate::support::{self, DATA, Server, SetClock, exists, options, seqs, try_open};
 use highwater_disk::{Disk as _, SimDisk};
@@ -252,7 +256,7 @@ fn witness_is_written_before_first_account_is_acknowledged() {
     }
 }
 
-/// The first account is recorded immediately, not at the first checkpoint five minutes later.
+/// The witness records the first account immediately, not at the first checkpoint five minutes later.
 #[test]
 fn crash_after_first_account_leaves_a_witness() {
     let mut machine = Machine::new(4, beside());
@@ -269,7 +273,7 @@ fn crash_after_first_account_leaves_a_witness() {
     assert!(refused.contains("is invalid") && refused.contains("accounts may have existed"), "{refused}");
 }
 
-/// The witness file next to the PDS directory detects this without any setting.
+/// The witness file next to the PDS directory detects a rollback without any configuration.
 #[test]
 fn rollback_of_pds_directory_is_detected() {
     let mut machine = Machine::new(5, beside());

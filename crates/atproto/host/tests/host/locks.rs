@@ -1,5 +1,5 @@
-//! Locking an account always succeeds: on a full disk, with a full WAL, and under heavy writes. See
-//! `docs/adr/0010-room-for-locks.md`.
+//! Tests that the operator can lock (suspend) an account on a full disk, with a full WAL, and under heavy writes. The
+//! *reserve* is WAL space that ordinary writes may not use. See `docs/adr/0010-room-for-locks.md`.
 
 use crate::support::{Server, SetClock, batch, join, open_node, options, put};
 use highwater_disk::SimDisk;
@@ -71,7 +71,8 @@ fn write_batch_cannot_use_the_lock_reserve() {
     }
 }
 
-/// Deletes, like a queue's receives and acks, go on after other writes have stopped.
+/// Streams share the WAL with the PDS. Their deletes, like a queue's receives and acks, are still accepted after other
+/// writes are rejected, but must leave space for locks.
 #[test]
 fn streams_cannot_use_the_lock_reserve() {
     let (disk, clock) = (SimDisk::new(21), SetClock::new());

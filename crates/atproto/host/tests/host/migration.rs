@@ -1,4 +1,5 @@
-//! Directories of layout 1 are migrated without an event, wherever the power is cut.
+//! Tests the upgrade of a PDS directory from layout (format version) 1. It must lose no data and send no firehose
+//! event, wherever the power is cut.
 
 use crate::blobs::{read, referring, upload};
 use crate::support::{DATA, Server, SetClock, exists, join, open_node, options, record, try_open};
@@ -34,7 +35,7 @@ fn open_log(disk: &SimDisk) -> (Log, highwater_wal::Recovered) {
         .expect("opened")
 }
 
-/// Writes real records as the earlier release did: bare in the WAL, with blobs as files.
+/// Builds a directory of layout 1: its WAL records have no log entry header, and its blobs are files.
 fn legacy() -> Legacy {
     let mut server = Server::new(1);
     let account = server.account();
@@ -51,7 +52,7 @@ fn legacy() -> Legacy {
     let replayed = recovered.replay(
         |_| true,
         |frame| {
-            // The command's tag, and the record's version.
+            // Select the PDS records, by the command's tag and the record's version.
             if frame.kind == 2 && frame.payload.get(header - 1..header + 2) == Some(&[0, 1, 0]) {
                 let position = records.len() as u64 + 1;
                 records.push(Frame { owner: OwnerId::PDS, kind: 1, position, payload: frame.payload.slice(header..) });
@@ -128,7 +129,7 @@ fn a_download_continues_when_its_blob_is_imported() {
     assert!([first, second].concat() == blob);
 }
 
-/// The same on a server's node, whose WAL is outside the PDS directory.
+/// Cuts power during the upgrade when the PDS runs on a storage node, whose WAL is outside the PDS directory.
 #[test]
 fn migration_on_a_node_survives_a_power_cut_at_every_operation() {
     let legacy = legacy();

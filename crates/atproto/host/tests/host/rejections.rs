@@ -1,4 +1,4 @@
-//! Responses, including rejections, never depend on state that a power failure can undo.
+//! Tests that responses, including rejections, never depend on state that a power failure can undo.
 
 use crate::support::{Server, batch, new_account, put};
 use highwater_disk::sim::Operation;
@@ -54,7 +54,7 @@ fn swapping(host: &Host, account: AccountId) -> Waiting {
     waiting(pending, |written| Outcome::Written(written.map(|written| written.commit.is_some()).map_err(hide)))
 }
 
-/// Clears the commit, which these tests do not compare.
+/// Removes the commit CID from a `SwapCommit` error, since these tests do not compare it.
 fn hide(refused: WriteRefused) -> WriteRefused {
     match refused {
         WriteRefused::SwapCommit { .. } => WriteRefused::SwapCommit { commit: None },

@@ -1,4 +1,7 @@
-//! The first startup after a restore.
+//! Tests the first startup after a restore from backup, which must skip sequence numbers and resynchronize consumers.
+//!
+//! The operator signals a restore with a *marker* file. The *lost run* is what the server did after the backup was
+//! taken. A *fresh commit* has the same data at a new revision.
 
 use crate::support::{self, DATA, Message, Server, SetClock, check_chains, exists, options, seqs, try_open};
 use bytes::Bytes;
@@ -107,7 +110,7 @@ fn restore_announces_every_account_at_a_newer_revision() {
     let report = files::read(&lost.copy, &restored.report).expect("read").expect("a report");
     let report = std::str::from_utf8(&report).expect("text");
     assert_eq!(report.matches("did:web:").count(), lost.active.len());
-    // A consumer resumes with a cursor from after the backup. It is notified of the gap and receives all of the above.
+    // A consumer resumes with a cursor from the lost run. It is notified of the gap and receives the restore's events.
     let mut consumer = server.host.subscribe(Some(newest_lost)).expect("the cursor is below the ceiling");
     let got = support::drain(&mut consumer);
     assert_eq!(Message::of(&got[0]).kind, "#info");
@@ -188,7 +191,7 @@ fn startup_without_marker_signs_and_sends_nothing() {
 fn restore_respects_min_rev_and_the_future_limit() {
     let lost = lost_run(40);
     let newest = lost.sent.iter().map(Message::of).filter_map(|message| message.text("rev")).max().expect("a revision");
-    // The restored host's clock is behind the lost host's. The marker compensates.
+    // The new machine's clock is behind the lost one's. The minimum revision in the marker compensates.
     lost.clock.0.fetch_sub(20_000, std::sync::atomic::Ordering::Relaxed);
     let newest = newest.parse().expect("a revision");
     mark_restored(&lost.copy, Path::new(DATA), 8, (Some(newest), None)).expect("marked");

@@ -1,4 +1,4 @@
-//! Encryption of secrets on the data volume.
+//! Tests that signing keys and the session secret are encrypted on disk, and that a wrong or missing key is rejected.
 
 use crate::support::{Server, SetClock, options};
 use highwater_base::random::SplitMix;

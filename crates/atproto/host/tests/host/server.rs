@@ -1,4 +1,4 @@
-//! Basic reads and writes through the public API.
+//! Tests basic record reads and writes through the public API of the PDS runtime.
 
 use crate::support::{self, Server, drain, put, record, write_of};
 use highwater_host::{Action, List, WriteRefused};
@@ -38,7 +38,7 @@ fn writes_are_readable_and_survive_restarts() {
     }
 }
 
-/// Sent singly, an import of 5,000 records costs a relay 5,000 events (bluesky-social/pds#341).
+/// Without batches, an import of 5,000 records would cost a relay 5,000 events.
 #[test]
 fn batched_import_sends_one_event_per_batch() {
     let mut server = Server::new(4);

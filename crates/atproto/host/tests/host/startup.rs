@@ -1,4 +1,8 @@
-//! Events and warnings at startup.
+//! Tests which firehose events, warnings and errors the PDS produces at startup.
+//!
+//! To *announce* an account's status is to send it on the firehose, and to *lift* a lock is to unlock the account. The
+//! *zone* is the domain that accounts are named under. A *witness* is a file outside the PDS directory that records the
+//! highest numbers issued, so that a rollback can be detected.
 
 use crate::support::{self, Message, Server, SetClock, options, put, try_open};
 use highwater_disk::SimDisk;
@@ -11,7 +15,7 @@ use std::path::Path;
 fn startup_announces_only_changed_accounts() {
     let mut server = Server::new(1);
     let (changed, same) = (server.account(), server.account());
-    // Simulate a lock whose event did not fit, by changing only the row.
+    // Simulate a lock whose event did not fit into the WAL, by changing only the account's stored status.
     let flags = server.host.state(|state| state.accounts[&changed].standing);
     let pending = server.host.note(Fact::Standing(changed, StatusFlags { suspended: true, ..flags }));
     assert_eq!(server.settle(pending), Ok(()));

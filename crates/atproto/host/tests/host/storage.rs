@@ -1,4 +1,4 @@
-//! Storage under disk faults, compaction and exports.
+//! Tests PDS storage: full disks, I/O errors, corruption, compaction, repository exports and backups.
 
 use crate::support::{self, DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
@@ -145,7 +145,8 @@ fn fill(server: &mut Server, account: AccountId) {
     panic!("the disk never filled");
 }
 
-/// Regression: an account used up the reserve by deactivating and activating itself on a full disk.
+/// Regression: on a full disk, an account used up the WAL space reserved for locks by deactivating and activating
+/// itself.
 #[test]
 fn owner_cannot_use_the_lock_reserve() {
     let mut server = Server::new(11);
@@ -165,7 +166,7 @@ fn owner_cannot_use_the_lock_reserve() {
     }
 }
 
-/// Regression: the reserve held 250 locks regardless of the number of accounts.
+/// Regression: the reserved WAL space held 250 locks regardless of the number of accounts.
 #[test]
 fn every_account_can_be_locked_on_a_full_disk() {
     let mut large = options();

@@ -1,4 +1,5 @@
-//! Firehose subscriptions.
+//! Tests firehose subscriptions: replay from a cursor, lag and memory limits, expired events and erased accounts. The
+//! *ring* is the in-memory buffer of the latest frames.
 
 use crate::support::{self, Message, Server, SetClock, batch, drain, put, seqs};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! A PDS on a simulated disk, with a manually driven writer.
+//! Test fixtures: a PDS on a simulated disk, whose writer runs only when a test drives it, and firehose assertions.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -70,7 +70,7 @@ pub fn try_open(disk: &SimDisk, clock: &Arc<SetClock>, options: Options, seed: u
     Ok(Server { disk: disk.clone(), clock: Arc::clone(clock), host, worker, boot })
 }
 
-/// A server's node, whose WAL holds streams too.
+/// Opens a storage node, whose WAL the PDS shares with streams, as in a real server.
 pub fn open_node(disk: &SimDisk) -> Node {
     let log = options().log;
     let config = Config {
@@ -83,7 +83,7 @@ pub fn open_node(disk: &SimDisk) -> Node {
     Node::open(config, Arc::new(disk.clone()), clock, Box::new(SystemRandom)).expect("the node opens")
 }
 
-/// Opens the PDS on a server's node.
+/// Opens the PDS on a node from `open_node`.
 pub fn join(node: &Node, disk: &SimDisk, clock: &Arc<SetClock>) -> Result<Option<(Host, Worker, Boot)>, OpenError> {
     let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),

@@ -1,4 +1,5 @@
-//! A data directory that lost a part: the PDS serves everything it acknowledged, or reports an error.
+//! Tests that after a file or directory is deleted, truncated or rolled back, the PDS either serves everything it
+//! acknowledged or reports an error.
 
 #[path = "../../../../disk/tests/shared/tamper.rs"]
 mod tamper;

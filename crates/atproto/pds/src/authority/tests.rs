@@ -1,4 +1,4 @@
-//! Tests of credential revalidation.
+//! Tests that a request's credential is rejected once it is revoked, or once the account's status forbids the request.
 
 use super::*;
 use crate::account::{StatusFlags, StoredKey};

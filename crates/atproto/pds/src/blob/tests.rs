@@ -1,4 +1,5 @@
-//! Tests of blob reference tracking.
+//! Tests the tracking of which records refer to which blobs. An uploaded blob is *temporary* until a record refers to
+//! it, and *public* while one does.
 
 use super::*;
 use bytes::Bytes;
@@ -115,7 +116,7 @@ fn expiry_spares_a_newly_referenced_blob() {
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("exists");
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_599), 3_600), []);
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_600), 3_600), [cid(2)]);
-    // The sweep saw a temporary blob, but the write committed first.
+    // Expiry selected a temporary blob, but a write that refers to it committed first.
     blobs.apply(&Change::Removed(cid(1)));
     assert!(blobs.public(&cid(1)).is_some());
     blobs.apply(&Change::Removed(cid(2)));
@@ -155,7 +156,7 @@ fn other_links_are_not_blob_references() {
     }
 }
 
-/// Regression: one account's list grew too large to checkpoint, and the WAL filled up for all accounts.
+/// Regression: one account's blob list grew too large to checkpoint, and the WAL filled up for all accounts.
 #[test]
 fn blob_list_size_is_limited() {
     let mut blobs = uploaded(&[1]);

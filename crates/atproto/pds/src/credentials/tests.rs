@@ -1,4 +1,4 @@
-//! Sessions in virtual time.
+//! Tests sessions and app passwords in virtual time: refresh token rotation, expiry, revocation and limits.
 
 use super::*;
 use bytes::Bytes;
@@ -28,9 +28,8 @@ fn refresh(credentials: &mut Credentials, generation: u32, seconds: u64) -> Resu
     }
 }
 
-/// Clients lose refresh responses, or refresh from two threads at once. Rejecting the old token logs them out
-/// (atproto#3637, MarshalX/atproto#158 and #514). Issuing a new token each time multiplies sessions. Accepting a token
-/// after logout undoes the logout (PR#657).
+/// Clients lose refresh responses, or refresh from two threads at once. Rejecting the old token logs them out. Issuing
+/// a new token each time multiplies sessions. Accepting a token after logout undoes the logout.
 #[test]
 fn reused_refresh_token_returns_the_same_successor() {
     let mut credentials = opened(0);

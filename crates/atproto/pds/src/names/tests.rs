@@ -1,4 +1,4 @@
-//! Tests of DID and handle allocation.
+//! Tests of DID and handle allocation. The *zone* is the domain that accounts are named under.
 
 use super::*;
 use highwater_base::Random as _;

@@ -1,4 +1,4 @@
-//! Tests of relay checks and crawl request scheduling.
+//! Tests when the PDS checks a relay's status and requests a crawl, which asks the relay to subscribe to the firehose.
 
 use super::*;
 

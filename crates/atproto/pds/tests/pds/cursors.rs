@@ -1,4 +1,5 @@
-//! Cursors after events have expired. `transcripts/cursors.txt` has the other cases.
+//! Tests where a firehose subscription starts after events have expired or a restore has skipped sequence numbers.
+//! `transcripts/cursors.txt` has the other cases.
 
 use crate::server::Server;
 use highwater_pds::boot;
@@ -57,7 +58,8 @@ fn only_cursors_before_the_window_are_outdated() {
     assert_eq!(point.seq.0, oldest);
 }
 
-/// Cursors are compared with the ceiling, so a raised floor counts even before the next event.
+/// A restore raises the floor, which all later sequence numbers exceed. A cursor up to the floor is valid even before
+/// the next event is sent.
 #[test]
 fn cursor_below_a_raised_floor_is_not_in_the_future() {
     let mut server = Server::new();

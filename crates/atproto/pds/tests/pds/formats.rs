@@ -30,7 +30,7 @@ fn golden(name: &str, bytes: &[u8]) {
 
 const ID: AccountId = AccountId(7);
 
-/// One fact of each kind.
+/// One fact (a state change in a WAL record) of each kind.
 fn facts() -> Vec<Fact> {
     let blob = Cid::of(Codec::Raw, b"a blob");
     let flags = StatusFlags { activated: true, suspended: true, ..StatusFlags::default() };

@@ -1,4 +1,4 @@
-//! The exact bytes of firehose messages.
+//! Tests the exact bytes of each kind of firehose message.
 
 use crate::server::{BEGIN, did, key, record, row};
 use bytes::Bytes;

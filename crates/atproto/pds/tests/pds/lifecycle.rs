@@ -1,4 +1,5 @@
-//! Exhaustive test of every status change, from every status and every announced status.
+//! Tests every account status change, from every combination of stored status and *announced* status (the last one sent
+//! on the firehose). A change's *fallback* is the version without events that is logged when the WAL is full.
 
 use crate::server::{BEGIN, CLOCK_ID, key, row};
 use highwater_pds::account::{Account, Head};

@@ -1,4 +1,5 @@
-//! A model test with random account changes, crashes and restores.
+//! A model test with random account changes, crashes and restores. Sequence numbers must never repeat, and a follower
+//! (a verifying firehose consumer) must end with the server's state.
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
@@ -70,7 +71,7 @@ fn step() -> impl Strategy<Value = Action> {
 
 struct World {
     server: Server,
-    /// Retained backups, of any run.
+    /// Retained backups, including those from before a restore, each with its number of accounts.
     backups: VecDeque<(crate::server::Directory, usize)>,
     names: Vec<String>,
     follower: Follower,

@@ -1,4 +1,5 @@
-//! Regression tests for failures publicly reported in other implementations.
+//! Tests that the PDS avoids known firehose failures of other implementations, such as reused sequence numbers and
+//! reordered commits.
 
 use crate::server::{Server, did, follower, key};
 use highwater_consumer::frame::{CommitFrame, Frame};
@@ -19,8 +20,8 @@ fn commits(server: &Server) -> Vec<CommitFrame> {
         .collect()
 }
 
-/// indigo#1133 and #1185: with an empty newest log file, a relay restarted at low numbers and its consumers skipped
-/// everything. Here the floor is the highest of the WAL, the checkpoint and the floor file.
+/// If an empty newest log file makes sequence numbers restart low, consumers skip every new event. Numbering therefore
+/// continues above the highest number in the WAL, the checkpoint and the floor file (a separate high-water mark).
 #[test]
 fn empty_log_does_not_reset_sequence_numbers() {
     let mut server = Server::new();
@@ -45,8 +46,8 @@ fn empty_log_does_not_reset_sequence_numbers() {
     }
 }
 
-/// cocoon, pull request 111: sequence numbers restarted with the process, and 12-character revisions were signed into
-/// commits. Here numbers come from the WAL, and a revision always has 13 characters.
+/// Sequence numbers must not restart with the process, so they come from the WAL. A revision must have 13 characters,
+/// because a shorter one is invalid and would be signed into the commit.
 #[test]
 fn numbers_survive_restarts_and_revisions_are_full_length() {
     let mut server = Server::new();
@@ -66,8 +67,8 @@ fn numbers_survive_restarts_and_revisions_are_full_length() {
     }
 }
 
-/// atproto#3580: commits were sent out of order, because they were numbered before their log order was known. Here
-/// numbers are assigned when a transaction is appended.
+/// Commits that are numbered before their log order is known can be sent out of order. Numbers are therefore assigned
+/// when a transaction is appended.
 #[test]
 fn frames_are_numbered_in_log_order() {
     let (mut tree, mut drafts, blocks) = (Tree::new(), Vec::new(), BTreeMap::new());
@@ -107,8 +108,8 @@ fn frames_are_numbered_in_log_order() {
     }
 }
 
-/// cirrus#169: a missing `prevData` made a strict relay freeze a repository for 106 days. Here every commit but the
-/// first has it, also after restarts, locks, restores and a full WAL.
+/// A missing `prevData` can make a strict relay stop following a repository. Every commit but the first must have it,
+/// also after restarts, locks, restores and a full WAL.
 #[test]
 fn every_commit_but_the_first_has_prev_data() {
     let mut server = Server::new();

@@ -1,4 +1,8 @@
-//! The announcement and restore rules of `docs/internals/relay-sync.md`, tested on the state machine alone.
+//! Tests which firehose events the state machine sends after a restart or a restore, as `docs/internals/relay-sync.md`
+//! specifies.
+//!
+//! To *announce* a status is to send it on the firehose, and to *lift* a lock is to unlock the account. The *lost run*
+//! is what the server did after the backup was taken.
 
 /// Events sent after a restart.
 mod account_announce_restart {

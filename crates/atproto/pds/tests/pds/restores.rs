@@ -1,6 +1,7 @@
-//! Interrupted restores, restore markers and startup warnings.
+//! Tests interrupted and repeated restores from backup, the *marker* file that signals a restore, and startup warnings.
 //!
-//! The *lost run* is what the server did after the backup was taken, which a restore discards.
+//! The *lost run* is what the server did after the backup was taken, which a restore discards. The *floor* is a number
+//! that all later sequence numbers exceed. The *witness* records the highest numbers issued, outside the PDS directory.
 
 use crate::server::{Server, StartError, follower};
 use highwater_pds::Witness;
@@ -169,8 +170,8 @@ fn numbers_allow_thousands_of_restores() {
     assert!(server.directory.marker.is_some_and(|marker| marker.id.is_some()), "the marker stays, with its number");
 }
 
-/// An account locked during the restore gets its fresh commit when lifted. That must also exceed the lost run's
-/// revisions.
+/// An account that is locked during the restore gets a new commit only when it is unlocked. That commit's revision must
+/// also exceed those of the lost run.
 #[test]
 fn later_lift_respects_min_rev() {
     let mut server = restored();
@@ -241,7 +242,7 @@ fn marker_round_trips_and_errors_give_advice() {
     }
 }
 
-/// These are only warnings. Startup does not act on them.
+/// A suspected rollback causes only a warning. Startup does not act on it.
 #[test]
 fn external_witness_detects_rollback() {
     let mut server = Server::new();

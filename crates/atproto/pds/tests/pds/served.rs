@@ -1,8 +1,8 @@
-//! Which account statuses are served.
+//! Tests, for each account status, what the firehose reports and whether the account's repository is served.
 
 use highwater_pds::{Position, Status, StatusFlags, Unserved};
 
-/// The table of docs/pds/accounts.md.
+/// The cases follow the table in `docs/pds/accounts.md`.
 #[test]
 fn only_active_accounts_are_served() {
     let active = StatusFlags { activated: true, ..StatusFlags::default() };

@@ -1,4 +1,7 @@
-//! An in-memory PDS runtime for tests, with a follower that verifies its events.
+//! An in-memory PDS runtime for tests, with a follower (a firehose consumer) that verifies its events.
+//!
+//! A test restores a backup by replacing `Server::directory` with an earlier clone. Fields that cover *all runs* are
+//! kept across restarts and restores, so they can show that nothing is issued twice.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -49,7 +52,7 @@ pub struct Directory {
     pub checkpoint: Option<(Bytes, Vec<Bytes>)>,
     /// WAL records after the checkpoint.
     pub log: Vec<Bytes>,
-    /// The floor file.
+    /// The floor file: a number that all later sequence numbers exceed.
     pub floor: u64,
     pub marker: Option<Marker>,
     pub blocks: BTreeMap<Cid, Bytes>,
@@ -75,7 +78,7 @@ pub struct Server {
     pub seen: BTreeSet<u64>,
     /// The last announced status of each account, across all runs.
     pub announced: BTreeMap<AccountId, Position>,
-    /// The external witness, if configured.
+    /// The external witness (the highest numbers issued, kept outside the directory), if configured.
     pub witness: Option<Witness>,
 }
 
@@ -193,7 +196,7 @@ impl Server {
         }
     }
 
-    /// Commits a status change, or its fallback if the WAL is full.
+    /// Commits a status change. If the WAL is full, commits its fallback, which has no events.
     fn commit_transition(&mut self, transition: Transition) -> bool {
         let draft = match transition {
             Transition { draft, fallback } if self.full && draft.has_frames() => {

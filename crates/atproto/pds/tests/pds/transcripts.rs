@@ -1,5 +1,5 @@
-//! Transcript tests. Each line is a command, and lines starting with `>` are its output. Set
-//! `HIGHWATER_WRITE_TRANSCRIPTS=1` to regenerate the output.
+//! Runs the scripts in `transcripts/` against the in-memory PDS and compares the output. Each line is a command, and
+//! lines starting with `>` are its output. Set `HIGHWATER_WRITE_TRANSCRIPTS=1` to regenerate the output.
 //!
 //! Commits are called c1, c2, ... and trees d1, d2, ... in the order in which they first appear.
 

@@ -1,4 +1,4 @@
-//! Cross-checks against an independent implementation, `atrium-repo`.
+//! Checks trees, exports and proofs against `atrium-repo`, an independent implementation, and against `reference_tree`.
 
 use crate::reference_tree;
 use crate::repository::{Repository, record};

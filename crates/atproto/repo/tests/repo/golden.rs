@@ -1,4 +1,5 @@
-//! Golden tests. These bytes must never change, because they are signed and stored by others.
+//! Compares encoded commits and CAR files with golden files. These bytes must never change, because commits are signed
+//! and other services store them.
 
 use crate::repository::{Repository, create, path, record};
 use highwater_repo::commit::fresh;

@@ -1,4 +1,4 @@
-//! The published Lexicon vectors.
+//! Tests the parsing of Lexicon schemas and the validation of records, including the published test vectors.
 
 use crate::vectors::{cases, text};
 use highwater_repo::lexicon::{Catalog, Document};

@@ -1,4 +1,4 @@
-//! Boundary tests of size limits and tree shapes.
+//! Boundary tests of the size limits on commits, records and keys, and of unusual Merkle search tree shapes.
 
 use crate::reference_tree;
 use crate::repository::{Repository, create, path, record};
@@ -37,7 +37,7 @@ fn record_is_limited_to_1_000_000_bytes() {
     }
 }
 
-/// The limit includes the inversion proof and the largest possible commit block.
+/// The limit includes the tree nodes that a consumer needs to invert the commit, and the largest possible commit block.
 #[test]
 fn commit_blocks_are_limited_to_2_000_000_bytes() {
     let mut repository = Repository::new();

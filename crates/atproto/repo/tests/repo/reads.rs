@@ -1,4 +1,4 @@
-//! Tree reads: range scans, collections, exports and proofs.
+//! Tests reads of the Merkle search tree: range scans, collection lists, exports and proofs.
 
 use crate::repository::{Repository, create, record};
 use bytes::Bytes;

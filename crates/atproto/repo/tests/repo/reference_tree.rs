@@ -1,5 +1,5 @@
-//! A reference MST, built from sorted keys exactly as the specification describes. It shares no code with the crate's
-//! tree.
+//! A reference Merkle search tree (MST), built from sorted keys exactly as the specification describes. It shares no
+//! code with the crate's tree.
 //!
 //! Source: atproto repository specification, "MST Structure".
 

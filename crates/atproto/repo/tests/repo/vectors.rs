@@ -1,4 +1,4 @@
-//! Loads the published test vectors.
+//! Loads the AT Protocol's published test vectors from `tests/data/atproto-interop`.
 
 use serde_json::Value;
 use std::path::PathBuf;

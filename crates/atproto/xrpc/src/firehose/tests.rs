@@ -1,4 +1,4 @@
-//! Socket tests with in-memory connections and a paused clock.
+//! Tests the firehose's WebSocket handling (stalls, pings and closing), with in-memory connections and a paused clock.
 
 use super::message::{self, Control, Incoming, Kind};
 use super::socket::{Ended, Frames, Next, POLICY, serve};
@@ -190,7 +190,7 @@ async fn shutdown_sends_no_close_frame() {
     assert_eq!(serving.await.expect("no panic"), Ended::Closed("the server is shutting down"));
 }
 
-/// The replay's events expired or were unreadable, and reconnecting helps.
+/// If a replay's events expired or were unreadable, the client should reconnect. A close frame would discourage that.
 #[tokio::test(start_paused = true)]
 async fn broken_replay_sends_no_close_frame() {
     struct BodyAborted;
@@ -219,7 +219,7 @@ async fn valid_close_code_is_echoed() {
 }
 
 proptest::proptest! {
-    /// Invalid input is rejected exactly once, however it is split.
+    /// The parser returns the same control messages and error, however its input is split.
     #[test]
     fn parsing_is_independent_of_chunking(
         bytes in proptest::collection::vec(proptest::sample::select(vec![0u8, 0x80, 0x81, 0x82, 0x88, 0x89, 0x8a, 0xfe, 0xff, 3, 7]), 0..200),

@@ -1,4 +1,4 @@
-//! Tests of valid and forged tokens.
+//! Tests that valid session and service tokens (JWTs) are accepted, and that forged or expired ones are rejected.
 
 use super::*;
 use highwater_pds::credentials::{REFRESH_SECONDS, SessionId};

@@ -1,4 +1,4 @@
-//! Responses for accounts in each status.
+//! Tests how reads and writes respond for accounts that are active, locked, taken down, deactivated or erased.
 
 use crate::server::{COLLECTION, Server};
 use highwater_pds::Account;

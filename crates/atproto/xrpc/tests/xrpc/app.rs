@@ -1,4 +1,5 @@
-//! What the Bluesky app needs: email flows, deletion, read-after-write, reports and takedowns of records and blobs.
+//! Tests features that the Bluesky app needs: email flows, account deletion, read-after-write, reports, and takedowns
+//! of records and blobs.
 
 use crate::auth_server::{PASSWORD, refused};
 use crate::migration::{put, upload};

@@ -1,4 +1,4 @@
-//! Blob upload, download and listing.
+//! Tests blob upload, download, listing and expiry over HTTP, including size, time and quota limits.
 
 use crate::auth_server::{AuthServer, CHEAP, PASSWORD, refused};
 use crate::server::COLLECTION;
@@ -24,7 +24,7 @@ impl Uploader {
         Self { home, account, token }
     }
 
-    /// Adds a blob as a backup without its file leaves it.
+    /// Adds a blob's metadata without its bytes, as after restoring a backup that lacks the blob's file.
     fn row_without_bytes(&self, bytes: &[u8]) -> Value {
         let (host, id, cid) = (&self.home.server.host, self.account.id, Cid::of(Codec::Raw, bytes));
         let row =
@@ -280,7 +280,7 @@ fn slow_upload_times_out_and_releases_its_permit() {
     let mut slow = begin_upload(&uploader).expect("begun");
     slow.set_read_timeout(Some(std::time::Duration::from_millis(50))).expect("a timeout");
     let mut response = Vec::new();
-    // Send slowly for ten seconds, without ever reaching the idle timeout.
+    // Send one byte at a time, often enough to avoid the idle timeout.
     for _ in 0..9 {
         let mut buffer = [0; 1_024];
         match slow.read(&mut buffer) {

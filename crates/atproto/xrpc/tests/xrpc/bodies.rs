@@ -1,4 +1,4 @@
-//! Memory and CPU limits for single requests and responses.
+//! Tests the limits on the memory and CPU that a single request or response can use.
 
 use crate::auth_server::AuthServer;
 use crate::server::{COLLECTION, Server};

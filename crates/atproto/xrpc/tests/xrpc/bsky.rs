@@ -1,4 +1,4 @@
-//! The `app.bsky` methods without an AppView.
+//! Tests the `app.bsky` methods that the PDS serves itself when no AppView (Bluesky's indexing service) is configured.
 
 use crate::auth_server::{AuthServer, refused};
 use serde_json::{Value, json};

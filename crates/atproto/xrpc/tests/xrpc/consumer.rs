@@ -1,4 +1,4 @@
-//! A verifying firehose consumer over real sockets, across restarts and restores.
+//! Tests that a verifying firehose consumer stays in sync over real sockets, across reconnects, restarts and restores.
 
 use crate::server::{COLLECTION, Server};
 use crate::stream::{Subscriber, newest, subscribe};
@@ -126,8 +126,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A consumer follows a run that is later lost, and reconnects after the restore. It must get `OutdatedCursor` and not
-/// `FutureCursor`, converge on the restored records at newer revisions, and accept the next write.
+/// A consumer reads events that a restore from backup then discards, and reconnects. It must get `OutdatedCursor` and
+/// not `FutureCursor`, converge on the restored records at newer revisions, and accept the next write.
 #[test]
 fn consumer_of_lost_run_converges_after_restore() {
     let server = Server::start();
@@ -194,7 +194,7 @@ fn consumer_of_lost_run_converges_after_restore() {
     consumer.assert_matches(&server, &accounts);
 }
 
-/// atproto#2400: a cursor skipped an event under concurrent commits.
+/// Resuming from a cursor must not skip an event while other commits are in flight.
 #[test]
 fn reconnecting_consumer_sees_every_event_once() {
     let server = Server::start();

@@ -1,4 +1,4 @@
-//! Corrupt data is reported as a server error by both APIs.
+//! Tests that corrupt stored data is reported as a server-side failure, by both the XRPC API and the management API.
 
 use crate::auth_server::refused;
 use crate::server::{COLLECTION, Server};

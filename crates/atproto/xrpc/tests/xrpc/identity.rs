@@ -1,4 +1,4 @@
-//! Sign-ups, `did:plc` documents, handles and keys.
+//! Tests sign-ups, invite codes, handle changes and key rotation, and the `did:plc` documents that they publish.
 
 use crate::auth_server::{AuthServer, PASSWORD, refused};
 use crate::network::{Network, Person, rotation_key, text, wait_until};
@@ -6,7 +6,7 @@ use highwater_repo::Commit;
 use highwater_repo::key::PublicKey;
 use serde_json::{Value, json};
 
-/// Whether the account's latest commit is signed by the key that the directory names.
+/// Whether the account's latest commit is signed by the key published in the PLC directory.
 pub fn is_signed_by_published_key(network: &Network, home: &AuthServer, did: &str) -> bool {
     let row = home.row(did);
     let blocks = home.server.host.for_owner().blocks(row.id, &[row.head.expect("a head").commit]).expect("the commit");

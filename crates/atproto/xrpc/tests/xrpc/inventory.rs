@@ -1,4 +1,4 @@
-//! Completeness of the method and error tables.
+//! Tests that every protocol method is served or documented as left out, and that some test provokes each XRPC error.
 
 use crate::server::Server;
 use crate::wire;

@@ -1,4 +1,4 @@
-//! Validation of records.
+//! Tests the validation of written records against built-in and operator-supplied Lexicon schemas.
 
 use crate::auth_server::AuthServer;
 use crate::server::{COLLECTION, Server};

@@ -1,4 +1,4 @@
-//! Body limits, rate limits and CORS.
+//! Tests request body limits, rate limits and CORS. The *body budget* is the memory that all request bodies share.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire::{self, Response};

@@ -1,4 +1,4 @@
-//! Moving an account between two servers.
+//! Tests account migration between two servers: the repository import, blobs, and the update of the DID document.
 
 use crate::auth_server::{AuthServer, PASSWORD, audience, refused};
 use crate::identity::is_signed_by_published_key;

@@ -1,4 +1,4 @@
-//! DID documents and handles, served by host name.
+//! Tests that DID documents and handles resolve by the request's `Host` header, and that the server describes itself.
 
 use crate::server::{Server, ZONE};
 use crate::wire::{self, Response};

@@ -1,4 +1,5 @@
-//! A stand-in for the PLC directory and the AppView, and helpers for servers that use it.
+//! A mock of the PLC directory (the `did:plc` registry) and the AppView (Bluesky's indexing service), and helpers for
+//! test servers that use it.
 
 use crate::auth_server::{AuthServer, PASSWORD};
 use crate::stream::newest;
@@ -24,7 +25,7 @@ pub struct Contents {
     /// Each DID's operations.
     pub logs: BTreeMap<String, Vec<Value>>,
     pub is_down: bool,
-    /// Operations are stored, and then answered with an error.
+    /// Whether to store operations but respond with an error, as if the response were lost.
     pub loses_responses: bool,
     /// The AppView's `atproto-repo-rev`, status and body.
     pub view: (String, u16, Value),
@@ -105,7 +106,7 @@ impl Network {
         services
     }
 
-    /// A server at `https://pds.test` that publishes here.
+    /// Starts a server at `https://pds.test` that publishes its DIDs to this mock.
     pub fn server(&self) -> AuthServer {
         self.server_in(tempfile::tempdir().expect("a directory"))
     }

@@ -1,4 +1,4 @@
-//! The rules of the OAuth authorization server.
+//! Tests the OAuth authorization server: pushed requests, consent, DPoP proofs, refresh, scopes and client metadata.
 
 use crate::auth_server::{AuthServer, refused};
 use crate::network::{Network, Person, text};
@@ -245,7 +245,7 @@ fn with_client_site(network: &Network, document: &Arc<Mutex<Value>>) -> AuthServ
     home
 }
 
-/// The services of such a server. The site is down while `document` is null.
+/// Starts the client's HTTPS site and returns services that reach it. The site is down while `document` is null.
 fn client_site(network: &Network, document: &Arc<Mutex<Value>>) -> Services {
     let issued = rcgen::generate_simple_self_signed(["app.example.test".to_owned()]).expect("a certificate");
     let mut roots = rustls::RootCertStore::empty();
@@ -347,7 +347,7 @@ fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
         client.session(&client.refresh(&tokens).ok()).ok();
         client.session(&client.proven("/oauth/token", &code).ok()).ok();
     }
-    // An account that waits for the PLC directory is stored as deactivated too.
+    // Deactivation does not block a refresh. An account that waits for the PLC directory is stored as deactivated too.
     let tokens = client.log_in();
     home.call_as(&alice, "server.deactivateAccount", json!({})).ok_empty();
     let tokens = client.refresh(&tokens).ok();

@@ -76,7 +76,7 @@ impl<'a> Client<'a> {
         Self { home, id, scope: scope.into(), redirect: REDIRECT.into(), dpop: key(1), secret: None }
     }
 
-    /// A valid proof, before it is signed.
+    /// A valid DPoP proof, before it is signed.
     pub fn proof(&self, method: &str, path: &str, token: Option<&str>) -> Value {
         let nonce = self.home.server.get("/oauth/sessions").header("dpop-nonce").map(str::to_owned);
         json!({
@@ -112,7 +112,7 @@ impl<'a> Client<'a> {
         self.form(path, &[("dpop", &jwt(&self.dpop, &self.proof("POST", path, None)))], fields)
     }
 
-    /// Pushes a request without a proof. Returns the response and the code verifier.
+    /// Sends a pushed authorization request without a DPoP proof. Returns the response and the PKCE code verifier.
     pub fn push(&self, change: &Value) -> (Response, String) {
         let verifier = unique();
         let fields = json!({

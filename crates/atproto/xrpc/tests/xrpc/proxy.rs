@@ -1,4 +1,5 @@
-//! Proxying and identity resolution. Every host name resolves to one HTTPS server of the test.
+//! Tests the proxying of XRPC requests to other services, and the resolution of remote handles and DIDs. Every host
+//! name resolves to one mock HTTPS server.
 
 use crate::auth_server::{AuthServer, refused};
 use crate::wire::{self, Response};

@@ -1,4 +1,4 @@
-//! Record reads and writes.
+//! Tests the `com.atproto.repo` methods that create, read, list, update and delete records.
 
 use crate::server::{COLLECTION, Server};
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ fn failed_swap_writes_nothing() {
     assert!(server.write(&account, "putRecord", &fresh).ok()["commit"].is_object(), "nothing was there");
 }
 
-/// Other servers stored 867 records with floats or malformed CBOR, which strict consumers reject.
+/// Strict consumers reject records outside the data model, such as floats, so no `validate` setting may admit one.
 #[test]
 fn data_model_violations_are_always_rejected() {
     let server = Server::start();
@@ -207,7 +207,7 @@ fn batch_is_one_atomic_commit() {
     }
 }
 
-/// Other servers reject a 1 MB body, although a valid commit may need more.
+/// A valid commit may need a request body of several megabytes, so the body limit must allow that.
 #[test]
 fn largest_valid_batch_is_accepted() {
     let server = Server::start();

@@ -1,4 +1,4 @@
-//! CAR exports, proofs and blocks.
+//! Tests the `com.atproto.sync` methods that return CAR files: repository exports, record proofs and blocks.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire;

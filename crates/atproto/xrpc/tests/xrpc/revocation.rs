@@ -1,4 +1,4 @@
-//! Credentials revoked between a request's authentication and its transaction.
+//! Tests that a request changes nothing if its credential is revoked between its authentication and its transaction.
 
 use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
 use crate::server::COLLECTION;

@@ -1,4 +1,5 @@
-//! A server with its files in a temporary directory.
+//! A test fixture: an XRPC server on a loopback port, with its PDS in a temporary directory. By default, an account's
+//! DID serves as its bearer token.
 
 use crate::wire::{self, Response};
 use axum::http::header;

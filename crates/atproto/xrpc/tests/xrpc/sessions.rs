@@ -1,4 +1,4 @@
-//! Sessions and app passwords, with a manual clock.
+//! Tests logins, token refresh and expiry, app passwords and login rate limits, with a manual clock.
 
 use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
 use highwater_pds::credentials::{APP_PASSWORDS_MAX, SESSIONS_MAX};
@@ -160,7 +160,7 @@ fn unknown_name_also_computes_a_hash() {
     }
 }
 
-/// A refresh response is lost, or two threads refresh at once (atproto#3637, MarshalX/atproto#158 and #514, PR#657).
+/// A client may lose a refresh response, or refresh from two threads at once. Neither may log it out.
 #[test]
 fn reused_refresh_token_returns_the_same_successor() {
     let home = AuthServer::new();

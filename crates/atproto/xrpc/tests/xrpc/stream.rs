@@ -1,4 +1,4 @@
-//! The firehose over a real WebSocket.
+//! Tests the firehose over a real WebSocket: cursors, the handshake, slow subscribers and connection limits.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire;
@@ -79,7 +79,7 @@ fn every_cursor_kind_starts_at_the_right_event() {
     let account = server.account();
     writes(&server, &account, "before", 3);
     let before = newest(&server);
-    // Raise the floor as a restore does, which leaves a gap.
+    // Skip sequence numbers up to `floor`, as a restore does, which leaves a gap.
     let floor = before + RESTORE_RAISE;
     server.host.note(Fact::Floor(floor)).wait().expect("durable");
     let mut live = subscribe(&server, &format!("?cursor={floor}"));

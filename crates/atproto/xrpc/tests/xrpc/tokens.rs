@@ -1,4 +1,5 @@
-//! Invalid tokens, and service auth tokens.
+//! Tests that invalid session tokens are rejected, and what service auth tokens permit. A service auth token is a
+//! short-lived JWT that is signed with an account's key and addressed to one service.
 
 use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, audience, auth, refused};
 use highwater_pds::Account;

@@ -11,7 +11,7 @@ fn base(server: &Server) -> String {
     format!("http://127.0.0.1:{}", server.port)
 }
 
-/// Any data file of a group of streams below a folder.
+/// Any data file of a Raft group that stores streams, in a data directory or a backup.
 fn data_file(folder: &Path) -> PathBuf {
     let groups = fs::read_dir(folder.join("store")).expect("the stores").map(|entry| entry.expect("readable").path());
     let files =
@@ -103,7 +103,7 @@ fn corrupt_backup_is_detected_and_not_restored() {
     assert!(!refused.status.success(), "a part of a restore is not a data directory");
 }
 
-/// Regression: one corrupt group of sixteen prevented a backup of the others. A partial backup is now possible on
+/// Regression: one corrupt Raft group of sixteen prevented a backup of the others. A partial backup is now possible on
 /// request, and every command reports what it lacks.
 #[test]
 fn partial_backup_is_reported_by_every_command() {

@@ -1,4 +1,5 @@
-//! `highwater db branch` and `highwater db list`.
+//! Tests `highwater db branch` and `highwater db list`. A branch is a new database that starts at a commit of its
+//! source and shares the source's snapshot chunks instead of copying them.
 
 use crate::chunks::{filled, listed, restored, rewrite, snapshot, summary};
 use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
@@ -49,13 +50,13 @@ fn branch_copies_nothing_and_outlives_its_source() {
     assert!(snapshot(copy)["uploaded_bytes"].as_u64() < Some(800_000));
     highwater(["db", "branch", preview, "previews/nested"]).ok();
 
-    // Production was not fenced, and replaces every chunk that the branches use.
+    // The source database can still write. It replaces every chunk that the branches use.
     let mut latest = String::new();
     for _ in 0..3 {
         latest = rewrite(&mut production, file, "1");
         snapshot(file);
     }
-    // It keeps one image and one commit for them, and none of its later history.
+    // The source keeps one snapshot and one commit for the branches, and none of its later history.
     assert!(listed(url)["stored_bytes"].as_u64() < Some(2_400_000), "{}", listed(url));
     assert_eq!((restored(url, &[]), restored(preview, &[])), (latest, changed.clone()));
     production.kill();
@@ -137,7 +138,7 @@ fn list_shows_a_window_that_was_set_before_a_large_commit() {
     let file = &bound(folder.path(), url);
     let mut session = filled(file, 30);
     highwater(["db", "retention", text(file), "30d"]).ok();
-    // The database grows with the stream, so no snapshot records the window.
+    // The database grows with the stream, so no snapshot is taken that would record the retention window.
     session.all(&["INSERT INTO t SELECT 0, randomblob(100000) FROM t, (SELECT 1 FROM t LIMIT 8)"]);
     rewrite(&mut session, file, "rowid = 1");
     assert_eq!(listed(url)["snapshot"], json!(null));
@@ -214,7 +215,7 @@ fn server_kills_during_snapshots_and_branches_lose_no_chunk() {
     let listed = highwater(["db", "list", "--json", base]).json();
     let databases = listed["databases"].as_array().expect("a list");
     assert!(databases.len() > 1, "{listed}");
-    // A slow machine creates many.
+    // Checks only some, because a slow machine creates many branches.
     for database in databases.iter().take(8) {
         let expected = &states[database["last"]["commit"].as_u64().expect("a commit") as usize - 2];
         assert_eq!(&restored(&format!("{base}{}", database["path"].as_str().expect("a path")), &[]), expected);

@@ -1,4 +1,7 @@
-//! Incremental snapshots: what they upload, beside older ones, under load, when corrupt, and when a restore is cut off.
+//! Tests incremental database snapshots, which are stored in chunks so that only changed chunks are uploaded.
+//!
+//! Covers upload sizes, conversion from the older whole-file snapshots, concurrent writes, corruption and interrupted
+//! restores. The *window* is the retention period, within which every commit can be restored.
 
 use crate::content::stock;
 use crate::fixture::{Server, folder, highwater, text, wait_for};
@@ -11,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Rows, the sum of their versions, and a digest of sorts.
+/// A query that fingerprints table `t`: its row count, the sum of the row versions, and a weak checksum of the blobs.
 pub const SUMMARY: &str = "SELECT count(*) || '|' || sum(n) || '|' || sum(unicode(hex(substr(b, 50000, 1)))) FROM t";
 
 /// A database of incompressible rows of 100 kB, written in one commit.
@@ -253,7 +256,7 @@ fn killed_restore_keeps_the_chunks_that_it_has() {
     stalls.store(false, SeqCst);
     assert!(!copy.exists());
 
-    // One of the chunks that it has is outdated by then.
+    // Makes one of the chunks that the killed restore downloaded outdated.
     let expected = rewrite(&mut session, file, "rowid = 3");
     snapshot(file);
     let result = highwater(["db", "restore", "--detached", "--json", url, text(copy)]).json();

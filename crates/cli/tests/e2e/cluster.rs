@@ -20,7 +20,7 @@ pub fn get(url: &str) -> String {
     send("GET", url, "", "").body_mut().read_to_string().expect("a body")
 }
 
-/// A stream of the bucket `a` in each of the lab's four groups.
+/// One stream path in the bucket `a` for each of the test cluster's four Raft groups.
 fn paths() -> [String; 4] {
     let in_group =
         |group| (0..99).map(|n| format!("a/{n}")).find(|path| highwater_node::route::group_of(path, 4).0 == group);
@@ -113,7 +113,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
         "{shown}"
     );
     lab.run(2, &["cluster", "status", "--wait", "0"]).fails(5, &["node 1 is down"]);
-    // A node leaves them out if its shard does not respond within half a second.
+    // A node omits the cluster metrics if its shard does not respond within half a second.
     let metrics = wait_for("the cluster's metrics", || {
         Some(get(&format!("{}/metrics", lab.url(2)))).filter(|metrics| metrics.contains("highwater_peer_up"))
     });

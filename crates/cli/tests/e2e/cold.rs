@@ -1,4 +1,4 @@
-//! A server that offloads old data files to a directory, which disappears and returns.
+//! Tests offloading old data files to an object store, here a local directory that disappears and returns.
 
 use crate::fixture::{Server, folder, highwater, highwater_with, text, wait_for};
 use serde_json::Value;

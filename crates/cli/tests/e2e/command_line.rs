@@ -1,4 +1,5 @@
-//! What all client commands share: short paths, questions at a terminal, and errors that name the mistake.
+//! Tests behaviour that the client commands share: stream paths in place of URLs, confirmation prompts, and errors that
+//! name the mistake. Also tests `stream tail`, `stream copy` and `stream forks`.
 
 use crate::fixture::{Ran, Server, folder, highwater, program, text};
 use crate::pds::base;

@@ -1,4 +1,4 @@
-//! `highwater stream …` and `highwater db …`, as a person or a script calls them.
+//! Tests the output and exit status of the `highwater stream` and `highwater db` commands.
 
 use crate::content::{assert_same, stock_write};
 use crate::fixture::{Server, folder, free_port, highwater, highwater_with, program, text, wait_for};

@@ -126,7 +126,8 @@ fn writer_and_server_kills_lose_and_duplicate_nothing() {
     killed("killed/both", "NORMAL", 8, true);
 }
 
-/// LiteFS 76 and 171: after a writer was terminated, the database could not be written for a while.
+/// Guards against a failure reported in LiteFS: after a writer was terminated, the database could not be written for a
+/// while.
 #[test]
 fn database_opens_immediately_after_sigint() {
     let folder = folder();
@@ -182,7 +183,8 @@ fn multi_request_commit_is_atomic_across_crashes() {
     assert_same(file, &copy);
 }
 
-/// The next `push` claims the stream, which resolves the batch that the killed one was sending.
+/// The next `push` claims the stream (starts a new writer epoch), which resolves the batch that the killed one was
+/// sending.
 #[test]
 fn a_push_that_is_killed_is_finished_by_the_next_one() {
     let folder = folder();

@@ -75,7 +75,8 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
     let server = Server::start(folder.path());
     let url = &server.url("apps/log");
     let file = &bound(folder.path(), url);
-    // Opening starts to send the first commit, and reads its record once the server has accepted the claim.
+    // Opening starts to send the first commit, and reads its log record once the server has accepted the claim (the
+    // request to become the stream's writer).
     server.pause();
     let mut session = Session::on(file);
     flip(&Layout::of(file).segment(Default::default()), highwater_sqlite::log::SEGMENT_HEADER_BYTES + 70);

@@ -1,4 +1,7 @@
-//! Acknowledged data that only one node still holds is served again or kept for export.
+//! Tests that acknowledged data which only one node still holds is served again or kept for export.
+//!
+//! A node keeps a replica that has diverged from the cluster in its `divergent/` directory, where `export-lost` reads
+//! it.
 
 use crate::cluster::{corrupt, get, recover, send};
 use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
@@ -12,7 +15,7 @@ fn append(lab: &Lab, node: u64, body: &str) {
     highwater_with(["stream", "append", &url], body.as_bytes()).ok();
 }
 
-/// The kept replica whose name begins with `prefix`.
+/// The replica in `divergent/` whose name begins with `prefix`.
 fn kept(data: &Path, prefix: &str) -> Option<PathBuf> {
     let mut entries = fs::read_dir(data.join("divergent")).ok()?.map_while(Result::ok);
     entries.find(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())

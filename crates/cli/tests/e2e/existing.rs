@@ -1,4 +1,4 @@
-//! Tests binding databases that stock SQLite created.
+//! Tests binding databases that stock SQLite created. Binding links a database file to the stream that replicates it.
 
 use crate::content::{assert_same, stock, stock_write};
 use crate::fixture::{Server, folder, highwater, text};

@@ -1,4 +1,5 @@
-//! Two owners of one stream: the later one continues, and the earlier one is fenced and keeps its files.
+//! Tests fencing. When a second copy of a database writes to its stream, that copy becomes the owner (the only writer).
+//! The earlier owner is fenced: it stops, and keeps its files.
 
 use crate::content::stock;
 use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};

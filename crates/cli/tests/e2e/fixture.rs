@@ -49,7 +49,7 @@ pub fn folder() -> tempfile::TempDir {
     tempfile::tempdir_in(parent).expect("a temporary folder")
 }
 
-/// The folder with the tests' Python scripts.
+/// The path of one of the tests' Python scripts.
 pub fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hosts").join(name)
 }

@@ -1,4 +1,8 @@
-//! A database moves between machines: standbys, catching up, and `db exec`.
+//! Tests moving a replicated database between machines, and `highwater db exec`, which restores or updates the file and
+//! then runs a command.
+//!
+//! The owner is the machine that writes to the database's stream. A standby follows the stream, and its first write
+//! takes over and fences (locks out) the previous owner.
 
 use crate::content::{SHELL, assert_same, stock};
 use crate::fixture::{Ran, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
@@ -217,7 +221,7 @@ fn fenced_file_keeps_unsent_commits_and_continues() {
     );
 }
 
-/// A test run in a copy of the project's directory has the owner's lineage.
+/// A copy of the project's directory, such as for a test run, has the same lineage (commit log ID) as the owner.
 #[test]
 fn synced_on_a_copy_of_the_owners_files_fences_nothing() {
     let (site, mut old) = Site::start();

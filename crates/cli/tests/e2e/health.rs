@@ -1,4 +1,4 @@
-//! What a server does and reports when its clock, its descriptors or its peers fail.
+//! Tests what a server does and reports when its clock is wrong, it runs short of file descriptors, or its peers fail.
 
 use crate::fixture::{SOON, Server, folder, highwater, text, wait_for};
 use crate::lab::Lab;
@@ -147,7 +147,7 @@ fn spools_beyond_the_limit_on_open_files_are_refused() {
     let (created, refused): (Vec<_>, Vec<_>) = (0..).zip(responses).partition(|(_, response)| response.status() == 201);
     assert_eq!(created.len() as u64, max, "{refused:?}");
     assert!(refused.iter().all(|(_, response)| response.body().contains("open files")), "{refused:?}");
-    // A spool's copy opens shortly after the response to its creation.
+    // A spool's replica opens shortly after the response to its creation.
     let unhealthy = wait_for("the copies", || Some(highwater(["status", &base])).filter(|ran| ran.status != 0));
     unhealthy.fails(5, &["new ones are refused"]);
 

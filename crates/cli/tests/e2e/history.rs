@@ -1,4 +1,6 @@
-//! Snapshots, retention, point-in-time restore and replicas.
+//! Tests database snapshots, retention, point-in-time restore, and the read replicas of `highwater db follow`.
+//!
+//! The *window* is the retention period, within which every commit can be restored.
 
 use crate::content::{SHELL, stock};
 use crate::fixture::{Ran, Server, folder, highwater, program, signal, text, wait_for};
@@ -83,7 +85,8 @@ fn snapshots_are_default_and_history_follows_the_window() {
     highwater(["db", "restore", "--commit", "21", url, text(copy)]).fails(1, &["retained", "db history"]);
     highwater(["db", "verify", text(file), url]).ok();
 
-    // A new owner claims a stream whose start is gone, and the old one finds its own end gone.
+    // A new owner takes over a stream whose start was trimmed. The old owner's last position is trimmed too, and it
+    // must still learn that it is fenced.
     highwater(["db", "restore", url, text(copy)]).ok();
     let mut session = Session::on(copy);
     session.all(&[UPDATE]);
@@ -118,7 +121,7 @@ fn the_window_moves_and_every_commit_in_it_stays_restorable() {
     }
 }
 
-/// Renames the header by which a server offers chunks.
+/// Renames the header by which a server offers chunked snapshots, so that the client uploads whole ones.
 pub fn hide_chunks(response: &mut [u8]) {
     const HEADER: &[u8] = b"highwater-max-chunks";
     if let Some(at) = response.windows(HEADER.len()).take(2_000).position(|bytes| bytes == HEADER) {
@@ -126,7 +129,8 @@ pub fn hide_chunks(response: &mut [u8]) {
     }
 }
 
-/// A proxy that counts responses down and withholds the one at zero. While the count is negative it corrupts large ones.
+/// A proxy that decrements `left` for each response, and drops the response that brings it to zero. While `left` is
+/// negative, it corrupts large snapshot responses.
 fn proxy(port: u16, left: Arc<AtomicI64>, takes_chunks: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/v1/stream/apps/app", listener.local_addr().expect("an address"));
@@ -233,7 +237,8 @@ fn replica_shows_complete_commits_through_kills_outages_and_retention() {
     assert!(shell("DELETE FROM t").stderr.contains("readonly"));
     shell(&format!("VACUUM INTO '{}'", folder.path().join("writable.db").display())).ok();
 
-    // A reader holds the follower between its journal and its writes, where it is killed and the file is torn.
+    // A reader's lock blocks the follower after it has written its journal. The test kills it there, and simulates a
+    // torn write to the replica.
     for (n, reader_recovers) in [(3, true), (4, false)] {
         let mut reader = Session::python();
         reader.open("main", text(replica)).expect("opened");

@@ -1,4 +1,5 @@
-//! Runs the same database life cycle in each program that can load the extension.
+//! Runs the same database life cycle in each host, a program that loads Highwater's SQLite extension: Python's
+//! `sqlite3`, `apsw` and the SQLite shell.
 
 use crate::content::{SHELL, assert_same, assert_sound, stock};
 use crate::fixture::{Ran, Server, extension, folder, highwater, program, text};

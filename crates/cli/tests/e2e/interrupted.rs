@@ -1,4 +1,4 @@
-//! Commands that are cut short, and a server that runs out of file descriptors.
+//! Tests commands that are interrupted part way, and a server that runs out of file descriptors.
 
 use crate::fixture::{SOON, Server, folder, highwater, highwater_with, program, wait_for};
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,4 +1,5 @@
-//! The `Lab` fixture, and tests of `highwater lab` itself.
+//! Tests of `highwater lab`, which runs a local cluster and injects faults, and the `Lab` fixture that wraps it for
+//! other tests.
 
 use crate::fixture::{Ran, folder, highwater, highwater_with, program, text, wait_for};
 use serde_json::{Value, json};

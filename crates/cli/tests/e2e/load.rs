@@ -81,7 +81,7 @@ impl Load {
         stream(&format!("{}/{name}", self.base))
     }
 
-    /// Pauses before the next write. Returns `false` when the load should stop.
+    /// Waits while the load is paused, and then counts a write as in flight. Returns `false` when the load should stop.
     fn turn(&self) -> bool {
         loop {
             if self.ended.load(Ordering::SeqCst) {

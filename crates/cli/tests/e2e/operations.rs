@@ -1,4 +1,4 @@
-//! Changes to a cluster's addresses, zones, keys and secret.
+//! Tests administrative changes to a cluster: addresses, new nodes, zones, API keys and the cluster secret.
 
 use crate::cluster::{get, recover, send};
 use crate::fixture::{Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};

@@ -60,7 +60,7 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     assert_eq!(words[..3], ["/usr/local/bin/highwater", "serve", "--config"]);
     // With two state directories, the variable would contain both.
     assert_eq!(words[4..], ["--data", "%S/highwater"]);
-    // The service must be able to write the external high-water-mark file.
+    // The service must be able to write the PDS's external high-water-mark file (`witness_path`).
     for page in ["../docs/pds/deploy.md", "../docs/reference/settings.md"] {
         let page = read(page);
         let witness: Vec<&str> = page.lines().filter(|line| line.starts_with("witness_path")).collect();

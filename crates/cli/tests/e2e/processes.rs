@@ -1,4 +1,5 @@
-//! Several processes on one database, and changes made without the extension.
+//! Tests several processes that share one replicated database, and `highwater db adopt`, which replicates changes that
+//! were made without the SQLite extension.
 
 use crate::content::{assert_same, stock, stock_write};
 use crate::fixture::{Ran, Server, extension, folder, free_port, highwater, program, script, text, wait_for};

@@ -1,4 +1,5 @@
-//! Slow restores, replicas through restarts and server restores, and retention with wrong clocks.
+//! Tests slow database restores, read replicas (`highwater db follow`) across restarts and server restores, and the
+//! retention window, also with wrong clocks. Provides proxies and a clock shim for other tests.
 
 use crate::content::stock;
 use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
@@ -65,7 +66,7 @@ fn snapshot_requests(port: u16) -> (String, Receiver<()>, Sender<()>) {
     let (base, _) = proxy(port, move |request| {
         let range = request.split_once("range: bytes=").and_then(|(_, rest)| rest.lines().next()?.split_once('-'));
         let bytes = range.and_then(|(first, last)| Some(last.parse::<u64>().ok()? - first.parse::<u64>().ok()?));
-        // Only some, so that the reader gets a part of each snapshot.
+        // Holds only some of the requests, so that the reader gets a part of each snapshot.
         if bytes > Some(100_000) || request.contains("/snapshot/chunks?id=") {
             let every = if bytes.is_some() { 2 } else { 8 };
             if count.fetch_add(1, SeqCst) % every == every - 1 && arrived.send(()).is_ok() {

@@ -33,7 +33,8 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
     }
 }
 
-/// Ursula #152 and #168: long-polls ended before their timeout, and after a failover were sent to the former leader.
+/// Guards against failures reported in Ursula, another stream server: long-polls ended before their timeout, and after
+/// a failover were sent to the former leader.
 #[test]
 fn long_poll_gets_every_append_across_restarts() {
     let folder = folder();
@@ -64,7 +65,8 @@ fn long_poll_gets_every_append_across_restarts() {
     assert!(received.len() > 100_000, "only {} bytes were written", received.len());
 }
 
-/// electric #4703, followed by a crash: concurrently created streams must be durable.
+/// Another server was reported to sync concurrent stream creations one at a time. Creations that share a sync must
+/// still be durable after a crash.
 #[test]
 fn concurrent_creates_survive_a_kill() {
     let folder = folder();
@@ -86,8 +88,8 @@ fn concurrent_creates_survive_a_kill() {
     }
 }
 
-/// Ursula 0.11.5: without an object store, the server rejected all writes after 65 MiB in one group. Here only the disk
-/// limits capacity, because the WAL is reclaimed continuously. `HIGHWATER_REPORT_BYTES` overrides the amount written.
+/// Without an object store, Ursula 0.11.5 rejected all writes after 65 MiB in one group. Here only the disk limits
+/// capacity, because the WAL is reclaimed continuously. `HIGHWATER_REPORT_BYTES` overrides the amount written.
 #[test]
 fn stream_outgrows_the_wal_without_an_object_store() {
     const CHUNK_BYTES: usize = 4 << 20;

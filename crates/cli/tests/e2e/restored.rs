@@ -1,4 +1,7 @@
-//! A server whose data directory was restored from an older copy.
+//! Tests a server whose data directory was restored from an older copy.
+//!
+//! `highwater mark-restored` writes a restore marker, which gives streams new incarnation IDs at the next start.
+//! Readers and database owners (writers) then learn that the history changed.
 
 use crate::content::stock;
 use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};

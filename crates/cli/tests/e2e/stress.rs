@@ -4,7 +4,7 @@ use crate::content::assert_same;
 use crate::fixture::{Ran, Server, extension, folder, highwater, program, script, text};
 use crate::session::{PYTHON, bound};
 
-/// Concurrent writers and checkpoints. The WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.
+/// SQLite's WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.
 ///
 /// `HIGHWATER_STRESS_SECONDS` runs it for longer.
 #[test]

@@ -1,4 +1,4 @@
-//! Subscriptions and forks through the CLI, across a leader change.
+//! Tests that a webhook subscription to a forked stream keeps delivering across a leader change.
 
 use crate::fixture::{folder, highwater, highwater_with, wait_for};
 use crate::lab::Lab;

@@ -5,7 +5,8 @@ use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
 use std::path::Path;
 
-/// The condition or the reason that the status shows, once it shows one of them.
+/// Waits until the status shows why the database stopped, or a replication condition other than `retrying`, and returns
+/// it.
 fn shown(session: &mut Session, file: &Path) -> String {
     wait_for("the status to say what is wrong", || {
         let page = session.status(file);
@@ -14,7 +15,7 @@ fn shown(session: &mut Session, file: &Path) -> String {
     })
 }
 
-/// libsql 2122: a local database that alternated between two servers lost commits.
+/// Guards against a failure reported in libsql: a local database that alternated between two servers lost commits.
 #[test]
 fn replaced_server_is_reported_and_switching_back_loses_nothing() {
     let folder = folder();

@@ -49,7 +49,7 @@ fn a_stopped_subscription_is_reported_and_its_text_is_escaped() {
     let shown = run(&[&create[..], &["x\x1b[31m\nstatus forged"]].concat()).ok();
     assert!(shown.contains(r"x\u001b[31m\nstatus forged"), "{shown}");
 
-    // The first key ends open mode, in which the subscription was created.
+    // The subscription was created in open mode (no authentication), which the first API key ends.
     let key = run(&["key", "create", "--scopes", "admin"]).ok();
     wait_for("the log line", || server.log().contains("subscription_failed").then_some(()));
     run(&["status", "--key", key.trim()]).fails(5, &["the subscription billing is stopped"]);

@@ -41,7 +41,7 @@ fn opening_reading_and_committing_need_no_server() {
     server.kill();
     let mut session = use_database(file);
     wait_for("the condition", || (pending(&mut session, file).1 == "retrying").then_some(()));
-    // Its process dies too, and the next one opens as quickly.
+    // Kills the database's process too. The next process must open it as quickly.
     session.kill();
     let mut session = use_database(file);
     assert_eq!(session.value("SELECT count(*) FROM t"), 200);
@@ -88,7 +88,7 @@ fn full_backlog_rejects_writes_until_it_drains() {
     highwater(["db", "verify", text(file), url]).ok();
 }
 
-/// A remote that accepts connections and never answers must not be waited for (libsql, pull request 2247).
+/// Guards against a hang reported in libsql: a server that accepts connections and never responds must time out.
 #[test]
 fn silent_server_times_out_while_commits_continue() {
     let folder = folder();
@@ -186,7 +186,7 @@ fn slow_link(port: u16, to: u16) {
     });
 }
 
-/// From the same report: a transfer that makes progress must not time out, however long it takes.
+/// The timeout applies only to stalls: a transfer that makes progress must not time out, however long it takes.
 #[test]
 fn slow_link_does_not_time_out() {
     let folder = folder();

@@ -128,7 +128,7 @@ fn released_server_and_database_open_after_a_kill() {
     assert_eq!(stock(&copy, "SELECT * FROM notes"), "checkpointed\nlogged\npending 1\npending 2\nnew\n");
     assert_same(file, &copy);
 
-    // Commits without a time stay restorable, and no history goes until a window is set.
+    // Commits without a timestamp stay restorable, and no history is deleted until a retention window is set.
     let (url, old) = (&fixture.server.url("shop/db"), &fixture.path("old.db"));
     let snapshot = fixture.run("admin", &["db", "snapshot", "--json", text(file)]).json();
     assert!(snapshot["offset"] != 0 && snapshot["retained_offset"] == 0 && snapshot["retention_ms"].is_null());

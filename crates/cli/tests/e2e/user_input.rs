@@ -1,4 +1,5 @@
-//! The command line in pipes and loops, with values and files as people type and save them.
+//! Tests the command line with everyday input: pipes, repeated calls, units, unescaped paths, and files with byte order
+//! marks.
 
 use crate::fixture::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use std::fs;

@@ -1,4 +1,5 @@
-//! HTTP requests without hidden retries, and what a response guarantees.
+//! The HTTP client of the chaos tests. It never retries on its own, and classifies each response as acknowledged,
+//! rejected or of unknown outcome.
 
 use crate::fixture::wait_for;
 use highwater_base::Random as _;
@@ -28,7 +29,7 @@ pub struct Response {
     /// Milliseconds since the run began.
     pub began: u64,
     pub ended: u64,
-    /// 0 if none arrived.
+    /// 0 if no response arrived.
     pub status: u16,
     pub body: String,
     pub next_offset: usize,
@@ -36,7 +37,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// A response in a made-up history.
+    /// Builds a synthetic response, such as for the tests of a checker.
     pub fn at(began: u64, status: u16, body: &str) -> Self {
         Self { began, ended: began + 1, status, body: body.to_owned(), ..Self::default() }
     }

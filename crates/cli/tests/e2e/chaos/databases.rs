@@ -1,5 +1,8 @@
-//! A database that keeps changing owners. Each successor follows its predecessor as a standby, and then fences it.
-//! Two owners of three have a wrong clock. Forks, slow restores and retention run in between.
+//! Chaos workload and checker for a replicated SQLite database that keeps changing owners.
+//!
+//! The owner is the machine that may write to the database's stream. Each successor first follows the stream as a
+//! standby. Its first write then takes over and fences (locks out) the previous owner. Two of every three machines have
+//! a wrong clock. Forks, slow restores and retention run between the takeovers.
 
 use super::clients::{Clients, below};
 use crate::content::stock;
@@ -20,7 +23,7 @@ const UNAVAILABLE: i32 = 5;
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(120);
 const FORK_ROW: usize = 1 << 40;
 
-/// In the order in which they happened. Owners are numbered in the order in which they took over.
+/// One step of the recorded history, which is in time order. Owners are numbered in the order in which they took over.
 #[derive(Debug)]
 pub enum Event {
     Committed {
@@ -112,8 +115,8 @@ impl Owner {
 
     /// Returns `false` if the database has stopped, as it does when it is fenced.
     ///
-    /// A standby's first write is rolled back while the cluster is unavailable, and must be repeated. Otherwise it would stay a
-    /// standby, whose `synced()` succeeds without fencing the owner.
+    /// A standby's first write is rolled back while the cluster is unavailable, and must be repeated. Otherwise the
+    /// machine would stay a standby, whose `synced()` succeeds without fencing the owner.
     fn insert(&mut self, row: usize) -> bool {
         let deadline = Instant::now() + TAKEOVER_TIMEOUT;
         loop {
@@ -146,7 +149,7 @@ impl Owner {
         Event::Retained { commit: history["oldest"]["commit"].as_u64().expect("a commit number") }
     }
 
-    /// Restores the database while each part of the download finds a new snapshot.
+    /// Restores the database, and replaces its snapshot repeatedly during the download.
     fn restore_slowly(&mut self) -> Event {
         let Self { session, machine, .. } = self;
         let copy = machine.folder.path().join(format!("slow-{}.db", self.number));
@@ -228,7 +231,8 @@ pub fn summary(history: &[Event]) -> String {
     format!("databases: {synced} synced commits, {fenced} fenced owners, {restores} restores, {forks} forks")
 }
 
-/// Owners sync every commit before a restore begins, so it must hold exactly the synced rows.
+/// Returns the violations in a history. Owners sync every commit before a restore begins, so the restored database must
+/// hold exactly the synced rows.
 pub fn check(history: &[Event]) -> Vec<String> {
     let (mut violations, mut current, mut pending, mut synced) = (Vec::new(), 0, Vec::new(), BTreeSet::new());
     for (index, event) in history.iter().enumerate() {

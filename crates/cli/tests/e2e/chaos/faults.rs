@@ -1,4 +1,4 @@
-//! Injects one fault at a time, and repairs it.
+//! Injects faults into the chaos tests' three-node cluster, one at a time, and repairs each.
 
 use super::clients::{Clients, TEXT, below};
 use super::disk::Disk;
@@ -18,7 +18,7 @@ pub enum Fault {
     KillAll,
     StalledDisk,
     OneWayLink,
-    /// Nearly full at first.
+    /// The disk is nearly full at first, and then completely full.
     FullDisk,
 }
 
@@ -44,7 +44,8 @@ impl<'a> Injector<'a> {
         Self { lab, disks: Default::default() }
     }
 
-    /// In turn the spool's primary, the leaders of the database and the PDS, and any node.
+    /// Picks the node to break. Rotates among the primary of the test queue's spool, the leaders of the database's
+    /// stream and of the PDS, and a random node.
     pub fn victim(&self, round: usize) -> u64 {
         let primary = || {
             self.lab.status()["spools"].as_array()?.iter().find(|spool| spool["name"] == "chaos")?["primary"].as_u64()

@@ -1,4 +1,7 @@
-//! Clients record a real cluster's responses under faults, and checkers compare them with the guarantees.
+//! Chaos tests: clients record a real cluster's responses while faults are injected, and checkers then compare these
+//! histories with the guarantees.
+//!
+//! `streams`, `queues`, `sqs`, `databases` and `pds` each hold one workload and its checker.
 
 mod clients;
 mod databases;

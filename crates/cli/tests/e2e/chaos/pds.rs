@@ -1,4 +1,5 @@
-//! Records and blobs written through every node, and a firehose reader on every node.
+//! Chaos workload and checker for the PDS. Clients write records and blobs through every node, and a firehose reader on
+//! each node must see every commit once and in order.
 
 use super::clients::{Clients, Outcome, Response, below, tally};
 use crate::fixture::wait_for;

@@ -1,4 +1,7 @@
-//! Senders and workers on one queue, in a spool with three copies of which one is synchronous.
+//! Chaos workload and checker for one queue with several senders and workers.
+//!
+//! The queue's spool (the replicated store that holds it) has three replicas. The primary and one other confirm each
+//! write.
 
 use super::clients::{Clients, Outcome, Response, below, tally};
 use crate::fixture::wait_for;
@@ -98,7 +101,8 @@ impl Message {
         self.deliveries.iter().flat_map(|delivery| &delivery.ack)
     }
 
-    /// The queue is empty by now, so a stored message must have been acked.
+    /// The guarantee that this message's history breaks, if any. The queue is empty by now, so a stored message must
+    /// have been acked.
     fn violation(&self) -> Option<&'static str> {
         let rejected = |response: &Response| response.outcome() == Outcome::Rejected;
         let sent = self.sends.iter().filter(|send| send.ok()).map(|send| send.json()["id"].to_string());

@@ -1,4 +1,4 @@
-//! Senders and workers on one FIFO queue, through the SQS endpoint. Each sender has its own group.
+//! Chaos workload and checker for one FIFO queue, used through the SQS endpoint. Each sender has its own message group.
 
 use super::clients::{Clients, Outcome, Response, below, tally};
 use crate::fixture::wait_for;
@@ -24,7 +24,7 @@ struct Message {
     deliveries: Vec<Delivery>,
 }
 
-/// By group, and by position in the group.
+/// Every message, keyed by its message group and its position in that group.
 #[derive(Default)]
 pub struct History(BTreeMap<(usize, usize), Message>);
 

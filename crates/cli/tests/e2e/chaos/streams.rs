@@ -1,4 +1,5 @@
-//! Appends of unique lines, and reads at acknowledged offsets.
+//! Chaos workload and checker for streams. Clients append unique lines and read at acknowledged offsets. No
+//! acknowledged line may be lost, and no line may be stored twice.
 
 use super::clients::{Clients, Outcome, Response, TEXT, below, tally};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +7,7 @@ use std::sync::Mutex;
 
 const STREAMS: usize = 4;
 
-/// One attempt. A producer's retries have the same line.
+/// One attempt to append. A producer's retries have the same line.
 #[derive(Debug)]
 pub struct Append {
     stream: usize,

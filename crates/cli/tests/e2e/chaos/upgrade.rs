@@ -58,7 +58,7 @@ pub fn check(old: &Path) {
     });
     assert!(failed.is_empty(), "{failed:#?}");
 
-    // The PDS has gained replicas without an event, and no longer needs its first node.
+    // The PDS has gained replicas without a new firehose event, and no longer needs its first node.
     cluster::replicated(&lab, 2);
     lab.act("kill", 1);
     let survivor = cluster::node(&lab, 2);

@@ -1,4 +1,5 @@
-//! The PDS in a backup of the whole server, and its scrub.
+//! Tests the PDS's part of a whole-server backup and restore, and that a scrub (the background integrity check) finds
+//! corrupt PDS data.
 
 use super::{Account, base, create, newest, operate};
 use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};

@@ -1,4 +1,4 @@
-//! The PDS on three nodes.
+//! Tests the PDS on a cluster: failover, rebuilding and draining replicas, and restoring a backup through one node.
 
 use super::consumer::Consumer;
 use super::{Account, base, create, newest, operate};
@@ -79,7 +79,7 @@ fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
         writer.join().expect("no panic")
     });
 
-    // On the socket that it opened before the failover.
+    // The consumer still uses the socket that it opened before the failover.
     let last = newest(&entry);
     consumer.read_to(last);
     let held = consumer.holds(&account.did).0;
@@ -96,7 +96,7 @@ fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
     assert!(download(&rebuilt, &blob_path) == blob);
     assert_eq!(newest(&rebuilt), last + 1);
 
-    // What the rebuilt replica holds by itself.
+    // Starts the rebuilt replica as a single node, to check what its own disk holds.
     lab.act("kill", leader);
     let alone = crate::cluster::recover(&lab.data(leader), &[]);
     assert!(download(&alone, &blob_path) == blob);
@@ -184,7 +184,7 @@ fn a_drained_node_deletes_its_replicas() {
     assert_eq!(account.note(&other, "kept").as_deref(), Some("kept"));
 }
 
-/// The wrong backup must not cost the cluster its accounts.
+/// Restoring a backup with another PDS zone (the DNS domain of the accounts) must not delete the cluster's accounts.
 #[test]
 fn a_backup_of_another_zone_does_not_replace_the_pds() {
     let folder = folder();
@@ -246,7 +246,7 @@ fn forgetting_on_one_member_loses_nothing_and_a_second_restore_still_raises_the_
     lab.healthy();
     assert_eq!((account.note(&entry, "kept").as_deref(), newest(&entry)), (Some("kept"), seq));
 
-    // Node 3 is down during the first restore, so its own files do not know those numbers.
+    // Node 3 is down during the first restore, so its own files do not know that restore's sequence numbers.
     std::fs::remove_dir_all(lab.data(2).with_extension("aside")).expect("removed");
     let mut highest = seq;
     for (id, min_seq) in [(3, "1"), (2, "90000000000000")] {

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-/// A consumer.
+/// A WebSocket connection to the firehose, and the verifier that checks its events.
 pub struct Consumer {
     follower: Follower,
     socket: Option<WebSocket>,
@@ -22,7 +22,7 @@ pub struct Consumer {
     pub found: Vec<Output>,
 }
 
-/// The server, for keys and repositories.
+/// Fetches signing keys and repositories from the server at this URL.
 pub struct Fetcher(pub String);
 
 impl Fetcher {

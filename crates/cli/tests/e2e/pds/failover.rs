@@ -1,4 +1,5 @@
-//! Sessions and single-use values when the leader of the PDS is lost.
+//! Tests that sessions survive the loss of the PDS's leader, and that single-use values (OAuth codes, refresh tokens,
+//! DPoP proofs, email tokens and invite codes) cannot be used again after it.
 
 use super::cluster::{node, replicated};
 use super::{Account, NOTES, answer, base, directory, operate};
@@ -78,7 +79,7 @@ impl App {
         answer(request.header("authorization", format!("Bearer {}", string(&session["refreshJwt"]))).send_empty())
     }
 
-    /// A proof with the current nonce.
+    /// A DPoP proof with the server's current nonce.
     fn proof(&self, path: &str, token: Option<&str>) -> String {
         let page = self.agent.get(format!("{}/oauth/sessions", self.url)).call().expect("a response");
         let PublicKey::P256(public) = self.key.public() else { panic!("not a P-256 key") };
@@ -93,7 +94,7 @@ impl App {
         format!("{signed}.{}", BASE64.encode(self.key.sign(signed.as_bytes())))
     }
 
-    /// Pushes a request and consents to it. Returns the code and its verifier.
+    /// Pushes an OAuth authorization request and consents to it. Returns the code and its PKCE verifier.
     fn authorize(&self, did: &str) -> (String, String) {
         let verifier = self.unique();
         let pushed = ok(answer(self.post("/oauth/par").send_form([

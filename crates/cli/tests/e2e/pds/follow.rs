@@ -1,4 +1,5 @@
-//! `highwater pds follow` with unverifiable events or an unreachable server.
+//! Tests `highwater pds follow`, which reads and verifies a firehose, with unverifiable events or an unreachable
+//! server.
 
 use super::{Account, base};
 use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};

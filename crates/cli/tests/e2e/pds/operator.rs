@@ -1,4 +1,4 @@
-//! Backups, key files, and a PDS that fails to open.
+//! Tests PDS administration: backup and restore, encryption key files, and a PDS that fails to open.
 
 use super::{base, create, get, operate};
 use crate::fixture::{Server, folder, highwater, text};

@@ -1,4 +1,5 @@
-//! Crawl requests to relays.
+//! Tests when the PDS sends crawl requests, which ask a relay to subscribe to its firehose, and how it reports the
+//! results. Also tests the warning about the relay budget, the number of events that a relay reads per hour.
 
 use super::{create, operate};
 use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
@@ -125,7 +126,7 @@ fn restore_and_announce_request_a_crawl() {
     let relay = Relay::start();
     relay.respond_with(200, r#"{"status":"active"}"#);
     let mut server = start_with_relay(folder.path(), &relay, false);
-    // Without the relay, which a write would otherwise have checked.
+    // Starts without the relay configured, because a write would make the server check the relay's status.
     let options = std::mem::take(&mut server.options);
     server.restart();
     create(&server, &[]);

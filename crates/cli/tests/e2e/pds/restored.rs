@@ -58,7 +58,8 @@ fn lost(folder: &std::path::Path) -> Lost {
     Lost { server, consumer, accounts, copy, kept, cursor }
 }
 
-/// Restores a backup under a live consumer, which must converge. `again` starts the server a second time before the consumer reads what the restore sent.
+/// Restores a backup under a live consumer, which must converge. With `again`, the server restarts before the consumer
+/// reads the restore's events.
 fn drill(again: bool) {
     let folder = folder();
     let Lost { mut server, mut consumer, accounts, copy, kept, cursor } = lost(folder.path());

@@ -1,4 +1,4 @@
-//! Routine operation: locks, kills and restarts.
+//! Tests routine PDS operation: restarts, kills, and locking, unlocking (`lift`) and erasing accounts.
 
 use super::consumer::Consumer;
 use super::{create, get, newest, operate};

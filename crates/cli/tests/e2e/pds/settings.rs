@@ -1,4 +1,5 @@
-//! Invalid PDS settings are rejected before anything is created.
+//! Tests how invalid or changed PDS settings are reported, and how `highwater pds` commands handle a starting server
+//! and confirmation.
 
 use super::{base, create, operate};
 use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};

@@ -1,4 +1,4 @@
-//! The status, the account list, the metrics and command output.
+//! Tests what the PDS reports to operators: its status, account list, metrics and command output.
 
 use super::consumer::Consumer;
 use super::{base, create, newest, operate};
@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// The PDS metrics follow the others, which the listener tests generate.
+/// The heading of the PDS section in the metrics reference. The listener tests generate the part above it.
 const HEADING: &str = "\n## Accounts\n";
 
-/// Kind and help of each family, by its name.
+/// The type and help text of each metric family, by name.
 type Families = BTreeMap<String, (String, String)>;
 
 fn scraped(server: &Server) -> Families {
@@ -132,7 +132,7 @@ fn account_is_found_by_its_first_label() {
     assert_eq!(erased["state"], "erased");
 }
 
-/// Regression: lifting an unlocked account looked like a change.
+/// Regression: `lift` (unlock) on an account that was not locked looked like a change.
 #[test]
 fn no_op_change_is_reported_as_such() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! `highwater queue`.
+//! Tests the `highwater queue` commands, and runs the queue tutorial.
 
 use super::{Api, column, string};
 use crate::fixture::{Ran, Server, folder, program, signal, wait_for};

@@ -1,4 +1,5 @@
-//! Expiry, dead letters, pauses, schedules and live moves, through the API and the command line.
+//! Tests message expiry, dead letters, pauses, schedules, and moving a queue to another spool while it is in use,
+//! through the API and the command line.
 
 use super::{Api, column, string};
 use crate::fixture::{Server, folder, highwater};
@@ -108,7 +109,7 @@ fn schedule_waits_at_the_limit_of_its_plan() {
     let team = admin.with_new_key(json!({"scopes": ["manage", "send"], "account": "team"}));
     team.call("PUT queues/q", "").is(201);
     team.call("PUT queues/q/schedules/beat", json!({"cron": "* * * * * *"})).is(201);
-    // An unlimited schedule is the clock.
+    // A second schedule, which no plan limits, measures how many ticks have passed.
     admin.call("PUT queues/clock", "").is(201);
     admin.call("PUT queues/clock/schedules/beat", json!({"cron": "* * * * * *"})).is(201);
     admin.until("queues/clock/stats", |stats| stats["sent"].as_u64() >= Some(5));

@@ -1,4 +1,4 @@
-//! Queues and spools on real processes.
+//! End-to-end tests of queues and spools (the replicated stores that hold queues), and the HTTP client that they share.
 
 mod api;
 mod commands;

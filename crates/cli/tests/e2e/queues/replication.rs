@@ -1,4 +1,7 @@
-//! The promises of `docs/queues/replication.md`, seen from outside. Each spool holds one queue of the same name.
+//! Tests the guarantees of `docs/queues/replication.md` on a real cluster.
+//!
+//! A spool is a replicated store for queues. It has `numReplicas` copies (replicas), of which one is the primary, and
+//! `numSync` other copies confirm each write. Each test spool holds a queue of the same name.
 
 use super::{Api, Reply, column, string};
 use crate::fixture::{folder, highwater, program, text, wait_for};
@@ -15,12 +18,13 @@ struct Spool {
     api: Api,
     name: String,
     sync: usize,
-    /// The first primary comes first.
+    /// The nodes that hold a replica, starting with the initial primary.
     nodes: Vec<u64>,
 }
 
 impl Spool {
-    /// Stores the message "first", then moves the copies to the first of `nodes`, which must lose nothing.
+    /// Creates a spool and stores the message "first". Then moves its replicas to the first `replicas` of `nodes`,
+    /// which must lose nothing.
     fn new(api: &Api, (replicas, sync): (usize, usize), nodes: &[u64]) -> Self {
         let (name, nodes) = (format!("r{replicas}-s{sync}-on{}", nodes[0]), &nodes[..replicas]);
         api.retried("POST spools", json!({"name": name, "numReplicas": replicas, "numSync": sync})).is(201);

@@ -1,4 +1,4 @@
-//! `highwater queue work` when its command, its lease or the worker itself fails.
+//! Tests `highwater queue work` when its command fails, its lease is lost or the worker is killed.
 
 use super::Api;
 use super::commands::queue;

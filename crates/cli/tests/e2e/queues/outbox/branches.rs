@@ -1,4 +1,4 @@
-//! The outbox of a branch, and of copies of a database.
+//! Tests the outbox in branches and copies of a database, which inherit rows that they must not send again.
 
 use super::{Shop, drained, jobs, order};
 use crate::content::stock_write;
@@ -16,7 +16,7 @@ fn branch(shop: &Shop, source: &str, new: &str) {
     highwater(["db", "branch", &shop.server.url(source), &shop.server.url(new)]).ok();
 }
 
-/// Orders on a new machine, which then goes away.
+/// Restores the database as if on a new machine, inserts an order there, and exits.
 fn order_on(shop: &Shop, path: &str, name: &str) {
     let file = restore(shop, path, &format!("{name}.db"));
     let mut session = Session::on(&file);

@@ -1,4 +1,5 @@
-//! Exactly once through crashes, restores, fencing and failovers.
+//! Tests that each outbox row reaches its queue exactly once, across crashes, restores, fencing and failovers. The
+//! *relay* is the SQLite extension's thread that sends the rows.
 
 use super::proxy::Link;
 use super::{Shop, create_tables, drained, held, jobs, matching_jobs, order, order_many, outbox_until};
@@ -109,7 +110,8 @@ fn restored_copy_sends_unsent_rows_without_fencing() {
     shop.assert_matches("jobs", &["sent", "left behind", "still the owner"]);
 }
 
-/// The queue has no dedup window, so only its watermark can recognize the repeat.
+/// The queue has no dedup window, so only its watermark (the last outbox row that it accepted from this database) can
+/// identify the retry as a duplicate.
 #[test]
 fn a_lost_response_outlasts_a_move_a_restart_and_a_purge() {
     let (mut shop, mut session) = Shop::start();

@@ -1,4 +1,7 @@
-//! The outbox on real processes. Each order has one job, so a queue must equal the orders of the restored database.
+//! End-to-end tests of the outbox, a SQLite table whose rows become queue messages once their commit is replicated.
+//!
+//! The fixture is a shop that enqueues one job for each order, so a queue's jobs must equal the orders in a database
+//! restored from the server.
 
 mod branches;
 mod faults;
@@ -106,7 +109,7 @@ fn outbox_until(file: &Path, what: &str, holds: impl Fn(&Value) -> bool) -> Valu
     wait_for(what, || Some(highwater(["db", "status", text(file), "--json"]).json()["outbox"].take()).filter(&holds))
 }
 
-/// Waits until a queue's rows are held for this reason.
+/// Waits until the outbox status reports `condition` as the reason why a queue's rows are held back.
 #[track_caller]
 fn held(file: &Path, condition: &str) -> Value {
     outbox_until(file, condition, |outbox| {

@@ -1,4 +1,4 @@
-//! A TCP proxy that breaks the stream's requests and the queues' separately. They never share a connection.
+//! A TCP proxy that can break stream requests and queue requests separately. The two kinds never share a connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! What the table accepts, what arrives in the queue, and what is left behind.
+//! Tests the outbox table: which rows it accepts, what reaches the queue, and when rows are held back or pruned. The
+//! *relay* is the SQLite extension's thread that sends the rows.
 
 use super::proxy::Link;
 use super::{Shop, column, drained, held, jobs, messages, order, order_many, outbox_until};

@@ -1,4 +1,7 @@
-//! Tests of response classification.
+//! Tests the classification of write responses as done, rejected, redirected or unknown.
+//!
+//! The reference is the `ursula_headers` crate, which publishes sample responses and its own classifier for the stream
+//! protocol. Names with `their` refer to it.
 
 use super::*;
 use proptest::prelude::*;
@@ -33,7 +36,7 @@ fn their_kind(kind: WriteKind) -> TheirKind {
     }
 }
 
-/// Translates our classification into the terms of the contract's test kit.
+/// Converts our classification to a form that can be compared with the reference classifier's.
 fn reading(answer: &Answer<Written>) -> (&'static str, String) {
     match &answer.outcome {
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat => ("repeat", String::new()),

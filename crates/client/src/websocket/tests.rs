@@ -1,4 +1,4 @@
-//! Tests against scripted servers.
+//! Tests the WebSocket client against scripted servers.
 
 use super::*;
 use std::io::{Read, Write};

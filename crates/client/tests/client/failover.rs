@@ -1,4 +1,5 @@
-//! Failover between scripted nodes on loopback.
+//! Tests when the client retries a request on another node, against scripted nodes on loopback. A *probe* is the
+//! client's health check of a node.
 
 use crate::socket::{RECEIPT, append, request_head};
 use highwater_client::{BackupClient, Client, From, Options, Outcome, Read, Stream, StreamUrl};
@@ -19,6 +20,7 @@ enum Mode {
     /// Not ready, but serves this stream.
     Degraded,
     HangsUp,
+    /// Belongs to another cluster.
     Foreign,
     Unavailable(&'static str),
 }

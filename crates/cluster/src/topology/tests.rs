@@ -1,4 +1,4 @@
-//! Tests of the topology and its stored formats.
+//! Tests the topology (the cluster's nodes and the placement of its groups): protocol upgrades and stored formats.
 
 use super::*;
 use crate::report::NodeReport;

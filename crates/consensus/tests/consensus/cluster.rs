@@ -1,4 +1,5 @@
-//! Three replicas on an in-memory network: elections, replication, and the driver's obligations.
+//! Tests three Raft replicas on an in-memory network: elections, replication, and what the caller must persist before
+//! it sends messages or applies entries.
 
 use highwater_base::NodeId;
 use highwater_base::random::SplitMix;

@@ -1,4 +1,5 @@
-//! An invalid stored log gives a typed error, never a panic.
+//! Tests reopening a Raft group from its stored log, and the stored formats. An invalid log must give a typed error,
+//! never a panic.
 
 use bytes::Bytes;
 use highwater_base::NodeId;

@@ -146,7 +146,8 @@ fn deleting_a_used_item_names_its_dependants() {
     );
 }
 
-/// The status lists corrupt streams of every account.
+/// A metrics key can read the status, which lists corrupt streams of every account, so it cannot be limited to a
+/// prefix.
 #[test]
 fn metrics_key_cannot_be_restricted() {
     let mut machine = Machine::new();

@@ -1,4 +1,5 @@
-//! Random commands against a simple list-based model.
+//! Property test that applies random key, account and plan commands to the control state machine and to a simple
+//! list-based model, and compares the two.
 
 use highwater_base::{Digest, Millis};
 use highwater_control::{

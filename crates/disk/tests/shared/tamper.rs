@@ -1,4 +1,5 @@
-//! Deletes, truncates and rolls back each file and folder of a data directory in turn. Shared by the node's and the PDS's tests.
+//! Test helper that deletes, truncates and rolls back each file and folder of a data directory in turn. Shared by the
+//! node's and the PDS's tests.
 
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use std::collections::BTreeSet;

@@ -1,3 +1,5 @@
+//! Tests bearer token parsing and the cache headers of authenticated responses.
+
 use super::*;
 
 #[test]

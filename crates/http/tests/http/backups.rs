@@ -1,4 +1,4 @@
-//! The backup routes, against a real node.
+//! Tests the HTTP backup routes against a real node.
 
 use crate::node::open;
 use crate::wire::{Answer, Server};

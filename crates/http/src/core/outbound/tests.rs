@@ -1,3 +1,5 @@
+//! Tests the outbound HTTP client's address checks, redirect handling and response limits.
+//!
 //! Requests go only to listeners of these tests. Other addresses are classified and never dialled.
 
 use super::*;

@@ -124,7 +124,7 @@ fn error_reports_its_offset() {
 fn depth_is_limited_for_common_parsers() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     for (depth, fits) in [(1, false), (2, true), (127, true), (128, false), (100_000, false)] {
-        // The outer array is flattened away, and comes back in the answer.
+        // The outer array is flattened away, and comes back in the response.
         let messages = split(nested(depth).as_bytes());
         assert_eq!(messages.is_ok(), fits, "{depth}");
         if let Ok(messages) = messages {

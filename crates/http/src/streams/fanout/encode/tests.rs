@@ -143,7 +143,7 @@ fn invalid_utf8_is_not_held_back() {
     assert_eq!(data(Form::Text, &[b"a\xe2", b"", b"\x82"], true), b"a\xe2\x82");
 }
 
-/// Another server turned a CRLF into two line ends.
+/// Guards against a failure seen in another server, which turned a CRLF into two line endings.
 #[test]
 fn all_line_endings_are_preserved_as_lines() {
     let alphabet: [&[u8]; 4] = [b"\r", b"\n", b"x", b" "];

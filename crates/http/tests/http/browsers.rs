@@ -1,4 +1,5 @@
-//! Open mode, browsers, and the two versions of HTTP.
+//! Tests open mode (a server without API keys, which serves only its own machine), CORS and other browser protections,
+//! HTTP/2 and pipelined connections, and graceful shutdown.
 
 use crate::fake::{Fake, Stage};
 use crate::real::eventually;
@@ -84,7 +85,7 @@ fn local_or_configured_origin_may_use_streams() {
     assert_eq!(server.request("GET", PATH, &[("origin", "https://app.example.com.evil.com")], b"").status, 403);
 }
 
-/// A browser obeys the preflight response.
+/// A browser obeys the preflight response, so it must not allow a foreign origin.
 #[test]
 fn cross_site_preflight_grants_nothing() {
     let server = Server::start(Fake::new());

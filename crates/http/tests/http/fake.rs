@@ -58,7 +58,7 @@ struct State {
     seen: Vec<Stage>,
     /// Readers that wait.
     waiting: usize,
-    /// Bytes of buckets.
+    /// Stored bytes by bucket, as a test has set them.
     stored: BTreeMap<String, u64>,
     drawn: u64,
 }
@@ -127,12 +127,12 @@ impl Fake {
         state.now = state.now.plus(milliseconds);
     }
 
-    /// Makes the control state unknown.
+    /// Makes the keys and accounts unknown, as when the control group is unavailable.
     pub fn forget_keys(&self) {
         self.0.view.send_replace(None);
     }
 
-    /// Bytes that every bucket holds, as the node would count them.
+    /// Sets the stored bytes that the node reports for `bucket`.
     pub fn store(&self, bucket: &str, bytes: u64) {
         self.state().stored.insert(bucket.to_owned(), bytes);
     }

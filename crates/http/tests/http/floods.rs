@@ -125,7 +125,7 @@ pub fn literal(name: &str, value: &str) -> Vec<u8> {
     [vec![0], length(name), name.as_bytes().to_vec(), length(value), value.as_bytes().to_vec()].concat()
 }
 
-/// `GET` of a long-poll that would wait for long.
+/// The HPACK-encoded `GET` of a long poll with a 60 s timeout.
 fn get() -> Vec<u8> {
     let path = format!("{PATH}?offset=0&live=long-poll&timeout_ms=60000");
     [literal(":method", "GET"), literal(":scheme", "http"), literal(":authority", "localhost"), literal(":path", &path)]

@@ -1,4 +1,5 @@
-//! Forks, beyond what the published suite checks.
+//! Tests forks (streams that share a source stream's bytes up to an offset), beyond what the Durable Streams
+//! conformance suite checks.
 
 use crate::keys::{TEXT, value};
 use crate::real::{Real, eventually};
@@ -48,7 +49,8 @@ fn an_expired_fork_frees_its_deleted_source() {
     eventually(|| real.get("a").status == 404);
 }
 
-/// A backup can catch the source before the fork was created, and the fork afterwards.
+/// A hold is the source's promise to keep a fork's bytes. A backup can lack it, by copying the source before the fork
+/// was created and the fork afterwards.
 #[test]
 fn a_fork_without_its_hold_fails_instead_of_returning_other_bytes() {
     let real = Real::start();

@@ -1,6 +1,7 @@
-//! Provokes every published write response from a server, and checks it with the published parsers.
+//! Triggers each documented response to a write, and checks it with the parsers of the `ursula-headers` crate.
 //!
-//! The table below lists each row of the published inventory as tested, or gives a reason. A missing row fails.
+//! That crate publishes the *inventory*, a table with one row for each possible response. `FATES` lists each row as
+//! tested, or says why this server never sends it. A missing row fails.
 
 use crate::fake::{Fake, Stage, digest, snapshot_digest};
 use crate::wire::{Answer, Server, request};

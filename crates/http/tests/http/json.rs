@@ -1,4 +1,4 @@
-//! JSON streams: messages in, arrays out.
+//! Tests JSON streams: appends are split into messages, and reads return whole messages as one array.
 
 use crate::events::Events;
 use crate::fake::Fake;

@@ -1,4 +1,5 @@
-//! Keys, accounts and plans.
+//! Tests API keys, accounts (tenants) and their plans (quotas and rate limits): authentication, authorization and the
+//! management routes.
 
 use crate::fake::Fake;
 use crate::wire::{Answer, Server};

@@ -1,4 +1,4 @@
-//! A service mounted on the node's listeners.
+//! Tests the routes that a PDS mounts on the node's listeners, using a stub PDS: access rules, errors and upgrades.
 
 use crate::fake::Fake;
 use crate::keys::{secret, value};
@@ -61,7 +61,7 @@ fn routers(closing: Closing) -> Routers {
     Routers { xrpc, operator: Router::new().route("/v1/pds/accounts", get(async || "accounts")) }
 }
 
-/// A server whose PDS is available or not.
+/// A server with the stub PDS. `broken` makes the PDS unavailable, and gives the reason.
 fn server(front: ListenerPolicy, broken: Option<&str>) -> Server {
     let server = highwater_http::Server::new(Fake::new(), HttpOptions::default());
     let routers = broken.map_or_else(|| Ok(routers(server.closing())), |why| Err(why.to_owned()));
@@ -94,7 +94,7 @@ fn xrpc_needs_no_key_and_pds_management_does() {
     assert!(metrics.contains("\nhighwater_pds_accounts 3\n"), "{metrics}");
 }
 
-/// The open mode host check applies here too, with an XRPC error body.
+/// A server without API keys (open mode) checks `Host` for XRPC too, and rejects with an XRPC error body.
 #[test]
 fn open_mode_restricts_xrpc_to_this_machine() {
     let server = server(ListenerPolicy::default(), None);

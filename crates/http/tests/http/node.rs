@@ -1,4 +1,4 @@
-//! A real node behind a real listener: durability, and agreement with the fake node.
+//! Tests the HTTP API on a real node and disk: durability, and that it responds as the fake node does.
 
 use crate::events::Events;
 use crate::inventory::{Driver, check};
@@ -365,8 +365,8 @@ fn every_request_but_head_restarts_the_ttl() {
         let touched = server.request(method, &format!("{}{query}", path(name)), headers, body);
         assert!(touched.status < 300, "{name}: {touched:?}");
     }
-    // A read renews in the background, but the later writes to the same group are applied after that. This skip passes
-    // the original deadline, including its slack of an eighth.
+    // A read renews the TTL in the background, but the later writes to the same group are applied after that. This skip
+    // passes the original deadline, including its slack of an eighth of the TTL.
     clock.skipped_ms.fetch_add(140_000, Ordering::SeqCst);
     for (name, _, _, renews) in &touches {
         let status = server.request("HEAD", &path(name), &[], b"").status;

@@ -1,4 +1,4 @@
-//! A real node on a simulated disk, whose resolver maps every name to loopback.
+//! Test fixture: a real node and HTTP server on a simulated disk. Every webhook host name resolves to loopback.
 
 use crate::keys::secret;
 use crate::wire::{Answer, Server};

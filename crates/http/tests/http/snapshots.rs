@@ -1,4 +1,5 @@
-//! Snapshots, retention and immutable resources.
+//! Tests stream snapshots (uploaded whole or in staged parts), retention (dropping the bytes before an offset), and the
+//! immutable, cacheable URLs of chunks and snapshots.
 
 use crate::fake::{Fake, Stage, snapshot_digest};
 use crate::wire::{Answer, Server, request};
@@ -40,7 +41,8 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> Answer {
     server.request("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
 }
 
-/// Applies both to one request and to parts, from the first byte over the limit. Staged parts stay usable.
+/// The size limit applies both to a single upload and to a commit of parts, from the first byte over it. Staged parts
+/// stay usable.
 #[test]
 fn oversized_snapshot_is_rejected_with_the_limit() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));

@@ -248,7 +248,7 @@ fn slow_reader_blocks_no_one_and_loses_nothing() {
     assert_eq!(bytes, 20 << 20);
 }
 
-/// Otherwise each event would cost a read, an encoding and a node iteration per reader.
+/// Without a shared read, each event would cost a read, an encoding and a node iteration per reader.
 #[test]
 fn readers_at_the_tail_share_one_read() {
     let fake = Fake::new();

@@ -1,4 +1,5 @@
-//! Subscriptions, beyond what the published suite checks. Webhooks point only at these tests' own listeners.
+//! Tests subscriptions, which wake a webhook or a pulling worker when matching streams have new data, beyond what the
+//! Durable Streams conformance suite checks. Webhooks point only at these tests' own listeners.
 
 use crate::keys::{TEXT, value};
 use crate::real::{Real, eventually};

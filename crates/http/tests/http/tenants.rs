@@ -1,4 +1,4 @@
-//! The limits of an account's plan, on a real node.
+//! Tests that an account (a tenant) cannot exceed the limits of its plan, on a real node.
 
 use crate::keys::{TEXT, value};
 use crate::real::{Real, eventually};
@@ -74,7 +74,7 @@ fn streams_and_forks_count_against_the_owner_of_their_bucket() {
     let (real, admin) = team(json!({ "streams_max": 3 }));
     assert_eq!(real.send("PUT", "team/first", &[TEXT], "").status, 201);
     let created = created_at_once(&real, "PUT", 409, |n| (format!("/v1/stream/team/{n}"), json!([])));
-    // A stream that a count sees while its request is in flight is counted twice for a moment.
+    // A stream whose create is still in flight can briefly count twice, so some of the quota may be left.
     let later = (0..3).filter(|n| real.send("PUT", &format!("team/later{n}"), &[TEXT], "").status == 201).count();
     assert_eq!((created + later, used(&real, "streams")), (2, json!(3)));
     assert_eq!(send_as(&real, &admin, "PUT", "/v1/stream/team/x", json!([])).code(), "LIMIT_REACHED");

@@ -251,7 +251,7 @@ fn only_regular_files_are_read_as_certificates() {
     assert!(matches!(tls.reload_now(NOW), Reloaded::Refused(TlsError::NoFile(_))));
 }
 
-/// Operators who do not read the log must still see it.
+/// Operators who do not read the log must still see when the certificate expires.
 #[test]
 fn certificate_expiry_is_in_status_and_metrics() {
     let pair = Pair::new();

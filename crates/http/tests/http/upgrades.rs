@@ -1,4 +1,4 @@
-//! A connection that leaves HTTP for another protocol.
+//! Tests that HTTP timeouts do not apply to a connection after a protocol upgrade, such as to WebSocket.
 
 use axum::body::Body;
 use axum::extract::Request;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::runtime::{Builder, Runtime};
 
-/// Counts the bytes that the process holds, and their most.
+/// Counts the bytes that the process has allocated, and their peak.
 struct Counting;
 
 static HELD: AtomicI64 = AtomicI64::new(0);
@@ -205,7 +205,7 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
     let node = open(Arc::clone(&disk), config(directory.path()));
     let handle = node.handle();
     check(&handle, "after a restart");
-    // Enough in the log that checkpoints run, so that the next start reads the index alone.
+    // Write enough to trigger checkpoints, so that the next start loads the snapshot from the index.
     for _ in 0..6 {
         runtime.block_on(stage(&handle, &bytes(9, 900_000))).expect("serves");
     }
@@ -229,7 +229,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
         append(&handle, b"0123456789").await;
         [stage(&handle, &one).await.expect("serves"), stage(&handle, &two).await.expect("serves")]
     });
-    // What a kill would leave: the disk as it is while the node runs, without anything that its end does.
+    // Simulate a kill: copy the disk while the node runs, before its shutdown writes anything.
     let left = disk.fork(1);
     drop(node);
     left.crash_process();
@@ -242,7 +242,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
         assert!(matches!(published, Ok(Outcome::Published { .. })), "{published:?}");
         assert_eq!(snapshot(&handle, 10).await, [two, one].concat());
     });
-    // And between the commit's response and the next operation.
+    // Crash again, right after the commit's response.
     let left = left.fork(2);
     drop(node);
     left.power_loss();
@@ -388,7 +388,7 @@ fn commits_are_limited_and_serialized_per_stream() {
     node.shutdown().expect("a clean end");
 }
 
-/// A quarter of a gibibyte in parts of 8 MiB, committed and read: what is held does not grow with it.
+/// Commits and reads a 256 MiB snapshot in parts of 8 MiB. Memory use must not grow with its size.
 #[test]
 fn large_snapshot_is_streamed_in_bounded_memory() {
     let directory = tempfile::tempdir().expect("a directory");

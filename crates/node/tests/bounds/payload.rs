@@ -8,12 +8,12 @@ use highwater_base::Offset;
 use highwater_node::shard::Answer;
 use highwater_stream::ReadFrom;
 
-/// Mebibytes that are written: few here, as many as `HIGHWATER_BOUNDS_MIB` says by hand (10240 for ten gigabytes).
+/// The MiB to write. Set `HIGHWATER_BOUNDS_MIB` for a longer run, such as 10240 for 10 GiB.
 fn mebibytes() -> u64 {
     std::env::var("HIGHWATER_BOUNDS_MIB").ok().and_then(|mib| mib.parse().ok()).unwrap_or(160)
 }
 
-/// Other servers' memory grew with appended data until a restart (s2 #449). One held 3.8 GB after 2 GB of appends.
+/// Other servers' memory grew with appended data until a restart. One held 3.8 GB after 2 GB of appends.
 #[test]
 fn a_long_stream_is_written_and_read_in_bounded_memory() {
     const MIB: usize = 1 << 20;

@@ -105,8 +105,8 @@ fn evicted_streams_cost_a_few_bytes_each() {
     assert!(grown < STREAMS as i64 * 20, "{grown} bytes for three fifths of {STREAMS} streams");
 }
 
-/// electric #4695 and #4697: with 100,000 streams, the append rate fell to a third because each round scanned them all.
-/// The cost of an append, a tick and a checkpoint must not depend on the number of idle streams.
+/// On another server with 100,000 streams, the append rate fell to a third because each round scanned them all. The
+/// cost of an append, a tick and a checkpoint must not depend on the number of idle streams.
 #[test]
 fn append_cost_is_independent_of_stream_count() {
     let _alone = alone();
@@ -116,7 +116,7 @@ fn append_cost_is_independent_of_stream_count() {
     work(&mut host);
     let few = work(&mut host);
     make(&mut host, 100..STREAMS, b"");
-    // A new base of an index, which goes through all of a group's streams, comes once for many checkpoints.
+    // An occasional checkpoint rewrites a group's whole index, which visits every stream, so take the fastest run.
     let many = (0..4).map(|_| work(&mut host)).min().unwrap_or_default();
     println!("{few} ns with 100 streams, {many} ns with {STREAMS}");
     assert!(few > 0, "the thread's CPU time is readable");
@@ -133,7 +133,7 @@ fn work(host: &mut Host) -> u64 {
     ran_ns() - begun
 }
 
-/// Regression test for electric #4703: 300 parallel creates took 4 ms each, one after another.
+/// On another server, 300 parallel creates took 4 ms each, one after another.
 #[test]
 fn concurrent_creates_share_one_sync() {
     let _alone = alone();

@@ -112,7 +112,7 @@ fn take(runtime: &Runtime, handle: &Handle, disk: &dyn Disk, to: &Path, since: O
     (plan, copied.shared_bytes)
 }
 
-/// A source whose server is used between any two reads.
+/// A backup source that writes to the node before each read.
 struct Busy<'a> {
     runtime: &'a Runtime,
     local: Local<'a>,
@@ -173,7 +173,7 @@ fn online_backup_includes_all_acknowledged_writes() {
         assert_eq!(content(&handle, "a").await.len(), expected().len() + 10);
     });
     assert!(node.shutdown().is_ok());
-    // And it recovers like any other.
+    // The restored directory also survives a restart.
     let node = open(&disk, Path::new("/again")).expect("opens again");
     assert_eq!(runtime.block_on(content(&node.handle(), "a")).len(), expected().len() + 10);
 }
@@ -260,7 +260,7 @@ fn restore_rejects_missing_files_and_existing_data() {
     assert!(matches!(into("/third"), Err(RestoreError::Manifest(ManifestError::Missing(_)))));
 }
 
-/// A source that breaks off.
+/// A backup source that fails after two reads.
 struct Broken<'a>(Local<'a>, Cell<u32>);
 
 impl Source for Broken<'_> {
@@ -313,7 +313,7 @@ fn interrupted_restore_is_complete_or_rejected() {
     assert!(into(&baseline));
     let total = baseline.operations() - before;
     let (mut refused, mut restored) = (0, 0);
-    // Of the last operations every outcome must be met.
+    // The last operations get more seeds, so that each outcome of the power loss occurs.
     let seeds = |stop| if stop + 3 > total { 16 } else { 1 };
     for (stop, seed) in (1..=total).flat_map(|stop| (0..seeds(stop)).map(move |seed| (stop, seed))) {
         let sim = sim.fork(stop * 100 + seed);
@@ -353,7 +353,7 @@ fn a_file_of_the_disk_is_left_as_it_is_by_a_check() {
     assert!(disk.open(Path::new("/backup/cluster"), OpenMode::Read).is_ok());
 }
 
-/// Paths of which both groups have some.
+/// Stream paths that cover both groups.
 fn spread() -> impl Iterator<Item = String> {
     (0..12).map(|number| format!("spread-{number}"))
 }

@@ -1,4 +1,5 @@
-//! Nodes with their threads and the real transport, on simulated disks.
+//! Tests clusters of threaded nodes, with the real transport and simulated disks: growth, failover, catch-up and node
+//! removal.
 
 use bytes::Bytes;
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};

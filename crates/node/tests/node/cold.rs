@@ -27,7 +27,7 @@ fn runtime() -> Runtime {
 /// An object store that can be made to fail or to respond late.
 struct FlakyStore {
     folder: Folder,
-    /// 0: answers; 1: refuses; 2: waits until it is something else.
+    /// 0: responds; 1: fails; 2: blocks until the value changes.
     mood: AtomicU64,
 }
 
@@ -131,7 +131,7 @@ fn cold(handle: &Handle) -> ColdStatus {
     handle.status().object_store.expect("there is one")
 }
 
-/// Waits until the status says so.
+/// Waits until the object store's status satisfies `condition`.
 fn wait(handle: &Handle, what: &str, condition: impl Fn(&ColdStatus) -> bool) -> ColdStatus {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
@@ -288,7 +288,7 @@ fn restored_directory_leaves_newer_objects_untouched() {
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
     let generation = cold(&node.handle()).life;
     node.shutdown().expect("a clean end");
-    // Take the copy, then continue the newer generation.
+    // Copy the directory, then keep writing to the original.
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with("/data")) {
         let copy = Path::new("/copy").join(path.strip_prefix("/data").expect("below it"));
         disk.create_directory(copy.parent().expect("a folder")).expect("made");

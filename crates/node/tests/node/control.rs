@@ -85,7 +85,7 @@ fn a_revoked_key_stays_revoked_through_power_failures_and_checkpoints() {
     host.power_off();
     host.open().expect("it opens");
     check(&view(&mut host));
-    // Streams move the log on, so that what it holds of the control group must go into that group's store.
+    // Stream writes advance the shared WAL, which forces the control group to checkpoint its entries into its store.
     host.create("s");
     for _ in 0..24 {
         host.append("s", &[7; 20_000]);
@@ -101,8 +101,8 @@ fn a_revoked_key_stays_revoked_through_power_failures_and_checkpoints() {
     check(&view(&mut host));
 }
 
-/// What is on disk may end with entries that are not known to be committed. Published too early, a key whose revocation
-/// is among them would be taken for a moment.
+/// The log may end with entries that are not known to be committed. If the keys were published before those are
+/// applied, a revoked key would briefly be accepted.
 #[test]
 fn nothing_is_published_before_the_group_is_current() {
     let mut host = Host::serving(3);

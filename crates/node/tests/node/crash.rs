@@ -97,7 +97,7 @@ fn run(host: &mut Host, from: usize, model: &mut Model) -> usize {
             Some(Ok(answer)) => acknowledged(*step, answer.result, model),
             Some(Err(_)) | None => return number,
         }
-        // Checkpoints that became due are run where the script says so; those at a full log are not waited for.
+        // Due checkpoints run only at the script's `Checkpoint` steps, even if the WAL is full.
     }
     SCRIPT.len()
 }
@@ -115,7 +115,7 @@ fn acknowledged(step: Step, result: Result<Outcome, StreamRejection>, model: &mu
     }
 }
 
-/// The streams are as the model says, or as it says after `unanswered` too.
+/// Checks that the streams match the model, with or without the `unanswered` step applied.
 fn check(host: &mut Host, model: &Model, unanswered: Option<Step>, what: &str) {
     let mut after = model.clone();
     if let Some(step) = unanswered {
@@ -155,7 +155,7 @@ fn crash_at(stop: u64, seed: u64, again: Option<u64>) {
     let reached = run(&mut host, 0, &mut model);
     host.power_off();
     if let Some(again) = again {
-        // It dies once more while it recovers.
+        // Cut the power again during recovery.
         host.disk.stop_at(host.disk.operations() + again);
         drop(host.open());
         host.power_off();
@@ -184,7 +184,7 @@ fn operations(seed: u64) -> u64 {
 fn a_power_failure_at_any_operation_loses_nothing_acknowledged() {
     let all = operations(11);
     assert!(all > 40, "{all}");
-    // Two hundred points of it, and different fates of what was not synced.
+    // Up to 200 crash points. The seed varies which unsynced writes survive.
     let step = all.div_ceil(200);
     for stop in (1..=all).step_by(usize::try_from(step).expect("small")) {
         crash_at(stop, 11 + stop % 5, None);

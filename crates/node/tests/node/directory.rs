@@ -16,7 +16,7 @@ fn directory_is_initialized_once_and_keeps_its_identity() {
     let id = host.node().cluster_id().to_owned();
     assert!(id.starts_with("hw-") && id.len() == 35, "{id}");
     host.kill();
-    // The number of groups is the directory's, whatever the settings say later.
+    // The number of groups is fixed at initialization; a later setting is ignored.
     host.config.groups = 7;
     host.open().expect("opens");
     assert_eq!(host.node().cluster_id(), id);

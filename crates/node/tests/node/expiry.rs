@@ -1,4 +1,6 @@
-//! Stream expiry: what keeps a stream alive, and the responses for an expired one.
+//! Tests stream expiry: what keeps a stream alive, and the responses for an expired one.
+//!
+//! A *window* is a sliding TTL. A *touch* is the log entry that renews it.
 
 use crate::harness::{Host, append, create, delete, keyed};
 use highwater_base::{Incarnation, Millis, Offset};
@@ -39,7 +41,7 @@ fn idle_stream_expires_and_is_removed() {
     assert_eq!(streams(&mut host), 0, "the sweep removes it");
 }
 
-/// HEAD only looks; reads and appends keep a stream, those too that change nothing.
+/// Reads and appends renew the TTL, even those that change nothing. HEAD does not.
 #[test]
 fn reads_and_appends_renew_a_window_and_head_does_not() {
     type Reach = fn(&mut Host);
@@ -61,7 +63,7 @@ fn reads_and_appends_renew_a_window_and_head_does_not() {
     }
 }
 
-/// A close that repeats what is so renews too: the stream was reached.
+/// A repeated close changes nothing, but still counts as an access.
 #[test]
 fn closing_a_closed_stream_again_renews_its_window() {
     let mut host = sliding(3);
@@ -106,7 +108,8 @@ fn fixed_expiry_ignores_readers_and_ends_their_wait() {
     assert_eq!(host.fetch(answer), Ok(Err(StreamRejection::StreamNotFound)));
 }
 
-/// The published suite never deletes a stream. It waits for expiry and recreates the stream immediately.
+/// The Durable Streams conformance suite never deletes a stream. It waits for expiry and recreates the stream
+/// immediately.
 #[test]
 fn recreating_an_expired_stream_starts_a_new_one() {
     let mut host = sliding(6);
@@ -153,7 +156,7 @@ fn ttl_restarts_after_downtime() {
     assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound));
 }
 
-/// What was touched stays so through a crash: a window is no shorter for it.
+/// A crash must not shorten a TTL that a read has renewed.
 #[test]
 fn touches_survive_a_loss_of_power() {
     let mut host = sliding(9);
@@ -167,7 +170,7 @@ fn touches_survive_a_loss_of_power() {
     assert!(host.head("s").is_ok());
 }
 
-/// Eight touches a window, however often a stream is read.
+/// A stream costs about eight log entries per TTL, however often it is read.
 #[test]
 fn a_stream_that_is_read_all_the_time_costs_few_entries() {
     let mut host = sliding(10);

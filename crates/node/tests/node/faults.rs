@@ -1,4 +1,4 @@
-//! Disks that fail and disks that are full.
+//! Tests the node under disk faults: failed syncs, full disks, and corruption that must stop only one group.
 
 use crate::harness::{Host, append, delete};
 use highwater_base::{Digest, Millis};
@@ -54,7 +54,7 @@ fn full_disk_rejects_writes_until_space_is_free() {
     assert_eq!(refused, Some(Unavailable::WalDiskPressure), "after {kept} bytes");
     assert!(host.node().failed().is_none(), "a full disk is an error, not corruption");
     assert_eq!(host.content("s").map(|c| c.len()), Some(kept), "reads go on");
-    // Space comes back: what waited is taken, and new writes too.
+    // Once there is space, the waiting writes and new ones succeed.
     host.disk.set_capacity(None);
     for _ in 0..30 {
         host.node().pass(100);
@@ -90,7 +90,7 @@ fn full_with_two_waiting() -> (Host, u64, u64) {
         if host.node().core().log_full() && !answered {
             return (host, first, second);
         }
-        // It was not full, or only for the second one: let that pass, and try again.
+        // The first write still fit. Let both finish, and try again.
         host.disk.set_capacity(None);
         host.node().pass(100);
         host.node().sync();
@@ -104,7 +104,7 @@ fn full_with_two_waiting() -> (Host, u64, u64) {
 #[test]
 fn batch_is_retried_serially_on_a_full_disk() {
     let (mut host, first, second) = full_with_two_waiting();
-    // A slow log: several ticks pass before it says anything about the second attempt.
+    // Simulate a slow WAL: several ticks pass before the second attempt completes.
     host.node().pass(400);
     assert_eq!(host.node().appends_waiting(), 1, "the same batch is with the log more than once");
     host.disk.set_capacity(None);
@@ -130,7 +130,7 @@ fn write_stalled_on_a_full_wal_reports_unknown_outcome() {
         let Some(Answer::Write(Err(why))) = answer else { panic!("{answer:?}") };
         assert_eq!(why, Unavailable::OutcomeUnknown { leadership_lost: false });
     }
-    // Unknown is the truth: with space again, both apply.
+    // The outcome really was unknown: once there is space, both writes apply.
     let (in_0, _) = two_groups();
     let before = host.content(&in_0).expect("there").len();
     host.disk.set_capacity(None);
@@ -146,7 +146,7 @@ fn a_node_that_starts_on_a_full_disk_opens_and_serves_once_there_is_space() {
     let (in_0, _) = two_groups();
     let kept = host.content(&in_0).expect("there").len();
     host.kill();
-    // Its first entries find no space either.
+    // Restart until the entries that the node writes at startup do not fit either.
     let mut filled = false;
     for _ in 0..20 {
         host.disk.set_capacity(Some(host.disk.used_bytes()));
@@ -235,7 +235,7 @@ fn full_disk_rejects_an_append_before_proposing_it() {
     host.append(&two_groups().0, &[4; 20_000]);
 }
 
-/// A host whose disk takes no further file of the log, and how much its stream of group 0 has.
+/// A host whose disk has no space for another WAL segment, and the length of its stream in group 0.
 fn full_disk_with_a_prepared_log() -> (Host, usize) {
     full_disk_after(|_| ())
 }
@@ -290,7 +290,7 @@ fn delete_reclaims_space_on_a_full_disk() {
     assert_eq!(host.content(&in_1).map(|c| c.len()), Some(10_001));
 }
 
-/// A leaked key is a leaked key, however full the disk is: a revocation is as small as a delete, and uses the same reserve.
+/// A leaked key must be revocable on a full disk. A revocation is as small as a delete, and uses the same reserve.
 #[test]
 fn on_a_full_disk_a_key_is_revoked_and_stays_revoked() {
     let (mut host, _) = full_disk_with_keys();
@@ -345,7 +345,7 @@ fn corrupt_group_does_not_fill_the_shared_wal() {
         host.append(path, &[9; 60_000]);
         host.node().checkpoint();
     }
-    // What only the log holds of group 0.
+    // This append to group 0 is only in the WAL.
     host.append(&in_0, &[8; 10_000]);
     host.power_off();
     let files = host.disk.files().into_iter().map(|(path, _)| path);
@@ -365,7 +365,7 @@ fn corrupt_group_does_not_fill_the_shared_wal() {
         assert!(kept.count() > 0, "the corrupt group's WAL frames are reclaimed");
         host.kill();
     }
-    // Its files are put right, but what it had in the log is no part of that any more: it may not serve without it.
+    // Repair the index. The group's frames are no longer in the WAL, so it must still not serve.
     host.disk.flip_bit(&index, 40).expect("in the file");
     host.open().expect("the node opens");
     assert_eq!(host.write(&in_0, append(b"x")), Err(Unavailable::ApplyStopped));
@@ -463,7 +463,7 @@ fn checkpoint_older_than_the_wal_start_is_corruption() {
         host.node().checkpoint();
     }
     host.kill();
-    // An older copy of the group's files comes back, the log does not.
+    // Restore an older copy of the group's files, but keep the current WAL.
     for (path, _) in keep(&host) {
         highwater_disk::Disk::remove(&host.disk, &path).expect("removed");
     }

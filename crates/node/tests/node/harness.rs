@@ -81,7 +81,7 @@ impl Host {
         Ok(())
     }
 
-    /// Opens the directory and leaves what waits for the log waiting.
+    /// Opens the directory without syncing the WAL, so the startup entries are not durable yet.
     pub fn open_unsynced(&mut self) -> Result<(), OpenError> {
         self.node = None;
         self.answers.clear();
@@ -132,7 +132,7 @@ impl Host {
         self.answer(token)
     }
 
-    /// Lets time pass, and everything happen that it leads to.
+    /// Advances time in steps of 100 ms, and runs the ticks and syncs that become due.
     pub fn pass(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / 100 {
             let at = Millis(self.at);
@@ -262,7 +262,7 @@ pub fn append(body: &[u8]) -> Operation {
     keyed(None, body, false)
 }
 
-/// A keyed append with its digest, or a keyless one.
+/// An append. `key` is the producer ID, epoch and sequence number that make it idempotent (a *keyed* append).
 pub fn keyed(key: Option<(&str, u64, u64)>, body: &[u8], close: bool) -> Operation {
     let producer =
         key.map(|(id, epoch, seq)| ProducerKey { id: id.to_owned(), epoch, seq, digest: Some(Digest::of(body)) });

@@ -1,4 +1,7 @@
-//! A data directory that was restored from an older copy.
+//! Tests the start of a data directory that was restored from an older copy.
+//!
+//! The operator declares the restore with a marker file. Each group then logs a *history event*, which gives every
+//! stream a new incarnation ID, so that clients notice that writes may be lost.
 
 use crate::harness::{Host, append, config, keyed, receipt};
 use highwater_base::random::SplitMix;
@@ -57,7 +60,8 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
         tokened(&mut host, token, 6),
         Err(StreamRejection::IncarnationMismatch { current: Some(head.incarnation) })
     );
-    // Under the new token: what survived is repeated with its receipt, the rest is fenced at the last that survived.
+    // With the new incarnation ID, a retry of a surviving write gets its receipt. Later sequence numbers are rejected,
+    // because the epoch is closed at the last surviving write.
     let again = tokened(&mut host, head.incarnation, 2).expect("a repeat");
     assert!(receipt(&again).is_some_and(|(receipt, repeat)| repeat && receipt.next == kept));
     for seq in [3, 6] {
@@ -86,7 +90,7 @@ fn restore_changes_each_incarnation_id_once() {
     assert!(host.node().core().status().iter().all(|group| group.history_events == 1));
 }
 
-/// Two restores of one copy end in two histories, even if the copy holds the mark of the first.
+/// Two restores of one backup get different histories, even if the backup contains the first restore's marker.
 #[test]
 fn restoring_a_backup_twice_gives_distinct_incarnation_ids() {
     let mut host = Host::serving(4);
@@ -105,7 +109,8 @@ fn restoring_a_backup_twice_gives_distinct_incarnation_ids() {
     host.done("db", append(b"in the second"));
 }
 
-/// Power fails at any moment of the start that follows a mark: the event happens once, and before anything is served.
+/// Cuts the power during the first start after a restore. The history event is recorded once, before anything is
+/// served.
 #[test]
 fn a_crash_while_the_history_is_recorded_leaves_one_event() {
     for steps in 1..13 {

@@ -25,7 +25,7 @@ fn cold(seed: u64) -> Host {
     host
 }
 
-/// Lets everything leave memory.
+/// Checkpoints both groups, and lets every stream be evicted from memory.
 fn chill(host: &mut Host) {
     for group in 0..2 {
         let token = host.token();
@@ -166,7 +166,7 @@ fn evicted_streams_snapshot_is_served_replaced_and_deleted() {
     assert_eq!(streams(&mut host), STREAMS as u64 - 1);
 }
 
-/// A read of the index that fails is tried again, at once and then later; who waits hears nothing of it.
+/// A failed index read is retried, at once and then after a delay. The waiting request sees no error.
 #[test]
 fn an_index_that_could_not_be_read_is_read_again() {
     let mut host = cold(5);

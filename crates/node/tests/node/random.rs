@@ -29,7 +29,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let what = format!("seed {seed}");
-        // Every other world keeps no stream in memory for longer than it must.
+        // Even seeds run without a stream cache, so streams are evicted as soon as possible.
         let mut host = Host::with(seed, if seed.is_multiple_of(2) { config_cold() } else { config() });
         host.open().expect("an empty disk is initialised");
         Self { host, random: SplitMix::new(!seed), streams: BTreeMap::new(), what }

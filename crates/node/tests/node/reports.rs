@@ -45,7 +45,7 @@ impl Workload<'_> {
         (0..length).map(|i| (i as u8) ^ (number as u8)).collect()
     }
 
-    /// Sends an append and takes the power away before it is durable; what it would have left.
+    /// Submits an append without syncing it, before the caller cuts the power. Returns its path and body.
     fn last_words(&mut self) -> Option<(String, Vec<u8>)> {
         let path = self.streams.keys().next().cloned()?;
         let body = self.body(255);
@@ -56,8 +56,8 @@ impl Workload<'_> {
     }
 }
 
-/// electric #4675, three bugs: a recovery over several segments dropped acknowledged records and cut files; an
-/// acknowledged DELETE came back after a crash; a torn tail that was never acknowledged was shown.
+/// Three bugs of another server: recovery over several segments dropped acknowledged records and truncated files; an
+/// acknowledged DELETE was undone by a crash; a torn tail that was never acknowledged was served.
 #[test]
 fn wal_rollover_and_power_loss_neither_lose_nor_resurrect_data() {
     let mut rolled = 0;
@@ -98,8 +98,7 @@ fn check(host: &mut Host, streams: &mut BTreeMap<String, Vec<u8>>, last: Option<
     }
 }
 
-/// electric #4703: 300 streams that were created at once waited for each other, about 4 ms each, one sync after the
-/// other.
+/// On another server, 300 streams that were created at once each waited for a sync of their own, about 4 ms each.
 #[test]
 fn three_hundred_streams_created_at_once_share_their_syncs() {
     let mut host = Host::serving(5);
@@ -127,7 +126,7 @@ fn three_hundred_streams_created_at_once_share_their_syncs() {
     }
 }
 
-/// s2 #669 and #670: acknowledged data was gone after a crash with a local folder, and the database did not open again.
+/// On another server, a crash lost acknowledged data on a local disk, and the database did not open again.
 #[test]
 fn acknowledged_writes_survive_any_power_loss() {
     for seed in 0..40 {

@@ -1,4 +1,4 @@
-//! The scrubber thread, and the errors for reads of corrupt data.
+//! Tests the scrubber thread, which checks stored data in the background, and the errors for reads of corrupt data.
 
 use bytes::Bytes;
 use highwater_base::Offset;
@@ -135,7 +135,7 @@ fn a_shutdown_does_not_wait_for_the_scrub() {
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
-/// An answer of eight mebibytes was fetched whole before its first byte was sent, and a few readers held a gigabyte.
+/// Regression: an 8 MiB response was fetched in full before its first byte was sent, and a few readers held a gigabyte.
 #[test]
 fn long_read_is_split_at_blocks_and_reports_corruption() {
     const BLOCK: u64 = 65_504;

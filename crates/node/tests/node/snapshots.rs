@@ -32,7 +32,7 @@ fn request(host: &mut Host, about: SnapshotQueryKind) -> Result<SnapshotAnswer, 
     }
 }
 
-/// Whether all bytes of an object are planned.
+/// Whether the store can locate all `length` bytes of an object, such as a snapshot part.
 fn stored(host: &mut Host, object: u64, length: u64) -> bool {
     let token = host.token();
     match host.request(token, Input::Locate { token, path: "s".to_owned(), object, range: 0..length }) {

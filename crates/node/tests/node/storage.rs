@@ -90,7 +90,7 @@ fn scrub_reports_a_corrupt_index_before_restart() {
     assert_eq!(host.content("s").map(|content| content.len()), Some(60_000));
 }
 
-/// Ursula 107 and 111: the log and journal never shrank after deletes. Here streams are created, filled and deleted for
+/// On another server, the log and journal never shrank after deletes. Here streams are created, filled and deleted for
 /// a long time, and the WAL and data files stay within a small multiple of the live data.
 #[test]
 fn disk_usage_stays_proportional_to_live_data() {
@@ -112,7 +112,7 @@ fn disk_usage_stays_proportional_to_live_data() {
             host.done(&path, append(&vec![round as u8; length as usize]));
         }
         while alive.len() > 12 {
-            // The oldest few live on, so that no file dies whole by itself.
+            // The oldest streams are never deleted, so that reclaiming their files needs compaction.
             let index = 3 + random.next_u64() as usize % (alive.len() - 3);
             let (path, _) = alive.remove(index);
             host.done(&path, delete());
@@ -120,7 +120,8 @@ fn disk_usage_stays_proportional_to_live_data() {
         settle(&mut host);
         if round > 60 {
             let live: u64 = alive.iter().map(|(_, bytes)| bytes).sum();
-            // The log's bound, a file that is written on and one that was just left for each of two groups, and indexes.
+            // Twice the live data, plus the WAL limit, the two newest data files of each of two groups, and the
+            // indexes.
             let bound = 2 * live + (2 << 20) + 4 * (256 << 10) + (128 << 10);
             assert!(host.disk.used_bytes() < bound, "round {round}: {} of {bound}", host.disk.used_bytes());
             highest = highest.max(host.disk.used_bytes());

@@ -1,4 +1,5 @@
-//! A data directory that lost a part: the node serves everything it acknowledged, or reports an error.
+//! Deletes, truncates or rolls back files of a data directory. The node must serve everything that it acknowledged, or
+//! report an error.
 
 #[path = "../../../disk/tests/shared/tamper.rs"]
 mod tamper;

@@ -1,4 +1,4 @@
-//! The node with its threads on a real disk.
+//! Tests the threaded node through its handle: concurrency, shutdown, disk failures, and panics in its threads.
 
 use bytes::Bytes;
 use highwater_base::{Clock, Digest, Millis, Offset};
@@ -226,7 +226,7 @@ fn waiting_reader_wakes_on_append_or_times_out() {
         let wait = |wait_ms| ReadRequest { wait_ms: Some(wait_ms), leader: false, ..request("s", 0) };
         let began = Instant::now();
         let answer = handle.read(wait(150)).await.expect("serves").expect("readable");
-        // The shard reads its clock once a turn, in whole milliseconds: a wait may end that much early.
+        // The shard reads its clock once per iteration, in whole milliseconds, so a wait may end slightly early.
         assert!(answer.timed_out && began.elapsed() >= Duration::from_millis(100), "{:?}", began.elapsed());
         let reader = tokio::spawn({
             let handle = handle.clone();
@@ -343,7 +343,7 @@ fn cancelled_write_is_applied_once() {
             });
             tokio::task::yield_now().await;
             task.abort();
-            // Whether it got in or not, the repeat settles it.
+            // Whether or not the cancelled write was applied, the retry leaves it applied exactly once.
             let answer = handle.write("s".to_owned(), append(b"x", Some((1, seq)))).await.expect("serves");
             assert!(matches!(answer.result, Ok(Outcome::Applied(_) | Outcome::Repeated(_))), "{answer:?}");
         }
@@ -392,7 +392,7 @@ fn full_disk_rejects_appends_until_a_delete_frees_space() {
         let before = disk.operations();
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(disk.operations() < before + 200, "{} operations in 200 ms", disk.operations() - before);
-        // Full to the last byte, a disk takes no checkpoint either, as the page says.
+        // A completely full disk cannot take a checkpoint either, as documented, so leave a little space.
         disk.set_capacity(Some(disk.used_bytes() + (64 << 10)));
         let delete = Operation::Delete { incarnation: None };
         handle.write("s".to_owned(), delete).await.expect("a delete frees space").result.expect("done");
@@ -445,7 +445,8 @@ impl Watcher for Planted {
 /// The name of the threads on which tasks run.
 const CALLER: &str = "tokio-rt-worker";
 
-/// Runs a node in which a thread panics while a write is in flight and a reader waits, and checks that it says so.
+/// Makes a thread panic while a write is in flight and a reader waits, and checks that the node reports the failure.
+/// `answered` means that the write may also succeed, or be rejected with `ApplyStopped`.
 fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
     let planted = Planted { thread, armed: Arc::default() };
     let config = Config {
@@ -481,7 +482,7 @@ fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
         match tokio::time::timeout(limit, write).await.expect("the one in flight is answered") {
             Ok(answer) => {
                 let unknown = Err(Unavailable::OutcomeUnknown { leadership_lost: false });
-                // One that does not wait for the thread is answered, or refused after its end.
+                // A write that does not depend on that thread succeeds, or is rejected once the thread has died.
                 let others = answered && (answer.is_ok() || answer == Err(Unavailable::ApplyStopped));
                 assert!(answer == unknown || others, "{answer:?}");
             }

@@ -39,7 +39,7 @@ fn response_reports_the_durable_replica_count() {
 
 #[test]
 fn fifty_parallel_appends_get_fifty_offsets() {
-    // durable-streams #340: concurrent appends to one stream collapsed to one offset.
+    // On another server, concurrent appends to one stream got the same offset.
     let mut host = Host::serving(1);
     host.create("s");
     let bodies: Vec<Vec<u8>> = (0..50u8).map(|i| vec![i; usize::from(i) + 1]).collect();
@@ -78,7 +78,7 @@ fn concurrent_writes_share_one_sync() {
 
 #[test]
 fn a_kill_between_append_and_answer_applies_the_write_exactly_once() {
-    // durable-streams #143: a crash gave a false conflict or a duplicate.
+    // On another server, a retry after a crash got a false conflict or was applied twice.
     for power in [false, true] {
         let mut host = Host::serving(7);
         host.create("s");
@@ -103,7 +103,7 @@ fn a_kill_between_append_and_answer_applies_the_write_exactly_once() {
 
 #[test]
 fn a_deleted_stream_stays_deleted() {
-    // electric #4675: an acknowledged DELETE came back after a crash.
+    // On another server, a crash undid an acknowledged DELETE.
     for checkpointed in [false, true] {
         let mut host = Host::serving(3);
         let first = host.create("s");

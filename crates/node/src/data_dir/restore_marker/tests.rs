@@ -1,4 +1,5 @@
-//! Tests of the restore marker and the identity file.
+//! Tests the restore marker, by which an operator declares that a data directory was restored from a backup, and the
+//! identity file, which detects an undeclared copy.
 
 use super::*;
 use highwater_base::random::SplitMix;

@@ -1,4 +1,4 @@
-//! Expiry, dead letters, redrives and pauses.
+//! Tests message expiry, dead letters, redrives (moving dead letters back to a queue) and paused queues.
 
 use super::*;
 use crate::api::Failure;

@@ -1,4 +1,5 @@
-//! Stored logs give the checkpoints that were stored with them.
+//! Golden tests of the spool formats: replaying a stored log of each version must produce the checkpoint stored with
+//! it.
 
 use super::*;
 use crate::format::Version1;

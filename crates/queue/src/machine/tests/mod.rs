@@ -1,4 +1,5 @@
-//! A spool for tests: a primary and a copy that apply the same records.
+//! Test fixture for the queue state machine: a spool (a set of queues that share one log) with a primary and a replica,
+//! `copy`, that apply the same records.
 
 mod expiry;
 mod formats;
@@ -21,7 +22,7 @@ struct Spool {
     copy: Machine,
     /// The copy's checkpoint.
     objects: BTreeMap<u64, Bytes>,
-    /// What the store would hold.
+    /// The message data that the store would hold, by object.
     payloads: BTreeMap<u64, Vec<u8>>,
     log: Vec<Vec<u8>>,
     version: Version,

@@ -1,4 +1,7 @@
-//! Live moves: two spools, the control group's listing and the production [`Mover`], under traffic and faults.
+//! Tests moving queues to another spool while they are in use, under traffic and faults.
+//!
+//! The production [`Mover`] coordinates two spools. A `Listing` stands in for the control group's record of where the
+//! queues are. The *switch* is the source's log record that hands the queues over to the target.
 
 use super::random::{Workload, check_counts_and_drain, settings};
 use super::*;

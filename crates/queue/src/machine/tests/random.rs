@@ -1,4 +1,6 @@
-//! Random histories, whose records commit some steps after they are proposed.
+//! Runs random queue operations and failovers, then checks that the counts are right and that no message is stuck.
+//!
+//! Records commit some steps after they are proposed, as they do with replication.
 
 use super::*;
 use highwater_base::Random as _;

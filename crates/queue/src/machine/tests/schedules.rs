@@ -1,4 +1,4 @@
-//! Recurring messages.
+//! Tests cron schedules, which send a message at each due time (a *tick*), across failovers and clock changes.
 
 use super::*;
 use crate::schedule::{Definition, TICK_ATTRIBUTE};

@@ -1,5 +1,7 @@
-//! Clusters of three and five nodes. `HIGHWATER_SIM_CLUSTER_SEEDS` sets how many seeds run, and
-//! `HIGHWATER_SIM_CLUSTER_SEED` replays one.
+//! Simulates clusters under random faults, and checks that the simulator finds *planted* (deliberately enabled) bugs.
+//!
+//! A *coverage event* is a situation that the runs must reach, such as a power cut. `HIGHWATER_SIM_CLUSTER_SEEDS` sets
+//! how many seeds run, and `HIGHWATER_SIM_CLUSTER_SEED` replays one.
 
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
@@ -75,7 +77,8 @@ pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
     assert_eq!(reports[0], clean(first, false), "one seed gives one run");
 }
 
-/// The search begins at `first`, a seed that is known to find the bug, to keep the test short.
+/// Enables `bug`, and checks that some seed violates an invariant in `by` and passes without the bug. The search begins
+/// at `first`, a seed that is known to find the bug, to keep the test short.
 pub fn assert_detected(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
     plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.

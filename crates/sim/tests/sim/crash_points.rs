@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 const CRASH_KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
 
-/// Every `stride`th crash point, or all of them in a sweep, which sets `HIGHWATER_SEEDS`.
+/// Every `stride`th crash point, or all of them if `HIGHWATER_SEEDS` is set.
 fn points(all: RangeInclusive<u64>, stride: usize) -> impl Iterator<Item = u64> {
     all.step_by(if std::env::var_os("HIGHWATER_SEEDS").is_some() { 1 } else { stride })
 }
@@ -58,7 +58,7 @@ fn restore_survives_a_crash_at_any_operation() {
     }
 }
 
-/// The stride between the crash points of both starts, because all pairs take too long for the gate.
+/// The stride between the crash points of both starts, because all pairs take too long for a normal test run.
 const STRIDE: usize = 9;
 
 /// Crashes a restore, and then also crashes the startup that resumes it.

@@ -1,4 +1,5 @@
-//! The simulator's runs: the corpus, random seeds within a budget, the same seed twice, and planted faults.
+//! Runs the deterministic simulator: saved seeds (the corpus), random seeds within a time budget, the same seed twice,
+//! and deliberately planted bugs that it must find.
 
 mod cluster;
 mod corpus;

@@ -1,4 +1,5 @@
-//! The outbox world: random seeds, and a planted bug for each invariant.
+//! Simulates the transactional outbox, whose relay sends database rows to queues. Runs random seeds, and enables a
+//! deliberate bug for each invariant to check that it is found.
 
 use crate::planted::assert_detected;
 use crate::worlds::OUTBOX;

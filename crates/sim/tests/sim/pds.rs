@@ -1,4 +1,5 @@
-//! The PDS in clusters. The seed variables are those of the other cluster tests.
+//! Simulates the PDS in a cluster, under random faults and with deliberate bugs that must be found. `cluster.rs`
+//! describes the environment variables that select the seeds.
 
 use crate::cluster::{assert_detected, explore};
 use crate::worlds::parse_corpus;

@@ -1,4 +1,5 @@
-//! The simulator is itself tested: each planted fault must be found within its budget of seeds, and the same seed is clean without it.
+//! Tests the simulator itself with *planted* bugs, which a test switches on in the production code. Each must be found
+//! within its budget of seeds, and the same seed must pass without it.
 
 use crate::worlds::{ACCOUNTS, STREAMS, World};
 use highwater_base::planted::{Bug, plant};

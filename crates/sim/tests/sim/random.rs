@@ -79,7 +79,7 @@ fn random_runs_violate_no_invariant() {
         if streams_next { streams.next(first) } else { accounts.next(first) }
     }
     for runs in &mut runs {
-        // A slow machine takes longer; it does not check less.
+        // Continue past the time budget until every coverage event has occurred, so a slow machine checks no less.
         while runs.seeds < COVERING_SEEDS && !runs.missing().is_empty() {
             runs.next(first);
         }

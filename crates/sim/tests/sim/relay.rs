@@ -160,7 +160,7 @@ impl Wire {
         self.socket = Some(Socket { subscription, ready, way, bytes: 0, progress });
     }
 
-    /// Writes as much as fits in the buffer, and returns what the relay would read.
+    /// Writes as much as fits in the socket buffer, and delivers it to the relay for as long as the relay reads.
     fn transfer(&mut self) {
         loop {
             let Some(socket) = &mut self.socket else { return };
@@ -251,7 +251,7 @@ fn read(wire: &mut Wire, dids: &[(AccountId, Did)]) -> u64 {
     panic!("it is at {:?} of {last} after five hours, having dialed {} times", wire.relay.host(), wire.dials.len());
 }
 
-/// Source: what a relay takes of a host, docs/pds/monitoring.md.
+/// The relay's limits per host are those in docs/pds/monitoring.md.
 #[test]
 fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
     let (mut wire, dids, cursor) = restored(1_000, 1_000);

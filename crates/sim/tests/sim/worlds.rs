@@ -1,4 +1,4 @@
-//! The simulations that the tests run, each with its corpus of seeds.
+//! The simulations (*worlds*) that the tests run, each with its corpus of seeds that are always replayed.
 
 use highwater_sim::{Failure, Report, outbox, pds, run};
 
@@ -13,7 +13,7 @@ pub struct World {
     pub run: Run,
     /// The variable that names one seed to be replayed.
     pub seed_variable: &'static str,
-    /// The coverage events that its runs should reach.
+    /// The coverage events: situations that its runs should reach.
     pub coverage_events: &'static [&'static str],
     /// Its share of the time budget for random runs, in thirds.
     pub share: u32,

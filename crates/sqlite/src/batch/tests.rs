@@ -1,4 +1,7 @@
-//! Tests of the batch format.
+//! Tests the format of batches, the appends to a database's stream.
+//!
+//! A batch holds either commit log bytes or a *claim*, by which a writer takes ownership under a new epoch. A claim
+//! *voids* (discards) a partly sent commit record before it.
 
 use super::*;
 use bytes::Bytes;

@@ -1,4 +1,6 @@
 //! Crashes a bind or restore at every disk operation. The file must be unbound and unchanged, or bound and intact.
+//!
+//! Binding attaches a database file to the stream that it replicates to.
 
 use crate::bind::{BindError, BindOptions, BoundStream, Restoring, bind};
 use crate::engine::pages::PageTable;
@@ -192,7 +194,7 @@ fn restore_is_atomic() {
     assert!(crash_at_every_operation(&disk(4), &attempt, &check) > 20);
 }
 
-/// A restore can end at any commit, even if a voided part of the next one follows.
+/// A restore can end at any commit, even if an incomplete, discarded (voided) part of the next one follows.
 #[test]
 fn restore_ignores_a_voided_record() {
     let (log, states, ends) = history();
@@ -264,7 +266,7 @@ fn large_record_spills_to_a_file() {
     assert!(bytes(copy) == bytes(&path()));
 }
 
-/// A commit that was altered in transit fails its checksum.
+/// A missing commit is reported, and a commit that was altered in transit fails its checksum.
 #[test]
 fn restore_rejects_a_gap_in_commits() {
     let (log, _, ends) = history();

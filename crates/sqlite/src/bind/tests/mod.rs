@@ -1,4 +1,5 @@
-//! Tests of binding a database file to a stream.
+//! Tests binding, which attaches a database file to the stream that it replicates to, and how a bound file behaves with
+//! stock SQLite.
 
 mod crash;
 

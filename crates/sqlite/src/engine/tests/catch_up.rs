@@ -1,4 +1,5 @@
-//! Tests that a closed database catches up from records that hold only changed ranges.
+//! Tests that a standby's closed database catches up from commit records that hold only the changed byte ranges of
+//! pages.
 
 use super::host::*;
 use crate::batch::{Claim, StreamFault, StreamReader, encode_claim, encode_data_header};

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-/// What is called once a call has been carried out and before its caller learns of it.
+/// Callbacks that run after a disk call completes and before it returns to its caller.
 #[derive(Default)]
 pub struct Hooks(Mutex<Vec<(Call, PathBuf, Hook)>>);
 

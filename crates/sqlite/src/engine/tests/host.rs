@@ -1,4 +1,7 @@
-//! Drives the engine as the VFS does, and tracks the guarantees that it was given.
+//! Test fixture that stands in for the process that embeds SQLite. It drives the engine as the VFS does, and tracks
+//! which commits must survive a crash.
+//!
+//! A commit's log record is *confirmed* once SQLite has committed it, and *acknowledged* once the stream holds it.
 
 use crate::bind::{BindOptions, BoundStream, bind};
 use crate::engine::pages::PageTable;
@@ -135,7 +138,7 @@ impl Host {
         Arc::new(page)
     }
 
-    /// Writes some pages, grows or shrinks; the unconfirmed record is logged.
+    /// Logs an unconfirmed record that writes the `changed` pages and resizes the database to `pages_after`.
     pub fn append(&mut self, pages_after: u32, changed: &[u32]) -> Result<(), AppendFailed> {
         let mut image = self.guarantees.latest().clone();
         image.resize(pages_after as usize, None);

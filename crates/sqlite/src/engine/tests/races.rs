@@ -305,7 +305,7 @@ fn acknowledged_position_never_exceeds_the_log() {
     let mut meta = engine.meta();
     let watched = engine.clone();
     let watcher = thread::spawn(move || watched.progress());
-    // Time for it to read whatever it reads without `meta`.
+    // Give the watcher time to read everything that does not need the `meta` lock.
     thread::sleep(Duration::from_millis(100));
     commit(&engine);
     let end = engine.confirmed_end();

@@ -1,4 +1,5 @@
-//! Failures that users of comparable systems have reported.
+//! Tests the engine against failures that users of comparable systems have reported: full disks, failed syncs, log
+//! corruption and unbounded log growth.
 
 use super::host::*;
 use crate::engine::{
@@ -31,8 +32,8 @@ fn found(disk: &SimDisk) -> Vec<u8> {
     read_file(disk, Path::new(PATH))
 }
 
-/// dqlite #309, P16: the disk runs full in the middle of a commit. The commit fails, the database stays usable, and
-/// accepts commits again once there is space.
+/// The disk fills up in the middle of a commit. The commit fails, and the database stays usable and accepts commits
+/// again once there is space.
 #[test]
 fn full_disk_fails_only_the_current_commit() {
     let disk = bound(1);
@@ -56,8 +57,8 @@ fn full_disk_fails_only_the_current_commit() {
     assert!(found(&disk) == bytes_of(host.guarantees.latest()));
 }
 
-/// lxd #6226: the machine stops with a full disk. The growth of the database file was reserved before the commit was
-/// logged, so recovery needs nothing.
+/// The process crashes with a full disk. The growth of the database file was reserved before the commit was logged, so
+/// recovery needs no free space.
 #[test]
 fn recovery_works_with_zero_free_bytes() {
     let disk = bound(2);
@@ -128,7 +129,7 @@ fn log_corruption_is_reported_with_its_position() {
     let torn = disk.fork(9);
     torn.flip_bit(&layout().segment(LogPosition(0)), 64 + length - 1).expect("flip");
     assert_eq!(open(&torn).expect("opens").progress().last_lsn, 6);
-    // Unless `meta` knows that the stream has it.
+    // But it is reported as corruption if `meta` records that the stream has acknowledged that record.
     let replicated = bound(4);
     let mut host = Host::fresh(&replicated, 4);
     host.commit(4, &[1, 2, 3, 4], true).expect("commit");
@@ -188,8 +189,8 @@ fn unknown_version_or_lineage_is_rejected() {
     assert!(record.contains("version 9"), "{record}");
 }
 
-/// Litestream #1083 and #422: with acknowledgements and checkpoints the log stays small; while a long reader keeps
-/// checkpoints away it grows, and shrinks when the reader ends.
+/// The log must not grow without limit. It stays small with acknowledgements and checkpoints, grows while a long reader
+/// blocks checkpoints, and shrinks when the reader ends.
 #[test]
 fn segments_are_deleted_after_checkpoint_and_acknowledgement() {
     let disk = bound(6);
@@ -272,8 +273,8 @@ fn a_record_that_was_not_confirmed_is_never_sent() {
     assert_eq!(open(&disk).expect("open").confirmed_end(), end);
 }
 
-/// A page that a growth brings in without writing it is zero, on the primary after its next checkpoint and after a
-/// recovery alike, whatever an earlier shrink left in the file.
+/// A page that is added without being written reads as zeros, both after the next checkpoint and after recovery,
+/// whatever an earlier shrink left in the file.
 #[test]
 fn regrown_unwritten_page_is_zero() {
     for recover in [false, true] {
@@ -422,7 +423,8 @@ fn power_loss_with_synchronous_off_is_detected() {
     assert!(opened > 50 && refused > 0, "{opened} opened, {refused} refused");
 }
 
-/// After a claim in the middle of a multipart record, that record is sent again from its start.
+/// If a writer claims the stream (takes ownership under a new epoch) in the middle of a multipart record, that record
+/// is sent again from its start.
 #[test]
 fn claim_rewinds_to_the_start_of_the_voided_record() {
     let disk = bound(13);

@@ -1,4 +1,5 @@
-//! Tests of the `meta` file.
+//! Tests that the `meta` file, which holds a database's replication state in two slots, survives torn writes and bit
+//! flips.
 
 use super::*;
 use highwater_disk::{Disk, File, OpenMode, SimDisk};

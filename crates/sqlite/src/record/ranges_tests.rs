@@ -1,4 +1,4 @@
-//! Tests of version 3 records.
+//! Tests of version 3 commit records, which store only the byte ranges of a page that changed.
 
 use super::*;
 use proptest::prelude::*;

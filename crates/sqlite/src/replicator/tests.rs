@@ -24,7 +24,7 @@ fn client() -> Options {
     Options::default()
 }
 
-/// A bound database, open and replicated.
+/// An open database that is bound to a stream and replicates to it.
 struct Open {
     engine: Arc<Engine>,
     replication: Arc<Replication>,
@@ -83,7 +83,7 @@ impl Open {
     }
 }
 
-/// The database's bytes once everything in the log is in them.
+/// The bytes of the database file after the whole log has been applied to it.
 fn image(disk: &Arc<dyn Disk>, path: &Path) -> Vec<u8> {
     let options = OpenOptions { timer: false, ..OpenOptions::default() };
     let engine = Engine::open(Arc::clone(disk), path, options).expect("a bound database");
@@ -103,7 +103,7 @@ fn acknowledged_commits_are_restored_on_another_machine() {
     for value in 0..20 {
         database.commit(3, value);
     }
-    // One commit larger than a first batch, which goes as a run of parts.
+    // This commit is larger than the first batch, so it is split across several batches.
     database.commit(200, 99);
     database.synced();
     database.engine.close();
@@ -113,7 +113,7 @@ fn acknowledged_commits_are_restored_on_another_machine() {
     assert_eq!((restored.lsn, restored.epoch, restored.incomplete), (22, 1, false));
     assert!(image(&disk, second) == before, "every byte");
 
-    // It continues under a new epoch, and the old one learns that it is fenced.
+    // The restored database continues under a new epoch, and the original learns that it is fenced.
     let old = open(&disk, first);
     let new = open(&disk, second);
     new.commit(2, 7);
@@ -171,7 +171,7 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
     std::thread::sleep(Duration::from_millis(30));
     assert_eq!(server.lock().requests.len(), requests, "an open sends nothing");
     server.lock().faults = (0..3).map(|_| Fault::Refuse(Raw::plain(503, "NO_LEADER"))).collect();
-    // The server answers nothing while it is locked.
+    // The server does not respond while it is locked.
     let held = server.lock();
     let started = Instant::now();
     database.commit(1, 1);
@@ -309,7 +309,7 @@ fn verify_reports_only_the_corrupt_page() {
     database.commit(20, 1);
     database.synced();
     database.replication.stop();
-    // This one stays pending: it is compared all the same.
+    // This commit is never replicated, but `verify` must still account for it.
     database.commit(5, 2);
     database.engine.close();
     let found = verify(&disk, path, &server.url, client(), &mut |_| {}).expect("a comparison");
@@ -328,7 +328,7 @@ fn verify_reports_only_the_corrupt_page() {
     drop(engine.expect("a bound database"));
     match verify(&disk, path, &server.url, client(), &mut |_| {}) {
         Ok(found) => assert_eq!(found.different_pages, [10]),
-        // Or the open itself finds that the file is not the one that was left.
+        // Opening may already detect that the file was modified.
         Err(error) => assert!(error.to_string().contains("checksum") || error.code() != "io", "{error}"),
     }
     assert_eq!(server.lock().server.applied, applied, "verifying writes nothing");
@@ -363,7 +363,7 @@ fn restore_skips_an_incomplete_commit() {
     database.synced();
     assert!(server.lock().server.applied > applied + 1, "a run of parts");
     database.engine.close();
-    // The stream as it was before the run's last part came.
+    // Remove the commit's last batch from the stream.
     let mut served = server.lock();
     let last = served.server.last_start();
     served.server.bytes.truncate(last);
@@ -405,7 +405,7 @@ fn database_reported_as_stopped_rejects_commits() {
     new.commit(2, 2);
     new.synced();
     old.commit(2, 3);
-    // Without a pause, so that the moment between the two is met if there is one.
+    // Poll without sleeping, to catch any gap between reporting the stop and rejecting writes.
     let started = Instant::now();
     while old.replication.snapshot().state != "stopped" {
         assert!(started.elapsed() < Duration::from_secs(20), "{:?}", old.replication.snapshot());
@@ -497,7 +497,7 @@ fn own_batches_are_recognized_after_power_loss() {
         drop(database);
         let disk: Arc<dyn Disk> = Arc::new(memory);
         let path = Path::new("/a.db");
-        // The check at start-up must not take them for another machine's.
+        // The startup check must not mistake this database's own batches for another machine's.
         let options = BindOptions::default();
         let prepared = prepare(&disk, path, &server.url, options, &|| client().into(), Duration::ZERO, &mut |_| {});
         assert_eq!(prepared.expect("a bound database"), Prepared::Bound(Bound::Already));

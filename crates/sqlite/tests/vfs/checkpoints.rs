@@ -70,7 +70,7 @@ fn the_log_is_synced_before_a_checkpoint_writes_the_file() {
     assert_eq!(number(&Fixture::on(&fixture.disk).open(), "SELECT count(*) FROM t"), 1);
 }
 
-/// `wal_autocheckpoint=0`: the application never checkpoints, and neither `-wal` nor lag grows without end.
+/// With `wal_autocheckpoint=0` the application never checkpoints, so background checkpoints must limit the backlog.
 #[test]
 fn background_checkpoints_limit_the_lag_without_autocheckpoint() {
     let options = OpenOptions { max_pending_bytes: 1 << 30, ..OpenOptions::default() };

@@ -1,4 +1,4 @@
-//! Many connections and threads on one database.
+//! Tests that concurrent connections, threads and checkpoints on one database keep commits atomic and lose no page.
 
 use crate::fixture::{Fixture, integrity, number};
 use rusqlite::Connection;

@@ -45,7 +45,7 @@ fn script(fixture: &Fixture, synchronous: &str, progress: &mut Progress) -> rusq
     Ok(())
 }
 
-/// A bound database with a schema, at rest.
+/// Returns a disk with a closed database that has the script's schema.
 fn start(seed: u64) -> SimDisk {
     let fixture = Fixture::bound(seed, 1_024, 2);
     let connection = fixture.open();
@@ -57,7 +57,7 @@ fn start(seed: u64) -> SimDisk {
     fixture.disk.clone()
 }
 
-/// Opens what a crash left and checks it; the number of commits found.
+/// Opens and checks the database after a crash. Returns the number of commits found.
 fn check(disk: &SimDisk, progress: &Progress, durable: bool, context: &str) -> i64 {
     let fixture = Fixture::on(disk);
     let connection = fixture.try_open("app.db").unwrap_or_else(|error| panic!("{context}: {error}"));
@@ -86,7 +86,7 @@ fn matrix(synchronous: &str, crash: Crash, stride: usize) {
     let operations = dry.operations() - before;
     assert!(operations > 100, "the script reaches the disk: {operations}");
 
-    // Every operation, and other outcomes of each power loss, with `HIGHWATER_SEEDS`.
+    // `HIGHWATER_SEEDS` above 1 crashes at every operation, with that many random outcomes each.
     let seeds = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
     let stride = if seeds > 1 { 1 } else { stride };
     for (at, seed) in (1..=operations).step_by(stride).flat_map(|at| (0..seeds).map(move |seed| (at, seed))) {

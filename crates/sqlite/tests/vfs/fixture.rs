@@ -1,4 +1,6 @@
-//! A bound database on a simulated disk, and SQLite to use it with.
+//! The fixture of the VFS tests: real SQLite with the extension loaded, on a simulated disk.
+//!
+//! Its databases are *bound*, which means set up to replicate to a stream, but nothing is sent.
 
 use crate::counting::Counts;
 use highwater_base::{Incarnation, Offset};
@@ -114,7 +116,7 @@ impl Fixture {
             .for_each(|file| file.disown());
     }
 
-    /// The next write of a file panics.
+    /// Makes the next file write panic.
     pub fn panic_at_next_write(&self) {
         self.counts.panics.store(true, Ordering::Relaxed);
     }
@@ -137,7 +139,7 @@ pub fn path(name: &str) -> PathBuf {
     Path::new("/sim").join(name)
 }
 
-/// One number of a query.
+/// Runs a query that returns one integer.
 pub fn number(connection: &Connection, sql: &str) -> i64 {
     connection.query_row(sql, [], |row| row.get(0)).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }

@@ -1,6 +1,6 @@
-//! The library as SQLite hosts load it: Debian's shell and Python, with a SQLite of their own.
+//! Tests the built extension in real host programs: Debian's `sqlite3` shell and Python, each with its own SQLite.
 //!
-//! A host that is not there, or cannot load extensions, fails the test, which says what to install.
+//! If a host is missing or cannot load extensions, the test fails and says what to install.
 
 use highwater_disk::{Disk, OsDisk};
 use highwater_sqlite::bind::{BindOptions, bind};
@@ -33,7 +33,7 @@ fn uri(path: &Path) -> String {
     format!("file:{}?vfs=highwater&sync_close_ms=0", path.display())
 }
 
-/// Fails, and says what is missing, unless a host is there and does what the tests need.
+/// Panics with installation advice unless `host` runs `probe` successfully.
 fn require(host: &str, probe: &[&str]) {
     let probed = Command::new(host).args(probe).output();
     let works = probed.as_ref().is_ok_and(|output| output.status.success());
@@ -130,7 +130,7 @@ fn a_forked_child_leaves_its_parents_database_alone() {
     assert!(shown.contains("parent and child are well"), "{shown}");
 }
 
-/// A worker that outlives the process it was forked from, which is killed and started again.
+/// A forked worker outlives its killed parent. The restarted parent must be able to open the database.
 #[test]
 fn orphaned_child_does_not_keep_the_database_locked() {
     let (_folder, path) = bound();

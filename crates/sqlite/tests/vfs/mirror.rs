@@ -1,5 +1,8 @@
-//! A test double of a bound database's stream. It is written as the replicator writes it, and read as a restore reads
-//! it.
+//! An in-memory stand-in for the stream that a database replicates to. It is written as the replicator writes it, and
+//! read as a restore reads it.
+//!
+//! A *claim* starts a new writer epoch. It *voids* a partly sent commit record, which is then sent again from its
+//! start.
 
 use crate::fixture::{path, stream};
 use crate::script::Random;
@@ -17,7 +20,7 @@ use std::sync::Arc;
 /// Counts the cases that a mirror has seen, so that a test can check its coverage.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Seen {
-    /// Batches of the record that took the most.
+    /// The most batches that one record was split into.
     pub parts_max: u64,
     /// Records that were partly sent when an owner claimed.
     pub voided: u64,
@@ -68,12 +71,12 @@ impl Mirror {
         &self.bytes
     }
 
-    /// Sends all that is confirmed.
+    /// Sends every confirmed commit.
     pub fn send_all(&mut self, engine: &Engine) {
         self.send(engine, engine.confirmed_end());
     }
 
-    /// Sends up to anywhere, most likely inside a record.
+    /// Sends the log up to a random position, most likely inside a record.
     pub fn send_some(&mut self, engine: &Engine) {
         let acknowledged = engine.progress().acknowledged;
         let pending = engine.confirmed_end().since(acknowledged);
@@ -81,7 +84,7 @@ impl Mirror {
         self.send(engine, to);
     }
 
-    /// Sends up to inside the last record.
+    /// Sends the log up to a random position inside the last record.
     pub fn send_part_of_last(&mut self, engine: &Engine) {
         let end = engine.confirmed_end();
         // A log whose records were all sent and copied into the file may begin at its end.

@@ -40,7 +40,7 @@ impl Pair {
         fixture.bind("other.db", page_size, 0);
         let folder = tempfile::tempdir().expect("a folder");
         for name in NAMES {
-            // From the same first bytes, so that all the later ones can be compared.
+            // Both sides start from identical files, so that they can be compared byte for byte.
             std::fs::write(folder.path().join(name), fixture.bytes(name)).expect("write");
         }
         let mirrors = [Mirror::new(seed), Mirror::new(seed + 1)];
@@ -74,7 +74,7 @@ impl Pair {
         assert_eq!(ours, stock, "{context}: {}", step.sql);
     }
 
-    /// Ends whatever runs, and copies all of both `-wal`s into the files.
+    /// Commits open transactions, and checkpoints each `-wal` fully into its database file.
     fn settle(&self, context: &str) {
         for (ours, stock) in self.ours.iter().zip(&self.stock) {
             assert_eq!(ours.is_autocommit(), stock.is_autocommit(), "{context}");
@@ -158,7 +158,7 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
         }
         let context = format!("seed {seed}, round {round}");
         if round == 1 {
-            // Not settled: what was committed is in the log alone, and what was not is nowhere.
+            // Crash without a checkpoint: recovery must replay the commits from the log, and no open transaction.
             for (ours, stock) in pair.ours.iter().zip(&pair.stock) {
                 if !ours.is_autocommit() {
                     ours.execute_batch("ROLLBACK").expect("rollback");
@@ -174,8 +174,8 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
             pair.compare(&context);
         }
         pair.compare_rebuilt(&context);
-        // On both sides, so that what it loads (an FTS5 table keeps a statement open) is loaded on both. FTS5 may
-        // report its tables as corrupt after a rolled-back savepoint. Both sides must then report the same.
+        // The check loads state (an FTS5 table keeps a statement open), so it must run on both sides. FTS5 may report
+        // its tables as corrupt after a rolled-back savepoint. Both sides must then report the same.
         let (ours, stock) = (integrity(&pair.ours[0]), integrity(&pair.stock[0]));
         assert_eq!(ours, stock, "{context}");
         assert!(ours == "ok" || ours.starts_with("fts5"), "{context}: {ours}");
@@ -183,7 +183,7 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
     pair.mirrors.iter().fold(Seen::default(), |seen, mirror| seen.and(mirror.seen))
 }
 
-/// The first seeds are always played; `HIGHWATER_SEEDS` adds more.
+/// The number of seed sets to run: `HIGHWATER_SEEDS`, or 1.
 fn seeds() -> u64 {
     std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1)
 }
@@ -211,8 +211,9 @@ fn random_sql_on_several_connections_and_processes_gives_the_same_file_too() {
     }
 }
 
-/// A commit of more bytes than a batch may have, and than a restore keeps in memory. A claim voids what was sent of it,
-/// and before that what was sent of the very first commit, which a restore applies as it arrives.
+/// The large commit exceeds both the batch limit and what a restore buffers in memory. A claim (a new writer epoch)
+/// discards its partly sent record. An earlier claim does the same to the first commit, which a restore applies as it
+/// arrives.
 #[test]
 fn a_commit_that_spans_batches_is_rebuilt_after_a_claim_voided_a_part_of_it() {
     let mut pair = Pair::new(7, 4_096, 0);

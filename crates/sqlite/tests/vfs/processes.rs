@@ -61,7 +61,7 @@ fn work(victim: &Fixture, committed: &AtomicI64) -> rusqlite::Result<()> {
 fn kill_at(base: &SimDisk, at: u64, survivor_attached: bool) -> bool {
     let (disk, committed) = (base.fork(at), Arc::new(AtomicI64::new(0)));
     let (victim, survivor) = (Arc::new(process(&disk)), process(&disk));
-    // It has read nothing, so the victim's close is the last one and checkpoints.
+    // The survivor has read nothing yet, so the victim's close counts as the last one and checkpoints.
     let early = survivor_attached.then(|| survivor.open());
     let ((frozen, is_frozen), (_thaw, thawed)) = (channel(), channel::<()>());
     let (process_of_thread, count) = (victim.clone(), committed.clone());

@@ -21,7 +21,7 @@ fn unbound_file_is_a_clear_error() {
     assert!(!fixture.disk.exists(&path("plain.db")).expect("exists"), "nothing was made");
 }
 
-/// `journal_mode=MEMORY` bypassed the capture.
+/// Regression: with `journal_mode=MEMORY`, commits bypassed the `-wal` and were never logged.
 #[test]
 fn non_wal_journal_mode_is_rejected() {
     let fixture = Fixture::bound(2, 4_096, 0);
@@ -177,7 +177,7 @@ fn panic_stops_the_database_but_not_the_process() {
     again.execute_batch("INSERT INTO t VALUES (3)").expect("and goes on");
 }
 
-/// The disk is full: a commit is an error, and nothing of it comes back, whichever file it was that did not fit.
+/// On a full disk a commit fails and none of it reappears later, whichever file ran out of space.
 #[test]
 fn a_commit_that_does_not_fit_is_rolled_back_and_fits_later() {
     let fixture = Fixture::bound(12, 1_024, 0);

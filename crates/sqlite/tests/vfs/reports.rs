@@ -1,9 +1,11 @@
-//! Regression tests for failures reported against comparable systems, each named after the failure.
+//! Regression tests for failures reported against comparable SQLite replication systems.
+//!
+//! A transaction *spills* when it outgrows SQLite's page cache and writes frames to the `-wal` before it commits.
 
 use crate::fixture::{Fixture, integrity, number, path};
 use highwater_disk::sim::Operation;
 
-/// What a killed process left, opened by the next one.
+/// Simulates killing the process, and starts a new one on the same disk.
 fn after_kill(fixture: &Fixture) -> Fixture {
     fixture.disk.crash_process();
     Fixture::on(&fixture.disk)
@@ -18,8 +20,8 @@ fn fill(sql_rows: u32) -> String {
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, b BLOB)";
 
-/// After a spilled commit rewrote checksums in place, the position moved on while bytes were still buffered, and
-/// a kill right after COMMIT lost the commit.
+/// After a spilled commit rewrote checksums in place, the write position advanced while bytes were still buffered, so a
+/// kill right after COMMIT lost the commit.
 #[test]
 fn spilled_commit_survives_an_immediate_kill() {
     let fixture = Fixture::bound(1, 1_024, 0);
@@ -31,7 +33,7 @@ fn spilled_commit_survives_an_immediate_kill() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// A rolled-back spill hid another connection's later frames, because the overlay belonged to a handle.
+/// A rolled-back spill hid another connection's later frames, because buffered frames were tracked per file handle.
 #[test]
 fn rolled_back_spill_does_not_hide_another_connections_frames() {
     let fixture = Fixture::bound(2, 1_024, 0);
@@ -44,7 +46,7 @@ fn rolled_back_spill_does_not_hide_another_connections_frames() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// A local failure after the commit was handed on rolled it back locally while the stream had it.
+/// A commit failed locally after it was passed to replication, so it was rolled back locally but stayed in the stream.
 #[test]
 fn a_commit_that_fails_after_its_record_is_cut_off_the_log() {
     let fixture = Fixture::bound(3, 1_024, 0);
@@ -77,7 +79,8 @@ fn a_commit_that_fails_after_its_record_is_cut_off_the_log() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// Under `synchronous=OFF` the last close checkpointed without a sync and deleted the `-wal`; the power failed.
+/// Under `synchronous=OFF` the last close checkpointed without a sync and deleted the `-wal`, so a power loss could
+/// lose data.
 #[test]
 fn close_with_synchronous_off_survives_power_loss() {
     let fixture = Fixture::bound(5, 1_024, 0);
@@ -90,7 +93,7 @@ fn close_with_synchronous_off_survives_power_loss() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// P1 (Litestream #752): checkpoints of every kind while nothing replicates, then a restart.
+/// Checkpoints that run while nothing replicates must not drop unreplicated commits, even across a restart.
 #[test]
 fn checkpoints_without_a_replicator_lose_nothing() {
     let fixture = Fixture::bound(11, 1_024, 0);
@@ -109,7 +112,7 @@ fn checkpoints_without_a_replicator_lose_nothing() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// P2 (Litestream #1083): no automatic checkpoints, and the `-wal` used again at the same size.
+/// A restarted `-wal` can be refilled to the same size, so detecting commits by its size would miss them.
 #[test]
 fn wal_reused_at_the_same_size_is_recaptured() {
     let fixture = Fixture::bound(12, 1_024, 0);
@@ -130,7 +133,7 @@ fn wal_reused_at_the_same_size_is_recaptured() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// P3 (Litestream PR #1323): a transaction grows the database while another connection checkpoints.
+/// Pages that a transaction adds to the database must not be lost when another connection checkpoints meanwhile.
 #[test]
 fn a_growth_during_a_checkpoint_loses_no_page() {
     let fixture = Fixture::bound(13, 1_024, 0);
@@ -147,7 +150,8 @@ fn a_growth_during_a_checkpoint_loses_no_page() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// P6 (Litestream #422): a long read transaction beside bulk writes.
+/// A long read transaction blocks checkpoints during bulk writes. Pages must not be logged repeatedly meanwhile, and
+/// the `-wal` must shrink afterwards.
 #[test]
 fn wal_shrinks_after_a_long_reader_ends() {
     let fixture = Fixture::bound(14, 1_024, 0);
@@ -170,7 +174,7 @@ fn wal_shrinks_after_a_long_reader_ends() {
     assert_eq!(number(&reader, "SELECT count(*) FROM t"), 1_010);
 }
 
-/// P8 (Litestream #772): sorts and temporary tables larger than the cache went through the VFS into the log.
+/// Sorts and temporary tables larger than the cache use temporary files, which must not reach the commit log.
 #[test]
 fn temporary_files_stay_outside_of_the_log() {
     let fixture = Fixture::bound(15, 1_024, 0);

@@ -102,7 +102,7 @@ impl Step {
         }
     }
 
-    /// Runs it; rows or the error as text.
+    /// Runs the statement, and returns its rows or its error as text.
     pub fn run(&self, connection: &Connection) -> String {
         self.try_run(connection).unwrap_or_else(|error| format!("error: {error}"))
     }

@@ -1,4 +1,5 @@
-//! Tests of snapshot images copied during commits and checkpoints, and of branch offsets.
+//! Tests that a database image copied during commits and checkpoints restores correctly, and that a branch of the
+//! stream can start at any commit.
 
 use crate::fixture::{Fixture, number, path};
 use crate::mirror::Mirror;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Reads only the positions in the status, which hits the moment between two locks more often.
+/// Polls only the log positions. This is faster than `watch`, so it is more likely to catch an update halfway.
 fn watch_progress(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
     let mut polls = 0;
     while !over.load(Ordering::Relaxed) {

@@ -1,4 +1,7 @@
-//! Tests of finding commits in writes to the `-wal`.
+//! Tests that commits are detected in SQLite's writes to the `-wal` file.
+//!
+//! A *spill* is a frame that SQLite writes before the commit because its page cache is full. *Backfill* is a
+//! checkpoint's copying of frames into the database file.
 
 use super::*;
 

@@ -1,4 +1,7 @@
-//! Tests of claims, batch sizing and `synced()`.
+//! Tests how the replicator takes ownership of a stream, sizes its batches, and resolves `synced()`.
+//!
+//! A *claim* is the write that takes ownership under a higher epoch, which fences the previous owner. `synced()` waits
+//! until commits are replicated, and must confirm that no other writer has taken over.
 
 use super::model::{CLUSTER, INCARNATION, ModelLog, Raw, Server, done};
 use super::scenario::{Fault, LINEAGE, Owner, Saved, Sent};

@@ -1,4 +1,4 @@
-//! The machine against a model of the log and of the stream's server.
+//! Tests the replicator's state machine against in-memory models of the commit log and the stream server.
 
 mod claims;
 pub(in crate::replicator) mod model;

@@ -1,4 +1,5 @@
-//! A log of real records in memory, and a server that keeps one stream and the key table of its one producer.
+//! Test doubles for the replicator: an in-memory commit log of real records, and a server with one stream that
+//! deduplicates and fences writes by producer epoch and sequence number.
 
 use crate::batch::{Batch, Body, Sink, Splitter, StreamReader};
 use crate::engine::LogPosition;
@@ -123,7 +124,7 @@ pub(in crate::replicator) struct Server {
     pub(in crate::replicator) heads: u64,
 }
 
-/// An HTTP response before the client parses it.
+/// An HTTP response before the client parses it: status, headers and error code. Status 0 means no response.
 #[derive(Debug, Clone)]
 pub(in crate::replicator) struct Raw(
     pub(in crate::replicator) u16,
@@ -306,7 +307,7 @@ impl Server {
         }
     }
 
-    /// The whole commits that the stream holds, in order, as the format's own reader finds them.
+    /// The complete commits in the stream, in order, as `StreamReader` parses them.
     pub(in crate::replicator) fn commits(&self) -> (StreamReader, Vec<Vec<u8>>) {
         let (mut reader, mut commits) = (StreamReader::new(), Commits::default());
         let read = reader.push(&self.bytes, &mut commits);
@@ -314,7 +315,7 @@ impl Server {
         (reader, commits.whole)
     }
 
-    /// The lineage of the last claim at or after `from`, if there is one.
+    /// The lineage (the ID of the writer's log) in the last claim at or after `from`, if there is one.
     pub(in crate::replicator) fn claimed_after(&self, from: Offset) -> Option<[u8; 16]> {
         let (mut splitter, mut rest, mut found) = (Splitter::at(0), self.bytes.as_slice(), None);
         loop {

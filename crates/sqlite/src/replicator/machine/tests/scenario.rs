@@ -1,4 +1,7 @@
-//! A test fixture: one owner, one server, and scripted faults.
+//! A fixture that drives the replicator's state machine against a model server, with scripted faults and a virtual
+//! clock.
+//!
+//! An *owner* is a database that writes to the stream. It first sends a *claim*, a write that takes ownership.
 
 use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
 use crate::batch::encode_claim;

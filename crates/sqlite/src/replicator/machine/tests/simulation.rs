@@ -1,7 +1,8 @@
-//! Seeded runs with lost, late, duplicated and misleading responses, crashes between any two steps, and a second owner.
+//! Seeded simulation of the replicator, with lost, late, duplicated and misleading responses and crashes between any
+//! two steps. An *owner* is a database that writes to the stream; in some runs a second one takes the stream over.
 //!
 //! Invariants, checked all along:
-//! 1. The stream follows its format, and its whole commits are a prefix of the log of their writer: each commit
+//! 1. The stream follows its format, and its complete commits are a prefix of the log of their writer: each commit
 //!    once, in order.
 //! 2. What was acknowledged to an owner stays in the stream, unchanged and at the same offset.
 //! 3. `synced()` resolves only when its target is in the stream, and never for an owner that had lost the stream before
@@ -390,7 +391,7 @@ impl World {
             let PreparedBatch { epoch, seq, from, to, stream_offset, .. } = *batch;
             this.files.in_flight =
                 Some(InFlightBatch { incarnation: incarnation(), epoch, seq, from, to, digest, stream_offset });
-            // Only the log is synced. The system writes the other files back when it likes.
+            // Only the log is synced. The OS may or may not have written the other files back.
             this.synced.1 = this.log.records();
             if self.random.below(4) == 0 {
                 this.synced.0 = this.files.clone();
@@ -484,7 +485,7 @@ fn one_seed_gives_one_run() {
     }
 }
 
-/// Seeds within which a planted fault must be found.
+/// The number of seeds within which a deliberately injected (planted) bug must be detected.
 const BUDGET: u64 = 30;
 
 /// The panic message of the first seed that detects a planted bug.

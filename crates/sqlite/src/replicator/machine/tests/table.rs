@@ -19,7 +19,7 @@ pub(super) fn producer_403(code: &'static str, outcome: &str, epoch: u64) -> Raw
     Raw::plain(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
 }
 
-/// A caught-up owner after one more commit, whose append met this fault.
+/// Returns a fully replicated database after one more commit, whose append hit `fault`.
 pub(super) fn after(fault: Fault) -> Owner {
     let mut owner = Owner::caught_up();
     owner.inject_write_faults([fault]);

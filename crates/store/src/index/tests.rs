@@ -1,4 +1,7 @@
-//! Index files whose checkpoints take several blocks.
+//! Tests writing and recovering index files whose checkpoints span several blocks.
+//!
+//! An index is a *base* that lists all objects, followed by one *delta* per checkpoint. A *fold* merges them into a new
+//! base.
 
 use super::*;
 use crate::extent::FileExtent;
@@ -20,7 +23,7 @@ fn head(applied: u64) -> Head {
     Head { applied, meta: Bytes::from_static(b"meta"), file_next: 7 }
 }
 
-/// States of 300 kB: four of them make a block.
+/// A record with a 300 kB state, so that four of them fill a block.
 fn record(key: u64, fill: u8) -> Record {
     let extent = FileExtent { start: key, length: 10, file: 1, position: 4096 };
     Record::Object { key, state: Some(vec![fill; 300_000].into()), start_offset: 0, added: vec![extent] }

@@ -1,4 +1,7 @@
-//! Offloading: moves, reads, and an object store that fails or is absent.
+//! Tests offloading data files to an object store and reading them there, also when it fails or is absent.
+//!
+//! To *recall* a file is to download it again, and to *erase* it is to delete its object. A *marker* is the local file
+//! that names the object. A *generation* identifies a data directory, and changes when a backup is restored.
 
 use crate::object_stores::{Fake, GENERATION, Injected, corrupt_byte, folder, make_folder, names, with};
 use crate::world::{DIRECTORY, World, disk as new_disk};

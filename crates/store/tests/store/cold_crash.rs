@@ -1,4 +1,5 @@
-//! Crashes at every operation of offloading, recalling and erasing.
+//! Crashes at every disk operation while data files are offloaded to an object store, downloaded again (recalled) or
+//! deleted there (erased). No data may be lost and no object orphaned.
 
 use crate::object_stores::{folder as folder_of, make_folder, names};
 use crate::world::{DIRECTORY, World, disk as new_disk};
@@ -87,7 +88,7 @@ fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
 fn power_loss_during_offloading_loses_no_data_or_object() {
     let (before, total) = operations();
     assert!(total - before > 100, "{total} operations are no matrix");
-    // Each seed keeps other unsynced writes.
+    // The seed decides which unsynced writes survive.
     let seeds: u64 = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
     for stop in before + 1..=total {
         for seed in 0..seeds {

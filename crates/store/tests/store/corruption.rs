@@ -1,4 +1,6 @@
-//! Flipped bits, missing files and unsupported format versions.
+//! Tests that the store detects flipped bits, missing files and unsupported format versions.
+//!
+//! The index file is a *base* that lists all objects, followed by one *delta* per checkpoint.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::{Disk, OpenMode, SimDisk};
@@ -75,7 +77,7 @@ fn corrupt_base_is_rejected_with_its_position() {
     for object in 10..100 {
         world.append(object, 10);
     }
-    // A fold puts all of it into the base.
+    // With these options, the next checkpoint rewrites the index as a single base.
     world.options = small();
     let mut world = world.reopen().expect("succeeds");
     world.checkpoint().expect("succeeds");

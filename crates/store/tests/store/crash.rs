@@ -1,4 +1,5 @@
-//! Crashes at every operation of a script that covers every step of a checkpoint.
+//! Crashes at every disk operation of a series of checkpoints. The store must recover either the last completed
+//! checkpoint or the one in progress.
 
 use crate::world::{World, disk as new_disk, small};
 use highwater_disk::SimDisk;
@@ -7,13 +8,14 @@ use std::sync::Arc;
 /// How far the script got.
 #[derive(Default)]
 struct Reported {
-    /// Commands that the last checkpoint reported as done covers.
+    /// The number of commands that the last completed checkpoint covers.
     done: u64,
     /// The commands that the running checkpoint would cover.
     begun: u64,
 }
 
-/// Small and large appends, a new file, absorbed extents, removed objects, released fronts, dead files, folded indexes.
+/// Covers small and large appends, a new data file, merged extents, removed objects, released prefixes, files without
+/// live data, and index rewrites.
 fn script(world: &mut World, reported: &mut Reported) -> Result<(), String> {
     for round in 0..7u64 {
         for object in 0..4 {
@@ -35,7 +37,7 @@ fn script(world: &mut World, reported: &mut Reported) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs the script on a disk that dies at operation `stop`; returns how far it came, and the world unless it did not open.
+/// Runs the script on a disk that fails from operation `stop` on. Returns the progress, and the world if it opened.
 fn run_script(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
     disk.stop_at(stop);
     let mut reported = Reported::default();

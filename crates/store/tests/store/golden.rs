@@ -64,7 +64,8 @@ fn index_versions_1_and_2_are_rejected() {
     }
 }
 
-/// Fails when the bytes change without a new version. To add the files of a new one, copy them from the folder named.
+/// Fails if the format changes without a new version. For a new version, copy the golden files from the directory that
+/// the failure message names.
 #[test]
 fn output_matches_version_3_golden_files() {
     let disk = new_disk(0);

@@ -72,8 +72,8 @@ fn payload_is_not_kept_in_memory() {
     assert!(grown < 1 << 20, "{grown} bytes more");
 }
 
-/// An evicted object costs only its share of the index's table. Nothing else grows with the number of objects, and
-/// opening needs only one more block.
+/// An evicted object costs only its share of the index's lookup table. Nothing else grows with the number of objects,
+/// and opening needs memory for only one more block.
 #[test]
 fn an_object_on_disk_alone_costs_less_than_three_bytes() {
     let disk = new_disk(1);

@@ -1,4 +1,4 @@
-//! Random use of a store against the model.
+//! Property test: random operations, checkpoints, disk failures and restarts must leave the store equal to a model.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, payload, small};
 use highwater_disk::sim::{ENOSPC, Operation};
@@ -30,10 +30,10 @@ enum Step {
     Compact {
         bytes_max: u64,
     },
-    /// Begins one that runs while the next steps happen.
+    /// Begins a checkpoint that stays unfinished during the next steps.
     Begin,
     End,
-    /// One that finds the disk full at some write or sync.
+    /// A checkpoint that hits a full disk at some write or sync.
     Full {
         after: u64,
         sync: bool,

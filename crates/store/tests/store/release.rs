@@ -1,4 +1,4 @@
-//! Releasing the first bytes of an object, or some in its middle.
+//! Tests that releasing a prefix or a middle range of an object frees disk space and keeps the other bytes readable.
 
 use crate::world::{DIRECTORY, FakeLog, World, disk as new_disk, owner, small};
 use highwater_disk::Disk;
@@ -130,7 +130,7 @@ fn release_during_checkpoint_survives_success_and_failure() {
     }
 }
 
-/// A checkpoint's extents stay listed until it ends, which made the object appear to end with them.
+/// Regression: a running checkpoint's extents stay listed until it ends, and the object appeared to end where they did.
 #[test]
 fn append_after_release_during_checkpoint() {
     let mut world = World::new(&new_disk(1), small());

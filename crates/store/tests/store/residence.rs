@@ -1,4 +1,7 @@
-//! Eviction and loading of objects.
+//! Tests evicting objects from memory and loading them back from the index file.
+//!
+//! A *lookup* reads an object from the index, and `admit` installs the result unless it is stale. A *fold* rewrites the
+//! index as a new *base*, a list of all objects. A *sweep* scans the index to compact the data of evicted objects.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, payload, small};
 use highwater_base::Random;
@@ -9,7 +12,7 @@ use highwater_store::{Keep, LookupError, Options, Residence, Store};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Objects whose records make a base of several blocks, all of it written by a fold.
+/// A store whose objects are all in a newly written base of several blocks.
 fn folded(disk: &SimDisk) -> World {
     let mut world = World::new(disk, small());
     (0..100).for_each(|object| world.append(object, 10 + object));
@@ -112,7 +115,7 @@ fn stale_lookup_is_not_admitted() {
     assert_eq!(world.store.residence(5), Residence::Absent);
 }
 
-/// The filters pass a few absent keys. One lookup must settle such a key.
+/// The index's in-memory filters have false positives. One lookup must establish that such a key is absent.
 #[test]
 fn false_positive_is_absent_after_lookup() {
     let mut world = World::new(&new_disk(1), small());
@@ -170,7 +173,7 @@ fn corrupt_base_never_yields_wrong_data() {
     assert!(matches!(lookup.find(&[5]), Err(LookupError::Io { .. })));
 }
 
-/// Flips the bit back that was flipped: whichever of the eight makes the base sound.
+/// Undoes a bit flip at `offset` by trying each of the eight bits until the store opens.
 fn restore(disk: &SimDisk, path: &Path, offset: u64) {
     let file = disk.open(path, OpenMode::Write).expect("open");
     let mut byte = [0];

@@ -29,7 +29,7 @@ impl Watcher for Counts {
     }
 }
 
-/// Reads and bytes of a start with `objects` objects of `length` bytes each.
+/// Returns the read calls and bytes needed to open a store with `objects` objects of `length` bytes each.
 fn start(objects: u64, length: u64) -> (u64, u64) {
     let disk = new_disk(1);
     let mut world = World::new(&disk, Options::default());
@@ -48,10 +48,10 @@ fn start(objects: u64, length: u64) -> (u64, u64) {
 fn open_reads_the_index_but_no_payload() {
     let (reads, bytes) = start(20, 100);
     let (reads_large, bytes_large) = start(20, 500_000);
-    // The states say the objects' lengths in decimal, hence the few bytes.
+    // Each state holds its object's length in decimal, so larger objects add a few bytes.
     assert_eq!(reads, reads_large);
     assert!(bytes_large < bytes + 20 * 8, "{bytes} bytes with 2 kB of payload, {bytes_large} with 10 MB");
-    // Once to load it, and once more its last delta, which is written again.
+    // Opening reads the index once, and its last delta a second time in order to rewrite it.
     assert!(bytes_large < 20_000, "{bytes_large}");
 }
 

@@ -1,4 +1,4 @@
-//! A scrub finds corruption that no read has hit yet.
+//! Tests the scrub, which reads all stored data to find corruption that no client read has hit yet.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::sim::Operation;
@@ -22,7 +22,7 @@ fn world(disk: &SimDisk) -> World {
     world
 }
 
-/// A whole scrub in slices of `bytes_max`; the bytes of payload in them, and what was found.
+/// Runs a full scrub in slices of `bytes_max`. Returns the payload bytes covered and the faults found.
 fn scrub(world: &World, bytes_max: u64) -> (u64, Vec<Fault>) {
     let (mut faults, mut bytes, mut cursor) = (Vec::new(), 0, Some(ScrubCursor::default()));
     while let Some(from) = cursor {

@@ -1,4 +1,5 @@
-//! Reads whose data moved after they were planned.
+//! Tests reads whose data moves or is deleted between planning (locating the bytes) and fetching, and objects that are
+//! removed during a checkpoint.
 
 use crate::world::{World, disk as new_disk, small};
 use highwater_store::ReadError;

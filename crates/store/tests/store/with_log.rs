@@ -1,4 +1,4 @@
-//! The store together with the real WAL.
+//! Tests the store with the real WAL: checkpoints free WAL space, and acknowledged bytes survive a power loss.
 
 use crate::world::{DIRECTORY, disk as new_disk, owner, payload, small};
 use highwater_disk::{Disk, OsDisk, SimDisk};
@@ -58,7 +58,7 @@ impl Node {
         Ok(Self { log, store, reader, position, end })
     }
 
-    /// Appends and syncs: acknowledged when it returns.
+    /// Appends and syncs. The bytes count as acknowledged once this returns `Ok`.
     fn append(&mut self, length: u64) -> Result<(), String> {
         let bytes = payload(OBJECT, self.end..self.end + length);
         let frame = Frame { owner: owner(), kind: 1, position: self.position + 1, payload: bytes.into() };

@@ -1,4 +1,7 @@
-//! A store, a log in memory, and a model that keeps every object as one `Vec<u8>`.
+//! The fixture of the store tests: `World` applies each command to a store and to a model, and compares the two.
+//!
+//! The WAL is an in-memory fake. The model keeps only each object's offsets, because payload is computed from key and
+//! offset. Objects are evicted at random between steps, so that tests also cover loading them.
 
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
@@ -28,7 +31,7 @@ pub fn owner() -> OwnerId {
     OwnerId::group(GroupId(3))
 }
 
-/// Small files and early folding, so that short scripts reach every path.
+/// Small files and frequent index rewrites, so that short scripts reach every path.
 pub fn small() -> Options {
     Options {
         file_bytes_max: 256 << 10,
@@ -69,7 +72,7 @@ impl LogSource for FakeLog {
     }
 }
 
-/// What was appended at an offset of an object: cheap, and different everywhere.
+/// The test payload's byte at an offset of an object: a cheap hash, so that misplaced bytes are noticed.
 pub fn byte(object: u64, offset: u64) -> u8 {
     let mixed = (offset ^ object << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed >> 56) as u8
@@ -170,7 +173,7 @@ impl Model {
     }
 }
 
-/// A store in use.
+/// An open store, the commands applied to it, and the model that it must match.
 pub struct World {
     pub disk: Arc<dyn Disk>,
     pub log: Arc<FakeLog>,
@@ -290,7 +293,7 @@ impl World {
         assert_eq!(found.state(), expected.as_ref(), "object {}", found.key());
     }
 
-    /// Brings an object into memory if it is on disk alone.
+    /// Loads an object into memory if it is only on disk.
     pub fn warm(&mut self, object: u64) -> Result<(), LookupError> {
         let mut retries = 3;
         while self.store.residence(object) == Residence::Stored {
@@ -348,7 +351,7 @@ impl World {
         self.commands.push(command);
     }
 
-    /// Appends to an object, in a frame with something before and behind.
+    /// Appends to an object. The WAL frame has padding before and after the payload.
     pub fn append(&mut self, object: u64, length: u64) {
         let position = self.commands.len() as u64 + 1;
         let known = self.model.objects.get(&object);
@@ -364,7 +367,7 @@ impl World {
         self.apply(Command::Remove { object });
     }
 
-    /// Releases the bytes between two thousandths of an object, if it exists.
+    /// Releases a range of an object, if it exists. `parts` is in thousandths of its remaining bytes.
     pub fn release_range(&mut self, object: u64, parts: Range<u64>) {
         if let Some(modelled) = self.model.objects.get(&object) {
             let at = |part| modelled.front + (modelled.end - modelled.front) * part / 1000;
@@ -428,7 +431,7 @@ impl World {
         self.end(result).map(|()| copied)
     }
 
-    /// Compacts until nothing is mostly dead.
+    /// Compacts until no compaction is due. Returns the bytes copied.
     pub fn compact_all(&mut self) -> u64 {
         let (mut copied, mut rounds) = (0, 0);
         while self.store.compaction_due() {
@@ -453,7 +456,7 @@ impl World {
         self.store.plan_read(object, from, length_max)
     }
 
-    /// Every byte of every object, in parts.
+    /// Reads every unreleased byte of every object and compares it with the model.
     pub fn check_payload(&mut self) {
         let mut retries = 3;
         self.evict_some();

@@ -1,4 +1,7 @@
-//! Tests that need access to stored records.
+//! Tests of the stream state machine that need its private state: retention, and storing and loading records.
+//!
+//! A *name* record maps a path's hash to its streams, and a *part* is a piece of a snapshot. `token` builds an
+//! incarnation ID, which distinguishes streams that reuse a path.
 
 use super::*;
 use crate::outcome::ReadFrom;

@@ -1,4 +1,8 @@
-//! Table tests of the producer key rules.
+//! Table tests of how a write's producer key (ID, epoch, sequence number) is deduplicated or fenced.
+//!
+//! A *claim* is the write with sequence number 0 that starts an epoch. The *floor* is the highest epoch of any producer
+//! that the stream has forgotten. A "tokened" (conditional) write names the stream's incarnation ID, and a "plain" one
+//! does not. The *history* number counts restores.
 
 use super::*;
 use crate::outcome::StreamRejection as R;
@@ -16,7 +20,7 @@ fn token() -> Incarnation {
     Incarnation::new(1 << 52).expect("2^52 is a token")
 }
 
-/// Epoch 5, whose claim ended epoch 2, with writes up to 3.
+/// A producer in epoch 5 whose last sequence number is 3. Its previous epoch was 2.
 fn record() -> Producer {
     Producer {
         id: "p".into(),

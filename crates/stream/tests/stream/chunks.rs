@@ -1,4 +1,7 @@
-//! Chunks on one machine: what keeps them, what frees them, and their stored formats.
+//! Tests when snapshot chunks are kept and freed, and their stored formats, on a single state machine.
+//!
+//! A *chunk* is a content-addressed piece of a snapshot, and a *manifest* is a snapshot that lists chunks. A fork's
+//! *hold* on its source keeps the chunks that the fork inherited.
 
 use crate::script::token;
 use bytes::Bytes;
@@ -10,7 +13,8 @@ use highwater_stream::*;
 
 const NOW: Millis = Millis(1);
 
-/// A chunk is one letter, and a manifest is the letters of its chunks.
+/// A state machine and the commands applied to it. In these tests a chunk is one letter, and a manifest is the letters
+/// of its chunks.
 #[derive(Default)]
 struct Group {
     machine: Machine,

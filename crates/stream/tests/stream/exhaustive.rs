@@ -1,4 +1,4 @@
-//! Exhaustive search over all short sequences of writes.
+//! Checks deduplication and epoch fencing by an exhaustive search over all short sequences of producer writes.
 //!
 //! Only writes that apply are explored further. The search also checks that the others leave the state unchanged.
 
@@ -189,7 +189,8 @@ fn producer_keys_are_unique_and_old_epochs_stay_fenced() {
     assert!(visited > 300_000, "the alphabet was cut down: {visited}");
 }
 
-/// The epoch floor ensures this, whatever expires and whatever unconditional writes intervene.
+/// The stream remembers the highest epoch of any expired producer (the floor). This keeps a conditional write from
+/// applying twice, whatever expires and whatever unconditional writes intervene.
 #[test]
 fn conditional_write_applies_once_after_producer_expiry() {
     for conditional in [&[true][..], &[true, false]] {

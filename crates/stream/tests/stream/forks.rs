@@ -1,4 +1,6 @@
-//! The fork protocol on one machine: stored formats, retention and limits.
+//! Tests the fork protocol on a single state machine: stored formats, retention and limits.
+//!
+//! A *fork* shares its source's bytes up to an offset. Its *hold* makes the source keep those bytes.
 
 use crate::script::token;
 use bytes::Bytes;

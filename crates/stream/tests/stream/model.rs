@@ -1,4 +1,8 @@
-//! Random commands against a model that keeps every accepted write and derives each result from that list.
+//! Property tests that compare the stream state machine with a model, which keeps every accepted write and derives each
+//! result from that list.
+//!
+//! A *keyed* write carries a producer ID, epoch and sequence number; number 0 *claims* the epoch. A *conditional* write
+//! names the stream's incarnation ID. The *floor* is the highest epoch of any producer that the stream has forgotten.
 
 use crate::script::token;
 use bytes::Bytes;

@@ -68,7 +68,7 @@ fn exactly_one_claim_of_an_epoch_wins() {
     }
 }
 
-/// Concurrent appends got the same offset, and all but one were lost (durable-streams #340).
+/// Concurrent appends got the same offset, and all but one were lost.
 #[test]
 fn concurrent_appends_get_distinct_offsets() {
     let mut machine = with_stream("events");
@@ -87,8 +87,8 @@ fn concurrent_appends_get_distinct_offsets() {
     assert_eq!(machine.head("events", Millis(9)).map(|head| head.next.0), Ok(end));
 }
 
-/// Producer state was stored apart from the data, so after a crash a retry was rejected as a gap or applied twice
-/// (durable-streams #143). Here both are in one record.
+/// Producer state was stored apart from the data, so after a crash a retry was rejected as a gap or applied twice. Here
+/// both are in one record.
 #[test]
 fn producer_state_is_stored_atomically_with_offsets() {
     let mut session = Session::new();

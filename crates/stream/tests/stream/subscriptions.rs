@@ -1,4 +1,7 @@
-//! The subscription state machine.
+//! Tests the subscription state machine: path patterns, delivery retries, leases, acknowledgements and limits.
+//!
+//! A subscription follows a set of streams (its *links*). A *wake* notifies a webhook or a worker that they have new
+//! data.
 
 use highwater_base::{Millis, Offset};
 use highwater_stream::subscription::*;

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 const SEGMENT_ID: SegmentId = SegmentId { identity: 0x1234_5678_9abc_def0, segment: 7 };
 
-/// Strips the sector marks.
+/// Strips the 4-byte trailer (the mark) from each 512-byte sector.
 fn data_of(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(512).flat_map(|sector| &sector[..508]).copied().collect()
 }

@@ -1,4 +1,4 @@
-//! Unit tests of the log.
+//! Tests that synced frames read back, and survive a power loss across several segments.
 
 use super::*;
 use bytes::Bytes;

@@ -1,4 +1,7 @@
-//! Flipped bits, unreadable pages and missing files must mark exactly the owners that they affect.
+//! Tests that flipped bits, unreadable pages and missing files are reported for exactly the owners that they affect.
+//!
+//! An *owner* is one of the writers that share the log. Recovery durably *marks* an owner that may have lost frames.
+//! `forget` drops an owner's frames and clears its mark.
 
 use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
@@ -42,7 +45,7 @@ fn verdicts(recovered: &Recovered) -> Vec<(u64, Verdict)> {
     recovered.owners().iter().map(|(owner, found)| (owner.0, found.verdict)).collect()
 }
 
-/// Marks are durable, and later runs append without changing them.
+/// Asserts that the verdicts in `before` stay the same across further appends, power losses and reopens.
 fn assert_sticks(disk: &SimDisk, before: &[(u64, Verdict)]) {
     disk.power_loss();
     for run in 0..3u64 {

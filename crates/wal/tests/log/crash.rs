@@ -1,4 +1,7 @@
-//! Crashes at every disk operation, then reopens the log.
+//! Crashes at every disk operation, then checks that the reopened log has every durable frame that is still needed.
+//!
+//! A torn write must not be mistaken for corruption, which would *mark* its owner (the writer of the frames) as having
+//! lost data.
 
 use crate::common::{PAGE, assert_intact, found_in, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
@@ -167,9 +170,8 @@ fn crash_matrix_detects_skipped_directory_sync() {
     assert!(cells_until_found(Bug::SkipDirectorySync) < 200);
 }
 
-/// Another log's recovery stopped at an unexpected end in a middle segment, and dropped the acknowledged records after
-/// it (electric-sql/electric #4675). Here only the newest segment can be torn, and each segment's table and successor
-/// record where it ends.
+/// A recovery that stops at an unexpected end in a middle segment drops the acknowledged records after it. Here only
+/// the newest segment can be torn, and each segment's table and successor record where it ends.
 #[test]
 fn recovery_over_several_segments_drops_no_acknowledged_record() {
     for seed in 0..50 {
@@ -243,8 +245,8 @@ fn torn_batch_overwritten_by_tables_is_still_torn() {
     log.append(&[frame(1, 1, 100)]).and_then(|_| Ok(log.sync()?)).expect("it goes on");
 }
 
-/// A write failed inside its batch's last sector. In a new file that sector has no earlier mark, only zeros, so it was
-/// classified as corrupt. Its owner was marked although the batch was never acknowledged.
+/// A write failed inside its batch's last sector. In a new file that sector ends in zeros, not in an earlier segment's
+/// trailer, so it was classified as corrupt. Its owner was marked although the batch was never acknowledged.
 #[test]
 fn partial_last_sector_in_new_file_is_torn() {
     for missing in (64..=440).step_by(8) {

@@ -1,4 +1,7 @@
-//! I/O errors poison the log, but a full disk does not.
+//! Tests I/O errors and a full disk. A failed write or sync *poisons* the log, so that it rejects writes until it is
+//! reopened. An append that finds no space is only rejected.
+//!
+//! No such failure may *mark* an owner (a writer that shares the log) as having lost frames.
 
 use crate::common::{SEGMENT, assert_intact, found_in, frame, open, survivors, try_open};
 use highwater_base::OwnerId;
@@ -202,8 +205,8 @@ fn release_on_full_disk_is_harmless() {
     log.append(&[frame(1, 21, 2500)]).expect("append");
 }
 
-/// A forget whose directory sync hit a full disk after the rename counted as failed. The log went on, and after a crash
-/// the new state file dropped frames that had been acknowledged since.
+/// A `forget` (which drops an owner's frames) was reported as failed when its directory sync hit a full disk after the
+/// rename. The log kept running, and after a crash the new state file dropped frames that had been acknowledged since.
 #[test]
 fn full_disk_during_state_replacement_poisons_the_log() {
     let hits = [(Operation::Rename, "state.new"), (Operation::SyncDirectory, ""), (Operation::Sync, "state.new")];

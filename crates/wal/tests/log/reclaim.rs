@@ -1,4 +1,7 @@
-//! Reclamation frees space and never drops a needed frame.
+//! Tests that reclaiming and recycling segments frees space and never drops a needed frame.
+//!
+//! Each *owner* (a writer that shares the log) *releases* the frames that it no longer needs. If an *abandoned* owner
+//! would fill the log, its segments are *quarantined*: kept as files outside the log. It is then *marked* as damaged.
 
 use crate::common::{
     DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, options, segment_path, survivors, try_open,
@@ -10,8 +13,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Another log deleted a segment that a later record made obsolete, and the deletion became durable before that record
-/// (Ursula, 2026). A power loss then left neither. Here the record is the state file, which is synced first.
+/// If a segment's deletion becomes durable before the record that makes it obsolete, a power loss can leave neither.
+/// Here that record is the state file, which is synced first.
 #[test]
 fn segment_deleted_before_its_purge_record_was_synced() {
     for stop in 0..12 {
@@ -140,8 +143,8 @@ fn append_some(disk: &SimDisk) {
     }
 }
 
-/// If a forget did not sync first, a power loss could move the log's end before the owner's base, and its later frames
-/// would be ignored.
+/// `forget` records an offset before which the owner's frames are ignored. If it did not sync first, a power loss could
+/// move the log's end before that offset, and the owner's later frames would be ignored too.
 #[test]
 fn frames_after_forget_survive_power_loss() {
     for seed in 0..60 {

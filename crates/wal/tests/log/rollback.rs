@@ -1,4 +1,6 @@
-//! Files that were shortened, deleted or replaced by older copies.
+//! Tests that the log detects files that were truncated, deleted or replaced by older copies.
+//!
+//! The *anchor* is a file outside the log's directory that records how far the log was synced.
 
 use crate::common::{DIRECTORY, PAGE, SEGMENT, frame, options, segment_path, survivors, try_open};
 use highwater_base::OwnerId;

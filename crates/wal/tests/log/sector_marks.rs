@@ -1,4 +1,6 @@
-//! Sectors whose mark is nearly zero, and so resembles unused space. One in sixty 64 MiB segments has one.
+//! Tests recovery of sectors whose *mark*, the 4-byte trailer that identifies their segment, is zero or nearly zero.
+//!
+//! Such a sector resembles unused space. One in sixty 64 MiB segments has one.
 
 use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_intact, frame, open, options, segment_path, survivors};
 use highwater_disk::{Disk, OpenMode, SimDisk};
@@ -73,7 +75,7 @@ fn zeros_that_were_written_there_survive() {
     }
 }
 
-/// Released logs contain such gaps.
+/// Logs written by released versions contain such skipped pages.
 #[test]
 fn a_page_that_a_restart_skipped_is_no_hole() {
     for mark in MARKS {

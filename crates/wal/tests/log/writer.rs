@@ -1,4 +1,6 @@
-//! The writer thread and inline writes.
+//! Tests group commit on the writer thread, and inline writes, which run on the caller's thread while the log is idle.
+//!
+//! A *round* is the queued work that the writer thread handles together.
 
 use crate::common::{SEGMENT, frame, names, open, options, survivors};
 use highwater_base::OwnerId;
@@ -82,7 +84,8 @@ fn full_log_rejects_only_what_does_not_fit() {
     assert_eq!(names(&survivors(&recovered)), [(9, 1), (1, 10), (2, 20)]);
 }
 
-/// A forget ran after all the work that was queued with it, and dropped later frames that were then reported durable.
+/// Regression: a `forget` ran after all the work that was queued with it, and so dropped later frames of its owner,
+/// which were then reported durable.
 #[test]
 fn forget_drops_only_earlier_submissions() {
     let disk = SimDisk::new(1);

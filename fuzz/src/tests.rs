@@ -1,4 +1,5 @@
-//! Runs every target on the corpus and the golden files: intact, truncated and with flipped bits.
+//! Runs every fuzz target as an ordinary test, on the corpus and the golden files: intact, truncated and with flipped
+//! bits.
 
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -61,7 +62,7 @@ const TARGETS: &[Target] = &[
 /// Variants of each seed. `HIGHWATER_SEEDS` multiplies this.
 const VARIANTS: u64 = 200;
 
-/// Seeds longer than this are left to the fuzzer: the log's golden segments are mostly zeros.
+/// Seeds are truncated to this length, because the log's golden segments are mostly zeros.
 const SEED_BYTES_MAX: usize = 128 << 10;
 
 fn root() -> PathBuf {
@@ -95,7 +96,7 @@ fn variant(seed: &[u8], random: &mut SplitMix) -> Vec<u8> {
         }
     }
     if random.below(4) == 0 {
-        // The remaining inputs are generated.
+        // Replace the tail with random bytes.
         let from = usize::try_from(random.below(bytes.len() as u64 + 1)).expect("a position");
         bytes[from..].iter_mut().for_each(|byte| *byte = random.next_u64() as u8);
     }

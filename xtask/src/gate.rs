@@ -1,4 +1,4 @@
-//! The gate: one command that checks everything and changes no source file.
+//! `cargo xtask test`, called the *gate*: runs the build, lints and all test steps, and changes no source file.
 
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
@@ -21,8 +21,8 @@ const ERROR_LINES_MAX: usize = 40;
 
 const BUILD: &[&str] = &["build"];
 
-/// Steps with the same concurrency start in this order, so the long ones come first. `lints`, `doctests` and `docs` wait for the
-/// build because cargo locks its target directory.
+/// Steps with the same concurrency start in this order, so the long ones come first. `lints`, `doctests` and `docs`
+/// wait for the build because cargo locks its target directory.
 const STEPS: &[Step] = &[
     Step { name: "build", concurrency: Exclusive, needs: &[], run: workspace::build },
     Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },

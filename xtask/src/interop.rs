@@ -1,10 +1,10 @@
-//! Tests the server with the published conformance suite and the published clients, unmodified.
+//! Tests the server with third-party conformance suites and clients, unmodified, and installs their packages.
 
 use crate::process::{self, root, run};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 
-/// A program that takes longer is stuck.
+/// A client test that takes longer than this is assumed to hang.
 const CLIENTS_TIMEOUT: &str = "--test-timeout=100000";
 
 /// Runs the published suite.

@@ -1,4 +1,5 @@
-//! The project's automation: the demo, the gate, packages and benchmarks. `cargo xtask` lists the commands.
+//! The project's automation: the demo, the full test run (the *gate*), packages and benchmarks. `cargo xtask` lists the
+//! commands.
 
 mod changed;
 mod console;

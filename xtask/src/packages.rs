@@ -1,4 +1,4 @@
-//! Installs the packages outside the checkout, and tests or measures them there.
+//! Installs the release packages (tarball, wheel, npm) outside the checkout, and tests or benchmarks them there.
 
 use crate::dist::{self, Packages};
 use crate::interop::{install_packages, install_python, target};
@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// The gate's step, on the debug build.
+/// The `packages` step of `cargo xtask test`. It packages the debug build.
 pub fn test() -> Result<()> {
     let (site, packages) = Site::with_packages(&target().join("debug"))?;
     check_tarball(&packages.tarball)?;

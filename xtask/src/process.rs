@@ -57,7 +57,7 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command and returns its standard output, which a failure includes.
+/// Runs a command and returns its standard output. If it fails, the error includes that output.
 pub fn checked(command: &mut Command) -> Result<String> {
     let line = format!("{} {:?}", command.get_program().display(), Vec::from_iter(command.get_args()));
     let ran =

@@ -1,4 +1,4 @@
-//! Runs the steps of the gate concurrently, and continues after a failure.
+//! Runs the steps of `cargo xtask test` (the gate) concurrently. A failure skips only the steps that depend on it.
 
 use anyhow::Result;
 use std::panic::{AssertUnwindSafe, catch_unwind};

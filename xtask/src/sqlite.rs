@@ -22,7 +22,7 @@ enum Source {
 /// The oldest supported version, and the first one that writes a page before its frame header.
 const PINNED: [(&str, Source); 2] = [("3.40.1", Source::Npm("8.1.0")), ("3.55.0", Source::Crate("=0.41.0"))];
 
-/// The gate's step. The step `tests` has already covered the system's version.
+/// The `sqlite` step of `cargo xtask test`. The `tests` step has already covered the system's version.
 pub fn test() -> Result<()> {
     let system = checked(command("/usr/bin/sqlite3").arg("--version"))?;
     for (version, source) in PINNED {

@@ -1,4 +1,4 @@
-//! The system tools that the gate needs. They are checked, or installed, before anything is built.
+//! Checks for, or installs, the system tools that `cargo xtask test` and other commands need, before anything is built.
 
 use crate::process::{self, checked, command, node_package, node_prefix, run};
 use anyhow::{Context as _, Result, bail, ensure};

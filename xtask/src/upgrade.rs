@@ -1,4 +1,4 @@
-//! A rolling upgrade from the previous release, under load.
+//! Tests a rolling upgrade of a cluster from the previous release, under load.
 
 use crate::process::{checked, command, root, run};
 use anyhow::{Context as _, Result, ensure};

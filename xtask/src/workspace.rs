@@ -1,4 +1,4 @@
-//! One build of the workspace for all steps of the gate, and the runner of its test binaries.
+//! Builds the workspace once for all steps of `cargo xtask test`, and runs its test binaries in parallel.
 
 use crate::interop::target;
 use crate::process::{command, root};

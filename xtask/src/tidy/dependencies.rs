@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-/// Pure crates. They depend on `base` and on few external crates.
+/// Pure crates (no I/O, clocks or threads), each with the dependencies that it may have besides `highwater-base`.
 const PURE: [(&str, &[&str]); 10] = [
     ("highwater-queue", &["blake3", "bytes", "croner", "jiff", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),

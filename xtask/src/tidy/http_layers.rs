@@ -4,7 +4,7 @@ use crate::process::root;
 use crate::sizes::source_files;
 use std::collections::BTreeSet;
 
-/// From the bottom up. Every module that is not listed is a service.
+/// From lowest to highest. Every module that is not listed ranks as `SERVICES`.
 const LAYERS: [&str; 12] =
     ["names", "problems", "error", "core", "service", "auth", "context", SERVICES, "sqs", "router", "server", "lib"];
 const SERVICES: &str = "*";

@@ -86,7 +86,7 @@ fn every_crate_has_the_standard_module_docs() {
     }
 }
 
-/// The tests named in the last columns of a page's tables. Each must exist in the sources.
+/// Asserts that every test named in the last column of a page's tables exists, and returns their number.
 fn named_tests(page: &str) -> usize {
     let all: String = sources().into_iter().map(|(_, text)| text).collect();
     let page = std::fs::read_to_string(root().join(page)).expect("the page is there");

@@ -151,8 +151,7 @@ fn power_loss_during_compaction_loses_nothing() {
 }
 
 /// Creates, grows and deletes streams for a long time. Disk use must stay within a small multiple of the live data.
-/// Ursula, another stream server, had bugs (its reports 107 and 111) in which deletions never shrank the log and
-/// journal.
+/// Guards against a bug seen in another stream server, where deletions never shrank the log.
 #[test]
 fn disk_use_stays_bounded_by_live_data() {
     let disk = new_disk(1);

@@ -28,11 +28,11 @@ pub const ACCOUNTS_DEFAULT: u64 = 100;
 /// The interval at which the cursor is stored.
 const PERSIST_MS: u64 = 4_000;
 /// The delay after an early failure other than the first. The real relay chooses up to a second at random.
-const QUICK_MS: u64 = 500;
+const SHORT_BACKOFF_MS: u64 = 500;
 /// The number of failures that get the short delay.
-const QUICK_FAILURES: u32 = 10;
+const SHORT_BACKOFF_FAILURES: u32 = 10;
 /// The delay after later failures.
-const SLOW_MS: u64 = 30_000;
+const LONG_BACKOFF_MS: u64 = 30_000;
 /// The number of failures at which the relay gives up.
 const FAILURES_MAX: u32 = 16;
 
@@ -227,7 +227,7 @@ impl Relay {
     /// Processes one input and returns the actions in order. `now` must not decrease.
     pub fn step(&mut self, now: Millis, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.pass(now, &mut out);
+        self.run_timers(now, &mut out);
         match input {
             Input::RequestCrawl => out.push(Output::DescribeServer),
             Input::Described(true) => self.subscribe(),
@@ -244,12 +244,12 @@ impl Relay {
                 }
             }
         }
-        self.pass(now, &mut out);
+        self.run_timers(now, &mut out);
         out
     }
 
     /// Advances time, firing each timer in turn.
-    fn pass(&mut self, now: Millis, out: &mut Vec<Output>) {
+    fn run_timers(&mut self, now: Millis, out: &mut Vec<Output>) {
         while let Some(Millis(at)) = self.due().filter(|at| *at <= now) {
             self.now = self.now.max(at);
             self.advance(out);
@@ -290,7 +290,7 @@ impl Relay {
     /// Stores the cursor and marks the host active, as the relay does for every subscribed host.
     fn persist(&mut self, out: &mut Vec<Output>) {
         let Some(subscription) = &mut self.subscription else { return };
-        subscription.note();
+        subscription.record_progress();
         let cancelled = matches!(&subscription.link, Link::Open(connection) if connection.is_cancelled());
         if subscription.last > 0 && !cancelled {
             self.stored = subscription.last;
@@ -321,8 +321,8 @@ impl Relay {
         }
         let wait_ms = match subscription.failures {
             0 => 0,
-            failures if failures < QUICK_FAILURES => QUICK_MS,
-            _ => SLOW_MS,
+            failures if failures < SHORT_BACKOFF_FAILURES => SHORT_BACKOFF_MS,
+            _ => LONG_BACKOFF_MS,
         };
         subscription.failures += 1;
         subscription.link = Link::Waiting(self.now + wait_ms);
@@ -349,7 +349,7 @@ impl Relay {
     fn ended(&mut self, out: &mut Vec<Output>) {
         out.push(Output::Close);
         let Some(subscription) = &mut self.subscription else { return };
-        subscription.note();
+        subscription.record_progress();
         let cancelled = matches!(&subscription.link, Link::Open(connection) if connection.is_cancelled());
         subscription.link = Link::Waiting(self.now);
         let moved = subscription.last > subscription.cursor;
@@ -366,7 +366,7 @@ impl Relay {
 
 impl Subscription {
     /// Records the workers' progress.
-    fn note(&mut self) {
+    fn record_progress(&mut self) {
         if let Link::Open(connection) = &self.link
             && connection.processed() > 0
         {

@@ -124,7 +124,7 @@ pub enum Violation {
         found: Cid,
     },
     /// `since` is not the previous revision.
-    #[error("since is {}, but the last rev was {}", shown(told.as_ref()), shown(held.as_ref()))]
+    #[error("since is {}, but the last rev was {}", or_null(told.as_ref()), or_null(held.as_ref()))]
     Since {
         /// The last revision.
         held: Option<Tid>,
@@ -132,7 +132,7 @@ pub enum Violation {
         told: Option<Tid>,
     },
     /// `prevData` is not the previous tree.
-    #[error("prevData is {}, but the previous tree root was {held}", shown(told.as_ref()))]
+    #[error("prevData is {}, but the previous tree root was {held}", or_null(told.as_ref()))]
     PreviousData {
         /// The root of the tree.
         held: Cid,
@@ -153,6 +153,6 @@ pub enum Violation {
 }
 
 /// Formats a value, or `null`.
-fn shown(value: Option<&impl ToString>) -> String {
+fn or_null(value: Option<&impl ToString>) -> String {
     value.map_or_else(|| "null".to_owned(), ToString::to_string)
 }

@@ -66,8 +66,8 @@ pub struct Unverified {
 #[derive(Debug, Clone, Default)]
 struct Desync {
     /// The minimum revision for the fetched repository: that of a `#sync`, or of the commit that revealed the problem.
-    wanted: Option<Tid>,
-    /// While a fetch is pending, the value of `wanted` when it was requested.
+    wanted_rev: Option<Tid>,
+    /// While a fetch is pending, the value of `wanted_rev` when it was requested.
     requested: Option<Option<Tid>>,
     /// Commits received since.
     waiting: VecDeque<CommitFrame>,
@@ -90,7 +90,7 @@ pub struct Account {
     dropped: u64,
     /// A repository that waits for the key.
     archive: Option<Bytes>,
-    lost: Option<Desync>,
+    desync: Option<Desync>,
     /// Whether events may have been missed since the last one that was applied.
     gap: bool,
     /// The revision of the last fetched repository.
@@ -125,11 +125,11 @@ impl Account {
     /// Whether the local copy matches everything the server has sent.
     #[must_use]
     pub fn is_synchronized(&self) -> bool {
-        self.lost.is_none() && self.waiting.is_empty()
+        self.desync.is_none() && self.waiting.is_empty()
     }
 
     pub(super) fn is_given_up(&self) -> bool {
-        self.lost.as_ref().is_some_and(|lost| lost.requested.is_none())
+        self.desync.as_ref().is_some_and(|desync| desync.requested.is_none())
     }
 
     /// The events that could not be verified for lack of a key or a repository.
@@ -139,8 +139,8 @@ impl Account {
             return Some(Unverified { lacks: Lacks::Key, events: waiting });
         }
         // Count at least one, because a `#sync` that revealed the problem is not queued.
-        let lost = self.lost.as_ref()?;
-        Some(Unverified { lacks: Lacks::Repository, events: (lost.waiting.len() as u64).max(1) })
+        let desync = self.desync.as_ref()?;
+        Some(Unverified { lacks: Lacks::Repository, events: (desync.waiting.len() as u64).max(1) })
     }
 
     pub(super) fn record_gap(&mut self) {
@@ -199,7 +199,7 @@ impl Account {
         if position.status() == Some(Status::Deleted) {
             // Keep the revision, so that older commits are still rejected.
             self.records = None;
-            self.lost = None;
+            self.desync = None;
         }
         out.push(Output::Account { sequence, did: context.did.clone(), position });
     }
@@ -212,7 +212,7 @@ impl Account {
     }
 
     /// Checks the account's status and the revision before a repository event is applied.
-    fn admits(&self, context: &Context<'_>, sequence: u64, rev: Tid, out: &mut Vec<Output>) -> bool {
+    fn check_status_and_rev(&self, context: &Context<'_>, sequence: u64, rev: Tid, out: &mut Vec<Output>) -> bool {
         if let Some(position) = self.position.filter(|position| !position.is_active()) {
             if !self.gap {
                 out.push(violation_of(context, sequence, Violation::Inactive(position)));
@@ -234,29 +234,29 @@ impl Account {
 
     fn commit(&mut self, context: &Context<'_>, frame: CommitFrame, out: &mut Vec<Output>) {
         let (sequence, rev) = (frame.sequence, frame.rev);
-        let Some(key) = self.key.filter(|_| self.admits(context, sequence, rev, out)) else { return };
+        let Some(key) = self.key.filter(|_| self.check_status_and_rev(context, sequence, rev, out)) else { return };
         let (commit, blocks) = match verify::commit(&frame, &key) {
             Ok(verified) => verified,
             Err(violation) => return out.push(violation_of(context, sequence, violation)),
         };
-        if self.lost.is_some() {
+        if self.desync.is_some() {
             return self.request_repo(context, Some(frame), out);
         }
         if let Err(violation) = verify::operations(&frame, &commit, &blocks) {
             out.push(violation_of(context, sequence, violation));
-            return self.lose(context, sequence, Cause::Broken, Some(frame), out);
+            return self.desynchronize(context, sequence, Cause::Broken, Some(frame), out);
         }
-        match self.follows(&frame) {
+        match self.check_chain(&frame) {
             Ok(()) => self.apply(context, &frame, &commit, &blocks, out),
             Err((cause, violation)) => {
                 out.extend(violation.filter(|_| !self.gap).map(|violation| violation_of(context, sequence, violation)));
-                self.lose(context, sequence, cause, Some(frame), out);
+                self.desynchronize(context, sequence, cause, Some(frame), out);
             }
         }
     }
 
     /// Checks that a commit follows the local head.
-    fn follows(&self, frame: &CommitFrame) -> Result<(), (Cause, Option<Violation>)> {
+    fn check_chain(&self, frame: &CommitFrame) -> Result<(), (Cause, Option<Violation>)> {
         let (since, previous) = (frame.since, frame.previous_data);
         match self.head {
             None if since.is_none() => Ok(()),
@@ -307,14 +307,14 @@ impl Account {
 
     fn sync(&mut self, context: &Context<'_>, frame: &SyncFrame, out: &mut Vec<Output>) {
         let (sequence, rev, did) = (frame.sequence, frame.rev, context.did.clone());
-        let Some(key) = self.key.filter(|_| self.admits(context, sequence, rev, out)) else { return };
+        let Some(key) = self.key.filter(|_| self.check_status_and_rev(context, sequence, rev, out)) else { return };
         let (commit, cid) = match verify::sync(frame, &key) {
             Ok(verified) => verified,
             Err(violation) => return out.push(violation_of(context, sequence, violation)),
         };
         let head = Head { rev, commit: cid, data: commit.data };
-        if let Some(lost) = &mut self.lost {
-            lost.wanted = lost.wanted.max(Some(rev));
+        if let Some(desync) = &mut self.desync {
+            desync.wanted_rev = desync.wanted_rev.max(Some(rev));
             return self.request_repo(context, None, out);
         }
         let held = self.head.map(|head| head.data).filter(|_| self.records.is_some());
@@ -326,12 +326,12 @@ impl Account {
             self.advance(head);
             out.push(Output::Resynchronized { did, rev });
         } else {
-            self.lost = Some(Desync { wanted: Some(rev), ..Desync::default() });
-            self.lose(context, sequence, Cause::Sync, None, out);
+            self.desync = Some(Desync { wanted_rev: Some(rev), ..Desync::default() });
+            self.desynchronize(context, sequence, Cause::Sync, None, out);
         }
     }
 
-    fn lose(
+    fn desynchronize(
         &mut self,
         context: &Context<'_>,
         sequence: u64,
@@ -341,19 +341,19 @@ impl Account {
     ) {
         out.push(Output::Desynchronized { sequence, did: context.did.clone(), cause });
         // The server's repository always includes every commit it has sent.
-        let lost = self.lost.get_or_insert_default();
-        lost.wanted = lost.wanted.max(frame.as_ref().map(|frame| frame.rev));
+        let desync = self.desync.get_or_insert_default();
+        desync.wanted_rev = desync.wanted_rev.max(frame.as_ref().map(|frame| frame.rev));
         self.request_repo(context, frame, out);
     }
 
     /// Queues an event, and requests the repository unless a request is pending.
     fn request_repo(&mut self, context: &Context<'_>, frame: Option<CommitFrame>, out: &mut Vec<Output>) {
-        let lost = self.lost.get_or_insert_default();
-        if lost.waiting.len() < WAITING_MAX {
-            lost.waiting.extend(frame);
+        let desync = self.desync.get_or_insert_default();
+        if desync.waiting.len() < WAITING_MAX {
+            desync.waiting.extend(frame);
         }
-        if lost.requested.is_none() {
-            lost.requested = Some(lost.wanted);
+        if desync.requested.is_none() {
+            desync.requested = Some(desync.wanted_rev);
             out.push(Output::GetRepo { did: context.did.clone() });
         }
     }
@@ -364,8 +364,8 @@ impl Account {
             return;
         }
         let Some(archive) = archive else {
-            if let Some(lost) = &mut self.lost {
-                lost.requested = None;
+            if let Some(desync) = &mut self.desync {
+                desync.requested = None;
             }
             return;
         };
@@ -373,7 +373,7 @@ impl Account {
             self.archive = Some(archive);
             return self.resolve(context, out);
         };
-        let requested = self.lost.as_mut().and_then(|lost| lost.requested.take()).flatten();
+        let requested = self.desync.as_mut().and_then(|desync| desync.requested.take()).flatten();
         let rev_min = requested.max(self.head.map(|head| head.rev));
         let verified = verify::repository(&archive, context.did, &key).and_then(|verified| match rev_min {
             Some(rev_min) if verified.commit.rev < rev_min => {
@@ -391,7 +391,7 @@ impl Account {
 
     fn resynchronize(&mut self, context: &Context<'_>, verified: verify::VerifiedRepo, out: &mut Vec<Output>) {
         let rev = verified.commit.rev;
-        if self.lost.as_ref().is_some_and(|lost| lost.wanted > Some(rev)) {
+        if self.desync.as_ref().is_some_and(|desync| desync.wanted_rev > Some(rev)) {
             // A #sync arrived after the repository was requested.
             return self.request_repo(context, None, out);
         }
@@ -402,7 +402,7 @@ impl Account {
         self.fetched = Some(rev);
         self.advance(Head { rev, commit: verified.cid, data: verified.commit.data });
         out.push(Output::Resynchronized { did: context.did.clone(), rev });
-        for frame in self.lost.take().map(|lost| lost.waiting).unwrap_or_default() {
+        for frame in self.desync.take().map(|desync| desync.waiting).unwrap_or_default() {
             if frame.rev > rev {
                 self.commit(context, frame, out);
             }

@@ -55,7 +55,7 @@ pub enum Dropped {
 pub(super) enum Next {
     Done(Verdict),
     /// Ask the host for the account's status.
-    Ask(Did),
+    QueryStatus(Did),
 }
 
 /// The accounts of one host.
@@ -123,12 +123,12 @@ impl Accounts {
                 let held = self.entry(did);
                 if !held.throttled && !held.position.is_active() {
                     match status_response {
-                        None => return Next::Ask(did.clone()),
+                        None => return Next::QueryStatus(did.clone()),
                         Some(Some(position)) => held.position = position,
                         Some(None) => {}
                     }
                 }
-                match held.of_repository(now, frame) {
+                match held.process_repo_event(now, frame) {
                     Ok(verdict) => verdict,
                     Err(dropped) => Verdict::Dropped(dropped),
                 }
@@ -138,7 +138,7 @@ impl Accounts {
 }
 
 impl Held {
-    fn of_repository(&mut self, now: u64, frame: &Frame) -> Result<Verdict, Dropped> {
+    fn process_repo_event(&mut self, now: u64, frame: &Frame) -> Result<Verdict, Dropped> {
         if self.throttled {
             return Err(Dropped::Throttled);
         }
@@ -160,7 +160,7 @@ impl Held {
             return Err(Dropped::Future);
         }
         let verdict = match frame {
-            Frame::Commit(frame) => self.follows(frame)?,
+            Frame::Commit(frame) => self.check_chain(frame)?,
             _ => Verdict::Forwarded,
         };
         self.rev = Some(rev);
@@ -169,7 +169,7 @@ impl Held {
     }
 
     /// A broken chain only causes a warning. A missing `prevData` drops the commit.
-    fn follows(&self, frame: &CommitFrame) -> Result<Verdict, Dropped> {
+    fn check_chain(&self, frame: &CommitFrame) -> Result<Verdict, Dropped> {
         let Some(rev) = self.rev else { return Ok(Verdict::Forwarded) };
         if frame.previous_data.is_none() {
             return Err(Dropped::NoPreviousData);

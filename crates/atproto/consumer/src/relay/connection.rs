@@ -133,7 +133,7 @@ impl Connection {
     ) {
         let Some(frame) = self.workers.work(slot) else { return };
         match accounts.process(now, frame, status_response) {
-            Next::Ask(did) => return out.push(Output::GetRepoStatus { did }),
+            Next::QueryStatus(did) => return out.push(Output::GetRepoStatus { did }),
             Next::Done(verdict) => {
                 if let (Some(sequence), Some(did)) = (frame.sequence(), frame.did().cloned()) {
                     out.push(Output::Processed { sequence, did, verdict });

@@ -10,7 +10,7 @@ struct Window {
     limit: u64,
     /// The start of the current window, a multiple of its length.
     began: u64,
-    before: u64,
+    previous_count: u64,
     count: u64,
 }
 
@@ -19,12 +19,12 @@ impl Window {
     fn allow(&mut self, now: u64) -> bool {
         let began = now / self.span_ms * self.span_ms;
         if began > self.began {
-            self.before = if began - self.began == self.span_ms { self.count } else { 0 };
+            self.previous_count = if began - self.began == self.span_ms { self.count } else { 0 };
             self.began = began;
             self.count = 0;
         }
         // The relay truncates a floating-point result. At these magnitudes integer arithmetic gives the same.
-        let overlap = self.before * (self.span_ms - (now - self.began)) / self.span_ms;
+        let overlap = self.previous_count * (self.span_ms - (now - self.began)) / self.span_ms;
         let allowed = overlap + self.count < self.limit;
         self.count += u64::from(allowed);
         allowed
@@ -42,7 +42,7 @@ impl Limits {
     /// Creates the limits for a given account limit.
     #[must_use]
     pub fn new(account_limit: u64) -> Self {
-        let window = |span_ms| Window { span_ms, limit: 0, began: 0, before: 0, count: 0 };
+        let window = |span_ms| Window { span_ms, limit: 0, began: 0, previous_count: 0, count: 0 };
         let mut limits = Self(WINDOWS_MS.map(window));
         limits.set(account_limit);
         limits

@@ -187,7 +187,7 @@ fn truncated_or_extended_messages_are_rejected() {
 }
 
 /// Asserts the error for a message with some parts replaced.
-fn refuses(parts: &Parts, others: &[(&'static str, &[u8])], expected: &str) {
+fn assert_rejected(parts: &Parts, others: &[(&'static str, &[u8])], expected: &str) {
     let error = match Frame::decode(with(parts.clone(), others)) {
         Err(error) => error.to_string(),
         Ok(frame) => panic!("taken: {frame:?}, instead of {expected}"),
@@ -209,7 +209,7 @@ fn invalid_headers_are_rejected() {
         (b"\xbf\x61t\x68#account\x62op\x01\xff", "shortest form"),
         (b"\x80", "expected a map"),
     ] {
-        refuses(&account, &[("header", header)], expected);
+        assert_rejected(&account, &[("header", header)], expected);
     }
 }
 
@@ -217,8 +217,8 @@ fn invalid_headers_are_rejected() {
 fn misordered_or_invalid_fields_are_rejected() {
     let commit = commit();
     let swapped = [after(b"", &commit[7].1), after(b"", &commit[6].1)].concat();
-    refuses(&commit, &[("rev", &swapped), ("seq", b"")], "#commit, field rev: expected rev");
-    refuses(&commit, &[("keys", b"\xad")], "#commit has 13 fields");
+    assert_rejected(&commit, &[("rev", &swapped), ("seq", b"")], "#commit, field rev: expected rev");
+    assert_rejected(&commit, &[("keys", b"\xad")], "#commit has 13 fields");
     for (name, bytes, expected) in [
         ("rev", b"\x63rev\x6c3jzfcijpj2z2".as_slice(), "field rev: \"3jzfcijpj2z2\" is not a valid TID"),
         ("rev", b"\x63rev\x6dzzzzzzzzzzzzz", "is not a valid TID"),
@@ -241,9 +241,9 @@ fn misordered_or_invalid_fields_are_rejected() {
         ("tooBig", b"\x66tooBig\x00", "true or false"),
         ("prevData", b"\x68prevData\xf6", "field prevData: expected a link"),
     ] {
-        refuses(&commit, &[(name, bytes)], expected);
+        assert_rejected(&commit, &[(name, bytes)], expected);
     }
-    refuses(&commit, &[("keys", b"\xab"), ("prevData", b"")], "field prevData: required except in the first commit");
+    assert_rejected(&commit, &[("keys", b"\xab"), ("prevData", b"")], "field prevData: required except in the first commit");
 }
 
 #[test]
@@ -271,11 +271,11 @@ fn operations_must_match_their_actions() {
         (3, Some(1), "com.example.kind/not/one/key", None, "create", "is not a valid record path"),
         (5, Some(1), key, Some(2), "update", "an operation of #commit has 5 fields"),
     ] {
-        refuses(&commit, &[("create", &operation(keys, cid, path, previous, action))], expected);
+        assert_rejected(&commit, &[("create", &operation(keys, cid, path, previous, action))], expected);
     }
     let twice = commit[4].1.clone();
-    refuses(&commit, &[("create", &twice)], "two operations have the same key");
-    refuses(&commit, &[("ops", b"\x63ops\x98\xc9")], "field ops: 201 exceeds the limit of 200");
+    assert_rejected(&commit, &[("create", &twice)], "two operations have the same key");
+    assert_rejected(&commit, &[("ops", b"\x63ops\x98\xc9")], "field ops: 201 exceeds the limit of 200");
 }
 
 /// Only the protocol's status values are accepted.
@@ -286,38 +286,38 @@ fn unknown_account_status_is_rejected() {
     for text in ["takendown", "suspended", "deleted", "deactivated"] {
         Frame::decode(with(account.clone(), &[("status", &status(text))])).expect("a position");
         let active = [("active", b"\x66active\xf5".as_slice()), ("status", &status(text))];
-        refuses(&account, &active, "this status is invalid for an active account");
+        assert_rejected(&account, &active, "this status is invalid for an active account");
     }
     for text in ["desynchronized", "throttled"] {
         for active in [b"\x66active\xf4", b"\x66active\xf5"] {
             Frame::decode(with(account.clone(), &[("active", active), ("status", &status(text))])).expect("a position");
         }
     }
-    refuses(&account, &[("status", &status("locked"))], "\"locked\" is not a valid account status");
-    refuses(&account, &[("status", &status("Suspended"))], "is not a valid account status");
-    refuses(&account, &[("keys", b"\xa4"), ("status", b"")], "an inactive account must have a status");
-    refuses(&account, &[("active", b"")], "field active: expected active");
-    refuses(&identity(), &[("handle", b"\x66handle\x64wren")], "\"wren\" is not a valid handle");
-    refuses(&info(), &[("name", b"\x64name\x65Other")], "\"Other\" is not a valid #info name");
-    refuses(&error(), &[("error", b"\x65error\x60")], "the error name is required");
+    assert_rejected(&account, &[("status", &status("locked"))], "\"locked\" is not a valid account status");
+    assert_rejected(&account, &[("status", &status("Suspended"))], "is not a valid account status");
+    assert_rejected(&account, &[("keys", b"\xa4"), ("status", b"")], "an inactive account must have a status");
+    assert_rejected(&account, &[("active", b"")], "field active: expected active");
+    assert_rejected(&identity(), &[("handle", b"\x66handle\x64wren")], "\"wren\" is not a valid handle");
+    assert_rejected(&info(), &[("name", b"\x64name\x65Other")], "\"Other\" is not a valid #info name");
+    assert_rejected(&error(), &[("error", b"\x65error\x60")], "the error name is required");
 }
 
 #[test]
 fn protocol_size_limits_are_enforced() {
     let (largest, too_large) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
     Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", largest))])).expect("the largest");
-    refuses(&sync(), &[("blocks", &long(b"\x66blocks", too_large))], "field blocks: 10001 exceeds the limit of 10000");
+    assert_rejected(&sync(), &[("blocks", &long(b"\x66blocks", too_large))], "field blocks: 10001 exceeds the limit of 10000");
     let blocks = |length: usize| {
         [b"\x66blocks\x5a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![7; length]].concat()
     };
     Frame::decode(with(commit(), &[("blocks", &blocks(COMMIT_BLOCKS_BYTES_MAX))])).expect("the largest");
     let large = blocks(COMMIT_BLOCKS_BYTES_MAX + 1);
-    refuses(&commit(), &[("blocks", &large)], "field blocks: 2000001 exceeds the limit of 2000000");
+    assert_rejected(&commit(), &[("blocks", &large)], "field blocks: 2000001 exceeds the limit of 2000000");
     let text = |length: usize| {
         [b"\x67message\x7a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![b'a'; length]]
             .concat()
     };
     let rest = with(info(), &[("message", &text(0))]).len();
     Frame::decode(with(info(), &[("message", &text(FRAME_BYTES_MAX - rest))])).expect("the largest");
-    refuses(&info(), &[("message", &text(FRAME_BYTES_MAX - rest + 1))], "has 5000001 bytes");
+    assert_rejected(&info(), &[("message", &text(FRAME_BYTES_MAX - rest + 1))], "has 5000001 bytes");
 }

@@ -36,7 +36,7 @@ impl History {
         Self { machine, follower, random, read: 0, found: Vec::new(), unknown: BTreeSet::new() }
     }
 
-    fn one(&mut self) -> Option<AccountId> {
+    fn random_account(&mut self) -> Option<AccountId> {
         let ids = self.machine.state.accounts.keys().copied();
         let ids: Vec<AccountId> = ids.filter(|id| !self.unknown.contains(id)).collect();
         ids.get(self.random.below(ids.len() as u64) as usize).copied()
@@ -60,10 +60,10 @@ impl History {
     }
 
     /// Applies a random action to a random account.
-    fn happen(&mut self) {
+    fn random_action(&mut self) {
         self.machine.now.0 += STEP_MS * 1_000;
         let (what, has_space) = (self.random.below(100), self.random.below(8) > 0);
-        let Some(id) = self.one().filter(|_| what >= 9) else {
+        let Some(id) = self.random_account().filter(|_| what >= 9) else {
             let activate = [Some(Announce::OnActivation), Some(Announce::OnFirstWrite), None];
             return self.machine.create(activate[self.random.below(3) as usize], has_space);
         };
@@ -163,7 +163,7 @@ fn follower_converges_over_random_histories() {
     for seed in 0..8 {
         let mut history = History::new(seed);
         for _ in 0..250 {
-            history.happen();
+            history.random_action();
             history.follow();
         }
         // The next startup sends the missed events, and the one after it sends nothing.
@@ -183,14 +183,14 @@ fn follower_converges_after_interrupted_restores() {
     for seed in 100..108 {
         let mut history = History::new(seed);
         for _ in 0..120 {
-            history.happen();
+            history.random_action();
             history.follow();
         }
         history.machine.boot();
         history.follow();
         let mut copy = history.machine.clone();
         for _ in 0..80 {
-            history.happen();
+            history.random_action();
             history.follow();
         }
         history.assert_no_violation();
@@ -215,7 +215,7 @@ fn follower_converges_after_interrupted_restores() {
         history.assert_no_violation();
         history.assert_converged();
         for _ in 0..80 {
-            history.happen();
+            history.random_action();
             history.follow();
         }
         history.machine.boot();

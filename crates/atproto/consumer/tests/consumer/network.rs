@@ -26,7 +26,7 @@ enum Item {
 }
 
 struct Socket {
-    way: VecDeque<Item>,
+    in_transit: VecDeque<Item>,
     bytes: usize,
     /// The last sequence number written, or `None` if nothing more will be.
     written: Option<u64>,
@@ -85,7 +85,7 @@ impl Network {
                 self.too_slow += 1;
                 socket.written = None;
                 socket.live = None;
-                socket.way.extend([Item::Message(error("ConsumerTooSlow")), Item::End]);
+                socket.in_transit.extend([Item::Message(error("ConsumerTooSlow")), Item::End]);
             }
         }
         self.ceiling
@@ -112,7 +112,7 @@ impl Network {
     pub fn disconnect(&mut self) {
         if let Some(socket) = &mut self.socket {
             socket.written = None;
-            socket.way.push_back(Item::End);
+            socket.in_transit.push_back(Item::End);
         }
     }
 
@@ -129,7 +129,7 @@ impl Network {
                     self.input(Input::Dialed(self.reachable));
                 }
                 Output::Ping if self.pongs => {
-                    self.socket.iter_mut().for_each(|socket| socket.way.push_back(Item::Pong))
+                    self.socket.iter_mut().for_each(|socket| socket.in_transit.push_back(Item::Pong))
                 }
                 Output::Close => self.socket = None,
                 Output::GetRepoStatus { did } => {
@@ -145,7 +145,7 @@ impl Network {
         let newest = self.window.keys().next_back().copied().unwrap_or_default();
         let outdated = cursor.is_some_and(|cursor| self.gap.is_some_and(|(low, high)| low <= cursor && cursor < high));
         let mut socket = Socket {
-            way: VecDeque::new(),
+            in_transit: VecDeque::new(),
             bytes: 0,
             written: Some(cursor.unwrap_or(newest)),
             progress: self.now,
@@ -153,9 +153,9 @@ impl Network {
         };
         if cursor > Some(self.ceiling) {
             socket.written = None;
-            socket.way.extend([Item::Message(error("FutureCursor")), Item::End]);
+            socket.in_transit.extend([Item::Message(error("FutureCursor")), Item::End]);
         } else if outdated {
-            socket.way.push_back(Item::Message(info()));
+            socket.in_transit.push_back(Item::Message(info()));
         }
         self.socket = Some(socket);
     }
@@ -172,12 +172,12 @@ impl Network {
                 socket.written = Some(*sequence);
                 socket.live = socket.live.map(|live| live.saturating_sub(1));
                 socket.bytes += message.len();
-                socket.way.push_back(Item::Message(message.clone()));
+                socket.in_transit.push_back(Item::Message(message.clone()));
             }
             if !self.relay.reads() {
                 return;
             }
-            let Some(item) = socket.way.pop_front() else { return };
+            let Some(item) = socket.in_transit.pop_front() else { return };
             socket.progress = self.now;
             let input = match item {
                 Item::Message(message) => {

@@ -10,7 +10,7 @@ use highwater_repo::key::{Curve, SigningKey};
 use highwater_repo::{Cid, Codec, Commit, Tid, car};
 
 /// The messages of the violations found.
-fn broken(found: &[Output]) -> Vec<String> {
+fn violation_messages(found: &[Output]) -> Vec<String> {
     let event = found.iter().filter_map(|output| match output {
         Output::Violation { violation, .. } => Some(violation.to_string()),
         _ => None,
@@ -19,23 +19,23 @@ fn broken(found: &[Output]) -> Vec<String> {
 }
 
 fn assert_violation(found: &[Output], expected: &str) {
-    let broken = broken(found);
-    assert!(matches!(&broken[..], [event] if event.contains(expected)), "{broken:?} does not say {expected:?}");
+    let messages = violation_messages(found);
+    assert!(matches!(&messages[..], [event] if event.contains(expected)), "{messages:?} does not say {expected:?}");
 }
 
 /// A server with many records, and an up-to-date follower.
-fn followed() -> (Server, Follower) {
+fn synced_pair() -> (Server, Follower) {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());
     let writes: Vec<_> = (0..100).map(|key| create(key, key as i64)).collect();
     server.write("one", &writes);
     server.write("one", &[create(100, 100)]);
-    assert_eq!(broken(&read_all(&mut follower, &mut server)), [""; 0]);
+    assert_eq!(violation_messages(&read_all(&mut follower, &mut server)), [""; 0]);
     (server, follower)
 }
 
 /// Sends a commit after modifying it.
-fn changed(change: impl FnOnce(&mut CommitEvent, &Server)) -> Vec<Output> {
-    let (mut server, mut follower) = followed();
+fn send_tampered(change: impl FnOnce(&mut CommitEvent, &Server)) -> Vec<Output> {
+    let (mut server, mut follower) = synced_pair();
     let mut event = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
     change(&mut event, &server);
     let message = server.send_commit(&event);
@@ -62,17 +62,17 @@ fn sign_again(event: &mut CommitEvent, key: &SigningKey, rev: Tid) {
 
 #[test]
 fn broken_chain_triggers_a_fetch() {
-    let found = changed(|event, _| event.previous_data = Some(any_cid()));
+    let found = send_tampered(|event, _| event.previous_data = Some(any_cid()));
     assert_violation(&found, "inverting the operations gives");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Broken, .. }), "{found:?}");
     assert!(matches!(found[2], Output::Resynchronized { .. }), "{found:?}");
-    let found = changed(|event, _| event.since = event.since.map(|since| Tid::new(since.micros() - 1, 7)));
+    let found = send_tampered(|event, _| event.since = event.since.map(|since| Tid::new(since.micros() - 1, 7)));
     assert_violation(&found, ", but the last rev was 3n3ij");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
-    let found = changed(|event, _| (event.since, event.previous_data) = (None, None));
+    let found = send_tampered(|event, _| (event.since, event.previous_data) = (None, None));
     assert!(matches!(found[1], Output::Desynchronized { .. }), "{found:?}");
     // This commit is valid in itself, but builds on an unannounced one.
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     let hidden = server.prepare("one", &[create(200, 1)]);
     let mut event = server.prepare("one", &[create(201, 1)]);
     event.since = hidden.since;
@@ -84,48 +84,48 @@ fn broken_chain_triggers_a_fetch() {
 #[test]
 fn missing_or_extra_blocks_are_detected() {
     let records = |event: &CommitEvent| event.operations.iter().filter_map(|op| op.cid).collect::<Vec<_>>();
-    let event = followed().0.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
+    let event = synced_pair().0.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
     let (mut new, mut near) = (0, 0);
     let nodes = event.blocks.iter().skip(1).map(|(cid, _)| *cid).filter(|cid| !records(&event).contains(cid));
     for node in nodes {
-        let drop_it = |event: &mut CommitEvent| event.blocks.retain(|(cid, _)| *cid != node);
+        let drop_node = |event: &mut CommitEvent| event.blocks.retain(|(cid, _)| *cid != node);
         let missing = format!("the operations cannot be inverted: block {node} is missing");
         if event.made.contains(&node) {
-            assert_violation(&changed(|event, _| drop_it(event)), &missing);
+            assert_violation(&send_tampered(|event, _| drop_node(event)), &missing);
             new += 1;
         } else {
             // Not every inversion order needs every neighbour.
-            let (mut server, mut follower) = followed();
+            let (mut server, mut follower) = synced_pair();
             let mut event = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
-            drop_it(&mut event);
+            drop_node(&mut event);
             let message = server.send_commit(&event);
             let found = read(&mut follower, &mut server, message);
-            near += usize::from(broken(&found).first() == Some(&missing));
+            near += usize::from(violation_messages(&found).first() == Some(&missing));
         }
     }
     assert!(new > 4 && near > 0, "{new} new nodes, {near} neighbours: a tree of several layers");
-    let found = changed(|event, _| {
+    let found = send_tampered(|event, _| {
         let cid = records(event)[1];
         event.blocks.retain(|(other, _)| *other != cid);
     });
     assert_violation(&found, &format!("at {} is missing among the blocks", path(7)));
-    assert_violation(&changed(|event, _| drop(event.blocks.remove(0))), "the block of commit");
+    assert_violation(&send_tampered(|event, _| drop(event.blocks.remove(0))), "the block of commit");
     let gone = record(50);
-    let found = changed(|event, _| event.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
+    let found = send_tampered(|event, _| event.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
     assert_violation(&found, &format!("is no longer at {}", path(50)));
-    assert_violation(&changed(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(&send_tampered(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
 }
 
 #[test]
 fn wrong_operations_are_detected() {
-    assert_violation(&changed(|event, _| drop(event.operations.pop())), "inverting the operations gives");
+    assert_violation(&send_tampered(|event, _| drop(event.operations.pop())), "inverting the operations gives");
     assert_violation(
-        &changed(|event, _| event.operations[1].previous = Some(any_cid())),
+        &send_tampered(|event, _| event.operations[1].previous = Some(any_cid())),
         "inverting the operations gives",
     );
     let other = path(201);
     assert_violation(
-        &changed(|event, _| event.operations[0].path = other.clone()),
+        &send_tampered(|event, _| event.operations[0].path = other.clone()),
         "does not match the operation's result",
     );
 }
@@ -133,21 +133,21 @@ fn wrong_operations_are_detected() {
 #[test]
 fn commit_with_wrong_signature_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
-    let found = changed(|event, _| sign_again(event, &stranger, event.commit.rev));
+    let found = send_tampered(|event, _| sign_again(event, &stranger, event.commit.rev));
     assert_violation(&found, "signature by the account's key");
     assert_eq!(found.len(), 1, "nothing is fetched because of what a stranger sends");
     assert_violation(
-        &changed(|event, server| {
+        &send_tampered(|event, server| {
             let key = server.bots[&did("one")].key.clone();
             sign_again(event, &key, Tid::new(event.rev.micros() + 1, 7));
         }),
         "but the event says",
     );
-    assert_violation(&changed(|event, _| event.did = did("two")), "another account, did:web:one.example");
-    assert_violation(&changed(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
-    assert_violation(&changed(|event, _| event.root = event.blocks[1].0), "invalid commit");
+    assert_violation(&send_tampered(|event, _| event.did = did("two")), "another account, did:web:one.example");
+    assert_violation(&send_tampered(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(&send_tampered(|event, _| event.root = event.blocks[1].0), "invalid commit");
     assert_violation(
-        &changed(|event, _| {
+        &send_tampered(|event, _| {
             let mut commit = event.commit.clone();
             commit.previous = Some(any_cid());
             event.replace_commit(commit);
@@ -164,7 +164,7 @@ fn high_s_signature_is_detected() {
         0xdc, 0xe6, 0xaf, 0x48, 0xa0, 0x3b, 0xbf, 0xd2, 0x5e, 0x8c, 0xd0, 0x36, 0x41, 0x41,
     ];
     assert_violation(
-        &changed(|event, _| {
+        &send_tampered(|event, _| {
             let mut signature = event.commit.signature.to_vec();
             let mut borrow = 0;
             for index in (0..32).rev() {
@@ -187,12 +187,12 @@ fn invalid_records_are_detected() {
         (b"\x01", "a record must be an object"),
         (b"\xa2\x61b\x01\x61a\x01", "map keys"),
     ] {
-        let (mut server, mut follower) = followed();
+        let (mut server, mut follower) = synced_pair();
         let record = Bytes::copy_from_slice(bytes);
         let change = highwater_repo::write::Change::Create(record);
         let message = server.write("one", &[highwater_repo::write::Write { path: path(300), change }]);
         let found = read(&mut follower, &mut server, message);
-        assert!(broken(&found)[0].contains(expected), "{found:?}");
+        assert!(violation_messages(&found)[0].contains(expected), "{found:?}");
     }
 }
 
@@ -200,7 +200,7 @@ fn invalid_records_are_detected() {
 #[test]
 fn missing_prev_data_is_detected() {
     assert_violation(
-        &changed(|event, _| event.previous_data = None),
+        &send_tampered(|event, _| event.previous_data = None),
         "field prevData: required except in the first commit",
     );
 }
@@ -208,7 +208,7 @@ fn missing_prev_data_is_detected() {
 /// A faulty server sends commits A, B and C of one account in the order A, C, B.
 #[test]
 fn reordered_commits_are_detected() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     let first = server.prepare("one", &[create(200, 1)]);
     let second = server.prepare("one", &[create(201, 1)]);
     let third = server.prepare("one", &[create(202, 1)]);
@@ -226,7 +226,7 @@ fn reordered_commits_are_detected() {
 /// A faulty server skips an event when it resumes from a cursor, as can happen with concurrent writes.
 #[test]
 fn skipped_event_is_detected_by_the_next() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     server.write("one", &[create(200, 1)]);
     let cursor = Some(server.sequence);
     follower.step(BEGIN, Input::Connected { cursor });
@@ -236,7 +236,7 @@ fn skipped_event_is_detected_by_the_next() {
 
 #[test]
 fn non_increasing_sequence_is_detected() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     let last = server.sent.last().expect("sent").clone();
     assert_violation(
         &read(&mut follower, &mut server, last.1.clone()),
@@ -253,11 +253,11 @@ fn non_increasing_sequence_is_detected() {
 
 #[test]
 fn future_revision_is_a_violation_and_old_one_is_ignored() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     server.now = BEGIN.plus(5 * 60_000 + 1_000);
     let message = server.write("one", &[create(200, 1)]);
     assert_violation(&read(&mut follower, &mut server, message), "is 301000 ms ahead of the clock");
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     server.now = BEGIN.plus(5 * 60_000 - 1_000);
     let event = server.prepare("one", &[create(200, 1)]);
     let message = server.send_commit(&event);
@@ -273,7 +273,7 @@ fn future_revision_is_a_violation_and_old_one_is_ignored() {
 
 #[test]
 fn repository_event_of_inactive_account_is_detected() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     server.account("one", Position::inactive(Status::Suspended));
     server.write("one", &[create(200, 1)]);
     assert_violation(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
@@ -284,7 +284,7 @@ fn repository_event_of_inactive_account_is_detected() {
 
 #[test]
 fn sync_must_hold_exactly_its_commit() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     let commit = server.recommit("one");
     let ((cid, block), record) = (commit.block(), record(1));
     let name = Cid::of(Codec::DagCbor, &record);
@@ -305,13 +305,13 @@ fn sync_must_hold_exactly_its_commit() {
 /// After an `OutdatedCursor` message, a missing commit is expected.
 #[test]
 fn announced_gap_is_not_a_violation() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     drop(server.prepare("one", &[create(200, 1)]));
     follower.step(BEGIN, Input::Connected { cursor: follower.cursor() });
     let mut found = read(&mut follower, &mut server, info());
     let message = server.write("one", &[create(201, 1)]);
     found.extend(read(&mut follower, &mut server, message));
-    assert_eq!(broken(&found), [""; 0]);
+    assert_eq!(violation_messages(&found), [""; 0]);
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
     assert_matches(&follower, &server);
 }
@@ -319,7 +319,7 @@ fn announced_gap_is_not_a_violation() {
 /// The same rules apply to `getRepo` responses.
 #[test]
 fn incomplete_or_stale_export_is_detected() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     let old = server.export(&did("one")).expect("an export");
     drop(server.prepare("one", &[create(200, 1)]));
     let commit = server.recommit("one");
@@ -334,7 +334,7 @@ fn incomplete_or_stale_export_is_detected() {
     let mut blocks = crate::stream::blocks_of(&intact);
     blocks.swap_remove(9);
     let holed = car::archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
-    assert_eq!(broken(&step(&mut follower, &holed)).len(), 1);
+    assert_eq!(violation_messages(&step(&mut follower, &holed)).len(), 1);
     assert!(!follower.account(&did("one")).expect("held").is_synchronized());
     assert!(matches!(step(&mut follower, &intact)[..], [Output::Resynchronized { .. }]));
     assert_matches(&follower, &server);
@@ -342,7 +342,7 @@ fn incomplete_or_stale_export_is_detected() {
 
 #[test]
 fn malformed_or_post_error_messages_are_detected() {
-    let (mut server, mut follower) = followed();
+    let (mut server, mut follower) = synced_pair();
     assert_violation(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "invalid frame header");
     let locked = Bytes::from_static(
         b"\xa2\x61t\x68#account\x62op\x01\xa5\x63did\x73did:web:one.example\x63seq\x18\x63\x64time\x78\x182026-11-30T11:07:00.000Z\x66active\xf4\x66status\x66locked",

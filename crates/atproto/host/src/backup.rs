@@ -69,7 +69,7 @@ pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
         files::replace(&*shared.disk, &marker, b"").map_err(OpenError::io(&marker))?;
     }
     let nonce = shared.random_u64();
-    worker.settle(vec![Draft::new(Micros(note.at)).fact(Fact::Booted(nonce))])?;
+    worker.commit_sync(vec![Draft::new(Micros(note.at)).fact(Fact::Booted(nonce))])?;
     let path = shared.paths.note();
     files::remove(&*shared.disk, &path).map_err(OpenError::io(&path))
 }

@@ -2,7 +2,7 @@
 
 use crate::blobs::{BlobError, BlobReader};
 use crate::error::CommitError;
-use crate::shared::{Fault, Shared};
+use crate::shared::{StoreReadError, Shared};
 use bytes::Bytes;
 use highwater_node::pds::{Command, Space};
 use highwater_pds::AccountId;
@@ -89,8 +89,8 @@ impl Shared {
             let object = object.ok_or_else(|| io::Error::other(CommitError::NotLeader))?;
             match self.read(object.ok_or(BlobError::Missing)?, range.clone()) {
                 Ok(chunk) => return Ok(chunk),
-                Err(Fault::Gone) => {}
-                Err(Fault::Damaged(_)) => break,
+                Err(StoreReadError::Released) => {}
+                Err(StoreReadError::Corrupt(_)) => break,
             }
         }
         Err(BlobError::Damaged(cid))

@@ -100,22 +100,22 @@ pub struct Kept {
 
 /// Operations in progress that prevent file deletion.
 #[derive(Debug, Default)]
-struct Busy {
+struct DeletionBlockers {
     /// The number of uploads in progress for each blob.
     uploading: BTreeMap<(AccountId, Cid), usize>,
     /// The number of backups in progress.
-    copies: usize,
+    backups: usize,
     /// Deletions deferred until the backups end.
-    waiting: BTreeSet<(AccountId, Cid)>,
+    deferred: BTreeSet<(AccountId, Cid)>,
 }
 
 /// The blob directory.
 pub struct BlobFiles {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    busy: Mutex<Busy>,
+    blockers: Mutex<DeletionBlockers>,
     /// Bytes reserved by uploads in progress and not yet written.
-    announced: Arc<Mutex<u64>>,
+    reserved_bytes: Arc<Mutex<u64>>,
     serial: AtomicU64,
 }
 
@@ -123,11 +123,11 @@ impl BlobFiles {
     /// Uses `directory`, which need not exist yet.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
-        Self { disk, directory, busy: Mutex::default(), announced: Arc::default(), serial: AtomicU64::new(0) }
+        Self { disk, directory, blockers: Mutex::default(), reserved_bytes: Arc::default(), serial: AtomicU64::new(0) }
     }
 
-    fn busy(&self) -> MutexGuard<'_, Busy> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn blockers(&self) -> MutexGuard<'_, DeletionBlockers> {
+        self.blockers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn directory_of(&self, account: AccountId) -> PathBuf {
@@ -157,14 +157,14 @@ impl BlobFiles {
     /// Reserves disk space for an upload. Without reservations, concurrent uploads would all count on the same free
     /// bytes.
     fn reserve_space(&self, directory: &Path, bytes: u64) -> Result<SpaceReservation, BlobError> {
-        let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
-        let total = announced.saturating_add(bytes);
+        let mut reserved_bytes = self.reserved_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let total = reserved_bytes.saturating_add(bytes);
         if self.disk.free_bytes(directory)? < FREE_BYTES_MIN.saturating_add(total) {
             return Err(BlobError::Full);
         }
-        *announced = total;
-        drop(announced);
-        Ok(SpaceReservation::new(Arc::clone(&self.announced), bytes))
+        *reserved_bytes = total;
+        drop(reserved_bytes);
+        Ok(SpaceReservation::new(Arc::clone(&self.reserved_bytes), bytes))
     }
 
     /// Makes an upload durable under its CID. The caller must then write the row and call [`Self::finish_upload`], even if
@@ -174,7 +174,7 @@ impl BlobFiles {
     pub fn store(&self, upload: Upload) -> Result<Stored, BlobError> {
         let (account, cid) = (upload.account(), upload.cid()?);
         // Register before the rename, so that a concurrent deletion of the same blob cannot remove the new file.
-        *self.busy().uploading.entry((account, cid)).or_default() += 1;
+        *self.blockers().uploading.entry((account, cid)).or_default() += 1;
         let stored = upload.store(cid, &self.path(account, &cid));
         if stored.is_err() {
             self.release(account, cid);
@@ -183,11 +183,11 @@ impl BlobFiles {
     }
 
     fn release(&self, account: AccountId, cid: Cid) {
-        let mut busy = self.busy();
-        if let Some(uploads) = busy.uploading.get_mut(&(account, cid)) {
+        let mut blockers = self.blockers();
+        if let Some(uploads) = blockers.uploading.get_mut(&(account, cid)) {
             *uploads -= 1;
             if *uploads == 0 {
-                busy.uploading.remove(&(account, cid));
+                blockers.uploading.remove(&(account, cid));
             }
         }
     }
@@ -205,12 +205,12 @@ impl BlobFiles {
     /// # Errors
     /// I/O errors.
     pub fn remove_if_unused(&self, account: AccountId, cid: Cid, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
-        let mut busy = self.busy();
-        if busy.uploading.contains_key(&(account, cid)) {
+        let mut blockers = self.blockers();
+        if blockers.uploading.contains_key(&(account, cid)) {
             return Ok(());
         }
-        if busy.copies > 0 {
-            busy.waiting.insert((account, cid));
+        if blockers.backups > 0 {
+            blockers.deferred.insert((account, cid));
             return Ok(());
         }
         if held() {
@@ -224,20 +224,20 @@ impl BlobFiles {
 
     /// Suspends deletions until [`Self::end_backup`], so that a backup can copy every blob that has a row now.
     pub fn begin_backup(&self) {
-        self.busy().copies += 1;
+        self.blockers().backups += 1;
     }
 
     /// Ends a backup and performs the deferred deletions, except for files that `held` reports as still needed.
     /// # Errors
     /// The first I/O error. The remaining files are still processed.
     pub fn end_backup(&self, held: impl Fn(AccountId, &Cid) -> bool) -> Result<(), BlobError> {
-        let waiting = {
-            let mut busy = self.busy();
-            busy.copies = busy.copies.saturating_sub(1);
-            if busy.copies > 0 { BTreeSet::new() } else { std::mem::take(&mut busy.waiting) }
+        let deferred = {
+            let mut blockers = self.blockers();
+            blockers.backups = blockers.backups.saturating_sub(1);
+            if blockers.backups > 0 { BTreeSet::new() } else { std::mem::take(&mut blockers.deferred) }
         };
         let settled =
-            waiting.into_iter().map(|(account, cid)| self.remove_if_unused(account, cid, || held(account, &cid)));
+            deferred.into_iter().map(|(account, cid)| self.remove_if_unused(account, cid, || held(account, &cid)));
         settled.fold(Ok(()), Result::and)
     }
 

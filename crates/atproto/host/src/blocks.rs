@@ -6,7 +6,7 @@
 use crate::error::ReadError;
 use crate::index::{BlockLocation, Index};
 use crate::read_cache::ReadCache;
-use crate::shared::{Fault, Shared, row_object};
+use crate::shared::{StoreReadError, Shared, row_object};
 use crate::slot::{PendingState, Slot, lock};
 use bytes::Bytes;
 use highwater_pds::Account;
@@ -23,7 +23,7 @@ const SCAN_BYTES: u64 = 4 << 20;
 pub(crate) struct AccountBlocks<'a> {
     shared: &'a Shared,
     slot: &'a Slot,
-    ahead: Option<&'a PendingState>,
+    pending: Option<&'a PendingState>,
     windows: Option<&'a RefCell<ReadCache>>,
     fault: RefCell<Option<ReadError>>,
 }
@@ -32,12 +32,12 @@ impl<'a> AccountBlocks<'a> {
     /// Opens the blocks, first extending the index to cover `extent`.
     pub fn open(shared: &'a Shared, slot: &'a Slot, extent: Extent) -> Result<Self, ReadError> {
         catch_up(shared, slot, extent)?;
-        Ok(Self { shared, slot, ahead: None, windows: None, fault: RefCell::default() })
+        Ok(Self { shared, slot, pending: None, windows: None, fault: RefCell::default() })
     }
 
     /// Includes the blocks of pending transactions.
-    pub fn with(self, ahead: &'a PendingState) -> Self {
-        Self { ahead: Some(ahead), ..self }
+    pub fn with(self, pending: &'a PendingState) -> Self {
+        Self { pending: Some(pending), ..self }
     }
 
     /// Reads through a cache, for callers that visit most blocks.
@@ -72,7 +72,7 @@ impl<'a> AccountBlocks<'a> {
         self.location(cid).is_some_and(|location| location.offset < offset)
     }
 
-    fn fetch(&self, cid: &Cid, location: BlockLocation) -> Result<Bytes, Fault> {
+    fn fetch(&self, cid: &Cid, location: BlockLocation) -> Result<Bytes, StoreReadError> {
         let object = row_object(self.slot.id);
         let range = location.range();
         let section = match self.windows {
@@ -82,10 +82,10 @@ impl<'a> AccountBlocks<'a> {
         // The index holds only a short hash, so compare the full CID.
         let (name, block) = (section.slice(..CID_BYTES), section.slice(CID_BYTES..));
         if name[..] != cid.to_bytes() {
-            return Err(Fault::Gone);
+            return Err(StoreReadError::Released);
         }
         if !cid.names(&block) {
-            return Err(Fault::Damaged(format!("block {cid} does not match its CID")));
+            return Err(StoreReadError::Corrupt(format!("block {cid} does not match its CID")));
         }
         Ok(block)
     }
@@ -93,7 +93,7 @@ impl<'a> AccountBlocks<'a> {
 
 impl Blocks for AccountBlocks<'_> {
     fn block(&self, cid: &Cid) -> Option<Bytes> {
-        if let Some(block) = self.ahead.and_then(|ahead| ahead.block(cid)) {
+        if let Some(block) = self.pending.and_then(|pending| pending.block(cid)) {
             return Some(block);
         }
         // Retry once, because compaction may have moved the block.
@@ -101,7 +101,7 @@ impl Blocks for AccountBlocks<'_> {
             match self.location(cid).map(|location| self.fetch(cid, location)) {
                 None => break,
                 Some(Ok(block)) => return Some(block),
-                Some(Err(Fault::Gone)) => {}
+                Some(Err(StoreReadError::Released)) => {}
                 Some(Err(fault)) => {
                     self.fault.borrow_mut().get_or_insert(fault.into());
                     return None;
@@ -133,7 +133,7 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
         let bytes = match bytes {
             Ok(bytes) => bytes,
             // Compaction or erasure released this range concurrently. The account row already reflects that.
-            Err(Fault::Gone) => return Ok(()),
+            Err(StoreReadError::Released) => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
         let complete_len = complete_sections_len(&bytes);

@@ -57,7 +57,7 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
     let shared = worker.shared.clone();
     let before = shared.state().events.count;
     let mut boot = Boot::default();
-    settle_marker(worker, group, is_replicated)?;
+    reconcile_marker(worker, group, is_replicated)?;
     let floor = read_floor(&*shared.disk, &shared.paths)?;
     // Reuse the latest record's timestamp, so that a backup does not appear younger than it is.
     let missed = {
@@ -65,7 +65,7 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
         boot::floor(&state.sequence, floor, state.newest)
     };
     if let Some(draft) = missed {
-        worker.settle(vec![draft])?;
+        worker.commit_sync(vec![draft])?;
     }
     crate::backup::begin_log(worker)?;
     // In a cluster, this node's witness files do not record what other leaders did.
@@ -99,7 +99,7 @@ pub(crate) fn run(worker: &mut Worker, group: &Group, is_replicated: bool) -> Re
 }
 
 /// Removes the restore marker if the cluster has lost no writes, and creates it if the Raft group needs a restore.
-fn settle_marker(worker: &Worker, group: &Group, is_replicated: bool) -> Result<(), OpenError> {
+fn reconcile_marker(worker: &Worker, group: &Group, is_replicated: bool) -> Result<(), OpenError> {
     let (disk, paths) = (&*worker.shared.disk, &worker.shared.paths);
     if is_replicated && group.is_ready {
         // Only this node's files were restored, and its replica has been rebuilt from the others since.
@@ -184,7 +184,7 @@ pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
             };
             drafts.extend(draft.map_err(corrupt)?);
         }
-        worker.settle(drafts)?;
+        worker.commit_sync(drafts)?;
     }
     Ok(due.len() as u64)
 }
@@ -218,7 +218,7 @@ fn record_startup(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     if shared.options.witness_path.is_some() {
         let nonce = shared.random_u64();
-        match worker.settle(vec![Draft::new(shared.now()).fact(Fact::Booted(nonce))]) {
+        match worker.commit_sync(vec![Draft::new(shared.now()).fact(Fact::Booted(nonce))]) {
             // On a full disk the witness keeps the previous startup's nonce, which the state still knows.
             Ok(()) | Err(CommitError::Full) => {}
             Err(error) => return Err(error.into()),

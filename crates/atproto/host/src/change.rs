@@ -111,13 +111,13 @@ impl Host {
     /// Reserves an unused account ID, DID and handle until the account is created or rejected.
     fn reserve_names(&self, new: &NewAccount) -> Result<(AccountId, NameReservation), ReserveError> {
         let shared = &self.shared;
-        let (state, mut naming) = (shared.state(), lock(&shared.naming));
+        let (state, mut reserved_names) = (shared.state(), lock(&shared.reserved_names));
         let pending_owner = RefCell::new(None);
         let taken = |name: &str| {
             if is_taken(&state, name) {
                 return true;
             }
-            let Some(owner) = naming.taken.get(name) else { return false };
+            let Some(owner) = reserved_names.taken.get(name) else { return false };
             *pending_owner.borrow_mut() = Some(Arc::clone(owner));
             true
         };
@@ -130,14 +130,14 @@ impl Host {
             NameError::Exhausted => Refused::Undrawn(error.to_string()).into(),
             other => Refused::Invalid(other.to_string()).into(),
         })?;
-        let id = state.next_account().0.max(naming.next);
+        let id = state.next_account().0.max(reserved_names.next);
         if id > AccountId::MAX {
             return Err(Refused::Undrawn("cannot create an account: account numbers are exhausted".into()).into());
         }
-        naming.next = id + 1;
+        reserved_names.next = id + 1;
         let refused = Arc::<AtomicBool>::default();
         for name in [names.did.to_string(), names.handle.to_string()] {
-            naming.taken.insert(name, Arc::clone(&refused));
+            reserved_names.taken.insert(name, Arc::clone(&refused));
         }
         Ok((AccountId(id), NameReservation { shared: Arc::clone(shared), names, refused }))
     }
@@ -231,8 +231,8 @@ struct NameReservation {
 
 impl Drop for NameReservation {
     fn drop(&mut self) {
-        let mut naming = lock(&self.shared.naming);
-        naming.taken.remove(self.names.did.as_str());
-        naming.taken.remove(self.names.handle.as_str());
+        let mut reserved_names = lock(&self.shared.reserved_names);
+        reserved_names.taken.remove(self.names.did.as_str());
+        reserved_names.taken.remove(self.names.handle.as_str());
     }
 }

@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Why a compaction was abandoned. Blocks already copied stay duplicated until the next attempt.
 enum CompactionError {
     Read(ReadError),
-    Unsettled(CommitError),
+    Commit(CommitError),
     /// The account was erased or compacted concurrently.
     Changed,
 }
@@ -60,17 +60,17 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
     let row = shared.state().accounts.get(&id).cloned();
     let due = |row: &Account| {
         needs_compaction(&row.blocks)
-            && row.blocks.end >= slot.compacting_beyond.load(Ordering::Relaxed)
+            && row.blocks.end >= slot.compaction_retry_bytes.load(Ordering::Relaxed)
             && slot.exports.load(Ordering::Acquire) == 0
     };
     let Some(row) = row.filter(due) else { return };
     // A failed attempt makes the next one costlier, so wait until the object has doubled before retrying.
     let beyond = row.blocks.end + (row.blocks.end - row.blocks.front);
-    slot.compacting_beyond.store(beyond, Ordering::Relaxed);
+    slot.compaction_retry_bytes.store(beyond, Ordering::Relaxed);
     match copy(shared, &slot, &row, (claim, may_wait)) {
         Ok(()) => lock(&shared.stats).compactions += 1,
         Err(CompactionError::Changed) => {}
-        Err(CompactionError::Unsettled(why)) => {
+        Err(CompactionError::Commit(why)) => {
             tracing::info!(event = "compaction_put_off", account = id.0, %why, "repository compaction did not complete; no data was lost");
         }
         Err(CompactionError::Read(error)) => {
@@ -119,18 +119,18 @@ fn copy(
         if chunk.len() >= chunk_bytes {
             let waiting = copying.submit(std::mem::take(&mut chunk), None)?;
             if may_wait {
-                waiting.wait().map_err(CompactionError::Unsettled)?;
+                waiting.wait().map_err(CompactionError::Commit)?;
                 wait_for_log(shared);
             }
         }
     }
     let waiting = copying.submit(chunk, Some((front, claim)))?;
-    if may_wait { waiting.wait().map_err(CompactionError::Unsettled) } else { Ok(()) }
+    if may_wait { waiting.wait().map_err(CompactionError::Commit) } else { Ok(()) }
 }
 
 /// Waits until a checkpoint has shortened the WAL, so that compaction does not starve writes.
 fn wait_for_log(shared: &Shared) {
-    while shared.log_long.load(Ordering::Acquire) && shared.queue.ended().is_none() {
+    while shared.is_wal_long.load(Ordering::Acquire) && shared.queue.ended().is_none() {
         std::thread::sleep(PAUSE);
     }
 }
@@ -141,8 +141,8 @@ impl Compaction<'_> {
         let (sender, waiting) = pending(|| Err(CommitError::Stopped("the PDS writer has stopped".into())));
         {
             // Hold the account lock so that an erasure is ordered either before this check or after this transaction.
-            let working = lock(&slot.working);
-            let now = current_row(shared, slot, &working);
+            let transaction_state = lock(&slot.transaction_state);
+            let now = current_row(shared, slot, &transaction_state);
             if !now.is_some_and(|now| !now.standing.erased && now.blocks.front == row.blocks.front) {
                 return Err(CompactionError::Changed);
             }
@@ -152,7 +152,7 @@ impl Compaction<'_> {
             let slot = Arc::clone(slot);
             let done = Box::new(move |result: Result<(), CommitError>| {
                 if claim.is_some() && result.is_ok() {
-                    slot.compacting_beyond.store(0, Ordering::Relaxed);
+                    slot.compaction_retry_bytes.store(0, Ordering::Relaxed);
                 }
                 drop(claim);
                 sender.send(result);
@@ -160,7 +160,7 @@ impl Compaction<'_> {
             let chain = Some(Arc::clone(&self.chain));
             let transaction =
                 QueuedTransaction { slot: None, chain, draft, fallback: None, urgent: false, tree: None, done };
-            shared.queue.push(transaction).map_err(CompactionError::Unsettled)?;
+            shared.queue.push(transaction).map_err(CompactionError::Commit)?;
         }
         Ok(waiting)
     }

@@ -33,7 +33,7 @@ pub(crate) fn is_restored(disk: &dyn Disk, paths: &Paths) -> Result<bool, OpenEr
 }
 
 /// Whether the WAL in the directory `home` has the store's run ID, and so may be replayed onto it.
-pub(crate) fn continues(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) -> Result<bool, OpenError> {
+pub(crate) fn wal_matches_store(disk: &Arc<dyn Disk>, paths: &Paths, home: &Path) -> Result<bool, OpenError> {
     is_continued_by(disk, &paths.directory, home).map_err(OpenError::io(&paths.directory))
 }
 
@@ -98,10 +98,10 @@ pub(crate) fn remove_log(disk: &dyn Disk, paths: &Paths) -> Result<(), OpenError
 
 /// If the PDS last ran without a server, replays its own WAL into a checkpoint, so that the server in the directory
 /// `home` can adopt the store.
-pub(crate) fn absorb_log(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, home: &Path) -> Result<(), OpenError> {
+pub(crate) fn checkpoint_standalone_wal(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, home: &Path) -> Result<(), OpenError> {
     let store = store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?;
     let Some(store) = store else { return Ok(()) };
-    if !continues(disk, paths, &paths.directory)? {
+    if !wal_matches_store(disk, paths, &paths.directory)? {
         return Ok(());
     }
     let (log, recovered) = reopen_log(disk, paths, options)?;
@@ -158,9 +158,9 @@ pub(crate) fn load(
     options: &Options,
 ) -> Result<(Stopped, Option<Log>), OpenError> {
     let home = paths.directory.parent().unwrap_or(&paths.directory);
-    let (log, recovered) = if continues(disk, paths, &paths.directory)? {
+    let (log, recovered) = if wal_matches_store(disk, paths, &paths.directory)? {
         reopen_log(disk, paths, options)?
-    } else if continues(disk, paths, home)? {
+    } else if wal_matches_store(disk, paths, home)? {
         let (wal, anchor) = (home.join("wal"), home.join("wal.anchor"));
         let opened =
             Log::open_anchored(Arc::clone(disk), &wal, highwater_wal::Options::default(), &anchor, Rollback::Accept)?;

@@ -76,7 +76,7 @@ struct ExportReader {
     /// The chunk that it needs next.
     next: usize,
     /// The reader's own position, used once that chunk has left the buffer.
-    own: Option<ExportCursor>,
+    resume_cursor: Option<ExportCursor>,
 }
 
 /// A repository export in progress. Each call to [`Export::chunk`] may read from disk.
@@ -165,7 +165,7 @@ fn open(host: &Host, slot: &Arc<Slot>, request: ExportRequest) -> Result<(Head, 
         kept_bytes: 0,
         kept_bytes_max: shared.options.export_kept_bytes_max,
         complete: false,
-        readers: BTreeMap::from([(0, ExportReader { client: request.whose, next: 0, own: None })]),
+        readers: BTreeMap::from([(0, ExportReader { client: request.whose, next: 0, resume_cursor: None })]),
         next_reader: 1,
     };
     Ok((head, buffer))
@@ -183,7 +183,7 @@ fn join(common: Arc<SharedExport>, client: IpAddr) -> Option<Export> {
     }
     let reader = buffer.next_reader;
     buffer.next_reader += 1;
-    buffer.readers.insert(reader, ExportReader { client, next: 0, own: None });
+    buffer.readers.insert(reader, ExportReader { client, next: 0, resume_cursor: None });
     drop(buffer);
     Some(Export { common, reader, next: 0 })
 }
@@ -207,7 +207,7 @@ impl Export {
         };
         if chunk.is_some() {
             self.next += 1;
-            buffer.moved(self.reader, self.next);
+            buffer.advance_reader(self.reader, self.next);
         }
         Ok(chunk)
     }
@@ -234,12 +234,12 @@ impl ExportBuffer {
 
     /// Regenerates an evicted chunk for a lagging reader.
     fn regenerate(&mut self, common: &SharedExport, reader: u64) -> Result<Option<Bytes>, ReadError> {
-        let own = self.readers.get_mut(&reader).and_then(|reader| reader.own.take());
+        let resume_cursor = self.readers.get_mut(&reader).and_then(|reader| reader.resume_cursor.take());
         let mut cursor =
-            own.ok_or_else(|| ReadError::Damaged("a repository export lost a reader's position".into()))?;
+            resume_cursor.ok_or_else(|| ReadError::Damaged("a repository export lost a reader's position".into()))?;
         let (bytes, _) = self.fill(common, &mut cursor)?;
         if let Some(reader) = self.readers.get_mut(&reader) {
-            reader.own = Some(cursor);
+            reader.resume_cursor = Some(cursor);
         }
         Ok(Some(bytes))
     }
@@ -258,21 +258,21 @@ impl ExportBuffer {
 
     /// Records a reader's position and evicts the oldest chunks above the buffer limit. Eviction does not wait for slow
     /// readers, because one stalled reader would pin the whole export in memory or block the others.
-    fn moved(&mut self, reader: u64, next: usize) {
+    fn advance_reader(&mut self, reader: u64, next: usize) {
         if let Some(reader) = self.readers.get_mut(&reader) {
             reader.next = next;
         }
         while self.kept_bytes > self.kept_bytes_max {
             let Some(chunk) = self.chunks.pop_front() else { break };
             for reader in self.readers.values_mut().filter(|reader| reader.next == self.first) {
-                reader.own = Some(chunk.before.clone());
+                reader.resume_cursor = Some(chunk.before.clone());
             }
             self.kept_bytes -= chunk.bytes.len();
             self.first += 1;
         }
         // Readers that have caught up use the shared buffer again.
         let first = self.first;
-        self.readers.values_mut().filter(|reader| reader.next >= first).for_each(|reader| reader.own = None);
+        self.readers.values_mut().filter(|reader| reader.next >= first).for_each(|reader| reader.resume_cursor = None);
     }
 }
 

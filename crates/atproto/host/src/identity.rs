@@ -52,8 +52,8 @@ impl Host {
     /// Checks that a handle is free, and generates a `did:web` for it.
     fn free_names(&self, handle: &Handle) -> Result<Names, Refused> {
         let shared = &self.shared;
-        let (state, naming) = (shared.state(), lock(&shared.naming));
-        let taken = |name: &str| is_taken(&state, name) || naming.taken.contains_key(name);
+        let (state, reserved_names) = (shared.state(), lock(&shared.reserved_names));
+        let taken = |name: &str| is_taken(&state, name) || reserved_names.taken.contains_key(name);
         shared.zone.give(Some(handle.as_str()), taken, || shared.random_u64()).map_err(|error| match error {
             NameError::Taken(handle) => Refused::Taken(handle),
             other => Refused::Invalid(other.to_string()),
@@ -82,9 +82,9 @@ impl Host {
         }
         let (next, rev_min) = self.state(|state| (state.next_account().0, state.rev_min()));
         let id = {
-            let mut naming = lock(&shared.naming);
-            let id = next.max(naming.next);
-            naming.next = id + 1;
+            let mut reserved_names = lock(&shared.reserved_names);
+            let id = next.max(reserved_names.next);
+            reserved_names.next = id + 1;
             AccountId(id)
         };
         let at = self.now();
@@ -98,7 +98,7 @@ impl Host {
         };
         let private = new.private.into_iter().map(|(name, value)| Fact::Private(id, name, value));
         let values = new.values.into_iter().map(Fact::ServerValue);
-        self.commit_alone(private.chain(values).fold(draft, Draft::fact))?;
+        self.commit_without_account(private.chain(values).fold(draft, Draft::fact))?;
         Ok(id)
     }
 
@@ -106,10 +106,10 @@ impl Host {
     /// # Errors
     /// [`CommitError`].
     pub fn store_values(&self, values: Vec<ServerValue>) -> Result<(), CommitError> {
-        self.commit_alone(values.into_iter().map(Fact::ServerValue).fold(Draft::new(self.now()), Draft::fact))
+        self.commit_without_account(values.into_iter().map(Fact::ServerValue).fold(Draft::new(self.now()), Draft::fact))
     }
 
-    fn commit_alone(&self, draft: Draft) -> Result<(), CommitError> {
+    fn commit_without_account(&self, draft: Draft) -> Result<(), CommitError> {
         let (reply, waiting) = pending(stopped);
         submit_without_account(&self.shared, draft, Box::new(move |result| reply.send(result)))?;
         waiting.wait()

@@ -62,15 +62,15 @@ pub(crate) struct Index {
     /// Each commit's revision and block offset. A commit's other blocks are stored after that offset.
     commits: Vec<(Tid, u64)>,
     /// Blocks below this offset have been released.
-    front: u64,
+    start_offset: u64,
     /// The end of the indexed range.
     pub end: u64,
 }
 
 impl Index {
-    /// Creates an empty index for an object that starts at `front`.
-    pub fn new(front: u64) -> Self {
-        Self { front, end: front, ..Self::default() }
+    /// Creates an empty index for an object that starts at `start_offset`.
+    pub fn new(start_offset: u64) -> Self {
+        Self { start_offset, end: start_offset, ..Self::default() }
     }
 
     pub fn get(&self, cid: &Cid) -> Option<BlockLocation> {
@@ -79,7 +79,7 @@ impl Index {
             let at = self.sorted.binary_search_by_key(&short, |(key, _)| *key).ok()?;
             Some(self.sorted[at].1)
         })?;
-        Some(BlockLocation::unpack(packed)).filter(|location| location.offset >= self.front)
+        Some(BlockLocation::unpack(packed)).filter(|location| location.offset >= self.start_offset)
     }
 
     /// Indexes CAR sections stored at the end of the indexed range.
@@ -121,16 +121,16 @@ impl Index {
         self.sorted.sort_unstable();
     }
 
-    /// Drops the entries below `front`.
-    pub fn release(&mut self, front: u64) {
-        if front > self.front {
-            self.front = front;
-            self.end = self.end.max(front);
-            self.sorted.retain(|(_, packed)| BlockLocation::unpack(*packed).offset >= front);
+    /// Drops the entries below `start_offset`.
+    pub fn release(&mut self, start_offset: u64) {
+        if start_offset > self.start_offset {
+            self.start_offset = start_offset;
+            self.end = self.end.max(start_offset);
+            self.sorted.retain(|(_, packed)| BlockLocation::unpack(*packed).offset >= start_offset);
             self.sorted.shrink_to_fit();
-            self.recent.retain(|_, packed| BlockLocation::unpack(*packed).offset >= front);
+            self.recent.retain(|_, packed| BlockLocation::unpack(*packed).offset >= start_offset);
             // Keep the last released commit: all later writes are still stored after the compacted blocks.
-            let gone = self.commits.partition_point(|(_, offset)| *offset < front);
+            let gone = self.commits.partition_point(|(_, offset)| *offset < start_offset);
             self.commits.drain(..gone.saturating_sub(1));
         }
     }
@@ -167,13 +167,13 @@ mod tests {
             Some(location.offset)
         };
         assert!(blocks.iter().all(|block| found(&index, block, &object).is_some()));
-        let front = object.len() as u64;
+        let start_offset = object.len() as u64;
         let mut sections = Vec::new();
         put_block(&mut sections, &name(&blocks[3]), &blocks[3]);
         index.add(&sections).expect("sections");
         object.extend(sections);
-        assert!(found(&index, &blocks[3], &object).is_some_and(|offset| offset >= front));
-        index.release(front);
+        assert!(found(&index, &blocks[3], &object).is_some_and(|offset| offset >= start_offset));
+        index.release(start_offset);
         assert!(found(&index, &blocks[3], &object).is_some() && found(&index, &blocks[4], &object).is_none());
         assert!(index.bytes() < 1_000);
     }

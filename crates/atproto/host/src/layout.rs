@@ -207,7 +207,7 @@ pub(crate) fn corrupt(path: PathBuf) -> impl FnOnce(DecodeError) -> OpenError {
 /// An empty or missing directory is initialized if it has a restore marker or `may_create` allows it.
 /// # Errors
 /// The directory holds other data, has a newer layout, uses another key, or has lost its accounts.
-pub(crate) fn enter(
+pub(crate) fn check_or_create(
     disk: &dyn Disk,
     paths: &Paths,
     key: Option<u64>,
@@ -304,15 +304,15 @@ mod tests {
     fn directory_requires_its_original_key() {
         let disk = SimDisk::new(1);
         let paths = Paths::new(Path::new("/data/pds"));
-        let enter = |disk: &SimDisk, key| enter(disk, &paths, key, || Ok(()));
-        assert!(enter(&disk, Some(7)).expect("created"));
+        let check_or_create = |disk: &SimDisk, key| check_or_create(disk, &paths, key, || Ok(()));
+        assert!(check_or_create(&disk, Some(7)).expect("created"));
         disk.power_loss();
-        assert!(!enter(&disk, Some(7)).expect("known"));
+        assert!(!check_or_create(&disk, Some(7)).expect("known"));
         for key in [None, Some(8)] {
-            assert!(matches!(enter(&disk, key), Err(OpenError::Key(_))));
+            assert!(matches!(check_or_create(&disk, key), Err(OpenError::Key(_))));
         }
         disk.remove(&paths.layout()).expect("removed");
         disk.create_directory(&paths.log()).expect("created");
-        assert!(matches!(enter(&disk, None), Err(OpenError::NoLayout { .. })));
+        assert!(matches!(check_or_create(&disk, None), Err(OpenError::NoLayout { .. })));
     }
 }

@@ -20,8 +20,8 @@ const IMPORT_RETRY_MS: u64 = 30_000;
 impl Worker {
     /// Runs a job on a background thread, or inline if there is none.
     pub(crate) fn dispatch(&self, job: Job) {
-        match &self.helper {
-            Some(helper) => helper.dispatch(job),
+        match &self.background {
+            Some(background) => background.dispatch(job),
             None => run(&self.shared, job, false),
         }
     }
@@ -68,7 +68,7 @@ impl Worker {
     /// After each of the node's checkpoints, expires events and records the high-water marks.
     fn follow_checkpoints(&mut self, link: &Link) {
         let is_long = link.metrics().log_bytes > self.shared.options.log.log_bytes_max / 2;
-        self.shared.log_long.store(is_long, Ordering::Release);
+        self.shared.is_wal_long.store(is_long, Ordering::Release);
         if self.shared.storage.inspect(|_, _| ()).is_none() {
             return self.shared.step_down();
         }
@@ -104,13 +104,13 @@ impl Worker {
     pub fn stop(mut self) -> Result<(), String> {
         let shared = Arc::clone(&self.shared);
         shared.queue.stop();
-        shared.log_long.store(false, Ordering::Release);
-        if let Some(helper) = &mut self.helper {
-            helper.close();
+        shared.is_wal_long.store(false, Ordering::Release);
+        if let Some(background) = &mut self.background {
+            background.close();
         }
         loop {
             // Keep committing while background threads finish, because a compaction waits for its own transactions.
-            let ended = self.helper.as_ref().is_none_or(Background::has_ended);
+            let ended = self.background.as_ref().is_none_or(Background::has_ended);
             let batch = shared.queue.take();
             self.commit(batch.transactions);
             for Message::Checkpoint(done) in batch.messages {
@@ -123,7 +123,7 @@ impl Worker {
                 std::thread::sleep(std::time::Duration::from_millis(1));
             }
         }
-        self.helper = None;
+        self.background = None;
         if let Some(why) = shared.queue.ended() {
             return Err(why);
         }

@@ -43,9 +43,9 @@ impl Host {
     pub fn open(options: Options, mut dependencies: Dependencies) -> Result<(Self, Worker, Boot), OpenError> {
         let paths = Paths::new(&options.directory);
         let disk = Arc::clone(&dependencies.disk);
-        let is_own = directory::continues(&disk, &paths, &paths.directory)?;
+        let is_own = directory::wal_matches_store(&disk, &paths, &paths.directory)?;
         let log = if is_own {
-            enter(&options, &dependencies, &paths.directory)?;
+            check_or_create(&options, &dependencies, &paths.directory)?;
             directory::reopen_log(&disk, &paths, &options)?
         } else {
             prepare_adoption(&options, &dependencies, &paths.directory)?;
@@ -185,27 +185,27 @@ fn key_id(dependencies: &Dependencies) -> Option<u64> {
 }
 
 /// Checks the directory's layout and key, or creates the directory. `home` holds the WAL.
-fn enter(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
+fn check_or_create(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
     let disk = &*dependencies.disk;
     let paths = Paths::new(&options.directory);
     let may_create = || {
         Witnesses::read(disk, options).reject_if_lost(&paths.directory)?;
         remove(disk, &home.join(NAME_BESIDE))
     };
-    layout::enter(disk, &paths, key_id(dependencies), may_create).map(drop)
+    layout::check_or_create(disk, &paths, key_id(dependencies), may_create).map(drop)
 }
 
 /// Prepares the directory for adoption by the node whose WAL is in `home`. Afterwards its store needs no WAL.
 fn prepare_adoption(options: &Options, dependencies: &Dependencies, home: &Path) -> Result<(), OpenError> {
     let disk = &dependencies.disk;
     let paths = Paths::new(&options.directory);
-    enter(options, dependencies, home)?;
+    check_or_create(options, dependencies, home)?;
     let is_legacy = legacy::is_legacy(&**disk, &paths)?;
     let has_store = store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?.is_some();
     if !has_store && !is_legacy && !is_restored(&**disk, &paths)? {
         Witnesses::read(&**disk, options).reject_if_lost(&paths.directory)?;
     }
-    directory::absorb_log(disk, &paths, options, home)?;
+    directory::checkpoint_standalone_wal(disk, &paths, options, home)?;
     directory::check_adoptable(disk, &paths, home)?;
     if is_legacy {
         legacy::migrate(disk, &paths, options, key_id(dependencies))?;
@@ -235,7 +235,7 @@ fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<O
     }
     let is_replicated = link.is_replicated();
     if !is_replicated {
-        layout::enter(disk, &paths, key, || Ok(()))?;
+        layout::check_or_create(disk, &paths, key, || Ok(()))?;
     }
     let witnesses = Witnesses::read(disk, &options);
     if state.accounts.is_empty() && !is_replicated && !group.needs_restore && !is_restored(disk, &paths)? {
@@ -253,7 +253,7 @@ fn attach(link: &Link, options: Options, dependencies: Dependencies) -> Result<O
     let mut worker = Worker {
         shared: Arc::clone(&shared),
         sequence,
-        helper: None,
+        background: None,
         maintaining: Arc::default(),
         importing: Arc::default(),
         import_at_ms: 0,
@@ -299,12 +299,12 @@ pub(crate) fn build_shared(
         reader,
         slots: Slots::default(),
         queue: Default::default(),
-        naming: Mutex::new(ReservedNames::default()),
+        reserved_names: Mutex::new(ReservedNames::default()),
         creation_lock: Mutex::default(),
         exports: crate::export_registry::Exports::new(options.exports_max),
         stats: Mutex::default(),
-        log_long: AtomicBool::default(),
-        instant: AtomicU64::new(0),
+        is_wal_long: AtomicBool::default(),
+        last_unique_micros: AtomicU64::new(0),
         options,
     }))
 }

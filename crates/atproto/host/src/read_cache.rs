@@ -2,7 +2,7 @@
 //!
 //! Blocks that were written together are adjacent, so one disk read serves many of them.
 
-use crate::shared::{Fault, Shared};
+use crate::shared::{StoreReadError, Shared};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,10 +17,10 @@ const WHOLE_BYTES_MAX: u64 = 24 << 20;
 #[derive(Debug)]
 pub(crate) struct ReadCache {
     /// Each window's bytes and last use, by window number.
-    kept: BTreeMap<u64, (Bytes, u64)>,
+    windows: BTreeMap<u64, (Bytes, u64)>,
     uses: u64,
     /// The object's first valid offset.
-    front: u64,
+    start_offset: u64,
     window_bytes: u64,
     windows_max: usize,
 }
@@ -32,14 +32,14 @@ impl ReadCache {
         // because they are accessed in random order.
         let is_small = used.end - used.start <= WHOLE_BYTES_MAX;
         let (window_bytes, windows_max) = if is_small { (1 << 20, 26) } else { (128 << 10, 64) };
-        Self { kept: BTreeMap::new(), uses: 0, front: used.start, window_bytes, windows_max }
+        Self { windows: BTreeMap::new(), uses: 0, start_offset: used.start, window_bytes, windows_max }
     }
 
     /// Reads a range of the object.
-    pub fn read(&mut self, shared: &Shared, object: u64, range: Range<u64>) -> Result<Bytes, Fault> {
+    pub fn read(&mut self, shared: &Shared, object: u64, range: Range<u64>) -> Result<Bytes, StoreReadError> {
         let number = range.start / self.window_bytes;
         let (start, end) = (number * self.window_bytes, (number + 1) * self.window_bytes + OVERLAP_BYTES);
-        let start = start.max(self.front);
+        let start = start.max(self.start_offset);
         if range.start < start || range.end > end {
             return shared.read(object, range);
         }
@@ -48,7 +48,7 @@ impl ReadCache {
             let within = (range.start - start) as usize..(range.end - start) as usize;
             (within.end <= bytes.len()).then(|| bytes.slice(within))
         };
-        if let Some((bytes, used)) = self.kept.get_mut(&number)
+        if let Some((bytes, used)) = self.windows.get_mut(&number)
             && let Some(found) = slice(bytes, start)
         {
             *used = self.uses;
@@ -56,11 +56,11 @@ impl ReadCache {
         }
         let bytes = shared.read_some(object, start, end - start)?;
         let found = slice(&bytes, start);
-        self.kept.insert(number, (bytes, self.uses));
-        if self.kept.len() > self.windows_max
-            && let Some(oldest) = self.kept.iter().min_by_key(|(_, (_, used))| *used).map(|(number, _)| *number)
+        self.windows.insert(number, (bytes, self.uses));
+        if self.windows.len() > self.windows_max
+            && let Some(oldest) = self.windows.iter().min_by_key(|(_, (_, used))| *used).map(|(number, _)| *number)
         {
-            self.kept.remove(&oldest);
+            self.windows.remove(&oldest);
         }
         found.map_or_else(|| shared.read(object, range), Ok)
     }

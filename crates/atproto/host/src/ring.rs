@@ -62,13 +62,13 @@ impl Inner {
 pub(crate) struct Ring(Mutex<Inner>);
 
 /// The result of a read from the ring.
-pub(crate) enum Found {
+pub(crate) enum RingRead {
     /// The frames, and the ordinal of the ring's end.
     Frames(Vec<Sent>, u64),
     /// The next frame has left the ring and must be read from disk.
-    Before,
+    Evicted,
     /// No new frames.
-    Nothing,
+    Empty,
     Ended(String),
 }
 
@@ -100,13 +100,13 @@ impl Ring {
     }
 
     /// Reads frames from ordinal `next`. The last frame may exceed `bytes_max`.
-    pub fn read_from(&self, next: u64, bytes_max: usize) -> Found {
+    pub fn read_from(&self, next: u64, bytes_max: usize) -> RingRead {
         let inner = lock(&self.0);
         if next < inner.first {
-            return Found::Before;
+            return RingRead::Evicted;
         }
         if next >= inner.end() {
-            return inner.ended.clone().map_or(Found::Nothing, Found::Ended);
+            return inner.ended.clone().map_or(RingRead::Empty, RingRead::Ended);
         }
         let (mut found, mut bytes) = (Vec::new(), 0);
         for sent in inner.frames.range((next - inner.first) as usize..) {
@@ -116,7 +116,7 @@ impl Ring {
             bytes += sent.frame.len();
             found.push(sent.clone());
         }
-        Found::Frames(found, inner.end())
+        RingRead::Frames(found, inner.end())
     }
 
     /// The ordinal of the next event.

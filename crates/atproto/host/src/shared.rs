@@ -86,30 +86,30 @@ pub(crate) struct Shared {
     pub queue: Queue,
     pub ring: Ring,
     pub blob_files: Arc<BlobFiles>,
-    pub naming: Mutex<ReservedNames>,
+    pub reserved_names: Mutex<ReservedNames>,
     /// Held from reserving a new account's names until its transaction is queued.
     pub creation_lock: Mutex<()>,
     pub exports: Exports,
     pub stats: Mutex<WriterStats>,
     /// Whether the WAL is so long that compaction must wait for a checkpoint.
-    pub log_long: AtomicBool,
-    /// The last value returned by [`Self::now_once`].
-    pub instant: AtomicU64,
+    pub is_wal_long: AtomicBool,
+    /// The last value returned by [`Self::unique_now`].
+    pub last_unique_micros: AtomicU64,
 }
 
 /// Why a store read failed.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum StoreReadError {
     /// The range has been released.
-    Gone,
-    Damaged(String),
+    Released,
+    Corrupt(String),
 }
 
-impl From<Fault> for ReadError {
-    fn from(fault: Fault) -> Self {
+impl From<StoreReadError> for ReadError {
+    fn from(fault: StoreReadError) -> Self {
         match fault {
-            Fault::Gone => Self::Damaged("data listed in the index is missing".into()),
-            Fault::Damaged(why) => Self::Damaged(why),
+            StoreReadError::Released => Self::Damaged("data listed in the index is missing".into()),
+            StoreReadError::Corrupt(why) => Self::Damaged(why),
         }
     }
 }
@@ -193,10 +193,10 @@ impl Shared {
     }
 
     /// The current time, increased if necessary so that it is unique within this run.
-    pub fn now_once(&self) -> Micros {
+    pub fn unique_now(&self) -> Micros {
         let now = self.now().0;
         let next = |last: u64| Some(now.max(last + 1));
-        let last = self.instant.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or_default();
+        let last = self.last_unique_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or_default();
         Micros(now.max(last + 1))
     }
 
@@ -205,13 +205,13 @@ impl Shared {
     }
 
     /// Reads and verifies a complete range of an object.
-    pub fn read(&self, object: u64, range: Range<u64>) -> Result<Bytes, Fault> {
+    pub fn read(&self, object: u64, range: Range<u64>) -> Result<Bytes, StoreReadError> {
         let mut joined: Option<BytesMut> = None;
         let mut at = range.start;
         loop {
             let part = self.read_some(object, at, range.end - at)?;
             if part.is_empty() {
-                return Err(Fault::Gone);
+                return Err(StoreReadError::Released);
             }
             at += part.len() as u64;
             match &mut joined {
@@ -226,23 +226,23 @@ impl Shared {
     }
 
     /// Reads up to `bytes_max` bytes of an object. The result is empty if there is no data at `from`.
-    pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, Fault> {
+    pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, StoreReadError> {
         for _ in 0..READ_ATTEMPTS {
             // PDS objects are always resident, so any other match in the index's table belongs to another object.
             let plan = self.storage.inspect(|_, store| {
                 (store.residence(object) != Residence::Stored).then(|| store.plan_read(object, from, bytes_max))
             });
-            let plan = plan.ok_or_else(|| Fault::Damaged("this node no longer serves the PDS".into()))?;
+            let plan = plan.ok_or_else(|| StoreReadError::Corrupt("this node no longer serves the PDS".into()))?;
             let Some(plan) = plan.filter(|plan| !plan.is_empty()) else {
                 self.wait_for_commit();
                 return Ok(Bytes::new());
             };
             match self.reader.read(&plan) {
                 Err(highwater_store::ReadError::Moved) => {}
-                other => return other.map_err(|error| Fault::Damaged(error.to_string())),
+                other => return other.map_err(|error| StoreReadError::Corrupt(error.to_string())),
             }
         }
-        Err(Fault::Damaged("the data was relocated during every read attempt".into()))
+        Err(StoreReadError::Corrupt("the data was relocated during every read attempt".into()))
     }
 
     /// Encrypts a secret if a key is configured.

@@ -19,9 +19,9 @@ pub(crate) const TREE_LAYERS: u32 = 4;
 /// The state protected by an account's transaction lock.
 #[derive(Debug, Default)]
 pub(crate) struct TransactionState {
-    /// The generation that `ahead` belongs to.
+    /// The generation that `pending` belongs to.
     pub generation: u64,
-    pub ahead: Option<PendingState>,
+    pub pending: Option<PendingState>,
 }
 
 #[derive(Debug)]
@@ -63,15 +63,15 @@ impl PendingState {
 pub(crate) struct Slot {
     pub id: AccountId,
     /// Held while a transaction is built and queued.
-    pub working: Mutex<TransactionState>,
-    /// The number of transactions queued so far. Changed only while holding `working`.
+    pub transaction_state: Mutex<TransactionState>,
+    /// The number of transactions queued so far. Changed only while holding `transaction_state`.
     pub queued: AtomicU64,
     /// The number of transactions committed or rejected so far.
     pub settled: AtomicU64,
     /// Incremented after a rejection. Pending transactions of older generations depend on the rejected one.
     pub generation: AtomicU64,
     /// The writer's view of `generation`. It is published once earlier transactions have been applied.
-    pub refused_below: AtomicU64,
+    pub writer_generation: AtomicU64,
     /// The cached tree of the latest durable commit.
     pub tree: Mutex<Option<Tree>>,
     pub index: Mutex<Option<Index>>,
@@ -81,7 +81,7 @@ pub(crate) struct Slot {
     /// Whether a compaction is running.
     pub compacting: AtomicBool,
     /// After a failed compaction, the object size at which to retry.
-    pub compacting_beyond: AtomicU64,
+    pub compaction_retry_bytes: AtomicU64,
     /// The number of urgent transactions being retried.
     pub retrying: AtomicUsize,
     /// A logical timestamp for LRU eviction.
@@ -97,17 +97,17 @@ impl Slot {
     fn new(id: AccountId) -> Self {
         Self {
             id,
-            working: Mutex::default(),
+            transaction_state: Mutex::default(),
             queued: AtomicU64::new(0),
             settled: AtomicU64::new(0),
             generation: AtomicU64::new(0),
-            refused_below: AtomicU64::new(0),
+            writer_generation: AtomicU64::new(0),
             tree: Mutex::default(),
             index: Mutex::default(),
             key: KeyCache::default(),
             exports: AtomicUsize::new(0),
             compacting: AtomicBool::new(false),
-            compacting_beyond: AtomicU64::new(0),
+            compaction_retry_bytes: AtomicU64::new(0),
             retrying: AtomicUsize::new(0),
             used: AtomicU64::new(0),
         }
@@ -120,7 +120,7 @@ impl Slot {
 
     /// Whether every queued transaction has completed.
     pub fn is_settled(&self) -> bool {
-        // Load `settled` first. While the caller holds `working`, nothing new can be queued.
+        // Load `settled` first. While the caller holds `transaction_state`, nothing new can be queued.
         self.settled.load(Ordering::Acquire) == self.queued.load(Ordering::Acquire)
     }
 }
@@ -180,22 +180,22 @@ impl Slots {
         let mut total = 0;
         for slot in slots {
             // Skip accounts that are in use.
-            let (Ok(mut working), Ok(mut index), Ok(mut tree)) =
-                (slot.working.try_lock(), slot.index.try_lock(), slot.tree.try_lock())
+            let (Ok(mut transaction_state), Ok(mut index), Ok(mut tree)) =
+                (slot.transaction_state.try_lock(), slot.index.try_lock(), slot.tree.try_lock())
             else {
                 continue;
             };
             let settled = slot.settled.load(Ordering::Acquire);
-            let pending_bytes = working.ahead.as_mut().map_or(0, |ahead| {
-                ahead.settle(settled);
-                ahead.bytes()
+            let pending_bytes = transaction_state.pending.as_mut().map_or(0, |pending| {
+                pending.settle(settled);
+                pending.bytes()
             });
-            let trees = u64::from(tree.is_some()) + u64::from(working.ahead.is_some());
+            let trees = u64::from(tree.is_some()) + u64::from(transaction_state.pending.is_some());
             let bytes = index.as_ref().map_or(0, Index::bytes) + trees * TREE_BYTES + pending_bytes;
             if total + bytes > bytes_max && slot.is_settled() && slot.exports.load(Ordering::Relaxed) == 0 {
                 *index = None;
                 *tree = None;
-                working.ahead = None;
+                transaction_state.pending = None;
             } else {
                 total += bytes;
             }

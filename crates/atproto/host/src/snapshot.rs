@@ -70,7 +70,7 @@ impl Snapshot {
     /// # Errors
     /// [`BackupError`].
     pub fn of_running(host: &Host) -> Result<Option<Self>, BackupError> {
-        host.state(is_used).then(|| host.snapshot()?.marked()).transpose()
+        host.state(is_used).then(|| host.snapshot()?.with_restore_marker()).transpose()
     }
 
     /// A checkpoint from the leader, for a node on which no host runs, with a restore marker. `None` if the PDS was never used.
@@ -100,7 +100,7 @@ impl Snapshot {
         if !is_replicated {
             snapshot.add_blobs()?;
         }
-        snapshot.marked().map(Some)
+        snapshot.with_restore_marker().map(Some)
     }
 
     fn add_checkpoint(&mut self, link: &Link, key: Option<u64>, now: Micros) -> Result<(), BackupError> {
@@ -142,12 +142,12 @@ impl Snapshot {
             false => directory::load(&overlay, &paths, &options).map(|(stopped, _)| stopped),
         };
         let unused = snapshot.files.is_empty() || loaded().is_ok_and(|loaded| !is_used(&loaded.machine.state));
-        (!unused).then(|| snapshot.marked()).transpose()
+        (!unused).then(|| snapshot.with_restore_marker()).transpose()
     }
 
     /// Adds a restore marker without an ID, so that each restore generates its own. If the directory already has a
     /// marker, its minimum revision and sequence number carry over.
-    fn marked(mut self) -> Result<Self, BackupError> {
+    fn with_restore_marker(mut self) -> Result<Self, BackupError> {
         let path = self.directory.join(MARKER_NAME);
         let pending = files::read(&*self.disk, &path).map_err(failed(&path))?;
         let marker = Marker { id: None, ..pending.and_then(|bytes| Marker::parse(&bytes).ok()).unwrap_or_default() };

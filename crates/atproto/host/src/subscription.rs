@@ -5,8 +5,8 @@
 //! subscription has no thread and reads only when polled.
 
 use crate::error::CursorRefused;
-use crate::ring::{Found, Progress, RING_FRAMES_MAX};
-use crate::shared::{EVENTS, Fault, Shared};
+use crate::ring::{RingRead, Progress, RING_FRAMES_MAX};
+use crate::shared::{EVENTS, StoreReadError, Shared};
 use bytes::Bytes;
 use highwater_base::codec::Reader;
 use highwater_base::limits::READ_BYTES_MAX;
@@ -111,7 +111,7 @@ impl Subscription {
     /// Whether the next [`Self::take`] reads from disk, and so should run on a thread that may block.
     #[must_use]
     pub fn reads_disk(&self) -> bool {
-        self.first.is_none() && matches!(self.shared.ring.read_from(self.next, 0), Found::Before)
+        self.first.is_none() && matches!(self.shared.ring.read_from(self.next, 0), RingRead::Evicted)
     }
 
     /// The ID shown in the status.
@@ -146,13 +146,13 @@ impl Subscription {
                 return Some(Delivery::TooSlow);
             }
             let frames = match self.shared.ring.read_from(self.next, BATCH_BYTES) {
-                Found::Nothing => return None,
-                Found::Ended(why) => return Some(Delivery::Ended(why)),
-                Found::Before => match self.replay() {
+                RingRead::Empty => return None,
+                RingRead::Ended(why) => return Some(Delivery::Ended(why)),
+                RingRead::Evicted => match self.replay() {
                     Ok(frames) => frames,
                     Err(why) => return Some(Delivery::Ended(why)),
                 },
-                Found::Frames(sent, end) => {
+                RingRead::Frames(sent, end) => {
                     self.live.get_or_insert(end);
                     let replayed = self.offset.take().is_some();
                     let frames = self.pick(sent);
@@ -226,8 +226,8 @@ impl Subscription {
                     return Err("events expired during the replay".into());
                 }
                 Ok(bytes) => bytes,
-                Err(Fault::Gone) => return Err("events expired during the replay".into()),
-                Err(Fault::Damaged(why)) => return Err(why),
+                Err(StoreReadError::Released) => return Err("events expired during the replay".into()),
+                Err(StoreReadError::Corrupt(why)) => return Err(why),
             };
             let (mut input, mut frames) = (Reader::new(bytes), Vec::new());
             let shared = Arc::clone(&self.shared);

@@ -22,7 +22,7 @@ use std::sync::{Arc, MutexGuard};
 pub(crate) struct Transaction<'a> {
     shared: &'a Arc<Shared>,
     slot: &'a Arc<Slot>,
-    working: MutexGuard<'a, TransactionState>,
+    transaction_state: MutexGuard<'a, TransactionState>,
     /// The transaction's timestamp.
     pub at: Micros,
     rev_min: Option<Tid>,
@@ -143,10 +143,10 @@ where
 }
 
 /// The account's row including pending transactions, or `None` if the account does not exist.
-pub(crate) fn current_row(shared: &Shared, slot: &Slot, working: &TransactionState) -> Option<Account> {
+pub(crate) fn current_row(shared: &Shared, slot: &Slot, transaction_state: &TransactionState) -> Option<Account> {
     let generation = slot.generation.load(Ordering::Acquire);
-    match &working.ahead {
-        Some(ahead) if working.generation == generation && !slot.is_settled() => Some(ahead.row.clone()),
+    match &transaction_state.pending {
+        Some(pending) if transaction_state.generation == generation && !slot.is_settled() => Some(pending.row.clone()),
         _ => shared.state().accounts.get(&slot.id).cloned(),
     }
 }
@@ -154,36 +154,36 @@ pub(crate) fn current_row(shared: &Shared, slot: &Slot, working: &TransactionSta
 impl<'a> Transaction<'a> {
     /// Locks the account. Returns `None` if it does not exist.
     pub fn begin(shared: &'a Arc<Shared>, slot: &'a Arc<Slot>) -> Option<Self> {
-        let mut working = lock(&slot.working);
+        let mut transaction_state = lock(&slot.transaction_state);
         // Load the generation first. Everything queued in an older generation is then either rejected or durable.
         let generation = slot.generation.load(Ordering::Acquire);
         let settled = slot.settled.load(Ordering::Acquire);
-        let fresh = working.ahead.is_none() || working.generation != generation || slot.is_settled();
+        let fresh = transaction_state.pending.is_none() || transaction_state.generation != generation || slot.is_settled();
         let at = shared.now();
         let state = shared.state();
         let rev_min = state.rev_min();
         if fresh {
             let row = state.accounts.get(&slot.id)?.clone();
-            working.ahead = Some(PendingState { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
-            working.generation = generation;
-        } else if let Some(ahead) = &mut working.ahead {
-            ahead.settle(settled);
+            transaction_state.pending = Some(PendingState { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
+            transaction_state.generation = generation;
+        } else if let Some(pending) = &mut transaction_state.pending {
+            pending.settle(settled);
         }
         drop(state);
-        Some(Self { shared, slot, working, at, rev_min })
+        Some(Self { shared, slot, transaction_state, at, rev_min })
     }
 
-    fn ahead(&self) -> &PendingState {
-        self.working.ahead.as_ref().expect("set when the transaction began")
+    fn pending(&self) -> &PendingState {
+        self.transaction_state.pending.as_ref().expect("set when the transaction began")
     }
 
-    fn ahead_mut(&mut self) -> &mut PendingState {
-        self.working.ahead.as_mut().expect("set when the transaction began")
+    fn pending_mut(&mut self) -> &mut PendingState {
+        self.transaction_state.pending.as_mut().expect("set when the transaction began")
     }
 
     /// The account's row, including pending transactions.
     pub fn row(&self) -> &Account {
-        &self.ahead().row
+        &self.pending().row
     }
 
     /// Whether the account has pending transactions.
@@ -195,12 +195,12 @@ impl<'a> Transaction<'a> {
     pub fn blocks(&self) -> Result<AccountBlocks<'_>, ReadError> {
         let extent = self.shared.state().accounts.get(&self.slot.id).map(|account| account.blocks);
         let blocks = AccountBlocks::open(self.shared, self.slot, extent.unwrap_or_default())?;
-        Ok(blocks.with(self.ahead()))
+        Ok(blocks.with(self.pending()))
     }
 
     /// The account's tree, including pending transactions.
     pub fn tree(&mut self) -> Result<Tree, ReadError> {
-        if let Some(tree) = &self.ahead().tree {
+        if let Some(tree) = &self.pending().tree {
             return Ok(tree.clone());
         }
         let tree = match self.row().head {
@@ -212,7 +212,7 @@ impl<'a> Transaction<'a> {
             }
             Some(_) => tree(self.shared, self.slot, self.row())?,
         };
-        self.ahead_mut().tree = Some(tree.clone());
+        self.pending_mut().tree = Some(tree.clone());
         Ok(tree)
     }
 
@@ -220,14 +220,14 @@ impl<'a> Transaction<'a> {
     pub fn blobs(&self) -> blob::Blobs {
         let mut blobs = self.shared.state().blobs.get(&self.slot.id).cloned().unwrap_or_default();
         // Some changes may already be durable. Applying them again in order is harmless.
-        let changes = self.ahead().blobs.iter().flat_map(|(_, changes)| changes);
+        let changes = self.pending().blobs.iter().flat_map(|(_, changes)| changes);
         changes.for_each(|change| blobs.apply(change));
         blobs
     }
 
     /// Reads the account's durable blobs, their totals, and the changes that may not be durable yet, without a copy.
     pub fn with_blobs<T>(&self, read: impl FnOnce(&blob::Blobs, blob::Usage, &[&blob::Change]) -> T) -> T {
-        let pending: Vec<_> = self.ahead().blobs.iter().flat_map(|(_, changes)| changes).collect();
+        let pending: Vec<_> = self.pending().blobs.iter().flat_map(|(_, changes)| changes).collect();
         let (state, id) = (self.shared.state(), self.slot.id);
         read(state.blobs.get(&id).unwrap_or(&blob::Blobs::default()), state.blob_usage(id), &pending)
     }
@@ -235,7 +235,7 @@ impl<'a> Transaction<'a> {
     /// Whether the account has blobs at all.
     pub fn has_blobs(&self) -> bool {
         self.shared.state().blobs.get(&self.slot.id).is_some_and(|blobs| !blobs.0.is_empty())
-            || !self.ahead().blobs.is_empty()
+            || !self.pending().blobs.is_empty()
     }
 
     /// The account's key.
@@ -287,7 +287,7 @@ impl<'a> Transaction<'a> {
             tree.keep_layers(crate::slot::TREE_LAYERS);
         }
         let changes: Vec<_> = draft.parts.iter().filter_map(blob_change).collect();
-        let generation = self.working.generation;
+        let generation = self.transaction_state.generation;
         let number = self.slot.queued.load(Ordering::Relaxed) + 1;
         let mut row = self.row().clone();
         row.advance(&draft);
@@ -308,14 +308,14 @@ impl<'a> Transaction<'a> {
             let (transaction, why) = *refused;
             return (transaction.done)(Err(why));
         }
-        let ahead = self.ahead_mut();
-        ahead.row = row;
-        ahead.tree = tree.or_else(|| ahead.tree.take());
+        let pending = self.pending_mut();
+        pending.row = row;
+        pending.tree = tree.or_else(|| pending.tree.take());
         if !blocks.is_empty() {
-            ahead.blocks.push_back((number, blocks));
+            pending.blocks.push_back((number, blocks));
         }
         if !changes.is_empty() {
-            ahead.blobs.push_back((number, changes));
+            pending.blobs.push_back((number, changes));
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::layout::{Paths, check_key, corrupt, decode_layout, read_floor};
 use crate::open::build_shared;
 use crate::options::{Dependencies, Options};
 use crate::read_cache::ReadCache;
-use crate::shared::{EVENTS, Fault, Shared};
+use crate::shared::{EVENTS, StoreReadError, Shared};
 use crate::storage::Storage;
 use crate::transaction::key;
 use crate::witness::Witnesses;
@@ -156,11 +156,11 @@ fn frames(shared: &Shared, verified: &mut Verified) {
                 offset += bytes.len() as u64;
                 pending.extend_from_slice(&bytes);
             }
-            Ok(_) | Err(Fault::Gone) => {
+            Ok(_) | Err(StoreReadError::Released) => {
                 verified.faults.push(format!("events are missing from byte {offset} on"));
                 return;
             }
-            Err(Fault::Damaged(why)) => {
+            Err(StoreReadError::Corrupt(why)) => {
                 verified.faults.push(format!("event store, byte {offset}: {why}"));
                 return;
             }

@@ -30,7 +30,7 @@ const IDLE: Duration = Duration::from_secs(1);
 pub struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) sequence: Sequence,
-    pub(crate) helper: Option<Background>,
+    pub(crate) background: Option<Background>,
     /// Set while a job that maintains an embedded node is queued.
     pub(crate) maintaining: Arc<AtomicBool>,
     /// Set while blob files are imported, and the monotonic time of the next attempt.
@@ -63,13 +63,13 @@ struct BatchOutcome {
     committed: Vec<Committed>,
     /// Barriers, which only wait for the others.
     waiting: Vec<QueuedTransaction>,
-    refused: Vec<(QueuedTransaction, CommitError)>,
+    rejected: Vec<(QueuedTransaction, CommitError)>,
 }
 
 impl BatchOutcome {
     fn reject(&mut self, transaction: QueuedTransaction, why: CommitError) {
         reject_dependents(&transaction);
-        self.refused.push((transaction, why));
+        self.rejected.push((transaction, why));
     }
 }
 
@@ -105,7 +105,7 @@ impl Worker {
     /// # Errors
     /// A thread could not be created.
     pub fn spawn(mut self) -> std::io::Result<Running> {
-        self.helper = Some(Background::spawn(&self.shared)?);
+        self.background = Some(Background::spawn(&self.shared)?);
         let shared = Arc::clone(&self.shared);
         let thread = std::thread::Builder::new().name("pds-writer".into()).spawn(move || self.run())?;
         Ok(Running { shared, thread })
@@ -120,7 +120,7 @@ impl Worker {
         let mut writes = Vec::new();
         for transaction in transactions {
             if depends_on_rejected(&transaction) {
-                outcome.refused.push((transaction, CommitError::Overtaken));
+                outcome.rejected.push((transaction, CommitError::Overtaken));
             } else if transaction.draft.parts.is_empty() {
                 outcome.waiting.push(transaction);
             } else {
@@ -167,7 +167,7 @@ impl Worker {
 
     fn commit_alone(&mut self, transaction: QueuedTransaction, outcome: &mut BatchOutcome) {
         if depends_on_rejected(&transaction) {
-            return outcome.refused.push((transaction, CommitError::Overtaken));
+            return outcome.rejected.push((transaction, CommitError::Overtaken));
         }
         let mut committed = self.commit_drafts(&[&transaction.draft], transaction.urgent);
         let mut fell_back = false;
@@ -212,7 +212,7 @@ impl Worker {
     /// Delivers the results of a batch that is applied.
     fn respond(&self, outcome: BatchOutcome) {
         let mut raised: Vec<Arc<Slot>> =
-            outcome.refused.iter().filter_map(|(transaction, _)| slot_of(transaction)).collect();
+            outcome.rejected.iter().filter_map(|(transaction, _)| slot_of(transaction)).collect();
         // The first account is recorded before its creation is acknowledged.
         if self.shared.witnesses.is_new() && !self.shared.state().accounts.is_empty() {
             self.shared.write_witnesses();
@@ -233,10 +233,10 @@ impl Worker {
         }
         // New transactions now start again from the durable state.
         for slot in raised {
-            slot.generation.store(slot.refused_below.load(Ordering::Relaxed), Ordering::Release);
+            slot.generation.store(slot.writer_generation.load(Ordering::Relaxed), Ordering::Release);
         }
-        lock(&self.shared.stats).turns_refused += outcome.refused.len() as u64;
-        for (transaction, why) in outcome.refused {
+        lock(&self.shared.stats).turns_refused += outcome.rejected.len() as u64;
+        for (transaction, why) in outcome.rejected {
             settled(&transaction);
             (transaction.done)(Err(why));
         }
@@ -310,7 +310,7 @@ impl Worker {
     }
 
     /// Commits and applies drafts synchronously. Used at startup, when there are no other writers.
-    pub(crate) fn settle(&mut self, drafts: Vec<Draft>) -> Result<(), CommitError> {
+    pub(crate) fn commit_sync(&mut self, drafts: Vec<Draft>) -> Result<(), CommitError> {
         let (sender, receiver) = std::sync::mpsc::channel();
         let transactions = drafts.into_iter().map(|draft| {
             let sender = sender.clone();
@@ -335,7 +335,7 @@ fn depends_on_rejected(transaction: &QueuedTransaction) -> bool {
         || transaction
             .slot
             .as_ref()
-            .is_some_and(|(slot, generation)| *generation < slot.refused_below.load(Ordering::Relaxed))
+            .is_some_and(|(slot, generation)| *generation < slot.writer_generation.load(Ordering::Relaxed))
 }
 
 /// Causes the transactions that depend on this one to be rejected.
@@ -344,7 +344,7 @@ fn reject_dependents(transaction: &QueuedTransaction) {
         chain.store(true, Ordering::Relaxed);
     }
     if let Some((slot, generation)) = &transaction.slot {
-        slot.refused_below.fetch_max(generation + 1, Ordering::Relaxed);
+        slot.writer_generation.fetch_max(generation + 1, Ordering::Relaxed);
     }
 }
 

@@ -88,7 +88,7 @@ impl Host {
             let RecordWrite { action, collection, rkey, record, swap_record } = write;
             let rkey = match (rkey, action) {
                 (Some(rkey), _) => rkey,
-                (None, Action::Create) => Tid::new(self.shared.now_once().0, self.shared.clock_id).to_string(),
+                (None, Action::Create) => Tid::new(self.shared.unique_now().0, self.shared.clock_id).to_string(),
                 (None, _) => return Err(WriteRefused::Invalid("a record key is required".into())),
             };
             let path = format!("{collection}/{rkey}");
@@ -151,7 +151,7 @@ fn combine(
 }
 
 /// A quick filter: a record that refers to a blob contains the text `blob`, or `mimeType` in the legacy form.
-fn may_refer(record: &[u8]) -> bool {
+fn may_reference_blob(record: &[u8]) -> bool {
     ["blob", "mimeType"].iter().any(|mark| record.windows(mark.len()).any(|window| window == mark.as_bytes()))
 }
 
@@ -166,7 +166,7 @@ fn blob_changes(
         Change::Create(record) | Change::Update(record) => Some(record.clone()),
         Change::Delete => None,
     };
-    let refers = writes.iter().filter_map(record).any(|record| may_refer(&record));
+    let refers = writes.iter().filter_map(record).any(|record| may_reference_blob(&record));
     let held = open_transaction.has_blobs();
     if !refers && !held {
         return Ok(Vec::new());
@@ -175,12 +175,12 @@ fn blob_changes(
     let corrupt = |error: data::DataError| ReadError::Damaged(format!("invalid record: {error}"));
     let mut values: Vec<(Option<Value>, Option<Value>)> = Vec::with_capacity(writes.len());
     for (write, operation) in writes.iter().zip(&prepared.operations) {
-        let after = record(write).filter(|record| may_refer(record)).map(data::decode).transpose().map_err(invalid)?;
+        let after = record(write).filter(|record| may_reference_blob(record)).map(data::decode).transpose().map_err(invalid)?;
         let before = match operation.previous.filter(|_| held) {
             None => None,
             Some(cid) => match blocks.block(&cid) {
                 Some(bytes) => {
-                    Some(bytes).filter(|bytes| may_refer(bytes)).map(data::decode).transpose().map_err(corrupt)?
+                    Some(bytes).filter(|bytes| may_reference_blob(bytes)).map(data::decode).transpose().map_err(corrupt)?
                 }
                 None => return Err(blocks.explain(highwater_repo::mst::TreeError::Missing(cid)).into()),
             },

@@ -16,25 +16,25 @@ use highwater_pds::AccountId;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use support::{SetClock, batch, new_account, put};
+use support::{ManualClock, batch, new_account, put};
 
 /// Accounts that are written to.
 const ACCOUNTS: usize = 100;
 /// The limit per account under load, from "Memory limits" in `docs/performance.md`.
 const LOADED_BYTES_MAX: i64 = 100_000;
 /// The limit for an account that is idle again, above its size after startup.
-const RESTED_BYTES_MAX: i64 = 6_000;
+const IDLE_BYTES_MAX: i64 = 6_000;
 
 /// A PDS on the real disk, since simulated files would count as memory.
 struct Server {
     host: Host,
     worker: Worker,
-    clock: Arc<SetClock>,
+    clock: Arc<ManualClock>,
 }
 
 impl Server {
     fn open(directory: &Path, memory_bytes_max: u64) -> Self {
-        let clock = SetClock::new();
+        let clock = ManualClock::new();
         let mut options = Options { memory_bytes_max, ..Options::new(directory, "pds.example") };
         options.log.segment_bytes = 16 << 20;
         let dependencies = Dependencies {
@@ -63,13 +63,13 @@ impl Server {
     }
 
     /// Advances the clock to trigger a cache trim.
-    fn rest(&mut self) {
+    fn trim_caches(&mut self) {
         self.clock.advance(1_500);
         self.worker.run_once();
     }
 
     /// Allocated bytes, excluding the buffer of recent firehose frames, which has its own global limit.
-    fn held(&self) -> i64 {
+    fn allocated_bytes(&self) -> i64 {
         counting::held() - self.host.status().ring.bytes as i64
     }
 }
@@ -86,11 +86,11 @@ fn durable_writes_are_not_held_in_memory(folder: &Path) {
     let (others, accounts) = (server.accounts(10), server.accounts(10));
     server.write(&others, || records(0..100, 4_000));
     server.write(&accounts, || records(0..1, 10));
-    server.rest();
-    let before = server.held();
+    server.trim_caches();
+    let before = server.allocated_bytes();
     server.write(&accounts, || records(1..101, 4_000));
-    server.rest();
-    let each = (server.held() - before) / accounts.len() as i64;
+    server.trim_caches();
+    let each = (server.allocated_bytes() - before) / accounts.len() as i64;
     println!("400 kB in one commit: {each} B are held of each account");
     assert!(each <= LOADED_BYTES_MAX, "{each} B");
 }
@@ -99,16 +99,16 @@ fn account_memory_is_limited_under_load_and_when_idle(folder: &Path) {
     let mut server = Server::open(&folder.join("many"), 64 << 20);
     let first = server.accounts(2);
     server.write(&first, || records(0..100, 150));
-    server.rest();
-    let before = server.held();
+    server.trim_caches();
+    let before = server.allocated_bytes();
     let accounts = server.accounts(ACCOUNTS);
-    let when_new = (server.held() - before) / ACCOUNTS as i64;
+    let when_new = (server.allocated_bytes() - before) / ACCOUNTS as i64;
     server.write(&accounts, || records(0..100, 150));
     for key in 100..110 {
         server.write(&accounts, || records(key..key + 1, 150));
     }
-    let loaded = (server.held() - before) / ACCOUNTS as i64;
-    server.rest();
+    let loaded = (server.allocated_bytes() - before) / ACCOUNTS as i64;
+    server.trim_caches();
     let reported = server.host.status().memory_bytes / ACCOUNTS as u64;
     println!(
         "an account: {when_new} B when it is new, {loaded} B under load, of which the status reports {reported} B"
@@ -117,16 +117,16 @@ fn account_memory_is_limited_under_load_and_when_idle(folder: &Path) {
     drop((server, accounts));
     // Repeat with a cache limit of zero.
     let mut server = Server::open(&folder.join("many"), 0);
-    server.rest();
-    let before = server.held();
+    server.trim_caches();
+    let before = server.allocated_bytes();
     let accounts: Vec<AccountId> = server.host.state(|state| state.accounts.keys().copied().collect());
     server.write(&accounts, || records(200..201, 150));
-    server.rest();
+    server.trim_caches();
     server.write(&accounts, || records(201..202, 150));
-    server.rest();
-    let rested = (server.held() - before) / accounts.len() as i64;
+    server.trim_caches();
+    let rested = (server.allocated_bytes() - before) / accounts.len() as i64;
     println!("at rest {rested} B more than after a start");
-    assert!(rested <= RESTED_BYTES_MAX, "{rested} B");
+    assert!(rested <= IDLE_BYTES_MAX, "{rested} B");
 }
 
 #[test]

@@ -12,27 +12,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Disk space reserved for the unwritten part of an upload.
 pub(super) struct SpaceReservation {
-    announced: Arc<Mutex<u64>>,
+    reserved_bytes: Arc<Mutex<u64>>,
     left: u64,
 }
 
 impl SpaceReservation {
-    /// The caller has already added `left` to `announced`.
-    pub(super) fn new(announced: Arc<Mutex<u64>>, left: u64) -> Self {
-        Self { announced, left }
+    /// The caller has already added `left` to `reserved_bytes`.
+    pub(super) fn new(reserved_bytes: Arc<Mutex<u64>>, left: u64) -> Self {
+        Self { reserved_bytes, left }
     }
 
     /// Releases bytes that now show in the disk's own usage.
-    fn wrote(&mut self, bytes: u64) {
+    fn release(&mut self, bytes: u64) {
         let bytes = bytes.min(self.left);
         self.left -= bytes;
-        *self.announced.lock().unwrap_or_else(PoisonError::into_inner) -= bytes;
+        *self.reserved_bytes.lock().unwrap_or_else(PoisonError::into_inner) -= bytes;
     }
 }
 
 impl Drop for SpaceReservation {
     fn drop(&mut self) {
-        self.wrote(self.left);
+        self.release(self.left);
     }
 }
 
@@ -107,7 +107,7 @@ impl Upload {
         }
         self.file.write_at(bytes, self.bytes)?;
         self.bytes += bytes.len() as u64;
-        self.reservation.wrote(bytes.len() as u64);
+        self.reservation.release(bytes.len() as u64);
         self.hasher.update(bytes);
         let head_left = HEAD_BYTES - self.head.len();
         self.head.extend_from_slice(&bytes[..bytes.len().min(head_left)]);

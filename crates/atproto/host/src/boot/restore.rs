@@ -44,10 +44,10 @@ pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restore
         persist_floor(&shared)?;
         announce_accounts(worker, id)?;
         if let (true, Plan::Begin { floor, .. }) = (active(Bug::RaiseFloorLate), &plan) {
-            worker.settle(vec![Draft::new(shared.now()).fact(Fact::Floor(*floor))])?;
+            worker.commit_sync(vec![Draft::new(shared.now()).fact(Fact::Floor(*floor))])?;
         }
         boot.announced = announce(worker)?;
-        worker.settle(vec![restore::done(id, shared.now())])?;
+        worker.commit_sync(vec![restore::done(id, shared.now())])?;
     }
     let report = write_report(&shared, id, boot)?;
     remove_marker(&shared)?;
@@ -75,7 +75,7 @@ fn begin(worker: &mut Worker, id: u64, floor: u64, rev_min: Option<Tid>) -> Resu
     if active(Bug::RaiseFloorLate) {
         begin.parts.retain(|part| !matches!(part, Part::Fact(Fact::Floor(_))));
     }
-    Ok(worker.settle(vec![begin])?)
+    Ok(worker.commit_sync(vec![begin])?)
 }
 
 /// Copies the logged floor to the floor file and the witness files before any event is numbered. This also runs on
@@ -104,7 +104,7 @@ fn announce_accounts(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
             let draft = restore::account(account, id, &signer, shared.now());
             drafts.push(draft.map_err(stop)?.unwrap_or_else(|| restore::supersede(account, &signer, shared.now())));
         }
-        worker.settle(drafts)?;
+        worker.commit_sync(drafts)?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Tests that a backup of a running PDS is consistent, and that `verify` detects faults without changing any file.
 
-use crate::support::{DATA, Server, SetClock, batch, options, put, seqs, try_open};
+use crate::support::{DATA, Server, ManualClock, batch, options, put, seqs, try_open};
 use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 fn dependencies(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Dependencies {
-    Dependencies { disk: Arc::new(disk.clone()), clock: SetClock::new(), random: Box::new(SplitMix::new(9)), sealer }
+    Dependencies { disk: Arc::new(disk.clone()), clock: ManualClock::new(), random: Box::new(SplitMix::new(9)), sealer }
 }
 
 fn key(seed: u64) -> Arc<dyn SecretCipher> {
@@ -28,7 +28,7 @@ fn key(seed: u64) -> Arc<dyn SecretCipher> {
 
 /// A stopped PDS with records in both its store and its WAL, and a session secret.
 fn stopped(seed: u64, sealer: Option<Arc<dyn SecretCipher>>) -> SimDisk {
-    let (disk, clock) = (SimDisk::new(seed), SetClock::new());
+    let (disk, clock) = (SimDisk::new(seed), ManualClock::new());
     let dependencies = Dependencies { clock: clock.clone(), ..dependencies(&disk, sealer) };
     let (host, worker, boot) = Host::open(options(), dependencies).expect("it opens");
     let mut server = Server { disk: disk.clone(), clock, host, worker, boot };
@@ -129,7 +129,7 @@ fn newer_version_is_not_reported_as_corrupt() {
         let disk = disk.fork(1);
         files::replace(&disk, path, &later(bytes.clone())).expect("written");
         let verified = verify(options(), dependencies(&disk, None)).expect_err("it is later");
-        let mut refused = vec![verified, try_open(&disk, &SetClock::new(), options(), 1).err().expect("it is later")];
+        let mut refused = vec![verified, try_open(&disk, &ManualClock::new(), options(), 1).err().expect("it is later")];
         if *path == paths.layout() {
             match mark_restored(&disk, Path::new(DATA), 1, (None, None)) {
                 Err(highwater_host::MarkError::Open(error)) => refused.push(error),
@@ -256,7 +256,7 @@ fn backup_during_checkpoint_includes_acknowledged_writes() {
 fn verify_detects_bit_flips_in_a_backup() {
     let disk = stopped(6, None);
     let to = Path::new("/copy/pds");
-    let clock = SetClock::new();
+    let clock = ManualClock::new();
     let Server { worker, host, .. } = try_open(&disk, &clock, options(), 1).expect("it opens");
     let running = worker.spawn().expect("threads");
     host.backup(to).expect("copied");

@@ -1,6 +1,6 @@
 //! Tests when the PDS serves, expires and deletes blobs, and that blobs and refresh tokens survive power failures.
 
-use crate::support::{self, Server, SetClock, options, write_of};
+use crate::support::{self, Server, ManualClock, options, write_of};
 use highwater_disk::SimDisk;
 use highwater_host::blobs::{BlobError, KeepError, Kept};
 use highwater_host::{Action, RecordWrite, WriteRefused};
@@ -27,7 +27,7 @@ pub fn upload(server: &mut Server, account: AccountId, bytes: &[u8]) -> Result<K
     thread.join().expect("no panic")
 }
 
-pub fn referring(rkey: &str, blob: &[u8]) -> RecordWrite {
+pub fn put_with_blob(rkey: &str, blob: &[u8]) -> RecordWrite {
     let text = |text: &str| Value::Text(text.to_owned());
     let reference = [
         ("$type", text("blob")),
@@ -64,11 +64,11 @@ fn stored_blob_bytes(server: &Server) -> u64 {
 fn blob_is_served_from_first_reference_to_last() {
     let mut server = Server::new(1);
     let account = server.account();
-    let absent = server.try_write(account, vec![referring("a", b"picture")]);
+    let absent = server.try_write(account, vec![put_with_blob("a", b"picture")]);
     assert!(matches!(absent, Err(WriteRefused::Blob(ReferenceError::Absent { .. }))), "{absent:?}");
     upload(&mut server, account, b"picture").expect("kept");
     assert_eq!(read(&server, account, b"picture").expect("read"), None, "no record refers to it yet");
-    server.write(account, vec![referring("a", b"picture"), referring("b", b"picture")]);
+    server.write(account, vec![put_with_blob("a", b"picture"), put_with_blob("b", b"picture")]);
     assert_eq!(read(&server, account, b"picture").expect("read").as_deref(), Some(&b"picture"[..]));
     let mut server = server.crash();
     server.write(account, vec![write_of(Action::Delete, "a", None)]);
@@ -84,10 +84,10 @@ fn write_sees_pending_blob_changes() {
     let mut server = Server::new(2);
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
-    server.write(account, vec![referring("a", b"picture")]);
+    server.write(account, vec![put_with_blob("a", b"picture")]);
     // The second write is built while the first, which removes the last reference, is not yet durable.
     let delete = server.host.write(account, support::batch(vec![write_of(Action::Delete, "a", None)]));
-    let refer = server.host.write(account, support::batch(vec![referring("b", b"picture")]));
+    let refer = server.host.write(account, support::batch(vec![put_with_blob("b", b"picture")]));
     server.settle(delete).expect("deleted");
     let refused = server.settle(refer);
     assert!(matches!(refused, Err(WriteRefused::Blob(ReferenceError::Absent { .. }))), "{refused:?}");
@@ -100,7 +100,7 @@ fn only_unreferenced_blobs_expire() {
     for blob in [b"one", b"two"] {
         upload(&mut server, account, blob).expect("kept");
     }
-    server.write(account, vec![referring("a", b"one")]);
+    server.write(account, vec![put_with_blob("a", b"one")]);
     let expire = |server: &mut Server| {
         let host = server.host.clone();
         let thread = std::thread::spawn(move || host.expire_blobs(host.now(), LIFETIME).expect("expired"));
@@ -137,7 +137,7 @@ fn repeated_upload_resets_expiry() {
     }
     assert_eq!(expiring.join().expect("no panic"), Ok(0));
     assert_eq!(server.settle(again), Ok(()));
-    server.write(account, vec![referring("a", b"one")]);
+    server.write(account, vec![put_with_blob("a", b"one")]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn erasure_removes_blobs() {
     let mut server = Server::new(4);
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
-    server.write(account, vec![referring("a", b"picture")]);
+    server.write(account, vec![put_with_blob("a", b"picture")]);
     let erased = server.host.change(account, highwater_pds::lifecycle::Change::Erase);
     server.settle(erased).expect("erased");
     assert_eq!(read(&server, account, b"picture").expect("read"), None);
@@ -160,10 +160,10 @@ fn erasure_removes_blobs() {
 fn referenced_blobs_survive_power_loss() {
     let (mut crashes, mut whole) = (0, 0);
     for stop in (0..400).step_by(3) {
-        let mut server = Server::with(&SimDisk::new(stop), &SetClock::new(), options());
+        let mut server = Server::with(&SimDisk::new(stop), &ManualClock::new(), options());
         let account = server.account();
         server.disk.stop_at(server.disk.operations() + 1 + stop);
-        let acknowledged = work(&mut server, account);
+        let acknowledged = run_workload(&mut server, account);
         crashes += usize::from(server.disk.stopped());
         whole += usize::from(!server.disk.stopped());
         server.disk.clear_faults();
@@ -186,12 +186,12 @@ fn referenced_blobs_survive_power_loss() {
 }
 
 /// Uploads, references and deletes blobs until the disk stops. Returns the blobs that acknowledged records refer to.
-fn work(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
+fn run_workload(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
     let mut referred = Vec::new();
     for round in 0..4u8 {
         let blob = vec![round; 300];
         let Ok(_) = upload(server, account, &blob) else { return referred };
-        let pending = server.host.write(account, support::batch(vec![referring(&format!("key{round}"), &blob)]));
+        let pending = server.host.write(account, support::batch(vec![put_with_blob(&format!("key{round}"), &blob)]));
         let Ok(_) = server.settle(pending) else { return referred };
         referred.push(blob);
         if round % 2 == 1 {

@@ -1,6 +1,6 @@
 //! Tests that the PDS refuses to open, and deletes no file, if its latest checkpoint is corrupt.
 
-use crate::support::{DATA, Server, SetClock, try_open};
+use crate::support::{DATA, Server, ManualClock, try_open};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options};
@@ -33,7 +33,7 @@ fn log_segments(disk: &SimDisk) -> usize {
 }
 
 /// Flips a bit in the index's latest update, which starts at offset `delta`, and checks that opening fails.
-fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
+fn assert_corruption_detected(disk: &SimDisk, clock: &Arc<ManualClock>, saved_options: Options, delta: u64) {
     let (path, end) = index(disk);
     assert!(delta < end, "a delta was written");
     disk.flip_bit(&path, delta + 40).expect("flipped");
@@ -42,7 +42,7 @@ fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
         disk.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(&store)).collect()
     };
     let before = files();
-    let why = try_open(disk, clock, kept, 1).err().expect("it is refused");
+    let why = try_open(disk, clock, saved_options, 1).err().expect("it is refused");
     assert!(matches!(&why, OpenError::Replica(reason) if reason.contains("its WAL begins at")), "{why}");
     assert_eq!((files(), index(disk).1), (before, end), "every file is there, to its last byte");
 }
@@ -59,10 +59,10 @@ fn corrupt_checkpoint_is_rejected_before_cleanup() {
     let delta = index(&server.disk).1.next_multiple_of(4096);
     checkpoint(&mut server);
     server.put(account, "last", "text");
-    let (disk, clock, kept) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
+    let (disk, clock, saved_options) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
     drop((server.worker, server.host));
     assert!(log_segments(&disk) > 0);
-    refused(&disk, &clock, kept, delta);
+    assert_corruption_detected(&disk, &clock, saved_options, delta);
 }
 
 /// Regression: with no record after the checkpoint nothing showed the loss, and the server silently served older state.
@@ -74,8 +74,8 @@ fn corrupt_checkpoint_is_rejected_after_a_clean_shutdown() {
     checkpoint(&mut server);
     server.put(account, "last", "text");
     let delta = index(&server.disk).1.next_multiple_of(4096);
-    let (disk, clock, kept) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
+    let (disk, clock, saved_options) = (server.disk.clone(), Arc::clone(&server.clock), server.host.options().clone());
     server.worker.stop().expect("stopped");
     drop(server.host);
-    refused(&disk, &clock, kept, delta);
+    assert_corruption_detected(&disk, &clock, saved_options, delta);
 }

@@ -4,7 +4,7 @@
 //! directory that records the highest numbers issued, so it survives a rollback of that directory. The *marker* is a
 //! file with which the operator tells startup that the directory was restored.
 
-use crate::support::{self, DATA, Server, SetClock, exists, options, seqs, try_open};
+use crate::support::{self, DATA, Server, ManualClock, exists, options, seqs, try_open};
 use highwater_disk::{Disk as _, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options, files, forget, mark_restored};
@@ -20,7 +20,7 @@ fn with_external_witness() -> Options {
 
 /// A machine on which backups are restored in turn.
 struct Machine {
-    clock: Arc<SetClock>,
+    clock: Arc<ManualClock>,
     server: Option<Server>,
     options: Options,
     /// The highest sequence number ever issued.
@@ -34,7 +34,7 @@ impl Machine {
     fn new(seed: u64, options: Options) -> Self {
         let disk = SimDisk::new(seed);
         highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("created");
-        let clock = SetClock::new();
+        let clock = ManualClock::new();
         let server = Server::with(&disk, &clock, options.clone());
         Self { clock, server: Some(server), options, newest: 0, restores: 0, seq_min: None }
     }
@@ -248,7 +248,7 @@ fn opening_a_backup_preserves_its_age() {
 fn witness_is_written_before_first_account_is_acknowledged() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
-        let Server { worker, host, .. } = Server::with(&disk, &SetClock::new(), beside());
+        let Server { worker, host, .. } = Server::with(&disk, &ManualClock::new(), beside());
         let running = worker.spawn().expect("threads");
         host.create_account(support::new_account()).wait().expect("an account");
         assert!(exists(&disk, Path::new(BESIDE)));

@@ -1,7 +1,7 @@
 //! Tests that the operator can lock (suspend) an account on a full disk, with a full WAL, and under heavy writes. The
 //! *reserve* is WAL space that ordinary writes may not use. See `docs/adr/0010-room-for-locks.md`.
 
-use crate::support::{Server, SetClock, batch, join, open_node, options, put};
+use crate::support::{Server, ManualClock, batch, join, open_node, options, put};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_host::{Change, CommitError, Pending, WriteRefused, Written};
@@ -9,7 +9,7 @@ use highwater_node::Unavailable;
 use highwater_pds::AccountId;
 use highwater_stream::{Create, Operation as StreamOperation};
 
-type Writing = Pending<Result<Written, WriteRefused>>;
+type PendingWrite = Pending<Result<Written, WriteRefused>>;
 
 /// The cause of the lack of space.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,7 @@ fn server(shortage: Shortage) -> (Server, Vec<AccountId>) {
     if matches!(shortage, Shortage::LogFull) {
         kept.log.log_bytes_max = 4 * kept.log.segment_bytes;
     }
-    let mut server = Server::with(&SimDisk::new(21), &SetClock::new(), kept);
+    let mut server = Server::with(&SimDisk::new(21), &ManualClock::new(), kept);
     let accounts: Vec<_> = (0..12).map(|_| server.account()).collect();
     accounts.iter().for_each(|account| drop(server.put(*account, "a", "one")));
     match shortage {
@@ -36,7 +36,7 @@ fn server(shortage: Shortage) -> (Server, Vec<AccountId>) {
 }
 
 /// Submits four writes of `bytes` bytes each.
-fn submit_four_writes(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<Writing> {
+fn submit_four_writes(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<PendingWrite> {
     let writes = (0..4).map(|n| put(&format!("r{round}-{n}"), &"z".repeat(bytes)));
     writes.map(|write| server.host.write(account, batch(vec![write]))).collect()
 }
@@ -75,7 +75,7 @@ fn write_batch_cannot_use_the_lock_reserve() {
 /// writes are rejected, but must leave space for locks.
 #[test]
 fn streams_cannot_use_the_lock_reserve() {
-    let (disk, clock) = (SimDisk::new(21), SetClock::new());
+    let (disk, clock) = (SimDisk::new(21), ManualClock::new());
     let node = open_node(&disk);
     let (host, worker, boot) = join(&node, &disk, &clock).expect("it opens").expect("it leads");
     let mut server = Server { disk, clock, host, worker, boot };
@@ -132,8 +132,8 @@ fn lock_succeeds_on_full_disk_with_writes_in_flight() {
 #[test]
 fn lock_is_accepted_by_a_full_queue() {
     let (mut server, accounts) = server(Shortage::LogFull);
-    let mut writing: Vec<Writing> = Vec::new();
-    let busy = |write: &mut Writing| write.try_take() == Some(Err(WriteRefused::Unsettled(CommitError::Busy)));
+    let mut writing: Vec<PendingWrite> = Vec::new();
+    let busy = |write: &mut PendingWrite| write.try_take() == Some(Err(WriteRefused::Unsettled(CommitError::Busy)));
     for round in 0.. {
         let mut write = server.host.write(accounts[0], batch(vec![put(&format!("k{round}"), &"z".repeat(900_000))]));
         if busy(&mut write) {

@@ -1,8 +1,8 @@
 //! Tests the upgrade of a PDS directory from layout (format version) 1. It must lose no data and send no firehose
 //! event, wherever the power is cut.
 
-use crate::blobs::{read, referring, upload};
-use crate::support::{DATA, Server, SetClock, exists, join, open_node, options, record, try_open};
+use crate::blobs::{read, put_with_blob, upload};
+use crate::support::{DATA, Server, ManualClock, exists, join, open_node, options, record, try_open};
 use bytes::Bytes;
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, SimDisk, create_directory_durably};
@@ -42,7 +42,7 @@ fn legacy() -> Legacy {
     server.put(account, "note", "kept");
     for (number, blob) in blobs().iter().enumerate() {
         upload(&mut server, account, blob).expect("kept");
-        server.write(account, vec![referring(&format!("blob{number}"), blob)]);
+        server.write(account, vec![put_with_blob(&format!("blob{number}"), blob)]);
     }
     let frames = server.frames();
     drop((server.worker, server.host));
@@ -92,7 +92,7 @@ fn check(mut server: Server, legacy: &Legacy) {
 #[test]
 fn migration_survives_a_power_cut_at_every_operation() {
     let legacy = legacy();
-    let clock = SetClock::new();
+    let clock = ManualClock::new();
     let intact = legacy.disk.fork(0);
     let first = intact.operations();
     let mut server = Server::with(&intact, &clock, options());
@@ -116,7 +116,7 @@ fn migration_survives_a_power_cut_at_every_operation() {
 #[test]
 fn a_download_continues_when_its_blob_is_imported() {
     let legacy = legacy();
-    let mut server = Server::with(&legacy.disk, &SetClock::new(), options());
+    let mut server = Server::with(&legacy.disk, &ManualClock::new(), options());
     let [_, blob] = blobs();
     let cid = Cid::of(Codec::Raw, &blob);
     let (mut reader, ..) = server.host.open_blob(legacy.account, &cid).expect("opened").expect("public");
@@ -133,7 +133,7 @@ fn a_download_continues_when_its_blob_is_imported() {
 #[test]
 fn migration_on_a_node_survives_a_power_cut_at_every_operation() {
     let legacy = legacy();
-    let clock = SetClock::new();
+    let clock = ManualClock::new();
     for cut in 0.. {
         let disk = legacy.disk.fork(cut);
         let node = open_node(&disk);

@@ -1,6 +1,6 @@
 //! Cuts power at every disk operation and checks that nothing a client saw is lost.
 
-use crate::support::{self, Message, Server, SetClock, batch, check_chains, put, record, seqs, try_open};
+use crate::support::{self, Message, Server, ManualClock, batch, check_chains, put, record, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::{Change, Options, Pending, Subscription};
@@ -18,7 +18,7 @@ struct Seen {
     accounts: Vec<AccountId>,
 }
 
-fn small() -> Options {
+fn small_options() -> Options {
     let mut options = support::options();
     // Checkpoint every few transactions, and use several WAL segments.
     options.checkpoint_bytes = 12 << 10;
@@ -101,7 +101,7 @@ fn check(server: &mut Server, seen: &Seen) {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let intact = SimDisk::new(7);
-    let mut server = Server::with(&intact, &SetClock::new(), small());
+    let mut server = Server::with(&intact, &ManualClock::new(), small_options());
     let begun = intact.operations();
     let mut seen = Seen::default();
     run(&mut server, &mut seen);
@@ -110,14 +110,14 @@ fn acknowledged_writes_survive_power_loss() {
     let end = intact.operations();
     drop(server);
     for stop in begun..end {
-        let (disk, clock) = (SimDisk::new(7 + stop), SetClock::new());
-        let mut server = Server::with(&disk, &clock, small());
+        let (disk, clock) = (SimDisk::new(7 + stop), ManualClock::new());
+        let mut server = Server::with(&disk, &clock, small_options());
         disk.stop_at(stop);
         let mut seen = Seen::default();
         run(&mut server, &mut seen);
         drop(server);
         disk.power_loss();
-        let mut server = try_open(&disk, &clock, small(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
+        let mut server = try_open(&disk, &clock, small_options(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
         assert_eq!(server.boot.frames, 0, "stop {stop}: startup after a crash sends no event");
         check(&mut server, &seen);
     }
@@ -127,43 +127,43 @@ fn acknowledged_writes_survive_power_loss() {
 fn nothing_is_visible_before_the_sync() {
     use highwater_disk::watched::{Call, WatchedDisk, Watcher};
     use std::sync::Mutex;
-    struct Look(Mutex<Option<Box<dyn FnMut() + Send>>>);
-    impl Watcher for Look {
+    struct CallbackWatcher(Mutex<Option<Box<dyn FnMut() + Send>>>);
+    impl Watcher for CallbackWatcher {
         fn before(&self, call: Call, path: &std::path::Path, _bytes: u64) {
             if call == Call::Sync
                 && path.to_string_lossy().contains("/log/")
-                && let Some(look) = self.0.lock().expect("not poisoned").as_mut()
+                && let Some(callback) = self.0.lock().expect("not poisoned").as_mut()
             {
-                look();
+                callback();
             }
         }
     }
-    let (disk, clock) = (SimDisk::new(3), SetClock::new());
-    let look = Arc::new(Look(Mutex::new(None)));
+    let (disk, clock) = (SimDisk::new(3), ManualClock::new());
+    let callback = Arc::new(CallbackWatcher(Mutex::new(None)));
     let dependencies = highwater_host::Dependencies {
-        disk: Arc::new(WatchedDisk::new(disk, Arc::clone(&look) as Arc<dyn Watcher>)),
+        disk: Arc::new(WatchedDisk::new(disk, Arc::clone(&callback) as Arc<dyn Watcher>)),
         clock: Arc::clone(&clock) as Arc<dyn highwater_base::Clock>,
         random: Box::new(highwater_base::random::SplitMix::new(1)),
         sealer: None,
     };
-    let (host, mut worker, _) = highwater_host::Host::open(small(), dependencies).expect("it opens");
+    let (host, mut worker, _) = highwater_host::Host::open(small_options(), dependencies).expect("it opens");
     let mut created = host.create_account(support::new_account());
     worker.run_once();
     let account = created.try_take().expect("a response").expect("an account");
     let head = host.head(account).expect("a head");
     let pending = Arc::new(Mutex::new(host.write(account, batch(vec![put("a", "one")]))));
     let live = Arc::new(Mutex::new(host.subscribe(None).expect("subscribed")));
-    let looked = Arc::new(Mutex::new(0));
-    let (seen, waiting, counted, reader) = (Arc::clone(&live), Arc::clone(&pending), Arc::clone(&looked), host.clone());
-    *look.0.lock().expect("not poisoned") = Some(Box::new(move || {
+    let checks = Arc::new(Mutex::new(0));
+    let (seen, waiting, counted, reader) = (Arc::clone(&live), Arc::clone(&pending), Arc::clone(&checks), host.clone());
+    *callback.0.lock().expect("not poisoned") = Some(Box::new(move || {
         assert!(seen.lock().expect("not poisoned").take().is_none(), "a frame was sent before the sync");
         assert!(waiting.lock().expect("not poisoned").try_take().is_none(), "a response was sent before the sync");
         assert_eq!(reader.head(account), Ok(head), "a reader saw it before the sync");
         *counted.lock().expect("not poisoned") += 1;
     }));
     worker.run_once();
-    *look.0.lock().expect("not poisoned") = None;
-    assert!(*looked.lock().expect("not poisoned") > 0);
+    *callback.0.lock().expect("not poisoned") = None;
+    assert!(*checks.lock().expect("not poisoned") > 0);
     assert!(live.lock().expect("not poisoned").take().is_some());
     assert!(pending.lock().expect("not poisoned").try_take().expect("a response").is_ok());
     assert_ne!(host.head(account), Ok(head));

@@ -3,7 +3,7 @@
 //! The operator signals a restore with a *marker* file. The *lost run* is what the server did after the backup was
 //! taken. A *fresh commit* has the same data at a new revision.
 
-use crate::support::{self, DATA, Message, Server, SetClock, check_chains, exists, options, seqs, try_open};
+use crate::support::{self, DATA, Message, Server, ManualClock, check_chains, exists, options, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::files;
@@ -21,20 +21,20 @@ use std::sync::Arc;
 /// A backup, and what the server sent between the backup and its loss.
 struct Lost {
     copy: SimDisk,
-    clock: Arc<SetClock>,
+    clock: Arc<ManualClock>,
     /// Everything that was ever sent.
     sent: Vec<Bytes>,
     active: Vec<AccountId>,
     locked: AccountId,
-    gone: AccountId,
+    decommissioned: AccountId,
 }
 
 fn lost_run(seed: u64) -> Lost {
     let mut server = Server::new(seed);
     let active: Vec<_> = (0..3).map(|_| server.account()).collect();
-    let (locked, gone) = (server.account(), server.account());
+    let (locked, decommissioned) = (server.account(), server.account());
     active.iter().for_each(|account| drop(server.put(*account, "kept", "before the copy")));
-    for (account, change) in [(locked, Change::Lock), (gone, Change::Decommission)] {
+    for (account, change) in [(locked, Change::Lock), (decommissioned, Change::Decommission)] {
         let pending = server.host.change(account, change);
         assert_eq!(server.settle(pending), Ok(true));
     }
@@ -48,7 +48,7 @@ fn lost_run(seed: u64) -> Lost {
         active.iter().for_each(|account| drop(server.put(*account, &format!("lost{round}"), "after the copy")));
     }
     let sent = server.frames();
-    Lost { copy, clock, sent, active, locked, gone }
+    Lost { copy, clock, sent, active, locked, decommissioned }
 }
 
 fn marker() -> std::path::PathBuf {
@@ -72,7 +72,7 @@ fn check(server: &Server, lost: &Lost) {
     check_chains(&frames);
     let events = by_account(&frames, newest_lost);
     assert_eq!(events.len(), lost.active.len() + 1, "one account has nothing to announce");
-    assert!(!events.contains_key(&did(lost.gone)));
+    assert!(!events.contains_key(&did(lost.decommissioned)));
     assert_eq!(events[&did(lost.locked)].len(), 1);
     assert_eq!(events[&did(lost.locked)][0].text("status").as_deref(), Some("suspended"));
     for account in &lost.active {

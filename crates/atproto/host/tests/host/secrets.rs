@@ -1,6 +1,6 @@
 //! Tests that signing keys and the session secret are encrypted on disk, and that a wrong or missing key is rejected.
 
-use crate::support::{Server, SetClock, options};
+use crate::support::{Server, ManualClock, options};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
 use highwater_host::key_file::KeyFile;
@@ -16,7 +16,7 @@ fn key(seed: u64) -> Arc<dyn SecretCipher> {
 }
 
 fn open(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Result<Server, OpenError> {
-    let clock = SetClock::new();
+    let clock = ManualClock::new();
     let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),
         clock: clock.clone(),

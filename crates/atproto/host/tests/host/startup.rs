@@ -4,7 +4,7 @@
 //! *zone* is the domain that accounts are named under. A *witness* is a file outside the PDS directory that records the
 //! highest numbers issued, so that a rollback can be detected.
 
-use crate::support::{self, Message, Server, SetClock, options, put, try_open};
+use crate::support::{self, Message, Server, ManualClock, options, put, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::files;
 use highwater_host::{Change, Options};
@@ -57,7 +57,7 @@ fn startup_in_another_zone_is_rejected() {
         ("localhost:4437", &["pds.example"]),
     ] {
         let settings = |zone: &str| Options { zone: zone.to_owned(), ..options() };
-        let (disk, clock) = (SimDisk::new(8), SetClock::new());
+        let (disk, clock) = (SimDisk::new(8), ManualClock::new());
         // Without accounts, the zone can still change.
         drop(Server::with(&disk, &clock, settings(others[0])).worker);
         let mut server = Server::with(&disk.fork(1), &clock, settings(theirs));
@@ -84,7 +84,7 @@ fn with_external_witness() -> Options {
 
 #[test]
 fn rollback_is_detected_by_witness_and_clock() {
-    let (disk, clock) = (SimDisk::new(3), SetClock::new());
+    let (disk, clock) = (SimDisk::new(3), ManualClock::new());
     highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("created");
     let mut server = Server::with(&disk, &clock, with_external_witness());
     let account = server.account();
@@ -113,7 +113,7 @@ fn rollback_is_detected_by_witness_and_clock() {
 /// Regression: an unwritable witness was only logged, and went unnoticed until a restore.
 #[test]
 fn witness_write_error_shows_in_status() {
-    let (disk, clock) = (SimDisk::new(9), SetClock::new());
+    let (disk, clock) = (SimDisk::new(9), ManualClock::new());
     let mut server = Server::with(&disk, &clock, with_external_witness());
     server.account();
     let status = server.host.status();
@@ -130,7 +130,7 @@ fn evicting_idle_accounts_changes_no_result() {
     let mut few = options();
     few.memory_bytes_max = 200_000;
     few.log.log_bytes_max = 64 << 20;
-    let mut server = Server::with(&SimDisk::new(5), &SetClock::new(), few);
+    let mut server = Server::with(&SimDisk::new(5), &ManualClock::new(), few);
     let accounts: Vec<_> = (0..20).map(|_| server.account()).collect();
     for account in &accounts {
         server.write(*account, (0..100).map(|n| put(&format!("k{n}"), "text")).collect());

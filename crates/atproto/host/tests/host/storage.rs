@@ -1,6 +1,6 @@
 //! Tests PDS storage: full disks, I/O errors, corruption, compaction, repository exports and backups.
 
-use crate::support::{self, DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
+use crate::support::{self, DATA, Message, Server, ManualClock, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::export::ExportRequest;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 fn dependencies(disk: &SimDisk) -> Dependencies {
     Dependencies {
         disk: Arc::new(disk.clone()),
-        clock: SetClock::new(),
+        clock: ManualClock::new(),
         random: Box::new(highwater_base::random::SplitMix::new(9)),
         sealer: None,
     }
@@ -95,7 +95,7 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
 fn new_account_is_not_mistaken_for_a_stored_one() {
     let mut small = options();
     small.store.index_delta_bytes_min = 4 << 10;
-    let mut server = Server::with(&SimDisk::new(11), &SetClock::new(), small);
+    let mut server = Server::with(&SimDisk::new(11), &ManualClock::new(), small);
     for _ in 0..12 {
         for _ in 0..50 {
             server.account();
@@ -173,7 +173,7 @@ fn every_account_can_be_locked_on_a_full_disk() {
     large.log.segment_bytes = 4 << 20;
     large.log.log_bytes_max = 64 << 20;
     large.log.spare_segments_max = 1;
-    let mut server = Server::with(&SimDisk::new(12), &SetClock::new(), large);
+    let mut server = Server::with(&SimDisk::new(12), &ManualClock::new(), large);
     let accounts: Vec<_> = (0..220).map(|_| server.account()).collect();
     server.disk.set_capacity(Some(server.disk.used_bytes()));
     for bytes in [40_000, 400] {
@@ -232,7 +232,7 @@ fn compaction_and_retention_change_no_result() {
     small.checkpoint_bytes = 64 << 10;
     small.log.segment_bytes = 2 << 20;
     small.log.log_bytes_max = 64 << 20;
-    let mut server = Server::with(&SimDisk::new(4), &SetClock::new(), small);
+    let mut server = Server::with(&SimDisk::new(4), &ManualClock::new(), small);
     let account = server.account();
     let mut model = BTreeMap::new();
     let mut random = highwater_base::random::SplitMix::new(4);
@@ -292,7 +292,7 @@ fn export_survives_concurrent_compaction() {
     let mut small = options();
     small.checkpoint_bytes = 64 << 10;
     small.log.segment_bytes = 4 << 20;
-    let mut server = Server::with(&SimDisk::new(5), &SetClock::new(), small);
+    let mut server = Server::with(&SimDisk::new(5), &ManualClock::new(), small);
     let account = server.account();
     for n in 0..40 {
         server.put(account, &format!("k{n:02}"), &"w".repeat(20_000));
@@ -332,7 +332,7 @@ fn stalled_export_reader_pins_no_memory_and_can_resume() {
     let mut small = options();
     small.export_kept_bytes_max = 512 << 10;
     small.log.segment_bytes = 4 << 20;
-    let mut server = Server::with(&SimDisk::new(9), &SetClock::new(), small);
+    let mut server = Server::with(&SimDisk::new(9), &ManualClock::new(), small);
     let account = server.account();
     for n in 0..150 {
         server.put(account, &format!("k{n:03}"), &format!("{n}{}", "w".repeat(20_000)));
@@ -359,7 +359,7 @@ fn export_permits_are_shared_fairly() {
     let mut few = options();
     few.exports_max = 4;
     few.export_wait_ms_max = 0;
-    let mut server = Server::with(&SimDisk::new(8), &SetClock::new(), few);
+    let mut server = Server::with(&SimDisk::new(8), &ManualClock::new(), few);
     let accounts: Vec<_> = (0..6).map(|_| server.account()).collect();
     let begin = |account: usize, address: u8| {
         let wanted = ExportRequest { since: None, whose: std::net::Ipv4Addr::new(192, 0, 2, address).into() };
@@ -389,7 +389,7 @@ fn account_larger_than_the_wal_is_compacted() {
     small.log.log_bytes_max = 4 << 20;
     small.checkpoint_bytes = 1 << 30;
     let log_bytes_max = small.log.log_bytes_max;
-    let mut server = Server::with(&SimDisk::new(31), &SetClock::new(), small);
+    let mut server = Server::with(&SimDisk::new(31), &ManualClock::new(), small);
     let account = server.account();
     let Server { worker, host, .. } = server;
     let running = worker.spawn().expect("threads");
@@ -472,7 +472,7 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
         }
     }
     let before = mixed.files();
-    let refused = try_open(&mixed, &SetClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open(&mixed, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::Foreign(_)), "{refused}");
     assert!(refused.to_string().contains("copied while its server ran"));
     let store = |files: Vec<(std::path::PathBuf, Vec<u8>)>| -> Vec<_> {
@@ -485,7 +485,7 @@ fn inconsistent_file_copy_is_rejected_unchanged() {
         gone.remove(&paths.log().join(name)).expect("removed");
     }
     gone.remove_directory(&paths.log()).ok();
-    let refused = try_open(&gone, &SetClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open(&gone, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::LogMissing(_) | OpenError::CopiedLive { .. }), "{refused}");
 }
 
@@ -502,7 +502,7 @@ fn wal_corruption_is_reported_with_its_location() {
     let segment = disk.list(&log).expect("listed").into_iter().find(|name| name.ends_with(".segment"));
     let segment = log.join(segment.unwrap_or_else(|| panic!("{:?}", disk.list(&log))));
     (20_000..24_000).step_by(50).for_each(|offset| disk.flip_bit(&segment, offset).expect("flipped"));
-    let refused = try_open(&disk, &SetClock::new(), options(), 1).err().expect("it is refused");
+    let refused = try_open(&disk, &ManualClock::new(), options(), 1).err().expect("it is refused");
     assert!(matches!(refused, OpenError::LogDamaged { .. }), "{refused}");
     assert!(refused.to_string().contains("Nothing was changed"));
 }

@@ -1,7 +1,7 @@
 //! Tests firehose subscriptions: replay from a cursor, lag and memory limits, expired events and erased accounts. The
 //! *ring* is the in-memory buffer of the latest frames.
 
-use crate::support::{self, Message, Server, SetClock, batch, drain, put, seqs};
+use crate::support::{self, Message, Server, ManualClock, batch, drain, put, seqs};
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -56,7 +56,7 @@ fn stalled_replay_holds_limited_memory() {
     let mut options = support::options();
     options.log.segment_bytes = 4 << 20;
     options.log.log_bytes_max = 256 << 20;
-    let mut server = Server::with(&SimDisk::new(5), &SetClock::new(), options);
+    let mut server = Server::with(&SimDisk::new(5), &ManualClock::new(), options);
     let account = server.account();
     let large = "x".repeat(300_000);
     for n in 0..1_200 {
@@ -83,7 +83,7 @@ fn subscriber_older_than_the_ring_reads_from_disk() {
     let mut options = support::options();
     options.log.segment_bytes = 4 << 20;
     options.log.log_bytes_max = 256 << 20;
-    let mut server = Server::with(&SimDisk::new(2), &SetClock::new(), options);
+    let mut server = Server::with(&SimDisk::new(2), &ManualClock::new(), options);
     let account = server.account();
     let mut live = server.host.subscribe(None).expect("subscribed");
     let large = "x".repeat(900_000);

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A manually advanced clock.
 #[derive(Debug)]
-pub struct SetClock(pub AtomicU64);
+pub struct ManualClock(pub AtomicU64);
 
-impl SetClock {
+impl ManualClock {
     pub fn new() -> Arc<Self> {
         Arc::new(Self(AtomicU64::new(1_796_000_000_000)))
     }
@@ -30,7 +30,7 @@ impl SetClock {
     }
 }
 
-impl Clock for SetClock {
+impl Clock for ManualClock {
     fn wall(&self) -> Millis {
         Millis(self.0.load(Ordering::Relaxed))
     }
@@ -53,13 +53,13 @@ pub fn options() -> Options {
 /// A PDS with its disk, clock and writer.
 pub struct Server {
     pub disk: SimDisk,
-    pub clock: Arc<SetClock>,
+    pub clock: Arc<ManualClock>,
     pub host: Host,
     pub worker: Worker,
     pub boot: Boot,
 }
 
-pub fn try_open(disk: &SimDisk, clock: &Arc<SetClock>, options: Options, seed: u64) -> Result<Server, OpenError> {
+pub fn try_open(disk: &SimDisk, clock: &Arc<ManualClock>, options: Options, seed: u64) -> Result<Server, OpenError> {
     let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),
         clock: Arc::clone(clock) as Arc<dyn Clock>,
@@ -84,7 +84,7 @@ pub fn open_node(disk: &SimDisk) -> Node {
 }
 
 /// Opens the PDS on a node from `open_node`.
-pub fn join(node: &Node, disk: &SimDisk, clock: &Arc<SetClock>) -> Result<Option<(Host, Worker, Boot)>, OpenError> {
+pub fn join(node: &Node, disk: &SimDisk, clock: &Arc<ManualClock>) -> Result<Option<(Host, Worker, Boot)>, OpenError> {
     let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),
         clock: clock.clone(),
@@ -121,10 +121,10 @@ pub fn batch(writes: Vec<RecordWrite>) -> WriteBatch {
 
 impl Server {
     pub fn new(seed: u64) -> Self {
-        Self::with(&SimDisk::new(seed), &SetClock::new(), options())
+        Self::with(&SimDisk::new(seed), &ManualClock::new(), options())
     }
 
-    pub fn with(disk: &SimDisk, clock: &Arc<SetClock>, options: Options) -> Self {
+    pub fn with(disk: &SimDisk, clock: &Arc<ManualClock>, options: Options) -> Self {
         let seed = disk.operations() + clock.wall().0;
         try_open(disk, clock, options, seed).expect("it opens")
     }

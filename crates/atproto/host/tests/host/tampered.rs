@@ -4,14 +4,14 @@
 #[path = "../../../../disk/tests/shared/tamper.rs"]
 mod tamper;
 
-use crate::support::{Server, SetClock, options, try_open};
+use crate::support::{Server, ManualClock, options, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::Options;
 
 #[test]
 fn tampered_files_never_lose_a_commit_silently() {
     let options = || Options { witness_beside_path: Some("/data/pds.known".into()), ..options() };
-    let (mut server, mut older) = (Server::with(&SimDisk::new(1), &SetClock::new(), options()), Vec::new());
+    let (mut server, mut older) = (Server::with(&SimDisk::new(1), &ManualClock::new(), options()), Vec::new());
     let account = server.account();
     for (key, length) in [("a", 100_000), ("b", 100_000), ("c", 100_000), ("d", 10)] {
         older.push(server.disk.files());

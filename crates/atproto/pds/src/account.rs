@@ -255,7 +255,7 @@ pub struct Extent {
 
 impl Extent {
     /// Extends the range by `bytes`, and returns the offset of the new blocks.
-    pub(crate) fn keep(&mut self, bytes: u64) -> u64 {
+    pub(crate) fn append(&mut self, bytes: u64) -> u64 {
         let offset = self.end;
         self.end += bytes;
         offset

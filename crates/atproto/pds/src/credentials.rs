@@ -128,11 +128,11 @@ impl Credentials {
         }
     }
 
-    /// Ends the OAuth sessions, and voids the refresh tokens of the others.
-    pub(crate) fn void_refresh_tokens(&mut self, at: Micros) {
+    /// Ends the OAuth sessions, and revokes the refresh tokens of the others.
+    pub(crate) fn revoke_refresh_tokens(&mut self, at: Micros) {
         self.sessions.retain(|_, session| !matches!(session.grant, Grant::OAuth(_)));
         for session in self.sessions.values_mut() {
-            session.void_refresh_tokens(at);
+            session.revoke_refresh_tokens(at);
         }
     }
 

@@ -123,7 +123,7 @@ impl Draft {
                 Part::Fact(fact) => {
                     // Later events, including those in the same batch, must be numbered above the new floor.
                     if let Fact::Floor(floor) = fact {
-                        sequence.pass(*floor);
+                        sequence.skip_through(*floor);
                     }
                     record::encode_fact(fact, &mut out);
                 }
@@ -158,14 +158,14 @@ impl Account {
                 Part::Frame(..) => {}
                 Part::Sent { account, head, stored } if *account == self.id => {
                     self.head = Some(*head);
-                    self.blocks.keep(stored.len() as u64);
+                    self.blocks.append(stored.len() as u64);
                 }
                 Part::Alone { account, head, sections } if *account == self.id => {
                     self.head = Some(*head);
-                    self.blocks.keep(sections.len() as u64);
+                    self.blocks.append(sections.len() as u64);
                 }
                 Part::Copied { account, sections, front } if *account == self.id => {
-                    self.blocks.keep(sections.len() as u64);
+                    self.blocks.append(sections.len() as u64);
                     let front = if self.standing.erased { Some(self.blocks.end) } else { *front };
                     if let Some(front) = front.filter(|front| *front > self.blocks.front) {
                         self.blocks.release(front);

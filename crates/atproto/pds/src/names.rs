@@ -18,8 +18,8 @@ const LABEL_BYTES_MAX: usize = 63;
 /// 10^-12.
 const LABEL_DIGITS: usize = 10;
 /// Attempts before adding a third word, and again before giving up.
-const DRAWS_MAX: usize = 64;
-/// Words in a generated handle, initially and after [`DRAWS_MAX`] attempts.
+const ATTEMPTS_MAX: usize = 64;
+/// Words in a generated handle, initially and after [`ATTEMPTS_MAX`] attempts.
 const WORDS: [usize; 2] = [2, 3];
 
 /// The domain under which names are allocated. Only `localhost` has a port.
@@ -50,7 +50,7 @@ pub enum NameError {
     #[error("{0} is already taken; names of erased accounts are not reused")]
     Taken(String),
     /// No unused name could be generated.
-    #[error("cannot generate an unused name after {DRAWS_MAX} attempts")]
+    #[error("cannot generate an unused name after {ATTEMPTS_MAX} attempts")]
     Exhausted,
 }
 
@@ -229,7 +229,7 @@ impl Zone {
                 handle
             }
             None => {
-                let mut draws = WORDS.into_iter().flat_map(|words| std::iter::repeat_n(words, DRAWS_MAX));
+                let mut draws = WORDS.into_iter().flat_map(|words| std::iter::repeat_n(words, ATTEMPTS_MAX));
                 let drawn = draws.find_map(|words| {
                     let handle = self.handle(&format!("{}.{}", random_words(words, &mut random), self.host)).ok()?;
                     (!host_taken(handle.as_str())).then_some(handle)
@@ -237,7 +237,7 @@ impl Zone {
                 drawn.ok_or(NameError::Exhausted)?
             }
         };
-        let did = (0..DRAWS_MAX).find_map(|_| {
+        let did = (0..ATTEMPTS_MAX).find_map(|_| {
             let digits = format!("{:016x}", random());
             let host = format!("{}.{}", &digits[..LABEL_DIGITS], self.host);
             let did = did_without_port(&host)?;

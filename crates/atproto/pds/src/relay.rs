@@ -127,7 +127,7 @@ impl Monitor {
         let reading = match report.status.as_deref() {
             Some("banned") => {
                 self.crawl_from = local.now + CRAWL_MS;
-                self.rest(local.now + IDLE_MS);
+                self.schedule_recheck(local.now + IDLE_MS);
                 return false;
             }
             _ if self.restored || stuck || written && !local.subscribed => false,
@@ -139,7 +139,7 @@ impl Monitor {
         }
         let crawl = permitted && !reading;
         if !crawl {
-            self.rest(local.now + IDLE_MS);
+            self.schedule_recheck(local.now + IDLE_MS);
         }
         crawl
     }
@@ -150,7 +150,7 @@ impl Monitor {
             return self.back_off(local.now);
         }
         self.crawl_from = local.now + CRAWL_MS;
-        self.rest(local.now + BUSY_MS);
+        self.schedule_recheck(local.now + BUSY_MS);
         if result == Crawl::Accepted {
             self.restored = false;
             self.cover(local.seq);
@@ -163,7 +163,7 @@ impl Monitor {
         self.booting = false;
     }
 
-    fn rest(&mut self, until: u64) {
+    fn schedule_recheck(&mut self, until: u64) {
         self.failures = 0;
         self.recheck_at = Some(until);
     }

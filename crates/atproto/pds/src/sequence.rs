@@ -61,7 +61,7 @@ impl Sequence {
     }
 
     /// Skips all numbers up to `seq`.
-    pub(crate) fn pass(&mut self, seq: u64) {
+    pub(crate) fn skip_through(&mut self, seq: u64) {
         self.assigned = self.assigned.max(seq);
     }
 

@@ -268,22 +268,22 @@ impl State {
 
     /// An erased `did:plc` account holds no names, because its DID may return.
     fn is_taken(&self, account: &Account) -> bool {
-        let did_taken = self.by_did(account.did.as_str()).is_some_and(|other| !has_left(other));
+        let did_taken = self.by_did(account.did.as_str()).is_some_and(|other| !is_erased_plc(other));
         let names_taken = did_taken || self.handles.contains_key(account.handle.as_str());
-        self.accounts.contains_key(&account.id) || names_taken && !has_left(account)
+        self.accounts.contains_key(&account.id) || names_taken && !is_erased_plc(account)
     }
 
     fn insert(&mut self, account: Account) {
         let newest = self.dids.entry(account.did.as_str().to_owned()).or_insert(account.id);
         *newest = account.id.max(*newest);
-        if !has_left(&account) {
+        if !is_erased_plc(&account) {
             self.handles.insert(account.handle.as_str().to_owned(), account.id);
         }
         self.accounts.insert(account.id, account);
     }
 
     fn free_handle(&mut self, id: AccountId) {
-        if self.accounts.get(&id).is_some_and(has_left) {
+        if self.accounts.get(&id).is_some_and(is_erased_plc) {
             self.handles.retain(|_, owner| *owner != id);
         }
     }
@@ -300,10 +300,10 @@ impl State {
 
     /// Invalidates single-use values, refresh tokens and OAuth sessions, which may have been used or revoked after the
     /// backup was taken.
-    fn void_grants(&mut self, at: Micros) {
-        self.values.void_single_use();
+    fn revoke_grants(&mut self, at: Micros) {
+        self.values.revoke_single_use();
         for account in self.accounts.values_mut().filter(|account| !account.credentials.sessions.is_empty()) {
-            account.credentials.void_refresh_tokens(at);
+            account.credentials.revoke_refresh_tokens(at);
             self.changed.insert(account.id);
         }
     }
@@ -347,13 +347,13 @@ impl State {
             return Err(Contradiction(format!("{} has a revision that is not newer", account.did)));
         }
         account.head = Some(committed.head);
-        effects.push(keep(committed.account, &mut account.blocks, &committed.place));
+        effects.push(append_blocks(committed.account, &mut account.blocks, &committed.place));
         Ok(())
     }
 
     fn copy(&mut self, copied: &Copied, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         let account = self.account(copied.account)?;
-        effects.push(keep(copied.account, &mut account.blocks, &copied.place));
+        effects.push(append_blocks(copied.account, &mut account.blocks, &copied.place));
         // If the account was erased during the compaction, release the copied blocks too.
         let front = if account.standing.erased { Some(account.blocks.end) } else { copied.front };
         if let Some(front) = front.filter(|front| *front > account.blocks.front) {
@@ -371,7 +371,7 @@ impl State {
 
     fn restore(&mut self, step: Restore, at: Micros) -> Result<(), Contradiction> {
         if matches!(step, Restore::Begun { .. }) {
-            self.void_grants(at);
+            self.revoke_grants(at);
         }
         match (step, &mut self.restore) {
             (Restore::Begun { id, rev_min }, restore) => {
@@ -491,7 +491,7 @@ impl State {
     }
 }
 
-fn has_left(account: &Account) -> bool {
+fn is_erased_plc(account: &Account) -> bool {
     account.standing.erased && account.is_plc()
 }
 
@@ -523,7 +523,7 @@ fn decode_restoring(input: &mut Reader) -> Result<Restoring, DecodeError> {
 }
 
 /// Extends an account's block range, and returns the matching store operation.
-fn keep(account: AccountId, blocks: &mut Extent, range: &Range<u32>) -> Effect {
-    let offset = blocks.keep(u64::from(range.end - range.start));
+fn append_blocks(account: AccountId, blocks: &mut Extent, range: &Range<u32>) -> Effect {
+    let offset = blocks.append(u64::from(range.end - range.start));
     Effect::BlocksKept { account, offset, place: range.clone() }
 }

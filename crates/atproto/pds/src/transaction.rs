@@ -18,7 +18,7 @@ use highwater_repo::{Cid, Commit, Tid, Tree, car, write};
 use thiserror::Error;
 
 /// The most bytes in a `#commit` apart from its CAR file and operations: a 2,048-byte DID, keys, numbers and links.
-const REST_BYTES_MAX: usize = 4_096;
+const COMMIT_OVERHEAD_BYTES_MAX: usize = 4_096;
 /// The most bytes in an operation apart from its path: two links and the field names.
 const OPERATION_BYTES_MAX: usize = 128;
 
@@ -26,7 +26,7 @@ const OPERATION_BYTES_MAX: usize = 128;
 const _: () = assert!(
     write::COMMIT_BLOCKS_BYTES_MAX
         + OPERATIONS_MAX * (highwater_repo::mst::KEY_BYTES_MAX + OPERATION_BYTES_MAX)
-        + REST_BYTES_MAX
+        + COMMIT_OVERHEAD_BYTES_MAX
         <= FRAME_BYTES_MAX
 );
 const _: () = assert!(RECORD_BYTES_MAX < write::COMMIT_BLOCKS_BYTES_MAX);

@@ -63,7 +63,7 @@ impl ServerValues {
         }
     }
 
-    pub(crate) fn void_single_use(&mut self) {
+    pub(crate) fn revoke_single_use(&mut self) {
         self.0.retain(|name, _| !name.starts_with(SINGLE_USE));
     }
 

@@ -24,7 +24,7 @@ fn app_password(digest: u8) -> AppPassword {
     AppPassword { salt: [0; 16], digest: [digest; 32], privileged: false, created: Micros(1) }
 }
 
-fn program() -> Grant {
+fn app_password_grant() -> Grant {
     Grant::AppPassword { name: "bot".into(), privileged: false }
 }
 
@@ -34,7 +34,7 @@ fn logged_in() -> Account {
     for change in [
         Change::Password("hash".into()),
         Change::AppPasswordCreated("bot".into(), app_password(7)),
-        Change::SessionOpened { id: SESSION, grant: program(), at: Micros(2) },
+        Change::SessionOpened { id: SESSION, grant: app_password_grant(), at: Micros(2) },
     ] {
         account.credentials.apply(&change);
     }
@@ -70,7 +70,7 @@ fn revocation_invalidates_the_matching_credentials() {
             &[
                 Change::AppPasswordRevoked("bot".into()),
                 Change::AppPasswordCreated("bot".into(), app_password(8)),
-                Change::SessionOpened { id: SessionId([2; 16]), grant: program(), at: Micros(3) },
+                Change::SessionOpened { id: SessionId([2; 16]), grant: app_password_grant(), at: Micros(3) },
             ],
             [Ok(()), ended, Ok(()), Ok(()), password],
         ),

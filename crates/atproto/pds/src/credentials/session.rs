@@ -20,9 +20,9 @@ pub const REFRESH_GRACE_SECONDS: u64 = 2 * 60 * 60;
 pub const GENERATIONS_KEPT_MAX: usize = 16;
 
 /// The generation of a session that cannot be refreshed. No token has it.
-const VOID: u32 = u32::MAX;
+const REVOKED: u32 = u32::MAX;
 /// How long such a session is kept, which is the lifetime of its last access token.
-const VOID_SECONDS: u64 = 2 * 60 * 60;
+const REVOKED_SECONDS: u64 = 2 * 60 * 60;
 
 /// A random session ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -153,12 +153,12 @@ impl Session {
     #[must_use]
     pub fn expired(&self, now: Micros) -> bool {
         let Issued { generation, at } = self.newest();
-        now >= at.plus_seconds(if generation == VOID { VOID_SECONDS } else { REFRESH_SECONDS })
+        now >= at.plus_seconds(if generation == REVOKED { REVOKED_SECONDS } else { REFRESH_SECONDS })
     }
 
-    /// Voids every refresh token, including those of later generations.
-    pub(super) fn void_refresh_tokens(&mut self, at: Micros) {
-        self.issued = VecDeque::from([Issued { generation: VOID, at }]);
+    /// Revokes every refresh token, including those of later generations.
+    pub(super) fn revoke_refresh_tokens(&mut self, at: Micros) {
+        self.issued = VecDeque::from([Issued { generation: REVOKED, at }]);
     }
 
     pub(super) fn refresh(&self, generation: u32, now: Micros) -> Result<Refresh, GraceOver> {

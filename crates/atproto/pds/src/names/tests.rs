@@ -79,10 +79,10 @@ fn words_are_short_sorted_and_unique() {
 }
 
 /// Allocates names and remembers them, as the server does.
-struct Given(RefCell<BTreeSet<String>>);
+struct NameAllocator(RefCell<BTreeSet<String>>);
 
-impl Given {
-    fn give(&self, zone: &Zone, handle: Option<&str>, random: impl FnMut() -> u64) -> Result<Names, NameError> {
+impl NameAllocator {
+    fn allocate(&self, zone: &Zone, handle: Option<&str>, random: impl FnMut() -> u64) -> Result<Names, NameError> {
         let names = zone.give(handle, |name| self.0.borrow().contains(name), random)?;
         for name in [names.did.as_str(), names.handle.as_str()] {
             assert!(self.0.borrow_mut().insert(name.to_owned()), "{name} was given twice");
@@ -93,35 +93,35 @@ impl Given {
 
 #[test]
 fn names_are_never_reused() {
-    let (zone, given, mut random) = (zone("pds.example"), Given(RefCell::default()), SplitMix::new(4));
+    let (zone, allocator, mut random) = (zone("pds.example"), NameAllocator(RefCell::default()), SplitMix::new(4));
     for _ in 0..2_000 {
-        let names = given.give(&zone, None, || random.next_u64()).expect("names remain");
+        let names = allocator.allocate(&zone, None, || random.next_u64()).expect("names remain");
         assert_eq!(zone.did_at(names.did.as_str().trim_start_matches("did:web:")), Some(names.did.clone()));
         let label = names.handle.as_str().strip_suffix(".pds.example").expect("in the zone");
         assert!((2..=3).contains(&label.split('-').count()), "{label}");
     }
     // Request a handle twice, then one that matches another account's DID.
-    given.give(&zone, Some("my-bot.pds.example"), || random.next_u64()).expect("free");
-    let taken = given.give(&zone, Some("my-bot.pds.example"), || random.next_u64());
+    allocator.allocate(&zone, Some("my-bot.pds.example"), || random.next_u64()).expect("free");
+    let taken = allocator.allocate(&zone, Some("my-bot.pds.example"), || random.next_u64());
     assert_eq!(taken, Err(NameError::Taken("my-bot.pds.example".to_owned())));
-    let host = given.0.borrow().iter().find_map(|name| name.strip_prefix("did:web:").map(str::to_owned)).expect("one");
-    assert_eq!(given.give(&zone, Some(&host), || random.next_u64()), Err(NameError::Taken(host)));
+    let host = allocator.0.borrow().iter().find_map(|name| name.strip_prefix("did:web:").map(str::to_owned)).expect("one");
+    assert_eq!(allocator.allocate(&zone, Some(&host), || random.next_u64()), Err(NameError::Taken(host)));
     for handle in ["my.bot.pds.example", "bot.example", "pds.example", "-bot.pds.example", "Bot.pds.example", "bot"] {
-        assert!(matches!(given.give(&zone, Some(handle), || 0), Err(NameError::Handle { .. })), "{handle}");
+        assert!(matches!(allocator.allocate(&zone, Some(handle), || 0), Err(NameError::Handle { .. })), "{handle}");
     }
 }
 
 /// After repeated collisions a third word is added. Eventually allocation fails instead of looping.
 #[test]
 fn colliding_names_are_regenerated() {
-    let (zone, given) = (zone("pds.example"), Given(RefCell::default()));
-    let first = given.give(&zone, None, || 7).expect("free");
-    assert_eq!(given.give(&zone, None, || 7), Err(NameError::Exhausted), "its label is generated repeatedly");
+    let (zone, allocator) = (zone("pds.example"), NameAllocator(RefCell::default()));
+    let first = allocator.allocate(&zone, None, || 7).expect("free");
+    assert_eq!(allocator.allocate(&zone, None, || 7), Err(NameError::Exhausted), "its label is generated repeatedly");
     let mut draws = 0u64;
-    let next = given.give(&zone, None, || {
+    let next = allocator.allocate(&zone, None, || {
         draws += 1;
         // The handle's words stay the same; the label, drawn last, does not.
-        if draws <= 2 * DRAWS_MAX as u64 + 3 { 7 } else { draws << 40 }
+        if draws <= 2 * ATTEMPTS_MAX as u64 + 3 { 7 } else { draws << 40 }
     });
     let next = next.expect("three words are free");
     assert_eq!(next.handle.as_str().split('-').count(), first.handle.as_str().split('-').count() + 1);

@@ -69,7 +69,7 @@ struct Next<'a> {
 }
 
 impl Next<'_> {
-    fn inside<E: Error>(&self) -> Result<Self, E> {
+    fn nested<E: Error>(&self) -> Result<Self, E> {
         if self.depth == DEPTH_MAX {
             return Err(E::custom(DataError::Depth));
         }
@@ -88,16 +88,16 @@ impl Serialize for Next<'_> {
             Item::Bytes(bytes) => wrapped(serializer, BYTES, &BASE64.encode(bytes)),
             Item::Link(cid) => wrapped(serializer, LINK, &cid.to_string()),
             Item::List(count) => {
-                let (inside, mut list) = (self.inside()?, serializer.serialize_seq(None)?);
-                (0..count).try_for_each(|_| list.serialize_element(&inside))?;
+                let (nested, mut list) = (self.nested()?, serializer.serialize_seq(None)?);
+                (0..count).try_for_each(|_| list.serialize_element(&nested))?;
                 list.end()
             }
             Item::Map(count) => {
-                let (inside, mut map) = (self.inside()?, serializer.serialize_map(None)?);
+                let (nested, mut map) = (self.nested()?, serializer.serialize_map(None)?);
                 for _ in 0..count {
                     let key = self.decoder.borrow_mut().item().map_err(S::Error::custom)?;
                     let Item::Text(key) = key else { return Err(S::Error::custom(DataError::Keys)) };
-                    map.serialize_entry(text(&key)?, &inside)?;
+                    map.serialize_entry(text(&key)?, &nested)?;
                 }
                 map.end()
             }

@@ -16,7 +16,7 @@ pub struct Invalid {
 }
 
 impl Invalid {
-    fn inside(self, step: impl Display) -> Self {
+    fn prefix_path(self, step: impl Display) -> Self {
         Self { path: format!("/{step}{}", self.path), ..self }
     }
 }
@@ -53,7 +53,7 @@ pub(super) fn value(all: &Definitions, schema: &Schema, data: &Value) -> Checked
         }
         (Schema::Array { items, min_length, max_length }, Value::List(list)) => {
             between(list.len(), *min_length, *max_length, " items")?;
-            list.iter().enumerate().try_for_each(|(at, item)| value(all, items, item).map_err(|error| error.inside(at)))
+            list.iter().enumerate().try_for_each(|(at, item)| value(all, items, item).map_err(|error| error.prefix_path(at)))
         }
         (Schema::Blob { accept, max_size }, Value::Map(map)) if is_blob(map) => blob(map, accept.as_deref(), *max_size),
         (Schema::Unknown, Value::Map(map)) if !is_blob(map) => Ok(()),
@@ -114,7 +114,7 @@ fn object(all: &Definitions, rules: &Object, map: &Map) -> Checked {
     rules.properties.iter().try_for_each(|(name, schema)| match map.get(name) {
         None => Ok(()),
         Some(Value::Null) if rules.nullable.contains(name) => Ok(()),
-        Some(field) => value(all, schema, field).map_err(|error| error.inside(name)),
+        Some(field) => value(all, schema, field).map_err(|error| error.prefix_path(name)),
     })
 }
 

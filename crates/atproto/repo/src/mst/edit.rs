@@ -29,7 +29,7 @@ impl Tree {
             (node, self.layer, before)
         } else {
             let (left, right) = edit.split(Some(&self.root), self.layer)?;
-            let (left, right) = (self.raised(left, edit.layer - 1), self.raised(right, edit.layer - 1));
+            let (left, right) = (self.raise_to_layer(left, edit.layer - 1), self.raise_to_layer(right, edit.layer - 1));
             (Node { left, leaves: vec![Leaf::new(key, value, right)] }, edit.layer, None)
         };
         if before != Some(value) {
@@ -63,7 +63,7 @@ impl Tree {
     }
 
     /// Wraps part of the root in empty nodes up to `layer`, because links may not skip a layer.
-    fn raised(&self, part: Child, layer: u32) -> Child {
+    fn raise_to_layer(&self, part: Child, layer: u32) -> Child {
         (self.layer..layer).fold(part, |part, _| Subtree::edited(Node { left: part, leaves: Vec::new() }))
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::reference_tree;
 use crate::repository::{Repository, record};
-use atrium_repo::Repository as Theirs;
+use atrium_repo::Repository as AtriumRepository;
 use atrium_repo::blockstore::{CarStore, MemoryBlockStore};
-use atrium_repo::mst::Tree as TheirTree;
+use atrium_repo::mst::Tree as AtriumTree;
 use highwater_repo::export::{self, Export};
 use highwater_repo::mst::layer_of;
 use highwater_repo::write::{Change, Write};
@@ -18,7 +18,7 @@ use std::str::FromStr;
 use std::task::{Context, Poll, Waker};
 
 /// Runs a future that never waits, as with in-memory storage.
-fn now<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => value,
         Poll::Pending => panic!("memory does not wait"),
@@ -26,7 +26,7 @@ fn now<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Converts a CID between the two libraries' types.
-fn renamed<T: FromStr>(cid: impl Display) -> T {
+fn convert_cid<T: FromStr>(cid: impl Display) -> T {
     cid.to_string().parse().ok().expect("a CID")
 }
 
@@ -87,13 +87,13 @@ proptest! {
         let keys = keys();
         let mut sorted = order[..count].to_vec();
         sorted.sort_unstable();
-        let mut theirs = now(TheirTree::create(MemoryBlockStore::new())).expect("an empty tree");
+        let mut theirs = block_on(AtriumTree::create(MemoryBlockStore::new())).expect("an empty tree");
         let mut ours = Tree::new();
         for at in &order[..count] {
             ours.put(&keys[*at], value(*at as u64), &BTreeMap::new()).expect("in memory");
         }
         for at in sorted {
-            now(theirs.add(&keys[at], renamed(value(at as u64)))).expect("it fits");
+            block_on(theirs.add(&keys[at], convert_cid(value(at as u64)))).expect("it fits");
         }
         prop_assert_eq!(ours.seal().0.to_string(), theirs.root().to_string());
     }
@@ -125,16 +125,16 @@ fn atrium_reads_every_record_of_an_export() {
     let mut archive = Vec::new();
     let more = Export::new(&cid, &block, &repository.tree).fill(&mut archive, usize::MAX, &repository.blocks);
     assert_eq!(more, Ok(false));
-    let store = now(CarStore::open(Cursor::new(archive))).expect("an archive");
+    let store = block_on(CarStore::open(Cursor::new(archive))).expect("an archive");
     assert_eq!(store.roots().map(|root| root.to_string()).collect::<Vec<_>>(), [cid.to_string()]);
-    let mut theirs = now(Theirs::open(store, renamed(cid))).expect("a repository");
+    let mut theirs = block_on(AtriumRepository::open(store, convert_cid(cid))).expect("a repository");
     assert_eq!(theirs.commit().data().to_string(), repository.tree.name().expect("sealed").to_string());
     for key in keys() {
-        let found = now(theirs.tree().get(&key)).expect("intact");
-        assert_eq!(found.map(renamed), repository.records.get(&key).copied(), "{key}");
+        let found = block_on(theirs.tree().get(&key)).expect("intact");
+        assert_eq!(found.map(convert_cid), repository.records.get(&key).copied(), "{key}");
     }
     let blocks: std::collections::BTreeSet<String> =
-        now(theirs.export()).expect("intact").map(|cid| cid.to_string()).collect();
+        block_on(theirs.export()).expect("intact").map(|cid| cid.to_string()).collect();
     let reachable = export::reachable(&repository.tree, &repository.blocks).expect("intact");
     let ours = reachable.keys().chain([&cid]).map(Cid::to_string).collect();
     assert_eq!(blocks, ours);
@@ -146,9 +146,9 @@ fn atrium_verifies_presence_and_absence_proofs() {
     let (cid, block) = repository.commit.clone().expect("a commit");
     for key in keys() {
         let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("intact");
-        let store = now(CarStore::open(Cursor::new(archive))).expect("an archive");
-        let mut theirs = now(Theirs::open(store, renamed(cid))).expect("a repository");
-        let found = now(theirs.tree().get(&key)).expect("the proof suffices");
-        assert_eq!(found.map(renamed), repository.records.get(&key).copied(), "{key}");
+        let store = block_on(CarStore::open(Cursor::new(archive))).expect("an archive");
+        let mut theirs = block_on(AtriumRepository::open(store, convert_cid(cid))).expect("a repository");
+        let found = block_on(theirs.tree().get(&key)).expect("the proof suffices");
+        assert_eq!(found.map(convert_cid), repository.records.get(&key).copied(), "{key}");
     }
 }

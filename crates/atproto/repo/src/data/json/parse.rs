@@ -7,7 +7,7 @@ use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Error, Ignored
 use std::cell::Cell;
 use std::fmt;
 
-const ALONE: &str = "$link or $bytes must be a string and the only key of its object";
+const INVALID_WRAPPER: &str = "$link or $bytes must be a string and the only key of its object";
 
 /// The encoded size of a link: tag, length, zero byte and CID.
 const LINK_BYTES: usize = 41;
@@ -57,7 +57,7 @@ impl ValueSeed<'_> {
         self.left.get().is_some()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         self.left.get().is_none()
     }
 
@@ -89,7 +89,7 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        if self.is_over() {
+        if self.is_over_limit() {
             return IgnoredAny::deserialize(deserializer).map(|_| Value::Null);
         }
         deserializer.deserialize_any(self)
@@ -145,7 +145,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (inside, mut values) = (self.enter()?, Vec::new());
-        while !self.is_over() {
+        while !self.is_over_limit() {
             let Some(value) = access.next_element_seed(inside)? else {
                 self.leave(values.len());
                 return Ok(Value::List(values));
@@ -159,7 +159,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (inside, mut entries) = (self.enter()?, Vec::new());
-        while !self.is_over() {
+        while !self.is_over_limit() {
             match access.next_key_seed(Keys(self))? {
                 None => {
                     self.leave(entries.len());
@@ -171,9 +171,9 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                 Some(Key::Wraps(what)) if entries.is_empty() => {
                     let value = access.next_value_seed(Wrapped { what, reading: self })?;
                     let alone = access.next_key::<IgnoredAny>()?.is_none();
-                    return if alone { value.map_err(A::Error::custom) } else { Err(A::Error::custom(ALONE)) };
+                    return if alone { value.map_err(A::Error::custom) } else { Err(A::Error::custom(INVALID_WRAPPER)) };
                 }
-                Some(Key::Wraps(_)) => return Err(A::Error::custom(ALONE)),
+                Some(Key::Wraps(_)) => return Err(A::Error::custom(INVALID_WRAPPER)),
             }
         }
         drop(entries);
@@ -241,7 +241,7 @@ impl Visitor<'_> for Wrapped<'_> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a text: ")?;
-        f.write_str(ALONE)
+        f.write_str(INVALID_WRAPPER)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {

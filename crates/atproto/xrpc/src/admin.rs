@@ -211,6 +211,6 @@ pub async fn update_account_password(mut call: Call) -> Result {
     let id = account(&call, &did)?.id;
     let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await?;
     let change = credentials::Change::Password(hash);
-    call.context.keep(id, [change]).await?;
+    call.context.commit_credentials(id, [change]).await?;
     Ok(crate::server::nothing())
 }

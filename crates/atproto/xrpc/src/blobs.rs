@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::quota::Party;
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::streaming::{self, Source};
 use crate::takedown;
 use axum::body::HttpBody as _;
@@ -26,7 +26,7 @@ const UPLOAD: &str = "com.atproto.repo.uploadBlob";
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Headers that stop a browser from running a blob as a page of this origin.
-const GUARDS: [(HeaderName, HeaderValue); 3] = [
+const SECURITY_HEADERS: [(HeaderName, HeaderValue); 3] = [
     (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment")),
@@ -63,7 +63,7 @@ async fn write(mut upload: Upload, chunk: Bytes) -> Result<Upload> {
 /// `com.atproto.repo.uploadBlob`
 pub async fn upload_blob(mut call: Call) -> Result {
     let access =
-        call.access_or_service(UPLOAD, Need::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")))?;
+        call.access_or_service(UPLOAD, RequiredScope::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")))?;
     let context = Arc::clone(&call.context);
     let bytes_max = context.options.blob_bytes_max;
     call.check_uncompressed()?;
@@ -106,7 +106,7 @@ async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
 }
 
 /// The account named by the `did` parameter, if the caller may read its repository.
-fn served(call: &Call) -> Result<Account> {
+fn readable_account(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     let row = call.context.host.state(|state| state.by_did(did).cloned());
     let row = row.ok_or_else(|| Error::new(Name::RepoNotFound, "repository not found"))?;
@@ -116,7 +116,7 @@ fn served(call: &Call) -> Result<Account> {
 
 /// `com.atproto.sync.getBlob`
 pub async fn get_blob(call: Call) -> Result {
-    let row = served(&call)?;
+    let row = readable_account(&call)?;
     let cid: Cid = call.query.parsed("cid")?;
     let (host, id) = (call.context.host.clone(), row.id);
     let found = call::blocking(move || host.open_blob(id, &cid)).await??;
@@ -126,7 +126,7 @@ pub async fn get_blob(call: Call) -> Result {
     let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
     let mut response: Response = streaming::body(reader, "a blob").into_response();
-    response.headers_mut().extend(GUARDS);
+    response.headers_mut().extend(SECURITY_HEADERS);
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(header::CONTENT_LENGTH, length);
     Ok(response)
@@ -142,7 +142,7 @@ impl Source for BlobReader {
 
 /// `com.atproto.sync.listBlobs`
 pub async fn list_blobs(call: Call) -> Result {
-    let row = served(&call)?;
+    let row = readable_account(&call)?;
     let limit = call.query.integer("limit", 1..=1_000, 500)? as usize;
     let after: Option<Cid> = call.query.parsed_optional("cursor")?;
     let since: Option<Tid> = call.query.parsed_optional("since")?;
@@ -159,7 +159,7 @@ pub async fn list_blobs(call: Call) -> Result {
 
 /// `com.atproto.repo.listMissingBlobs`. Lists referenced blobs whose files are missing.
 pub async fn list_missing_blobs(call: Call) -> Result {
-    let row = call.row(&call.access_for(Need::Session)?)?;
+    let row = call.row(&call.access_for(RequiredScope::Session)?)?;
     let limit = call.query.integer("limit", 1..=1_000, 500)? as usize;
     let after: Option<Cid> = call.query.parsed_optional("cursor")?;
     let (host, id) = (call.context.host.clone(), row.id);

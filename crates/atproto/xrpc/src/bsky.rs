@@ -5,7 +5,7 @@ use crate::auth::{Access, Scope};
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use highwater_pds::AccountId;
 use highwater_repo::data::Encoded;
 use serde::Deserialize;
@@ -37,7 +37,7 @@ fn stored_preferences(call: &Call, account: AccountId, store: &str) -> Result<Ve
 
 /// Authenticates a method for which OAuth clients hold the same scope as if the AppView served it.
 fn access_as_appview(call: &Call, method: &str) -> Result<Access> {
-    call.access_for(Need::Rpc { method, audience: &crate::proxy::audience(call)? })
+    call.access_for(RequiredScope::Rpc { method, audience: &crate::proxy::audience(call)? })
 }
 
 /// `app.bsky.actor.getPreferences`
@@ -91,7 +91,7 @@ pub async fn get_profile(call: Call) -> Result {
     let record = match host {
         Ok(host) => call::reading(&call.context, move || Ok(host.record(id, "app.bsky.actor.profile/self")?)).await?,
         // With `on-first-write` the repository is hidden, and clients fetch the profile before they can write.
-        Err(_) if row.may_act().is_ok() && call.access_for(Need::Session)?.account == id => None,
+        Err(_) if row.may_act().is_ok() && call.access_for(RequiredScope::Session)?.account == id => None,
         Err(error) => return Err(error),
     };
     let record =

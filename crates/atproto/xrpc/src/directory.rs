@@ -1,7 +1,7 @@
 //! Keeps `did:plc` accounts consistent with their DID documents in the PLC directory.
 //!
 //! A change is first stored in a *private value* (a named, unpublished value of the account), and then published to the
-//! directory. The transaction that announces it on the firehose deletes the value. [`settle`] finishes whatever such
+//! directory. The transaction that announces it on the firehose deletes the value. [`reconcile`] finishes whatever such
 //! values describe, so a crash or an unreachable directory only delays a change.
 
 use crate::context::Context;
@@ -67,16 +67,16 @@ fn next_key(context: &Context, id: AccountId) -> Result<Option<StoredKey>> {
 }
 
 /// Finishes an account's pending changes: publishes them, then updates the account to match its DID document.
-pub(crate) async fn settle(context: &Context, id: AccountId) -> Result<()> {
+pub(crate) async fn reconcile(context: &Context, id: AccountId) -> Result<()> {
     // This locks another account, so it must run before this account is locked.
     if [RESTORED, MISMATCH].iter().any(|name| context.private_text(id, name).is_some()) {
-        handles::vacate(context, id).await?;
+        handles::free_stale_handle(context, id).await?;
     }
     let _exclusive = context.lock_account(id).await;
-    settle_locked(context, id).await
+    reconcile_locked(context, id).await
 }
 
-async fn settle_locked(context: &Context, id: AccountId) -> Result<()> {
+async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
     if !context.host.state(|state| is_pending(state, id)) && context.private_text(id, MISMATCH).is_none() {
         return Ok(());
     }
@@ -151,15 +151,15 @@ pub(crate) async fn rotate_key(context: &Context, id: AccountId) -> Result<()> {
         editable(context, &context.account(id)?).await?;
         store_next_key(context, id).await?;
     }
-    settle_locked(context, id).await
+    reconcile_locked(context, id).await
 }
 
 /// Verifies, publishes, stores and announces a new handle.
 pub(crate) async fn change_handle(context: &Context, caller: Caller, text: &str) -> Result<()> {
     let id = caller.account;
-    let handle = handles::allowed(context, text, Some(context.account(id)?.did.as_str())).await?;
+    let handle = handles::parse_and_check(context, text, Some(context.account(id)?.did.as_str())).await?;
     let _exclusive = context.lock_account(id).await;
-    settle_locked(context, id).await?;
+    reconcile_locked(context, id).await?;
     let row = context.account(id)?;
     if handle != row.handle {
         context.host.check_handle(&handle)?;
@@ -206,13 +206,13 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
     }
     let _exclusive = context.lock_account(caller.account).await;
     if change == Change::Deactivate {
-        // Otherwise `settle` would reactivate the account when it finishes the restore.
+        // Otherwise `reconcile` would reactivate the account when it finishes the restore.
         if context.private_text(caller.account, RESTORED).is_some() {
             context.store_private(caller.clone(), vec![(RESTORED, "deactivated".into())]).await?;
         }
         return context.change(caller, change).await;
     }
-    settle_locked(context, caller.account).await?;
+    reconcile_locked(context, caller.account).await?;
     check_document(context, &context.account(caller.account)?).await?;
     context
         .update_identity(
@@ -237,7 +237,7 @@ pub(crate) async fn upkeep(context: Arc<Context>) {
         }
         reported.retain(|id| pending.contains(id));
         for id in pending {
-            if let Err(error) = settle(&context, id).await
+            if let Err(error) = reconcile(&context, id).await
                 && reported.insert(id)
             {
                 let did = context.account(id).map(|row| row.did.to_string()).unwrap_or_default();

@@ -6,7 +6,7 @@ use crate::error::{Error, Name, Result};
 use crate::mail::is_address;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response::{self, nothing};
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::tokens::{self, Purpose};
 use bytes::Bytes;
 use highwater_pds::lifecycle::Change;
@@ -21,7 +21,7 @@ pub(crate) fn available(context: &Context, text: &str, account: Option<AccountId
     if !is_address(&email) {
         return Err(Error::invalid("this email address is not valid"));
     }
-    if context.identified(&email).is_some_and(|other| Some(other.id) != account) {
+    if context.find_account(&email).is_some_and(|other| Some(other.id) != account) {
         return Err(Error::invalid("this email address is already in use"));
     }
     Ok(email)
@@ -39,7 +39,7 @@ pub(crate) async fn request(context: &Arc<Context>, caller: Caller, purpose: Pur
 
 /// `com.atproto.server.requestEmailConfirmation`
 pub async fn request_email_confirmation(call: Call) -> Result {
-    let access = call.access_for(Need::ManageEmail)?;
+    let access = call.access_for(RequiredScope::ManageEmail)?;
     if call.context.private_text(access.account, EMAIL).is_none() {
         return Err(Error::invalid("the account has no email address"));
     }
@@ -54,7 +54,7 @@ pub async fn confirm_email(mut call: Call) -> Result {
         email: String,
         token: String,
     }
-    let caller = call.access_for(Need::ManageEmail)?.caller();
+    let caller = call.access_for(RequiredScope::ManageEmail)?.caller();
     let Input { email, token } = call.json().await?;
     let confirming = call.context.exclusively(move |context| {
         if context.private_text(caller.account, EMAIL) != Some(email.trim().to_lowercase()) {
@@ -69,7 +69,7 @@ pub async fn confirm_email(mut call: Call) -> Result {
 
 /// `com.atproto.server.requestEmailUpdate`
 pub async fn request_email_update(call: Call) -> Result {
-    let access = call.access_for(Need::ManageEmail)?;
+    let access = call.access_for(RequiredScope::ManageEmail)?;
     let required = call.context.private_text(access.account, EMAIL_CONFIRMED).is_some();
     if required {
         request(&call.context, access.caller(), Purpose::UpdateEmail).await?;
@@ -106,7 +106,7 @@ pub async fn request_password_reset(mut call: Call) -> Result {
     }
     let Input { email } = call.json().await?;
     call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
-    if let Some(row) = call.context.identified(&email).filter(|_| email.contains('@')) {
+    if let Some(row) = call.context.find_account(&email).filter(|_| email.contains('@')) {
         // In the background, so that neither the time taken nor a failure shows that the address is known.
         let context = Arc::clone(&call.context);
         tokio::spawn(async move { request(&context, row.id.into(), Purpose::ResetPassword).await });
@@ -156,7 +156,7 @@ pub async fn delete_account(mut call: Call) -> Result {
 }
 
 fn named(call: &Call, name: &str) -> Result<AccountId> {
-    call.context.identified(name).map(|row| row.id).ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))
+    call.context.find_account(name).map(|row| row.id).ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))
 }
 
 /// `com.atproto.admin.updateAccountEmail`

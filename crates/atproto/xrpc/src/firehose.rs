@@ -88,7 +88,7 @@ impl Subscriber {
 
     /// The cursor that continues after what [`Self::next`] has returned. `None` during a read and after the end.
     pub fn cursor(&self) -> Option<u64> {
-        if let SubscriptionFrames::Here(subscription) = &self.frames { Some(subscription.cursor()) } else { None }
+        if let SubscriptionFrames::Idle(subscription) = &self.frames { Some(subscription.cursor()) } else { None }
     }
 
     /// What to send next. Cancelling it loses nothing.
@@ -103,19 +103,19 @@ impl Subscriber {
 /// Adapts a subscription to a socket, moving disk reads to a blocking thread.
 enum SubscriptionFrames {
     /// Idle.
-    Here(Box<Subscription>),
+    Idle(Box<Subscription>),
     /// A disk read is running.
     Reading(JoinHandle<(Box<Subscription>, Option<Delivery>)>),
     /// The subscription has ended, with a reason and an optional error frame.
-    Over(&'static str, Option<Bytes>),
+    Finished(&'static str, Option<Bytes>),
 }
 
 impl SubscriptionFrames {
     fn begin(host: &Host, cursor: Option<u64>) -> Result<Self> {
         match host.subscribe(cursor) {
-            Ok(subscription) => Ok(Self::Here(Box::new(subscription))),
+            Ok(subscription) => Ok(Self::Idle(Box::new(subscription))),
             Err(refused @ CursorRefused::Future { .. }) => {
-                Ok(Self::Over("FutureCursor", Some(frame::error("FutureCursor", &refused.to_string()))))
+                Ok(Self::Finished("FutureCursor", Some(frame::error("FutureCursor", &refused.to_string()))))
             }
             Err(CursorRefused::Stopped(_)) => Err(Error::new(Name::NotEnoughResources, "the server is shutting down")),
         }
@@ -124,8 +124,8 @@ impl SubscriptionFrames {
     /// The subscription's ID, while it is idle.
     fn id(&self) -> Option<u64> {
         match self {
-            Self::Here(subscription) => Some(subscription.id()),
-            Self::Reading(_) | Self::Over(..) => None,
+            Self::Idle(subscription) => Some(subscription.id()),
+            Self::Reading(_) | Self::Finished(..) => None,
         }
     }
 
@@ -133,20 +133,20 @@ impl SubscriptionFrames {
     async fn next_delivery(&mut self) -> Option<Delivery> {
         loop {
             match self {
-                Self::Over(..) => return None,
+                Self::Finished(..) => return None,
                 Self::Reading(reading) => match reading.await {
                     Ok((subscription, delivery)) => {
-                        *self = Self::Here(subscription);
+                        *self = Self::Idle(subscription);
                         if delivery.is_some() {
                             return delivery;
                         }
                     }
                     Err(_) => {
-                        *self = Self::Over("internal error", None);
+                        *self = Self::Finished("internal error", None);
                         return None;
                     }
                 },
-                Self::Here(subscription) => {
+                Self::Idle(subscription) => {
                     subscription.ready().await;
                     if !subscription.reads_disk() {
                         if let Some(delivery) = subscription.take() {
@@ -154,7 +154,7 @@ impl SubscriptionFrames {
                         }
                         continue;
                     }
-                    let Self::Here(mut subscription) = std::mem::replace(self, Self::Over("internal error", None))
+                    let Self::Idle(mut subscription) = std::mem::replace(self, Self::Finished("internal error", None))
                     else {
                         return None;
                     };
@@ -181,8 +181,8 @@ impl Frames for SubscriptionFrames {
                 Next::Break("the firehose ended")
             }
             None => match self {
-                Self::Over(reason, Some(frame)) => Next::End(Some(frame.clone()), POLICY, reason),
-                Self::Over(reason, None) => Next::Break(reason),
+                Self::Finished(reason, Some(frame)) => Next::End(Some(frame.clone()), POLICY, reason),
+                Self::Finished(reason, None) => Next::Break(reason),
                 _ => Next::Break("the firehose ended"),
             },
         }

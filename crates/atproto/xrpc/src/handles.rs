@@ -16,7 +16,7 @@ use highwater_repo::syntax::Handle;
 pub(crate) const MISMATCH: &str = "plc.mismatch";
 
 /// Parses a handle as people type it, and checks that it may be used. A handle outside the zone must resolve to `did`.
-pub(crate) async fn allowed(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
+pub(crate) async fn parse_and_check(context: &Context, text: &str, did: Option<&str>) -> Result<Handle> {
     let text = text.trim().trim_start_matches('@').to_ascii_lowercase();
     if text.parse::<Handle>().is_err() {
         return Err(Error::new(Name::InvalidHandle, "invalid handle"));
@@ -44,7 +44,7 @@ pub(crate) async fn follow(context: &Context, row: &Account, document: &Document
     let Some(published) = document.handle().filter(|published| *published != row.handle) else { return };
     // The owner's own rotation key can put any handle in the document.
     let is_free = context.host.check_handle(&published).is_ok();
-    if is_free && allowed(context, published.as_str(), Some(row.did.as_str())).await.is_ok() {
+    if is_free && parse_and_check(context, published.as_str(), Some(row.did.as_str())).await.is_ok() {
         update.handle = Some(published);
         return;
     }
@@ -57,13 +57,13 @@ pub(crate) async fn follow(context: &Context, row: &Account, document: &Document
 /// Frees the handle that this account's DID document names, if another account holds it and that account's own document
 /// no longer names it. The other account gets a placeholder until it takes its new handle, so that any chain of renames
 /// can be applied.
-pub(crate) async fn vacate(context: &Context, id: AccountId) -> Result<()> {
+pub(crate) async fn free_stale_handle(context: &Context, id: AccountId) -> Result<()> {
     let (row, services, url) = (context.account(id)?, &context.services, &context.options.public_url);
     let document = plc::current(services, row.did.as_str()).await?.document;
     let Some(wanted) = document.handle().filter(|_| document.is_hosted_at(url)) else { return Ok(()) };
     let holder = context.host.state(|state| state.by_handle(wanted.as_str()).map(|holder| holder.id));
     let Some(holder) = holder.filter(|holder| *holder != id) else { return Ok(()) };
-    if allowed(context, wanted.as_str(), Some(row.did.as_str())).await.is_err() {
+    if parse_and_check(context, wanted.as_str(), Some(row.did.as_str())).await.is_err() {
         return Ok(());
     }
     let _exclusive = context.lock_account(holder).await;
@@ -77,7 +77,7 @@ pub(crate) async fn vacate(context: &Context, id: AccountId) -> Result<()> {
         return Ok(());
     }
     let placeholder = format!("renamed-{:08x}.{}", context.draw() as u32, context.host.zone().host());
-    let mut update = Update { handle: Some(allowed(context, &placeholder, None).await?), ..Update::default() };
+    let mut update = Update { handle: Some(parse_and_check(context, &placeholder, None).await?), ..Update::default() };
     if let Some(published) = theirs.handle().filter(|_| theirs.is_hosted_at(url)) {
         update.private.push((MISMATCH.to_owned(), published.to_string().into()));
     }

@@ -67,7 +67,7 @@ pub(crate) async fn create(context: &Arc<Context>, owners: Vec<Option<String>>, 
     if !(1..=COUNT_MAX).contains(&uses) || !(1..=COUNT_MAX).contains(&owners.len()) {
         return Err(Error::invalid(format!("the numbers of codes and of uses must be 1 to {COUNT_MAX}")));
     }
-    let mut accounts = owners.iter().flatten().filter_map(|owner| context.identified(owner));
+    let mut accounts = owners.iter().flatten().filter_map(|owner| context.find_account(owner));
     if let Some(row) = accounts.find(|row| context.private_text(row.id, DISABLED).is_some()) {
         return Err(Error::invalid(format!("invites are disabled for {}; call enableAccountInvites first", row.did)));
     }
@@ -164,7 +164,7 @@ async fn set_disabled(mut call: Call, is_disabled: bool) -> Result {
     }
     call.admin()?;
     let Input { account, note } = call.json().await?;
-    let row = call.context.identified(&account).ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))?;
+    let row = call.context.find_account(&account).ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))?;
     let disabled = if is_disabled { "yes" } else { "" };
     let values = vec![(DISABLED, disabled.to_owned()), (NOTE, note.unwrap_or_default())];
     call.context.store_private(row.id.into(), values).await?;

@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::limits::Points;
 use crate::plc::{self, Document, Service};
 use crate::response::{self, nothing};
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::tokens::{self, Purpose};
 use crate::{directory, email};
 use bytes::{Bytes, BytesMut};
@@ -20,7 +20,7 @@ use std::time::Duration;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Authenticates a change that sends firehose events, and charges it to the account's write rate limit.
-fn charged(call: &Call, need: Need<'_>) -> Result<Caller> {
+fn authorize_and_charge(call: &Call, need: RequiredScope<'_>) -> Result<Caller> {
     let access = call.owner_for(need)?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
     Ok(access.caller())
@@ -32,7 +32,7 @@ pub async fn update_handle(mut call: Call) -> Result {
     struct Input {
         handle: String,
     }
-    let caller = charged(&call, Need::Handle)?;
+    let caller = authorize_and_charge(&call, RequiredScope::Handle)?;
     let Input { handle } = call.json().await?;
     let _permit = call.context.lookups.take(call.party(), 1)?;
     directory::change_handle(&call.context, caller, &handle).await?;
@@ -48,14 +48,14 @@ pub async fn update_account_handle(mut call: Call) -> Result {
     }
     call.admin()?;
     let Input { did, handle } = call.json().await?;
-    let row = call.context.identified(&did).ok_or(highwater_pds::Unserved::NotFound)?;
+    let row = call.context.find_account(&did).ok_or(highwater_pds::Unserved::NotFound)?;
     directory::change_handle(&call.context, row.id.into(), &handle).await?;
     Ok(nothing())
 }
 
 /// `com.atproto.identity.requestPlcOperationSignature`
 pub async fn request_plc_operation_signature(call: Call) -> Result {
-    let access = call.owner_for(Need::Document)?;
+    let access = call.owner_for(RequiredScope::Document)?;
     if !call.row(&access)?.is_plc() {
         return Err(Error::invalid("a did:web account has no PLC operations, and cannot move to another server"));
     }
@@ -74,7 +74,7 @@ pub async fn sign_plc_operation(mut call: Call) -> Result {
         also_known_as: Option<Vec<String>>,
         services: Option<BTreeMap<String, Service>>,
     }
-    let access = call.owner_for(Need::Document)?;
+    let access = call.owner_for(RequiredScope::Document)?;
     let input: Input = call.json().await?;
     let token =
         input.token.ok_or_else(|| Error::invalid("email confirmation token required to sign PLC operations"))?;
@@ -102,7 +102,7 @@ pub async fn submit_plc_operation(mut call: Call) -> Result {
     struct Input {
         operation: Value,
     }
-    let caller = charged(&call, Need::Document)?;
+    let caller = authorize_and_charge(&call, RequiredScope::Document)?;
     let Input { operation } = call.json().await?;
     let (context, services) = (&call.context, &call.context.services);
     let row = context.account(caller.account)?;
@@ -121,7 +121,7 @@ async fn write(mut import: Import, chunk: Bytes) -> Result<Import> {
 
 /// `com.atproto.repo.importRepo`
 pub async fn import_repo(mut call: Call) -> Result {
-    let caller = charged(&call, Need::ImportRepo)?;
+    let caller = authorize_and_charge(&call, RequiredScope::ImportRepo)?;
     call.context.check_not_waiting(caller.account)?;
     call.check_uncompressed()?;
     let mut body = call.take_body(IMPORT_BYTES_MAX, Duration::MAX)?;

@@ -12,7 +12,7 @@ use crate::pages;
 use crate::plc::Document;
 use crate::quota::Party;
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
@@ -128,7 +128,7 @@ pub(crate) async fn resolve_remote(context: &Context, caller: Party, handle: &st
 
 /// `com.atproto.identity.getRecommendedDidCredentials`. A `did:web` has no rotation keys.
 pub async fn recommended_did_credentials(call: Call) -> Result {
-    let (row, context) = (call.row(&call.access_for(Need::Session)?)?, &call.context);
+    let (row, context) = (call.row(&call.access_for(RequiredScope::Session)?)?, &call.context);
     let mut credentials =
         json!(Document::hosted(&context.services, &context.options.public_url, &row.handle, &row.key.public));
     if let Some(fields) = credentials.as_object_mut().filter(|_| !row.is_plc()) {

@@ -57,27 +57,27 @@ pub(crate) struct Operator {
 /// The routes.
 pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
     Router::new()
-        .route("/v1/pds/accounts", only("GET, POST", get(accounts::list).post(accounts::create)))
-        .route("/v1/pds/accounts/{account}", only("GET", get(accounts::one)))
-        .route("/v1/pds/accounts/{account}/{what}", only("POST", post(accounts::change)))
-        .route("/v1/pds/accounts/{account}/document", only("GET", get(identity::document)))
-        .route("/v1/pds/accounts/{account}/handle", only("POST", post(identity::handle)))
-        .route("/v1/pds/accounts/{account}/import", only("GET", get(import::state)))
-        .route("/v1/pds/accounts/{account}/revoke", only("POST", post(identity::revoke)))
-        .route("/v1/pds/accounts/{account}/rotate-key", only("POST", post(identity::rotate_key)))
-        .route("/v1/pds/accounts/{account}/sessions", only("GET", get(identity::list_sessions)))
-        .route("/v1/pds/accounts/{account}/token", only("POST", post(identity::token)))
-        .route("/v1/pds/invites", only("POST", post(identity::invite)))
-        .route("/v1/pds/reclaim", only("POST", post(import::reclaim)))
-        .route("/v1/pds/status", only("GET", get(status::status_page)))
-        .route("/v1/pds/announce", only("POST", post(status::announce)))
-        .route("/v1/pds/backup", only("POST", post(status::backup)))
+        .route("/v1/pds/accounts", allow_only("GET, POST", get(accounts::list).post(accounts::create)))
+        .route("/v1/pds/accounts/{account}", allow_only("GET", get(accounts::one)))
+        .route("/v1/pds/accounts/{account}/{what}", allow_only("POST", post(accounts::change)))
+        .route("/v1/pds/accounts/{account}/document", allow_only("GET", get(identity::document)))
+        .route("/v1/pds/accounts/{account}/handle", allow_only("POST", post(identity::handle)))
+        .route("/v1/pds/accounts/{account}/import", allow_only("GET", get(import::state)))
+        .route("/v1/pds/accounts/{account}/revoke", allow_only("POST", post(identity::revoke)))
+        .route("/v1/pds/accounts/{account}/rotate-key", allow_only("POST", post(identity::rotate_key)))
+        .route("/v1/pds/accounts/{account}/sessions", allow_only("GET", get(identity::list_sessions)))
+        .route("/v1/pds/accounts/{account}/token", allow_only("POST", post(identity::token)))
+        .route("/v1/pds/invites", allow_only("POST", post(identity::invite)))
+        .route("/v1/pds/reclaim", allow_only("POST", post(import::reclaim)))
+        .route("/v1/pds/status", allow_only("GET", get(status::status_page)))
+        .route("/v1/pds/announce", allow_only("POST", post(status::announce)))
+        .route("/v1/pds/backup", allow_only("POST", post(status::backup)))
         .fallback(async || Failure::new("NOT_FOUND", "unknown path"))
         .with_state(Operator { context, announcer })
 }
 
 /// Adds a 405 response that lists the allowed methods.
-fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
+fn allow_only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || {
         let mut response =
             Failure::new("METHOD_NOT_ALLOWED", format!("method not allowed; use {allow}")).into_response();

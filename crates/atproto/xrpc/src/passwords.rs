@@ -32,7 +32,7 @@ pub const PASSWORD_BYTES_MAX: usize = 512;
 pub const PASSWORD_BYTES_MIN: usize = 8;
 
 /// Concurrent hashes. Each takes 19 MiB and one core, and a small server has two.
-const AT_ONCE: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 /// The queue limit. At 30 ms per hash and two at once, the last login waits about a second.
 const WAITING_MAX: usize = 64;
 
@@ -57,10 +57,10 @@ impl Passwords {
     /// Uses `cost` for new hashes.
     #[must_use]
     pub fn new(cost: Cost) -> Self {
-        let admitted = Pool::new(AT_ONCE + WAITING_MAX, "logins");
+        let admitted = Pool::new(CONCURRENT_MAX + WAITING_MAX, "logins");
         Self {
             cost,
-            running: Arc::new(Semaphore::new(AT_ONCE)),
+            running: Arc::new(Semaphore::new(CONCURRENT_MAX)),
             admitted,
             memory: Arc::default(),
             computed: Arc::default(),

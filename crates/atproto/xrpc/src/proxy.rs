@@ -10,7 +10,7 @@ use crate::identity;
 use crate::jose::SERVICE_SECONDS_MAX;
 use crate::quota::Reservation;
 use crate::read_after_write::Merge;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::server::{is_audience, may_call, service_token};
 use crate::services::{AppView, Services};
 use axum::body::Body;
@@ -132,9 +132,9 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     if !is_push && other_service(&call)?.is_none() {
         Target::appview(&context.services)?;
     }
-    let scope = call.access_for(Need::Session)?.scope;
+    let scope = call.access_for(RequiredScope::Session)?.scope;
     if !is_push {
-        call.require(Need::Rpc { method: nsid, audience: &audience(&call)? })?;
+        call.require(RequiredScope::Rpc { method: nsid, audience: &audience(&call)? })?;
     }
     may_call(scope, Some(nsid))
         .map_err(|error| Error::new(Name::InvalidToken, format!("{WRONG_METHOD}: {}", error.message())))?;
@@ -149,13 +149,13 @@ pub(crate) async fn forward(mut call: Call, nsid: &str) -> Result {
     // The AppView passes this token on to the feed generator.
     let (audience, method) = match nsid {
         "app.bsky.feed.getFeed" => {
-            call.require(Need::Rpc { method: "app.bsky.feed.getFeedSkeleton", audience: &audience(&call)? })?;
+            call.require(RequiredScope::Rpc { method: "app.bsky.feed.getFeedSkeleton", audience: &audience(&call)? })?;
             (feed_generator(&target, call.query.required("feed")?).await?, "app.bsky.feed.getFeedSkeleton")
         }
         _ => (target.did.clone(), nsid),
     };
     // Checked again, because the account may have been locked during a lookup.
-    let row = call.row(&call.access_for(Need::Session)?)?;
+    let row = call.row(&call.access_for(RequiredScope::Session)?)?;
     context.may_act(row.id)?;
     let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
     let token = service_token(&call, &row, &audience, Some(method), expires)?;
@@ -187,7 +187,7 @@ async fn read_push_request<'a>(context: &'a Context, call: &mut Call, method: &s
 
 /// An OAuth client may name the AppView by either of its two services.
 fn require_push_scope(call: &Call, method: &str, did: &str, is_appview: bool) -> Result<()> {
-    let require = |id: &str| call.require(Need::Rpc { method, audience: &format!("{did}#{id}") });
+    let require = |id: &str| call.require(RequiredScope::Rpc { method, audience: &format!("{did}#{id}") });
     require(NOTIFICATIONS).or_else(|error| if is_appview { require(APPVIEW) } else { Err(error) })
 }
 
@@ -210,7 +210,7 @@ async fn feed_generator(target: &Target<'_>, feed: &str) -> Result<String> {
     did.map_err(|why| Error::new(Name::UnknownFeed, format!("cannot find the feed's generator: {why}")))
 }
 
-fn only(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> HeaderMap {
+fn filter_headers(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> HeaderMap {
     headers.iter().filter(|(name, _)| keep(name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
@@ -253,7 +253,7 @@ async fn send(
     }
     let mut request = request.body(body).map_err(|error| Error::invalid(error.to_string()))?;
     let forwarded = |name: &str| REQUEST_HEADERS.contains(&name) || name.starts_with("x-atproto-");
-    request.headers_mut().extend(only(&call.head.headers, forwarded));
+    request.headers_mut().extend(filter_headers(&call.head.headers, forwarded));
     let failed = |name, why: String| Error::new(name, format!("cannot proxy to {}: {why}", target.did));
     let (head, body) = match target.client.send(request, limits).await {
         Ok(response) => response.into_parts(),
@@ -271,7 +271,7 @@ async fn send(
         let mut response = failed(name_of(status), format!("status {}", head.status)).into_response();
         *response.status_mut() = status;
         let describes_no_body = |name: &str| RESPONSE_HEADERS.contains(&name) && !name.starts_with("content-");
-        response.headers_mut().extend(only(&head.headers, describes_no_body));
+        response.headers_mut().extend(filter_headers(&head.headers, describes_no_body));
         return Ok(response);
     }
     let mut response = Response::new(Body::new(body.map_err(move |error| {
@@ -279,7 +279,7 @@ async fn send(
         error
     })));
     *response.status_mut() = status;
-    *response.headers_mut() = only(&head.headers, |name| RESPONSE_HEADERS.contains(&name));
+    *response.headers_mut() = filter_headers(&head.headers, |name| RESPONSE_HEADERS.contains(&name));
     // Another server's HTML must not run with this origin.
     response
         .headers_mut()

@@ -26,20 +26,20 @@ pub enum Party {
 pub(crate) struct Pool {
     shares: Arc<Mutex<fair_share::Shares<Party>>>,
     /// The resource's name, for error messages.
-    what: &'static str,
+    resource: &'static str,
 }
 
 /// A reservation from a pool, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pool: Pool,
-    who: Party,
+    client: Party,
     amount: usize,
 }
 
 impl Pool {
-    pub fn new(all_max: usize, what: &'static str) -> Self {
-        Self { shares: Arc::new(Mutex::new(fair_share::Shares::new(all_max))), what }
+    pub fn new(all_max: usize, resource: &'static str) -> Self {
+        Self { shares: Arc::new(Mutex::new(fair_share::Shares::new(all_max))), resource }
     }
 
     fn lock(&self) -> MutexGuard<'_, fair_share::Shares<Party>> {
@@ -47,14 +47,14 @@ impl Pool {
     }
 
     fn rejection(&self, full: Full) -> Error {
-        let what = self.what;
+        let resource = self.resource;
         let error = match full {
             Full::Own => {
-                let message = format!("you have too many {what} in progress; retry when one finishes");
+                let message = format!("you have too many {resource} in progress; retry when one finishes");
                 Error::new(Name::RateLimitExceeded, message)
             }
             Full::All => {
-                Error::new(Name::NotEnoughResources, format!("too many {what} at once; try again in a moment"))
+                Error::new(Name::NotEnoughResources, format!("too many {resource} at once; try again in a moment"))
             }
         };
         error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
@@ -63,9 +63,9 @@ impl Pool {
     /// Reserves `amount`.
     /// # Errors
     /// `RateLimitExceeded` if the client has reached its share; `NotEnoughResources` if the pool is exhausted.
-    pub fn take(&self, who: Party, amount: usize) -> Result<Reservation, Error> {
-        self.lock().take(who, amount).map_err(|full| self.rejection(full))?;
-        Ok(Reservation { pool: self.clone(), who, amount })
+    pub fn take(&self, client: Party, amount: usize) -> Result<Reservation, Error> {
+        self.lock().take(client, amount).map_err(|full| self.rejection(full))?;
+        Ok(Reservation { pool: self.clone(), client, amount })
     }
 }
 
@@ -75,7 +75,7 @@ impl Reservation {
     /// As [`Pool::take`]. The reservation is unchanged.
     pub fn grow(&mut self, amount: usize) -> Result<(), Error> {
         let more = amount.saturating_sub(self.amount);
-        self.pool.lock().take(self.who, more).map_err(|full| self.pool.rejection(full))?;
+        self.pool.lock().take(self.client, more).map_err(|full| self.pool.rejection(full))?;
         self.amount += more;
         Ok(())
     }
@@ -83,6 +83,6 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.pool.lock().release(&self.who, self.amount);
+        self.pool.lock().release(&self.client, self.amount);
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn find(context: &Context, holder: &str) -> Option<(StoredKey, Server
 /// Returns the public key. This blocks.
 fn reserve(context: &Context, did: Option<&str>) -> Result<String> {
     // An account that moves back to this server keeps its key.
-    if let Some(row) = did.and_then(|did| context.identified(did)).filter(|row| !row.standing.erased) {
+    if let Some(row) = did.and_then(|did| context.find_account(did)).filter(|row| !row.standing.erased) {
         return Ok(row.key.public);
     }
     if let Some((key, _)) = did.and_then(|did| find(context, did)) {

@@ -34,12 +34,12 @@ pub fn router(context: Arc<Context>) -> Router {
         .route("/robots.txt", get(pages::robots))
         .route("/", get(names::root))
         .merge(oauth::routes())
-        .layer(middleware::from_fn_with_state(Arc::clone(&context), around))
+        .layer(middleware::from_fn_with_state(Arc::clone(&context), cors_and_dpop_nonce))
         .with_state(context)
 }
 
 /// Middleware for every route, which handles CORS and DPoP nonces.
-async fn around(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+async fn cors_and_dpop_nonce(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
     let needs_nonce = request.headers().contains_key(dpop::HEADER) || request.uri().path().starts_with("/oauth/");
     let mut response = match *request.method() {
         http::Method::OPTIONS => CORS.preflight(request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
@@ -62,7 +62,7 @@ async fn xrpc(State(context): State<Arc<Context>>, Path(nsid): Path<String>, req
 
 async fn dispatch(nsid: &str, call: Call) -> Result {
     let method = methods::find(nsid);
-    let operator = method.filter(|method| method.is_operators() && call.shows_password()).map(|_| call.admin());
+    let operator = method.filter(|method| method.is_operators() && call.uses_basic_auth()).map(|_| call.admin());
     let rate = call.context.limits.request(call.party(), call.context.clock.wall())?;
     let outcome = async {
         operator.transpose()?;

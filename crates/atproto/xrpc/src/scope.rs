@@ -12,7 +12,7 @@ const PREFIXES: [&str; 6] = ["repo", "rpc", "blob", "account", "identity", "incl
 
 /// What a request needs from an OAuth session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need<'a> {
+pub(crate) enum RequiredScope<'a> {
     /// Only a valid session.
     Session,
     Write {
@@ -34,7 +34,7 @@ pub(crate) enum Need<'a> {
     Document,
 }
 
-impl Need<'_> {
+impl RequiredScope<'_> {
     /// The narrowest scope that permits it.
     pub fn scope(self) -> String {
         match self {
@@ -88,7 +88,7 @@ pub(crate) fn is_known(scope: &str) -> bool {
 }
 
 /// Whether any of the space-separated scopes permits a request.
-pub(crate) fn permits(scopes: &str, need: Need<'_>) -> bool {
+pub(crate) fn permits(scopes: &str, need: RequiredScope<'_>) -> bool {
     scopes.split(' ').filter_map(Permission::parse).any(|permission| permission.permits(need))
 }
 
@@ -191,30 +191,30 @@ impl Permission {
         }
     }
 
-    fn permits(&self, need: Need<'_>) -> bool {
+    fn permits(&self, need: RequiredScope<'_>) -> bool {
         let lists = |names: &[String], wanted: &str| names.iter().any(|name| name == ANY || name == wanted);
         let is_chat = |method: &str| method.to_ascii_lowercase().starts_with("chat.bsky.");
         match (self, need) {
-            (_, Need::Session) | (Self::Generic, Need::Write { .. } | Need::Blob(_)) => true,
-            (Self::Generic, Need::Rpc { method, .. }) => !is_chat(method),
-            (Self::Chat, Need::Rpc { method, .. }) => is_chat(method),
-            (Self::Repo { collections, actions }, Need::Write { collection, action }) => {
+            (_, RequiredScope::Session) | (Self::Generic, RequiredScope::Write { .. } | RequiredScope::Blob(_)) => true,
+            (Self::Generic, RequiredScope::Rpc { method, .. }) => !is_chat(method),
+            (Self::Chat, RequiredScope::Rpc { method, .. }) => is_chat(method),
+            (Self::Repo { collections, actions }, RequiredScope::Write { collection, action }) => {
                 lists(collections, collection) && lists(actions, action)
             }
-            (Self::Rpc { methods, audience: allowed }, Need::Rpc { method, audience }) => {
+            (Self::Rpc { methods, audience: allowed }, RequiredScope::Rpc { method, audience }) => {
                 // Service tokens name only the DID, so a bare DID is no wider than one of its services.
                 let did = allowed.split('#').next();
                 lists(methods, method) && (allowed == ANY || allowed == audience || did == Some(audience))
             }
-            (Self::Blob(ranges), Need::Blob(media_type)) => ranges.iter().any(|range| {
+            (Self::Blob(ranges), RequiredScope::Blob(media_type)) => ranges.iter().any(|range| {
                 let range = range.to_ascii_lowercase();
                 range == "*/*"
                     || range == media_type
                     || range.strip_suffix('*').is_some_and(|kind| media_type.starts_with(kind))
             }),
-            (Self::Email { .. }, Need::ReadEmail) | (Self::Identity { .. }, Need::Handle) => true,
-            (Self::Email { manage }, Need::ManageEmail) | (Self::Repository { manage }, Need::ImportRepo) => *manage,
-            (Self::Identity { all }, Need::Document) => *all,
+            (Self::Email { .. }, RequiredScope::ReadEmail) | (Self::Identity { .. }, RequiredScope::Handle) => true,
+            (Self::Email { manage }, RequiredScope::ManageEmail) | (Self::Repository { manage }, RequiredScope::ImportRepo) => *manage,
+            (Self::Identity { all }, RequiredScope::Document) => *all,
             _ => false,
         }
     }
@@ -252,25 +252,25 @@ mod tests {
 
     #[test]
     fn scopes_permit_exactly_what_they_name() {
-        let write = |action| Need::Write { collection: "a.b.post", action };
-        let rpc = |method, audience| Need::Rpc { method, audience };
+        let write = |action| RequiredScope::Write { collection: "a.b.post", action };
+        let rpc = |method, audience| RequiredScope::Rpc { method, audience };
         for (scope, yes, no) in [
-            ("atproto", Need::Session, write("create")),
+            ("atproto", RequiredScope::Session, write("create")),
             ("repo:a.b.post?action=create", write("create"), write("update")),
-            ("repo?collection=a.b.other&collection=a.b.post", write("delete"), Need::Blob("image/png")),
-            ("repo:*", write("update"), Need::ImportRepo),
+            ("repo?collection=a.b.other&collection=a.b.post", write("delete"), RequiredScope::Blob("image/png")),
+            ("repo:*", write("update"), RequiredScope::ImportRepo),
             (
                 "rpc:a.b.get?aud=did:web:x.test%23one",
                 rpc("a.b.get", "did:web:x.test#one"),
                 rpc("a.b.get", "did:web:x.test#two"),
             ),
             ("rpc?lxm=a.b.get&aud=*", rpc("a.b.get", "did:web:x.test#one"), rpc("a.b.put", "did:web:x.test#one")),
-            ("blob:image/*", Need::Blob("image/png"), Need::Blob("text/html")),
-            ("blob?accept=image/svg+xml", Need::Blob("image/svg+xml"), Need::Blob("image/png")),
-            ("account:email", Need::ReadEmail, Need::ManageEmail),
-            ("identity:handle", Need::Handle, Need::Document),
+            ("blob:image/*", RequiredScope::Blob("image/png"), RequiredScope::Blob("text/html")),
+            ("blob?accept=image/svg+xml", RequiredScope::Blob("image/svg+xml"), RequiredScope::Blob("image/png")),
+            ("account:email", RequiredScope::ReadEmail, RequiredScope::ManageEmail),
+            ("identity:handle", RequiredScope::Handle, RequiredScope::Document),
             ("transition:generic", rpc("a.b.get", "did:web:x.test"), rpc("Chat.bsky.convo.send", "did:web:x.test")),
-            ("transition:generic", write("delete"), Need::ReadEmail),
+            ("transition:generic", write("delete"), RequiredScope::ReadEmail),
             ("transition:chat.bsky", rpc("chat.bsky.convo.send", "did:web:x.test"), write("create")),
         ] {
             assert!(permits(scope, yes) && !permits(scope, no), "{scope}");

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// Chunks read ahead of the client.
-const AHEAD: usize = 1;
+const READ_AHEAD_CHUNKS: usize = 1;
 /// How long a client may take to accept the next chunk of at most 256 KiB.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,7 +28,7 @@ pub(crate) trait Source: Send + 'static {
 /// Streams `source` one chunk ahead of the client. A read error aborts the response, so a partial body never looks
 /// complete. So does a stalled client, because the source may hold a permit that others need.
 pub(crate) fn body<S: Source>(source: S, what: &'static str) -> Body {
-    let (send, chunks) = mpsc::channel(AHEAD);
+    let (send, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
     tokio::spawn(read(source, what, send));
     Body::new(Chunks::<S::Error> { chunks, ended: false })
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// shared buffer.
 const COPIED_BYTES_MAX: usize = 8 << 10;
 /// The size limit of a socket's coalescing buffer.
-const TOGETHER_BYTES_MAX: usize = 64 << 10;
+const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes for one write, and whether they end at a message boundary.
 #[derive(Debug)]
@@ -50,10 +50,10 @@ impl Outgoing {
     /// Prepares the next write by coalescing small messages. It copies only one write's worth, so a stalled
     /// subscriber's backlog stays in shared buffers.
     fn prepare(&mut self) {
-        let mut together = BytesMut::new();
-        while together.len() < TOGETHER_BYTES_MAX
+        let mut coalesced = BytesMut::new();
+        while coalesced.len() < COALESCED_BYTES_MAX
             && let Some(frame) =
-                self.frames.pop_front_if(|frame| together.is_empty() || frame.len() <= COPIED_BYTES_MAX)
+                self.frames.pop_front_if(|frame| coalesced.is_empty() || frame.len() <= COPIED_BYTES_MAX)
         {
             let header = message::header(Kind::Binary, frame.len());
             if frame.len() > COPIED_BYTES_MAX {
@@ -61,10 +61,10 @@ impl Outgoing {
                 self.push(frame, true);
                 return;
             }
-            together.extend_from_slice(&header);
-            together.extend_from_slice(&frame);
+            coalesced.extend_from_slice(&header);
+            coalesced.extend_from_slice(&frame);
         }
-        self.push(together.freeze(), true);
+        self.push(coalesced.freeze(), true);
     }
 
     fn push(&mut self, bytes: Bytes, ends_message: bool) {
@@ -170,7 +170,7 @@ mod tests {
         let mut outgoing = Outgoing::default();
         outgoing.messages(vec![frame.clone(); 1_000]);
         let first = outgoing.next().expect("a chunk").len();
-        assert!((TOGETHER_BYTES_MAX..TOGETHER_BYTES_MAX + 2_000).contains(&first), "{first}");
+        assert!((COALESCED_BYTES_MAX..COALESCED_BYTES_MAX + 2_000).contains(&first), "{first}");
         assert_eq!(outgoing.chunks.len(), 1);
         assert!(outgoing.frames.iter().all(|waiting| waiting.as_ptr() == frame.as_ptr()));
     }

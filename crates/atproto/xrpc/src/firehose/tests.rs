@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// Frames sent by a test. Closing the channel ends the stream.
-struct Played(mpsc::UnboundedReceiver<Vec<Bytes>>);
+struct ScriptedFrames(mpsc::UnboundedReceiver<Vec<Bytes>>);
 
-impl Frames for Played {
+impl Frames for ScriptedFrames {
     async fn next(&mut self) -> Next {
         match self.0.recv().await {
             Some(frames) => Next::Frames(frames),
@@ -24,13 +24,13 @@ impl Frames for Played {
 }
 
 /// The connection's buffer size.
-const BETWEEN_BYTES: usize = 16 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
 
 fn start() -> (mpsc::UnboundedSender<Vec<Bytes>>, DuplexStream, JoinHandle<Ended>) {
     let (send, frames) = mpsc::unbounded_channel();
-    let (ours, theirs) = duplex(BETWEEN_BYTES);
-    let serving = tokio::spawn(async move { serve(ours, Played(frames), &StreamOptions::default(), pending()).await });
-    (send, theirs, serving)
+    let (ours, peer) = duplex(BUFFER_BYTES);
+    let serving = tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), pending()).await });
+    (send, peer, serving)
 }
 
 /// Reads one message and returns its first byte and payload.
@@ -82,9 +82,9 @@ async fn two_minute_stall_closes_the_socket() {
 #[tokio::test(start_paused = true)]
 async fn idle_time_is_not_a_stall() {
     let (frames, queue) = mpsc::unbounded_channel();
-    let (ours, mut peer) = duplex(BETWEEN_BYTES);
+    let (ours, mut peer) = duplex(BUFFER_BYTES);
     let options = StreamOptions { ping_ms: 360_000_000, ..StreamOptions::default() };
-    let serving = tokio::spawn(async move { serve(ours, Played(queue), &options, pending()).await });
+    let serving = tokio::spawn(async move { serve(ours, ScriptedFrames(queue), &options, pending()).await });
     for _ in 0..30 {
         sleep(Duration::from_secs(3_600)).await;
         frames.send(vec![Bytes::from_static(b"new")]).expect("taken");
@@ -178,14 +178,14 @@ async fn client_data_is_ignored_and_close_is_echoed() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_sends_no_close_frame() {
     let (_send, frames) = mpsc::unbounded_channel();
-    let (ours, mut theirs) = duplex(BETWEEN_BYTES);
+    let (ours, mut peer) = duplex(BUFFER_BYTES);
     let stop = async {
         sleep(Duration::from_secs(1)).await;
         "the server is shutting down"
     };
-    let serving = tokio::spawn(async move { serve(ours, Played(frames), &StreamOptions::default(), stop).await });
+    let serving = tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), stop).await });
     let mut sent = Vec::new();
-    theirs.read_to_end(&mut sent).await.expect("the end");
+    peer.read_to_end(&mut sent).await.expect("the end");
     assert_eq!(sent, b"");
     assert_eq!(serving.await.expect("no panic"), Ended::Closed("the server is shutting down"));
 }
@@ -199,10 +199,10 @@ async fn broken_replay_sends_no_close_frame() {
             Next::Break("the firehose ended")
         }
     }
-    let (ours, mut theirs) = duplex(BETWEEN_BYTES);
+    let (ours, mut peer) = duplex(BUFFER_BYTES);
     let ended = serve(ours, BodyAborted, &StreamOptions::default(), pending()).await;
     let mut sent = Vec::new();
-    theirs.read_to_end(&mut sent).await.expect("the end");
+    peer.read_to_end(&mut sent).await.expect("the end");
     assert_eq!((sent, ended), (Vec::new(), Ended::Closed("the firehose ended")));
 }
 

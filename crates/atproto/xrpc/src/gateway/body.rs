@@ -16,14 +16,14 @@ const PART_BYTES: usize = 256 << 10;
 /// A smaller part is sent once no bytes have arrived for this long, so that a streamed body stays streamed.
 const PART_PAUSE: Duration = Duration::from_millis(20);
 /// The idle timeout of a body.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the next part of a body. `None` if it failed or stalled.
 pub(super) async fn read_part(body: &mut Body) -> Option<Part> {
     let mut data = BytesMut::new();
     let mut is_last = body.is_end_stream();
     while !is_last && data.len() < PART_BYTES {
-        let wait = if data.is_empty() { SILENCE_MAX } else { PART_PAUSE };
+        let wait = if data.is_empty() { IDLE_TIMEOUT } else { PART_PAUSE };
         match tokio::time::timeout(wait, body.frame()).await {
             Ok(Some(frame)) => {
                 data.extend_from_slice(frame.ok()?.data_ref().map_or(&[], |bytes| &bytes[..]));

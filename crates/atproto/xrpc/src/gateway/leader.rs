@@ -3,7 +3,7 @@
 //! An upload, a download or a firehose subscription can take several peer calls. Between calls, its state is kept here
 //! as a *transfer*, under a random ID.
 
-use super::body::{self, SILENCE_MAX};
+use super::body::{self, IDLE_TIMEOUT};
 use super::message::{Call, Data, Head, Headers, Part, Reply};
 use crate::call::Peer;
 use crate::context::Context;
@@ -72,7 +72,7 @@ impl Leader {
     /// Drops the transfers whose next call is overdue.
     pub fn expire_transfers(&self) {
         if let Some(transfers) = self.transfers().as_mut() {
-            transfers.retain(|_, (_, since)| since.elapsed() < 2 * SILENCE_MAX);
+            transfers.retain(|_, (_, since)| since.elapsed() < 2 * IDLE_TIMEOUT);
         }
     }
 

@@ -42,7 +42,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often in a row a subscription may fail without a successful poll. More failures mean that the events are
 /// unreadable.
-const BREAKS_MAX: u32 = 10;
+const FAILURES_MAX: u32 = 10;
 
 const FIREHOSE: &str = "/xrpc/com.atproto.sync.subscribeRepos";
 /// This route is not forwarded, because it writes to a path on the server's own machine.
@@ -311,15 +311,15 @@ impl Gateway {
         mut cursor: Option<u64>,
         sender: mpsc::Sender<Next>,
     ) {
-        let mut breaks = 0;
-        while !sender.is_closed() && breaks < BREAKS_MAX {
+        let mut failures = 0;
+        while !sender.is_closed() && failures < FAILURES_MAX {
             let next = match self.call(node, Call::Receive(id)).await {
                 Ok(Reply::Frames(frames, _)) if frames.is_empty() => {
-                    breaks = 0;
+                    failures = 0;
                     continue;
                 }
                 Ok(Reply::Frames(frames, after)) => {
-                    breaks = 0;
+                    failures = 0;
                     cursor = after.or(cursor);
                     Next::Frames(frames.into_iter().map(|Data(frame)| frame).collect())
                 }
@@ -328,7 +328,7 @@ impl Gateway {
                 }
                 Ok(Reply::End(None)) => return,
                 _ => {
-                    breaks += 1;
+                    failures += 1;
                     sleep(RETRY_PAUSE).await;
                     let subscribed = self.subscribe_at_leader(&client, cursor, Instant::now() + LEADER_WAIT).await;
                     let Some((leader, Reply::Subscribed { id: next_id, .. })) = subscribed else { return };

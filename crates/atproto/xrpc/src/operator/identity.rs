@@ -35,7 +35,7 @@ pub(super) async fn token(
     }
     let Input { purpose } = read(body).await?;
     // A person who has forgotten the password gives an email address.
-    let id = context.identified(&name).map_or_else(|| find(&context.host, &name), |row| Ok(row.id))?;
+    let id = context.find_account(&name).map_or_else(|| find(&context.host, &name), |row| Ok(row.id))?;
     let token = tokens::issue(&context, id.into(), purpose).await?;
     let did = context.account(id)?.did;
     tracing::info!(event = "token_issued", account = did.as_str(), ?purpose, "the operator issued a token");

@@ -44,7 +44,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     if !current.document.is_hosted_at(url) {
         return Ok(json_response(&json!({ "reclaimed": false })));
     }
-    let existing = context.identified(&lost.did);
+    let existing = context.find_account(&lost.did);
     if let Some(row) = existing.as_ref().filter(|row| row.standing.erased || !directory::is_copy(&context, row)) {
         let what = if row.standing.erased { "its account was erased" } else { "its account has another password" };
         return Err(Failure::new("ALREADY_EXISTS", format!("{did} has already moved here, and {what}")));
@@ -62,7 +62,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     }
     let handle = lost.handle.or_else(|| current.document.handle().map(|handle| handle.to_string())).unwrap_or_default();
     let handle = super::accounts::handle(&context.host, &handle)?;
-    let handle = handles::allowed(&context, handle.as_str(), Some(lost.did.as_str())).await?;
+    let handle = handles::parse_and_check(&context, handle.as_str(), Some(lost.did.as_str())).await?;
     context.host.check_handle(&handle)?;
     let password_hash =
         context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;

@@ -87,9 +87,9 @@ async fn hash_concurrency_and_queue_are_limited() {
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let passwords = Passwords::new(CHEAP);
     // No hash starts before the queue is full, however slowly the tasks are spawned.
-    let held = passwords.running.acquire_many(AT_ONCE as u32).await.expect("the permits");
+    let held = passwords.running.acquire_many(CONCURRENT_MAX as u32).await.expect("the permits");
     let mut tasks = JoinSet::new();
-    for number in 0..AT_ONCE + WAITING_MAX + 10 {
+    for number in 0..CONCURRENT_MAX + WAITING_MAX + 10 {
         let bot = Party::Address(Ipv4Addr::from(number as u32).into());
         let passwords = passwords.clone();
         tasks.spawn(async move {
@@ -106,8 +106,8 @@ async fn hash_concurrency_and_queue_are_limited() {
         assert_eq!(ended.expect("a task").expect("no panic"), Err(Name::NotEnoughResources));
     }
     drop(held);
-    assert_eq!(tasks.join_all().await, [Ok(()); AT_ONCE + WAITING_MAX]);
-    assert_eq!(MOST.load(Ordering::SeqCst), AT_ONCE);
+    assert_eq!(tasks.join_all().await, [Ok(()); CONCURRENT_MAX + WAITING_MAX]);
+    assert_eq!(MOST.load(Ordering::SeqCst), CONCURRENT_MAX);
 }
 
 /// Regression: one address could fill the queue and block all other logins.
@@ -119,7 +119,7 @@ async fn one_address_cannot_fill_the_queue() {
         async move { passwords.run(who, |_: &mut Memory| std::thread::sleep(Duration::from_millis(1))).await }
     };
     // The flood goes first, because tasks on one thread run in spawn order.
-    let flood: Vec<_> = (0..AT_ONCE + WAITING_MAX).map(|_| tokio::spawn(slow(BOT))).collect();
+    let flood: Vec<_> = (0..CONCURRENT_MAX + WAITING_MAX).map(|_| tokio::spawn(slow(BOT))).collect();
     tokio::task::yield_now().await;
     let other = Party::Address(Ipv4Addr::from(7).into());
     assert!(slow(other).await.is_ok() && slow(Party::Operator).await.is_ok());

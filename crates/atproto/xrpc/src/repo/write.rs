@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::{Points, Rate};
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use highwater_host::{Action, WriteBatch, Written};
 use highwater_repo::lexicon::Catalog;
 use highwater_repo::syntax::Did;
@@ -35,7 +35,7 @@ async fn read<T: DeserializeOwned + 'static>(
             Action::Delete | Action::Remove => &["delete"],
         };
         for action in actions {
-            call.require(Need::Write { collection: &write.collection, action })?;
+            call.require(RequiredScope::Write { collection: &write.collection, action })?;
         }
     }
     Ok(request)
@@ -43,37 +43,37 @@ async fn read<T: DeserializeOwned + 'static>(
 
 /// `com.atproto.repo.createRecord`
 pub async fn create_record(mut call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     let request = read(&mut call, CreateRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut body = result(&repo, &written, 0);
     body["commit"] = commit_meta(&written);
-    rated(&body, rate)
+    with_rate_headers(&body, rate)
 }
 
 /// `com.atproto.repo.putRecord`
 pub async fn put_record(mut call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     let request = read(&mut call, PutRecord::into_request).await?;
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut body = result(&repo, &written, 0);
     if written.commit.is_some() {
         body["commit"] = commit_meta(&written);
     }
-    rated(&body, rate)
+    with_rate_headers(&body, rate)
 }
 
 /// `com.atproto.repo.deleteRecord`
 pub async fn delete_record(mut call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     let request = read(&mut call, DeleteRecord::into_request).await?;
     let (_, written, rate) = commit(&call.context, &access, request).await?;
-    rated(&if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) }, rate)
+    with_rate_headers(&if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) }, rate)
 }
 
 /// `com.atproto.repo.applyWrites`
 pub async fn apply_writes(mut call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     let request = read(&mut call, ApplyWrites::into_request).await?;
     let actions: Vec<Action> = request.value.writes.iter().map(|write| write.action).collect();
     let (repo, written, rate) = commit(&call.context, &access, request).await?;
@@ -90,7 +90,7 @@ pub async fn apply_writes(mut call: Call) -> Result {
     if written.commit.is_some() {
         body["commit"] = commit_meta(&written);
     }
-    rated(&body, rate)
+    with_rate_headers(&body, rate)
 }
 
 /// Commits a write request.
@@ -122,7 +122,7 @@ async fn commit(
 }
 
 /// A response whose rate-limit headers report the account's write points instead of the address's requests.
-fn rated(body: &Json, rate: Option<Rate>) -> Result {
+fn with_rate_headers(body: &Json, rate: Option<Rate>) -> Result {
     let mut response = response::json(body)?;
     response.headers_mut().extend(rate.iter().flat_map(Rate::headers));
     Ok(response)

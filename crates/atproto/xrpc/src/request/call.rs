@@ -7,7 +7,7 @@ use crate::limits::network;
 use crate::query::Query;
 use crate::quota::{Party, Reservation};
 use crate::request::oauth::Delegated;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::header;
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 const STEP_BYTES: usize = 64 << 10;
 
 /// Bodies up to this size are parsed on the async thread, which takes well under a millisecond.
-const PARSED_AT_ONCE_BYTES_MAX: usize = 16 << 10;
+const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 
 /// The length limit of a parser error in a response.
 const ERROR_CHARS_MAX: usize = 300;
@@ -101,7 +101,7 @@ impl Call {
     }
 
     /// Marks the request as the administrator's.
-    pub(crate) fn is_operators(&self) {
+    pub(crate) fn mark_as_operator(&self) {
         self.operator.store(true, Ordering::Relaxed);
     }
 
@@ -112,7 +112,7 @@ impl Call {
         let host = &self.context.host;
         let Err(unserved) = account.served() else { return Ok(host.clone()) };
         let shows = self.head.headers.contains_key(header::AUTHORIZATION);
-        if account.owner_reads() && shows && self.access_for(Need::Session)?.account == account.id {
+        if account.owner_reads() && shows && self.access_for(RequiredScope::Session)?.account == account.id {
             return Ok(host.for_owner());
         }
         self.context.check_not_waiting(account.id)?;
@@ -174,7 +174,7 @@ impl Call {
     ) -> Result<Read<M>> {
         self.check_json()?;
         let Read { value: body, reservation } = self.bytes(self.context.options.json_bytes_max).await?;
-        let small = body.len() <= PARSED_AT_ONCE_BYTES_MAX;
+        let small = body.len() <= INLINE_PARSE_BYTES_MAX;
         let work = move || parse(&body).and_then(make).map(|value| Read { value, reservation });
         if small {
             return work();

@@ -66,9 +66,9 @@ pub struct Context {
     pub(crate) lookups: Pool,
     pub(crate) imports: Pool,
     /// Held while a single-use value, such as an invite code, is checked and consumed.
-    pub(super) spending: Arc<tokio::sync::Mutex<()>>,
+    pub(super) single_use_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locks that accounts share by ID. One is held while an account's DID document changes.
-    pub(super) publishing: [tokio::sync::Mutex<()>; 32],
+    pub(super) document_locks: [tokio::sync::Mutex<()>; 32],
     pub(crate) proofs: dpop::Verifier,
     /// The IDs of recent client assertions. They are also in the PDS state, for the next leader.
     pub(crate) assertions: Seen,
@@ -86,8 +86,8 @@ impl Context {
     pub fn new(host: Host, options: Options, dependencies: Dependencies) -> Self {
         Self {
             imports: Pool::new(IMPORTS_MAX, "imports"),
-            spending: Arc::default(),
-            publishing: Default::default(),
+            single_use_lock: Arc::default(),
+            document_locks: Default::default(),
             proofs: dpop::Verifier::new([host.random_u64(), host.random_u64()]),
             assertions: Seen::new(2 * dpop::SKEW_SECONDS * 1_000),
             challenges: Seen::new(DAY_MS),

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::dpop::ProofError;
 use crate::error::{Error, Name, Result};
 use crate::response;
-use crate::scope::{self, Need};
+use crate::scope::{self, RequiredScope};
 use crate::sessions::authorization;
 use axum::http::{HeaderValue, header};
 use highwater_pds::credentials::{Grant, Session, SessionId};
@@ -140,7 +140,7 @@ impl Call {
     }
 
     /// As [`Call::access`], and also accepts an OAuth session whose scopes permit `need`.
-    pub(crate) fn access_for(&self, need: Need<'_>) -> Result<Access> {
+    pub(crate) fn access_for(&self, need: RequiredScope<'_>) -> Result<Access> {
         if !self.uses_oauth() {
             return self.access();
         }
@@ -154,13 +154,13 @@ impl Call {
     }
 
     /// As [`Call::owner`], and also accepts an OAuth session whose scopes permit `need`.
-    pub(crate) fn owner_for(&self, need: Need<'_>) -> Result<Access> {
+    pub(crate) fn owner_for(&self, need: RequiredScope<'_>) -> Result<Access> {
         if self.uses_oauth() { self.access_for(need) } else { self.owner() }
     }
 
     /// Checks that an authenticated request's scopes also permit `need`. Password sessions have no scopes, and always
     /// pass.
-    pub(crate) fn require(&self, need: Need<'_>) -> Result<()> {
+    pub(crate) fn require(&self, need: RequiredScope<'_>) -> Result<()> {
         if !self.uses_oauth() || scope::permits(&self.delegated()?.permissions, need) {
             return Ok(());
         }

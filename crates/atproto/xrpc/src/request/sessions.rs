@@ -80,7 +80,7 @@ impl fmt::Debug for Auth {
 }
 
 /// Returns 32 cryptographically secure random bytes.
-fn draw(host: &Host) -> [u8; 32] {
+fn random_32_bytes(host: &Host) -> [u8; 32] {
     let mut drawn = [0; 32];
     drawn.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&host.random_u64().to_le_bytes()));
     drawn
@@ -133,13 +133,13 @@ impl Auth {
         let secret = match kept {
             Some((sealed, secret)) => host.unseal(sealed, &secret).and_then(|secret| secret.try_into().ok()),
             None => {
-                let drawn = draw(host);
+                let drawn = random_32_bytes(host);
                 let (sealed, secret) = host.seal(&drawn);
                 host.note(Fact::SessionSecret { sealed, secret }).wait()?;
                 Some(drawn)
             }
         };
-        let admin_key = draw(host);
+        let admin_key = random_32_bytes(host);
         let admin = options
             .admin_password
             .map(|password| digest(&admin_key, password.as_bytes()).finalize().into_bytes().into());
@@ -275,12 +275,12 @@ impl Call {
     /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`, `Forbidden`.
     pub(crate) fn admin(&self) -> Result<()> {
         self.auth()?.admin(self)?;
-        self.is_operators();
+        self.mark_as_operator();
         Ok(())
     }
 
     /// Whether the request uses Basic authentication, as the administrator does.
-    pub(crate) fn shows_password(&self) -> bool {
+    pub(crate) fn uses_basic_auth(&self) -> bool {
         authorization(&self.head, "Basic").is_ok()
     }
 
@@ -298,7 +298,7 @@ impl Received {
     /// # Errors
     /// `AuthenticationRequired`, `RateLimitExceeded`, or the error for the account's status.
     pub(crate) async fn verify_password(&self, identifier: &str, password: &str) -> Result<Caller> {
-        let row = self.context.identified(identifier);
+        let row = self.context.find_account(identifier);
         let requester = Requester::named(identifier, row.as_ref().map(|row| row.id));
         self.context.limits.session(self.peer, requester, self.context.clock.wall())?;
         let hash = row.as_ref().and_then(|row| row.credentials.password.clone());
@@ -313,7 +313,7 @@ impl Received {
 impl Context {
     /// Durably applies credential changes, on a blocking thread. With no changes, it only checks the caller's
     /// credential.
-    pub(crate) async fn keep(
+    pub(crate) async fn commit_credentials(
         &self,
         caller: impl Into<Caller>,
         changes: impl IntoIterator<Item = Change>,
@@ -373,7 +373,7 @@ impl Context {
         let row = || host.state(|state| state.by_did(did).cloned()).ok_or_else(ended);
         let (account, id) = (row()?.id, SessionId(self.random_16_bytes()));
         let change = Change::SessionOpened { id, grant, at: host.now() };
-        self.keep(Caller { account, authority }, [change]).await?;
+        self.commit_credentials(Caller { account, authority }, [change]).await?;
         let row = row()?;
         let issued = row.credentials.sessions.get(&id).ok_or_else(ended)?.newest();
         let tokens = self.auth()?.tokens(self, &row, id, issued)?;

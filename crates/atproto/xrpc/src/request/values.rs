@@ -55,7 +55,7 @@ impl Context {
     }
 
     /// Finds an account by DID, handle or email address.
-    pub(crate) fn identified(&self, identifier: &str) -> Option<Account> {
+    pub(crate) fn find_account(&self, identifier: &str) -> Option<Account> {
         let name = identifier.trim().trim_start_matches('@');
         self.host.state(|state| {
             if !name.contains('@') {
@@ -92,7 +92,7 @@ impl Context {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (context, guard) = (Arc::clone(self), Arc::clone(&self.spending).lock_owned().await);
+        let (context, guard) = (Arc::clone(self), Arc::clone(&self.single_use_lock).lock_owned().await);
         let working = call::blocking(move || {
             let _guard = guard;
             work(&context)
@@ -102,6 +102,6 @@ impl Context {
 
     /// Serializes changes to one account's DID document. This is a mutex, unrelated to the operator's account lock.
     pub(crate) async fn lock_account(&self, id: AccountId) -> MutexGuard<'_, ()> {
-        self.publishing[id.0 as usize % self.publishing.len()].lock().await
+        self.document_locks[id.0 as usize % self.document_locks.len()].lock().await
     }
 }

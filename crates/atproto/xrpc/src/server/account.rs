@@ -5,7 +5,7 @@ use crate::directory;
 use crate::error::Result;
 use crate::limits::Points;
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use highwater_host::ReadError;
 use highwater_host::read::Counts;
 use highwater_pds::lifecycle::Change;
@@ -32,7 +32,7 @@ async fn change_status(call: Call, change: Change) -> Result {
 
 /// `com.atproto.server.checkAccountStatus`, which account migration tools use.
 pub async fn check_account_status(call: Call) -> Result {
-    let row = call.row(&call.access_for(Need::Session)?)?;
+    let row = call.row(&call.access_for(RequiredScope::Session)?)?;
     call.context.check_not_waiting(row.id)?;
     let is_valid = !row.is_plc() || directory::check_document(&call.context, &row).await.is_ok();
     let counting = (call.context.host.for_owner(), row.id);

@@ -38,7 +38,7 @@ pub async fn create_app_password(mut call: Call) -> Result {
     let password = app_password([call.context.draw(), call.context.draw()]);
     let kept = keep_app_password(&password, call.context.random_16_bytes(), privileged, call.context.host.now());
     let change = Change::AppPasswordCreated(name.clone(), kept.clone());
-    call.context.keep(access.caller(), [change]).await?;
+    call.context.commit_credentials(access.caller(), [change]).await?;
     // A concurrent request may have taken the name.
     if call.row(&access)?.credentials.app_passwords.get(&name) != Some(&kept) {
         return Err(taken());
@@ -66,6 +66,6 @@ pub async fn revoke_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let Named { name } = call.json().await?;
     let exists = call.row(&access)?.credentials.app_passwords.contains_key(&name);
-    call.context.keep(access.caller(), exists.then_some(Change::AppPasswordRevoked(name))).await?;
+    call.context.commit_credentials(access.caller(), exists.then_some(Change::AppPasswordRevoked(name))).await?;
     Ok(super::nothing())
 }

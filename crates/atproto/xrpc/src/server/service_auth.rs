@@ -8,7 +8,7 @@ use crate::jose::{
     parse_service,
 };
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::sessions::bearer;
 use highwater_pds::{Account, Authority};
 use highwater_repo::key::{PublicKey, SigningKey};
@@ -18,7 +18,7 @@ use serde_json::json;
 /// Account management methods. No service token is issued for them, because its holder could take over the account.
 const PROTECTED: [&str; 3] = ["com.atproto.admin.", "com.atproto.server.", "com.atproto.identity."];
 /// The one exception, which another server needs when an account migrates there.
-const MOVING: &str = "com.atproto.server.createAccount";
+const MIGRATION_METHOD: &str = "com.atproto.server.createAccount";
 /// Methods that need the account password or a privileged app password.
 const PRIVILEGED: &str = "chat.bsky.";
 
@@ -35,7 +35,7 @@ pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
         return Err(Error::invalid("the parameter lxm is not a valid NSID"));
     }
     // The domain part of an NSID is case-insensitive, and the receiving service may treat all of it so.
-    let (folded, moves) = (method.to_ascii_lowercase(), method.eq_ignore_ascii_case(MOVING));
+    let (folded, moves) = (method.to_ascii_lowercase(), method.eq_ignore_ascii_case(MIGRATION_METHOD));
     let protected = !moves && PROTECTED.iter().any(|prefix| folded.starts_with(prefix));
     let moving = moves && scope != Scope::Full;
     let private = folded.starts_with(PRIVILEGED) && scope == Scope::AppPassword;
@@ -54,7 +54,7 @@ pub(crate) fn is_audience(text: &str) -> bool {
 
 /// `com.atproto.server.getServiceAuth`
 pub async fn get_service_auth(call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     let row = call.row(&access)?;
     call.context.may_act(row.id)?;
     let audience = call.query.required("aud")?;
@@ -63,7 +63,7 @@ pub async fn get_service_auth(call: Call) -> Result {
     }
     let method = call.query.optional("lxm")?;
     may_call(access.scope, method)?;
-    call.require(Need::Rpc { method: method.unwrap_or("*"), audience })?;
+    call.require(RequiredScope::Rpc { method: method.unwrap_or("*"), audience })?;
     let now = call.context.clock.wall().0 / 1_000;
     let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };
     let exp = call.query.integer("exp", 0..=u64::MAX, now + SERVICE_SECONDS_MAX)?;
@@ -112,7 +112,7 @@ impl Call {
     /// Authenticates by session, or by a service token that a local account signed for this method.
     /// # Errors
     /// As [`Call::access`].
-    pub(crate) fn access_or_service(&self, method: &str, need: Need<'_>) -> Result<Access> {
+    pub(crate) fn access_or_service(&self, method: &str, need: RequiredScope<'_>) -> Result<Access> {
         if self.uses_oauth() {
             return self.access_for(need);
         }

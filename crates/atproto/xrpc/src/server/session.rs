@@ -8,7 +8,7 @@ use crate::names;
 use crate::passwords::{is_app_password, verify_app_password};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response;
-use crate::scope::Need;
+use crate::scope::RequiredScope;
 use crate::sessions::Tokens;
 use highwater_pds::credentials::{AppPassword, Change, Grant, Refresh};
 use highwater_pds::{Account, AccountId, Authority, Caller};
@@ -25,7 +25,7 @@ fn session_json(call: &Call, account: &Account) -> Json {
         "didDoc": names::document(account, &call.context.options),
         "active": is_active,
     });
-    if let Some(email) = call.context.private_text(account.id, EMAIL).filter(|_| call.require(Need::ReadEmail).is_ok())
+    if let Some(email) = call.context.private_text(account.id, EMAIL).filter(|_| call.require(RequiredScope::ReadEmail).is_ok())
     {
         body["email"] = email.into();
         body["emailConfirmed"] = call.context.private_text(account.id, EMAIL_CONFIRMED).is_some().into();
@@ -59,7 +59,7 @@ struct StoredCredentials {
 }
 
 fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
-    let Some(Account { id, did, credentials, .. }) = call.context.identified(identifier) else {
+    let Some(Account { id, did, credentials, .. }) = call.context.find_account(identifier) else {
         return StoredCredentials::default();
     };
     StoredCredentials {
@@ -117,7 +117,7 @@ pub async fn refresh_session(call: Call) -> Result {
         Refresh::Rotates => {
             let change = Change::SessionRotated { id, from, at: now };
             let authority = Authority::Session(id);
-            call.context.keep(Caller { account: account.id, authority }, [change]).await?;
+            call.context.commit_credentials(Caller { account: account.id, authority }, [change]).await?;
             // A concurrent request may have rotated or ended the session.
             account = row()?;
             let session = account.credentials.sessions.get(&id).ok_or_else(session_ended)?;
@@ -130,7 +130,7 @@ pub async fn refresh_session(call: Call) -> Result {
 
 /// `com.atproto.server.getSession`
 pub async fn get_session(call: Call) -> Result {
-    let access = call.access_for(Need::Session)?;
+    let access = call.access_for(RequiredScope::Session)?;
     response::json(&session_json(&call, &call.row(&access)?))
 }
 
@@ -143,7 +143,7 @@ pub async fn delete_session(call: Call) -> Result {
         account.credentials.sessions.contains_key(&claims.session).then_some(account.id)
     });
     if let Some(id) = open {
-        call.context.keep(id, [Change::SessionClosed(claims.session)]).await?;
+        call.context.commit_credentials(id, [Change::SessionClosed(claims.session)]).await?;
     }
     Ok(super::nothing())
 }

@@ -33,7 +33,7 @@ struct New {
 
 /// `com.atproto.server.createAccount`. Requires an invite code or the admin password.
 pub async fn create_account(mut call: Call) -> Result {
-    let is_operator = call.shows_password();
+    let is_operator = call.uses_basic_auth();
     if is_operator {
         call.admin()?;
     }
@@ -50,7 +50,7 @@ pub async fn create_account(mut call: Call) -> Result {
         Some(id) => id,
         None => create(&received, new).await?,
     };
-    directory::settle(&call.context, id).await?;
+    directory::reconcile(&call.context, id).await?;
     let row = call.context.account(id)?;
     if let Some(operation) = operation {
         check_operation(&call.context, &operation, &row.handle, &row.key.public)?;
@@ -68,7 +68,7 @@ fn check_operation(context: &Context, operation: &Value, handle: &Handle, key: &
 /// The account that an earlier attempt of this request created, although the client got an error or no response.
 async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
     let context = &call.context;
-    let row = context.identified(&new.handle)?;
+    let row = context.find_account(&new.handle)?;
     let has_used_code = new.invite_code.as_ref().is_some_and(|code| invites::was_used_by(context, code, &row));
     let is_repeat = match &new.did {
         // An account that has been active here is returning instead, and must be deactivated.
@@ -82,7 +82,7 @@ async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
 }
 
 /// Checks that the request carries a service token of this DID, and that the DID is hosted elsewhere.
-async fn verify_mover(call: &Received, did: &str) -> Result<Did> {
+async fn verify_migrating_did(call: &Received, did: &str) -> Result<Did> {
     let (context, incompatible) = (&call.context, |why: &str| Error::new(Name::IncompatibleDidDoc, why.to_owned()));
     plc::rotation_key(&context.services).map_err(|error| incompatible(error.message()))?;
     let parsed = did.parse().ok().filter(|_| plc::is_plc(did));
@@ -96,7 +96,7 @@ async fn verify_mover(call: &Received, did: &str) -> Result<Did> {
     let key = key.ok_or_else(|| incompatible("the DID document has no signing key"))?;
     let (method, now) = ("com.atproto.server.createAccount", context.clock.wall().0 / 1_000);
     token.verify(&key, &ServiceExpected { audience: context.auth()?.audience(), method, now })?;
-    if context.identified(did).is_some_and(|row| !row.standing.erased && document.key() == Some(&row.key.public)) {
+    if context.find_account(did).is_some_and(|row| !row.standing.erased && document.key() == Some(&row.key.public)) {
         return Err(Error::invalid(format!("{did} already has an account on this server")));
     }
     Ok(parsed)
@@ -112,10 +112,10 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         invites::used(context, code, "")?;
     }
     let mut did = match &new.did {
-        Some(did) => Some(verify_mover(call, did).await?),
+        Some(did) => Some(verify_migrating_did(call, did).await?),
         None => None,
     };
-    let handle = handles::allowed(context, &new.handle, new.did.as_deref()).await?;
+    let handle = handles::parse_and_check(context, &new.handle, new.did.as_deref()).await?;
     let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
     let hash = context.auth()?.passwords.hash(call.party, &password, context.random_16_bytes()).await;
     let password_hash = hash.map_err(|error| match error.name() {
@@ -137,7 +137,7 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
     let operation = new.plc_op;
     let creating = context.exclusively(move |context| {
         let returning =
-            did.as_ref().and_then(|did| context.identified(did.as_str())).filter(|row| !row.standing.erased);
+            did.as_ref().and_then(|did| context.find_account(did.as_str())).filter(|row| !row.standing.erased);
         if let Some(address) = address {
             let address = email::available(context, &address, returning.as_ref().map(|row| row.id))?;
             private.push((EMAIL.to_owned(), address.into()));

@@ -56,7 +56,7 @@ fn status_is_exact_and_inactive_accounts_are_not_served() {
         });
         assert_eq!(row, Some(expected));
         let write = json!({ "repo": did, "collection": COLLECTION, "record": { "text": "x" } });
-        let refused = server.write(&account, "createRecord", &write).refused();
+        let refused = server.write(&account, "createRecord", &write).error_code();
         assert!(refused.0 == 400 && refused.1.starts_with("Repo"), "{status_name}: {refused:?}");
     }
 }
@@ -70,7 +70,7 @@ fn unactivated_account_is_hidden_and_lift_restores_access() {
     let errors = reads(&server, &account);
     assert!(errors.iter().all(|error| error == "RepoNotFound"), "{errors:?}");
     assert_eq!(server.query("com.atproto.sync.listRepos", "").ok(), json!({ "repos": [] }));
-    let head = server.query("com.atproto.sync.getHead", "did=did:web:nobody.pds.test").refused();
+    let head = server.query("com.atproto.sync.getHead", "did=did:web:nobody.pds.test").error_code();
     assert_eq!(head, (400, "HeadNotFound".to_owned()));
     let account = server.account();
     server.post(&account, "one", "x");
@@ -137,11 +137,11 @@ fn only_the_owner_reads_a_deactivated_account() {
     home.change(&owner, Change::Deactivate);
     for (method, before) in methods.iter().zip(&before) {
         let deactivated = (400, "RepoDeactivated".to_owned());
-        assert_eq!(home.send(method, &[], None).refused(), deactivated, "{method}");
-        assert_eq!(home.call(method, &stranger, None).refused(), deactivated, "{method}");
+        assert_eq!(home.send(method, &[], None).error_code(), deactivated, "{method}");
+        assert_eq!(home.call(method, &stranger, None).error_code(), deactivated, "{method}");
         let mine = home.call(method, &session, None);
         assert_eq!((mine.status, &mine.body), (200, before), "{method}");
-        assert_eq!(home.call(method, "nonsense", None).refused(), (400, "InvalidToken".to_owned()), "{method}");
+        assert_eq!(home.call(method, "nonsense", None).error_code(), (400, "InvalidToken".to_owned()), "{method}");
     }
     let status = home.call("com.atproto.server.checkAccountStatus", &session, None).ok();
     assert_eq!((&status["indexedRecords"], &status["expectedBlobs"]), (&json!(1), &json!(1)));

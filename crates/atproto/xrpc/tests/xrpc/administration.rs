@@ -1,6 +1,6 @@
 //! The admin methods.
 
-use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, basic, refused};
+use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, basic, error_code};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use serde_json::json;
@@ -24,20 +24,20 @@ fn admin_methods_require_the_admin_password() {
     let session = home.login(account.handle.as_str(), PASSWORD);
     for (method, procedure) in METHODS {
         let input = procedure.then(|| json!({}));
-        assert_eq!(home.send(method, &[], input.clone()).refused(), refused(401, "AuthMissing"), "{method}");
+        assert_eq!(home.send(method, &[], input.clone()).error_code(), error_code(401, "AuthMissing"), "{method}");
         assert_eq!(
-            home.call(method, &session.access, input.clone()).refused(),
-            refused(401, "AuthMissing"),
+            home.call(method, &session.access, input.clone()).error_code(),
+            error_code(401, "AuthMissing"),
             "{method}"
         );
         for (user, password) in
             [("admin", "wrong"), ("admin", ""), ("root", ADMIN), ("", ADMIN), (account.handle.as_str(), PASSWORD)]
         {
             let response = home.send(method, &[("authorization", &basic(user, password))], input.clone());
-            assert_eq!(response.refused(), refused(401, "AuthenticationRequired"), "{method} {user} {password}");
+            assert_eq!(response.error_code(), error_code(401, "AuthenticationRequired"), "{method} {user} {password}");
         }
         let garbage = home.send(method, &[("authorization", "Basic ////")], input);
-        assert_eq!(garbage.refused(), refused(401, "AuthenticationRequired"), "{method}");
+        assert_eq!(garbage.error_code(), error_code(401, "AuthenticationRequired"), "{method}");
     }
 }
 
@@ -49,7 +49,7 @@ fn only_failed_admin_logins_are_rate_limited() {
     }
     let guess = || home.send(STATUS, &[("authorization", &basic("admin", "guess"))], None);
     assert_eq!([guess().status, guess().status, guess().status, guess().status], [401, 401, 401, 429]);
-    assert_eq!(home.admin(STATUS, None).refused(), refused(429, "RateLimitExceeded"), "or they would go on");
+    assert_eq!(home.admin(STATUS, None).error_code(), error_code(429, "RateLimitExceeded"), "or they would go on");
     home.clock.advance_seconds(300);
     assert_eq!(home.admin(STATUS, None).status, 200);
 }
@@ -68,7 +68,7 @@ fn operator_is_not_limited_by_a_flooding_address() {
     assert_eq!(home.admin("com.atproto.admin.updateSubjectStatus", Some(input)).status, 200);
     assert_eq!(flood(), 429);
     let guess = home.send(STATUS, &[("authorization", &basic("admin", "guess"))], None);
-    assert_eq!(guess.refused(), refused(429, "RateLimitExceeded"), "failed attempts are rate limited");
+    assert_eq!(guess.error_code(), error_code(429, "RateLimitExceeded"), "failed attempts are rate limited");
     assert_eq!(home.send(STATUS, &[], None).status, 429);
     let statuses: Vec<u16> = (0..5).map(|_| home.admin(STATUS, None).status).collect();
     assert_eq!(statuses, [200, 200, 200, 200, 429], "the operator's own requests are counted by themselves");
@@ -80,13 +80,13 @@ fn only_the_operator_creates_accounts() {
     let method = "com.atproto.server.createAccount";
     let input = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
     let response = home.send(method, &[], Some(input.clone()));
-    assert_eq!(response.refused(), refused(403, "Forbidden"));
+    assert_eq!(response.error_code(), error_code(403, "Forbidden"));
     assert!(String::from_utf8_lossy(&response.body).contains("operator"), "it says who creates accounts");
     let output = home.admin(method, Some(input.clone())).ok();
     assert_eq!(output["handle"], "new-bot.pds.test");
     let account = home.row(output["did"].as_str().expect("a DID"));
     assert_eq!(home.post(&account, output["accessJwt"].as_str().expect("a token")).status, 200);
-    assert_eq!(home.admin(method, Some(input)).refused(), refused(400, "HandleNotAvailable"));
+    assert_eq!(home.admin(method, Some(input)).error_code(), error_code(400, "HandleNotAvailable"));
     for (input, name) in [
         (json!({ "handle": "no handle", "password": PASSWORD }), "InvalidHandle"),
         (json!({ "handle": "bot.elsewhere.example", "password": PASSWORD }), "UnsupportedDomain"),
@@ -96,12 +96,12 @@ fn only_the_operator_creates_accounts() {
         (json!({ "handle": "other.pds.test", "password": PASSWORD, "did": "did:web:a.example" }), "IncompatibleDidDoc"),
         (json!({ "password": PASSWORD }), "InvalidRequest"),
     ] {
-        assert_eq!(home.admin(method, Some(input.clone())).refused(), refused(400, name), "{input}");
+        assert_eq!(home.admin(method, Some(input.clone())).error_code(), error_code(400, name), "{input}");
     }
     // Names are never reused, even after an erasure.
     home.change(&account, Change::Erase);
     let again = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
-    assert_eq!(home.admin(method, Some(again)).refused(), refused(400, "HandleNotAvailable"));
+    assert_eq!(home.admin(method, Some(again)).error_code(), error_code(400, "HandleNotAvailable"));
 }
 
 fn subject(account: &Account) -> serde_json::Value {
@@ -129,17 +129,17 @@ fn admin_can_take_down_restore_and_erase() {
     update(false);
     assert_eq!((&status()["takedown"]["applied"], repo()["active"].as_bool()), (&json!(false), Some(true)));
     let record = json!({ "subject": { "$type": "com.atproto.repo.strongRef", "uri": "at://x/y/z", "cid": "x" }, "takedown": { "applied": true } });
-    assert_eq!(home.admin("com.atproto.admin.updateSubjectStatus", Some(record)).refused().0, 400);
+    assert_eq!(home.admin("com.atproto.admin.updateSubjectStatus", Some(record)).error_code().0, 400);
     let session = home.login(account.handle.as_str(), PASSWORD);
     let input = json!({ "did": did, "password": "another horse" });
     assert_eq!(home.admin("com.atproto.admin.updateAccountPassword", Some(input)).status, 200);
-    assert_eq!(home.post(&account, &session.access).refused(), refused(400, "ExpiredToken"), "sessions end with it");
+    assert_eq!(home.post(&account, &session.access).error_code(), error_code(400, "ExpiredToken"), "sessions end with it");
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 401);
     home.login(account.handle.as_str(), "another horse");
     assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": did }))).status, 200);
     assert_eq!(repo()["status"], "deleted");
     let unknown = json!({ "did": "did:web:none.pds.test" });
-    assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(unknown)).refused(), refused(400, "RepoNotFound"));
+    assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(unknown)).error_code(), error_code(400, "RepoNotFound"));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn takedown_stores_its_reference_and_validates_input() {
     assert_eq!([status("&blob=a").status, status("&uri=a").status], [400, 400]);
     let reserved = json!({ "handle": "Admin.pds.test", "password": "long enough" });
     assert_eq!(
-        home.admin("com.atproto.server.createAccount", Some(reserved)).refused(),
-        refused(400, "HandleNotAvailable")
+        home.admin("com.atproto.server.createAccount", Some(reserved)).error_code(),
+        error_code(400, "HandleNotAvailable")
     );
 }

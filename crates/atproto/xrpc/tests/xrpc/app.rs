@@ -1,7 +1,7 @@
 //! Tests features that the Bluesky app needs: email flows, account deletion, read-after-write, reports, and takedowns
 //! of records and blobs.
 
-use crate::auth_server::{PASSWORD, refused};
+use crate::auth_server::{PASSWORD, error_code};
 use crate::migration::{put, upload};
 use crate::network::{Network, text};
 use crate::server::COLLECTION;
@@ -21,15 +21,15 @@ fn confirmed_address_changes_only_with_a_token() {
     assert_eq!(update(json!({ "email": "a@b.test\r\nBcc: c@d.test" })).status, 400);
     update(json!({ "email": "second@mail.test" })).ok_empty();
     assert_eq!(
-        confirm("second@mail.test", &stale).refused(),
-        refused(400, "InvalidToken"),
+        confirm("second@mail.test", &stale).error_code(),
+        error_code(400, "InvalidToken"),
         "it was for the first address"
     );
     let token = home.token(&alice.did, "confirm-email");
-    assert_eq!(confirm("alice@mail.test", &token).refused(), refused(400, "InvalidEmail"));
+    assert_eq!(confirm("alice@mail.test", &token).error_code(), error_code(400, "InvalidEmail"));
     confirm("second@mail.test", &token.to_lowercase()).ok_empty();
     assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], true);
-    assert_eq!(update(json!({ "email": "third@mail.test" })).refused(), refused(400, "TokenRequired"));
+    assert_eq!(update(json!({ "email": "third@mail.test" })).error_code(), error_code(400, "TokenRequired"));
     update(json!({ "email": "third@mail.test", "token": home.token(&alice.did, "update-email") })).ok_empty();
     assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).ok()["emailConfirmed"], false);
 }
@@ -46,14 +46,14 @@ fn reset_token_works_once_and_expires() {
             Some(json!({ "token": token, "password": "a new password" })),
         )
     };
-    assert_eq!(reset(&home.token(&alice.did, "confirm-email")).refused(), refused(400, "InvalidToken"));
+    assert_eq!(reset(&home.token(&alice.did, "confirm-email")).error_code(), error_code(400, "InvalidToken"));
     let late = home.token(&alice.did, "reset-password");
     home.clock.advance_seconds(15 * 60);
-    assert_eq!(reset(&late).refused(), refused(400, "InvalidToken"));
+    assert_eq!(reset(&late).error_code(), error_code(400, "InvalidToken"));
     let token = home.token(&alice.did, "reset-password");
     reset(&token).ok_empty();
-    assert_eq!(reset(&token).refused(), refused(400, "InvalidToken"));
-    assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(reset(&token).error_code(), error_code(400, "InvalidToken"));
+    assert_eq!(home.call_as(&alice, "server.getSession", Value::Null).error_code(), error_code(400, "ExpiredToken"));
     home.login(&alice.did, "a new password");
 }
 

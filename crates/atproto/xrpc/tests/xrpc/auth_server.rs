@@ -21,9 +21,9 @@ pub const CHEAP: Cost = Cost { memory_kib: 8, passes: 1, lanes: 1 };
 
 /// A manually advanced clock.
 #[derive(Debug)]
-pub struct SetClock(AtomicU64);
+pub struct ManualClock(AtomicU64);
 
-impl SetClock {
+impl ManualClock {
     pub fn new() -> Arc<Self> {
         Arc::new(Self(AtomicU64::new(1_796_000_000_000)))
     }
@@ -37,7 +37,7 @@ impl SetClock {
     }
 }
 
-impl Clock for SetClock {
+impl Clock for ManualClock {
     fn wall(&self) -> Millis {
         Millis(self.0.load(Ordering::Relaxed))
     }
@@ -54,7 +54,7 @@ pub fn auth(host: &Host, cost: Cost) -> Auth {
 pub struct AuthServer {
     pub server: Server,
     cost: Cost,
-    pub clock: Arc<SetClock>,
+    pub clock: Arc<ManualClock>,
 }
 
 /// Tokens of a session.
@@ -77,14 +77,14 @@ impl AuthServer {
     }
 
     pub fn with(change: impl FnOnce(&mut Options), cost: Cost) -> Self {
-        let clock = SetClock::new();
+        let clock = ManualClock::new();
         let server =
             Server::guarded(change, |_| (), Arc::clone(&clock) as Arc<dyn Clock>, |host| Arc::new(auth(host, cost)));
         Self { server, cost, clock }
     }
 
     pub fn with_services(change: impl FnOnce(&mut Services)) -> Self {
-        let (clock, mut services) = (SetClock::new(), Services::default());
+        let (clock, mut services) = (ManualClock::new(), Services::default());
         change(&mut services);
         let directory = tempfile::tempdir().expect("a directory");
         let server = Server::in_directory(
@@ -100,7 +100,7 @@ impl AuthServer {
 
     /// A server with this public URL, on new or existing files.
     pub fn in_directory(directory: tempfile::TempDir, url: &str, services: Services) -> Self {
-        let clock = SetClock::new();
+        let clock = ManualClock::new();
         let change = |options: &mut Options| options.public_url = url.to_owned();
         let server = Server::in_directory(
             directory,
@@ -128,9 +128,9 @@ impl AuthServer {
 
     /// Starts a server whose authenticator is wrapped by `guard`.
     pub fn guarded<G: Authenticator>(guard: impl FnOnce(&Host, Auth) -> G) -> Self {
-        let clock = SetClock::new();
-        let gatekeeper = |host: &Host| Arc::new(guard(host, auth(host, CHEAP))) as Arc<dyn Authenticator>;
-        let server = Server::guarded(|_| (), |_| (), Arc::clone(&clock) as Arc<dyn Clock>, gatekeeper);
+        let clock = ManualClock::new();
+        let authenticator = |host: &Host| Arc::new(guard(host, auth(host, CHEAP))) as Arc<dyn Authenticator>;
+        let server = Server::guarded(|_| (), |_| (), Arc::clone(&clock) as Arc<dyn Clock>, authenticator);
         Self { server, cost: CHEAP, clock }
     }
 
@@ -207,6 +207,6 @@ pub fn audience() -> String {
 }
 
 /// The status and name of an error.
-pub fn refused(status: u16, name: &str) -> (u16, String) {
+pub fn error_code(status: u16, name: &str) -> (u16, String) {
     (status, name.to_owned())
 }

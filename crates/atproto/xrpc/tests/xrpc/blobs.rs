@@ -1,6 +1,6 @@
 //! Tests blob upload, download, listing and expiry over HTTP, including size, time and quota limits.
 
-use crate::auth_server::{AuthServer, CHEAP, PASSWORD, refused};
+use crate::auth_server::{AuthServer, CHEAP, PASSWORD, error_code};
 use crate::server::COLLECTION;
 use crate::wire::{self, Response};
 use highwater_pds::lifecycle::Change;
@@ -72,7 +72,7 @@ impl Uploader {
 }
 
 fn not_found() -> (u16, String) {
-    refused(400, "BlobNotFound")
+    error_code(400, "BlobNotFound")
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn blob_is_public_while_referenced() {
     let uploader = Uploader::new(AuthServer::new());
     let picture = uploader.upload("application/octet-stream", PNG);
     assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "as its bytes say");
-    assert_eq!(uploader.get(&picture).refused(), not_found(), "temporary");
+    assert_eq!(uploader.get(&picture).error_code(), not_found(), "temporary");
     assert_eq!(uploader.listed(""), [""; 0]);
     uploader.put("one", &[&picture]).ok();
     let response = uploader.get(&picture);
@@ -98,8 +98,8 @@ fn blob_is_public_while_referenced() {
     uploader.delete("one");
     assert_eq!(uploader.get(&picture).status, 200, "one record refers to it");
     uploader.delete("two");
-    assert_eq!(uploader.get(&picture).refused(), not_found());
-    assert_eq!(uploader.put("three", &[&picture]).refused(), not_found(), "it is rejected like an unknown one");
+    assert_eq!(uploader.get(&picture).error_code(), not_found());
+    assert_eq!(uploader.put("three", &[&picture]).error_code(), not_found(), "it is rejected like an unknown one");
 }
 
 #[test]
@@ -107,13 +107,13 @@ fn invalid_blob_reference_rejects_the_write() {
     let uploader = Uploader::new(AuthServer::new());
     let mut picture = uploader.upload("image/png", PNG);
     picture["ref"]["$link"] = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq".into();
-    assert_eq!(uploader.put("one", &[&picture]).refused(), not_found());
+    assert_eq!(uploader.put("one", &[&picture]).error_code(), not_found());
     for (field, value, name) in
         [("size", json!(1), "InvalidSize"), ("mimeType", json!("image/jpeg"), "InvalidMimeType")]
     {
         let mut picture = uploader.upload("image/png", PNG);
         picture[field] = value;
-        assert_eq!(uploader.put("one", &[&picture]).refused(), refused(400, name), "{field}");
+        assert_eq!(uploader.put("one", &[&picture]).error_code(), error_code(400, name), "{field}");
     }
     let records = uploader
         .home
@@ -146,7 +146,7 @@ fn list_blobs_supports_paging_and_since() {
     assert_eq!(paged, all);
     assert_eq!(uploader.listed(&format!("&since={rev}")).len(), 2);
     for bad in ["&limit=0", "&limit=1001", "&cursor=x", "&since=x"] {
-        assert_eq!(uploader.list(bad).refused(), refused(400, "InvalidRequest"), "{bad}");
+        assert_eq!(uploader.list(bad).error_code(), error_code(400, "InvalidRequest"), "{bad}");
     }
 }
 
@@ -157,8 +157,8 @@ fn oversized_upload_is_rejected_and_removed() {
     let blob = uploader.upload("text/plain", &large);
     uploader.put("one", &[&blob]).ok();
     assert_eq!(uploader.get(&blob).body, large);
-    assert_eq!(uploader.send("text/plain", &vec![7; 300_001]).refused(), refused(413, "BlobTooLarge"));
-    assert_eq!(uploader.send("text/plain", b"").refused(), refused(400, "InvalidRequest"));
+    assert_eq!(uploader.send("text/plain", &vec![7; 300_001]).error_code(), error_code(413, "BlobTooLarge"));
+    assert_eq!(uploader.send("text/plain", b"").error_code(), error_code(400, "InvalidRequest"));
     let authorization = format!("Bearer {}", uploader.token);
     // Without a declared length, the limit is enforced while streaming.
     let mut body = b"61a80\r\n".to_vec();
@@ -173,7 +173,7 @@ fn oversized_upload_is_rejected_and_removed() {
     assert_eq!(std::fs::read_dir(files).expect("a folder").count(), 0);
     let none =
         wire::request_once(uploader.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
-    assert_eq!(none.refused(), refused(401, "AuthMissing"));
+    assert_eq!(none.error_code(), error_code(401, "AuthMissing"));
 }
 
 fn chunked(uploader: &Uploader, authorization: &str, body: &[u8]) -> String {
@@ -202,15 +202,15 @@ fn inactive_account_neither_serves_nor_accepts_blobs() {
     ] {
         uploader.home.change(&uploader.account, stop);
         for response in [uploader.get(&picture), uploader.list("")] {
-            assert_eq!(response.refused(), refused(400, name), "{stop:?}");
+            assert_eq!(response.error_code(), error_code(400, name), "{stop:?}");
         }
-        assert_eq!(uploader.send("image/png", PNG).refused(), refused(401, upload), "{stop:?}");
+        assert_eq!(uploader.send("image/png", PNG).error_code(), error_code(401, upload), "{stop:?}");
         uploader.home.change(&uploader.account, go);
         assert_eq!(uploader.get(&picture).body, PNG, "{go:?}");
     }
     uploader.home.change(&uploader.account, Change::Erase);
     for response in [uploader.get(&picture), uploader.list("")] {
-        assert_eq!(response.refused(), refused(400, "RepoNotFound"));
+        assert_eq!(response.error_code(), error_code(400, "RepoNotFound"));
     }
 }
 
@@ -318,7 +318,7 @@ fn corrupt_blob_is_never_served_completely() {
     assert!(response.body.len() < 200_000, "it broke off at {}", response.body.len());
     let lost = uploader.row_without_bytes(b"lost");
     uploader.put("two", &[&lost]).ok();
-    assert_eq!(uploader.get(&lost).refused(), refused(500, "InternalServerError"), "a row names it");
+    assert_eq!(uploader.get(&lost).error_code(), error_code(500, "InternalServerError"), "a row names it");
 }
 
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.
@@ -358,7 +358,7 @@ fn missing_blobs_are_listed_until_uploaded_again() {
     assert!(!missing("")["blobs"].as_array().expect("a list").contains(&expected(3)));
     assert_eq!(status(), (json!(5), json!(1)));
     let none = uploader.home.send("com.atproto.repo.listMissingBlobs", &[], None);
-    assert_eq!(none.refused(), refused(401, "AuthMissing"));
+    assert_eq!(none.error_code(), error_code(401, "AuthMissing"));
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn unreferenced_blobs_expire_in_the_background() {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     assert_eq!(rows(), 1);
-    assert_eq!(uploader.put("two", &[&lost]).refused(), not_found());
+    assert_eq!(uploader.put("two", &[&lost]).error_code(), not_found());
     assert_eq!(uploader.get(&kept).body, b"kept");
     upkeep.abort();
 }
@@ -387,7 +387,7 @@ fn repeated_upload_outlives_the_older_record() {
     for _ in 0..2 {
         uploader.upload("image/png", PNG);
         uploader.delete("a");
-        assert_eq!(uploader.get(&blob).refused(), not_found(), "private again");
+        assert_eq!(uploader.get(&blob).error_code(), not_found(), "private again");
         uploader.put("a", &[&blob]).ok();
         assert_eq!(uploader.get(&blob).body, PNG);
     }
@@ -407,8 +407,8 @@ fn concurrent_uploads_respect_the_quota() {
             .map(|byte| scope.spawn(move || uploader.send("text/plain", &[byte; 10])))
             .map(|upload| upload.join().expect("sent"))
     });
-    let rejected = responses.iter().filter(|response| response.status != 200).map(Response::refused);
-    assert_eq!(rejected.collect::<Vec<_>>(), vec![refused(413, "BlobQuotaExceeded"); 4]);
+    let rejected = responses.iter().filter(|response| response.status != 200).map(Response::error_code);
+    assert_eq!(rejected.collect::<Vec<_>>(), vec![error_code(413, "BlobQuotaExceeded"); 4]);
     assert_eq!(uploader.home.server.host.state(|state| state.blobs[&uploader.account.id].0.len()), 3);
     uploader.delete("a");
     assert_eq!([7, 7, 8].map(|byte| uploader.send("text/plain", &[byte; 10]).status), [200, 200, 413]);

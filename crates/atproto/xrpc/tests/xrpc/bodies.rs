@@ -40,7 +40,7 @@ fn oversized_record_is_rejected_while_parsing() {
         let batch = format!(r#"{{"repo":"{did}","writes":[{small},{write}]}}"#);
         for (method, body) in [("createRecord", &one), ("putRecord", &one), ("applyWrites", &batch)] {
             let refused = send(&server, &account, method, body);
-            assert_eq!(refused.refused(), (413, "RecordTooLarge".to_owned()), "{method}");
+            assert_eq!(refused.error_code(), (413, "RecordTooLarge".to_owned()), "{method}");
             assert!(refused.json()["message"].as_str().expect("text").contains("1000000"), "{method}");
         }
     }
@@ -84,7 +84,7 @@ fn oversized_login_is_rejected_unread() {
     let json = [("content-type", "application/json")];
     let path = "/xrpc/com.atproto.server.createSession";
     let response = wire::request_once(home.server.address, "POST", path, &json, Some(input.as_bytes()));
-    assert_eq!(response.refused(), (401, "AuthenticationRequired".to_owned()));
+    assert_eq!(response.error_code(), (401, "AuthenticationRequired".to_owned()));
     home.login(account.did.as_str(), crate::auth_server::PASSWORD);
 }
 
@@ -106,7 +106,7 @@ fn errors_do_not_echo_large_input() {
         ("deleteRecord", text),
     ] {
         let refused = send(&server, &account, method, &body);
-        assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()), "{method}");
+        assert_eq!(refused.error_code(), (400, "InvalidRequest".to_owned()), "{method}");
         assert!(refused.body.len() < 20_000, "{method}: {}", refused.body.len());
     }
 }
@@ -158,7 +158,7 @@ fn oversized_get_blocks_is_rejected() {
         server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did))
     };
     let refused = get_blocks(&cids);
-    assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(refused.error_code(), (400, "InvalidRequest".to_owned()));
     let message = refused.json()["message"].as_str().expect("text").to_owned();
     assert!(message.contains("bytes") && message.contains("fewer"), "{message}");
     for some in cids.chunks(2) {

@@ -1,6 +1,6 @@
 //! Tests the `app.bsky` methods that the PDS serves itself when no AppView (Bluesky's indexing service) is configured.
 
-use crate::auth_server::{AuthServer, refused};
+use crate::auth_server::{AuthServer, error_code};
 use serde_json::{Value, json};
 
 #[test]
@@ -35,10 +35,10 @@ fn only_local_profiles_work_without_an_appview() {
     home.call("com.atproto.repo.putRecord", &token, Some(input)).ok();
     assert_eq!(profile().ok()["displayName"], "Bot");
     for method in ["app.bsky.feed.getTimeline", "app.bsky.notification.listNotifications"] {
-        assert_eq!(home.call(method, &token, None).refused(), refused(501, "MethodNotImplemented"));
+        assert_eq!(home.call(method, &token, None).error_code(), error_code(501, "MethodNotImplemented"));
     }
     home.change(&account, highwater_host::Change::TakeDown);
-    assert_eq!(profile().refused(), refused(400, "RepoTakendown"));
+    assert_eq!(profile().error_code(), error_code(400, "RepoTakendown"));
 }
 
 #[test]

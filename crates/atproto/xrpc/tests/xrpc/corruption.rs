@@ -1,6 +1,6 @@
 //! Tests that corrupt stored data is reported as a server-side failure, by both the XRPC API and the management API.
 
-use crate::auth_server::refused;
+use crate::auth_server::error_code;
 use crate::server::{COLLECTION, Server};
 use crate::wire::{self, Response};
 use highwater_host::Host;
@@ -60,7 +60,7 @@ fn corrupt_block_is_a_server_error_for_one_account() {
         server.query("com.atproto.sync.getBlocks", &blocks),
         server.query("com.atproto.sync.getRepo", &format!("did={}", account.did)),
     ] {
-        assert_eq!(response.refused(), refused(500, "InternalServerError"));
+        assert_eq!(response.error_code(), error_code(500, "InternalServerError"));
         assert!(
             response.json()["message"].as_str().is_some_and(|text| text.contains("corrupt")),
             "{}",
@@ -85,7 +85,7 @@ fn write_to_corrupt_tree_is_a_server_error() {
         server.query("com.atproto.repo.describeRepo", &format!("repo={}", account.did)),
     ];
     for response in responses {
-        assert_eq!(response.refused(), refused(500, "InternalServerError"));
+        assert_eq!(response.error_code(), error_code(500, "InternalServerError"));
     }
     assert_eq!(server.row(account.id).head, head);
     // A lock reads no blocks, so it still works.

@@ -1,6 +1,6 @@
 //! Tests sign-ups, invite codes, handle changes and key rotation, and the `did:plc` documents that they publish.
 
-use crate::auth_server::{AuthServer, PASSWORD, refused};
+use crate::auth_server::{AuthServer, PASSWORD, error_code};
 use crate::network::{Network, Person, rotation_key, text, wait_until};
 use highwater_repo::Commit;
 use highwater_repo::key::PublicKey;
@@ -48,7 +48,7 @@ fn invite_is_spent_once_and_only_by_a_sign_up_that_succeeds() {
     home.sign_up("taken");
     let code = home.invite();
     assert_eq!(home.try_sign_up("taken", &code).status, 400);
-    assert_eq!(home.try_sign_up("bob", "nonsense").refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(home.try_sign_up("bob", "nonsense").error_code(), error_code(400, "InvalidInviteCode"));
     let attempt = &|name: &str| home.try_sign_up(name, &code).status;
     let mut statuses = std::thread::scope(|scope| {
         ["ann", "ben", "cy", "di"]
@@ -59,9 +59,9 @@ fn invite_is_spent_once_and_only_by_a_sign_up_that_succeeds() {
     assert_eq!(statuses, [200, 400, 400, 400]);
     let disabled = home.invite();
     home.admin("com.atproto.admin.disableInviteCodes", Some(json!({ "codes": [disabled] }))).ok_empty();
-    assert_eq!(home.try_sign_up("eve", &disabled).refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(home.try_sign_up("eve", &disabled).error_code(), error_code(400, "InvalidInviteCode"));
     let home = network.server_in(home.server.stop());
-    assert_eq!(home.try_sign_up("eve", &code).refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(home.try_sign_up("eve", &code).error_code(), error_code(400, "InvalidInviteCode"));
     assert_eq!(home.admin("com.atproto.admin.getInviteCodes", None).ok()["codes"].as_array().map(Vec::len), Some(3));
 }
 
@@ -71,7 +71,7 @@ fn sign_up_survives_a_directory_outage_and_a_lost_response() {
     let home = network.server();
     let code = home.invite();
     network.contents().is_down = true;
-    assert_eq!(home.try_sign_up("alice", &code).refused(), refused(502, "UpstreamFailure"));
+    assert_eq!(home.try_sign_up("alice", &code).error_code(), error_code(502, "UpstreamFailure"));
     assert_eq!(home.events("did:plc:"), [""; 0]);
     let home = network.server_in(home.server.stop());
     network.contents().is_down = false;
@@ -82,7 +82,7 @@ fn sign_up_survives_a_directory_outage_and_a_lost_response() {
     assert_eq!(Person::of(&home.try_sign_up("alice", &code)).did, alice.did, "also once the account is active");
     let guess = json!({ "handle": "alice.pds.test", "password": "another password", "inviteCode": code });
     let guessed = home.send("com.atproto.server.createAccount", &[], Some(guess));
-    assert_eq!(guessed.refused(), refused(400, "InvalidInviteCode"));
+    assert_eq!(guessed.error_code(), error_code(400, "InvalidInviteCode"));
     assert_eq!(home.try_sign_up("alice", &home.invite()).status, 400, "another code makes it another request");
 }
 
@@ -97,7 +97,7 @@ fn account_with_disabled_invites_gets_no_new_codes() {
     let earlier = text(&create().ok()["code"]);
     admin("admin.disableAccountInvites", json!({ "account": did, "note": "spam" })).ok_empty();
     assert_eq!((&info()["invitesDisabled"], &info()["inviteNote"]), (&json!(true), &json!("spam")));
-    assert_eq!(create().refused(), refused(400, "InvalidRequest"));
+    assert_eq!(create().error_code(), error_code(400, "InvalidRequest"));
     assert_eq!(admin("server.createInviteCodes", json!({ "useCount": 1, "forAccounts": [did] })).status, 400);
     home.try_sign_up("bob", &earlier).ok();
     admin("admin.enableAccountInvites", json!({ "account": did })).ok_empty();
@@ -129,8 +129,8 @@ fn handle_change_keeps_foreign_entries_and_can_be_repeated() {
         document["alsoKnownAs"] = json!(["https://alice.test", "at://alice.pds.test"]);
     });
     let change = |person, handle: &str| home.call_as(person, "identity.updateHandle", json!({ "handle": handle }));
-    assert_eq!(change(&alice, "bob.pds.test").refused(), refused(400, "HandleNotAvailable"));
-    assert_eq!(change(&alice, "unverified.test").refused(), refused(400, "InvalidRequest"));
+    assert_eq!(change(&alice, "bob.pds.test").error_code(), error_code(400, "HandleNotAvailable"));
+    assert_eq!(change(&alice, "unverified.test").error_code(), error_code(400, "InvalidRequest"));
     change(&alice, "Alicia.pds.test").ok_empty();
     change(&alice, "alicia.pds.test").ok_empty();
     let document = network.document(&alice.did);

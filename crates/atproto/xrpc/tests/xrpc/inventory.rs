@@ -16,7 +16,7 @@ fn wrong_verb_and_unknown_method_are_rejected() {
             Verb::Procedure => ("GET", "POST"),
         };
         let response = wire::request_once(server.address, wrong, &path, &[], Some(b""));
-        assert_eq!(response.refused(), (405, "MethodNotAllowed".to_owned()), "{}", method.nsid);
+        assert_eq!(response.error_code(), (405, "MethodNotAllowed".to_owned()), "{}", method.nsid);
         assert!(response.header("allow").is_some_and(|allowed| allowed.contains(right)), "{}", method.nsid);
         let response = wire::request_once(server.address, right, &path, &[], Some(b""));
         assert!(![404, 405, 500, 501].contains(&response.status), "{}: {}", method.nsid, response.status);
@@ -24,12 +24,12 @@ fn wrong_verb_and_unknown_method_are_rejected() {
     for method in ["GET", "POST"] {
         for unknown in ["com.atproto.sync.requestCrawl", "com.atproto.sync.getHostStatus", "none"] {
             let response = wire::request_once(server.address, method, &format!("/xrpc/{unknown}"), &[], Some(b""));
-            assert_eq!(response.refused(), (501, "MethodNotImplemented".to_owned()), "{unknown}");
+            assert_eq!(response.error_code(), (501, "MethodNotImplemented".to_owned()), "{unknown}");
         }
     }
     assert_eq!(wire::request_once(server.address, "HEAD", "/xrpc/_health", &[], None).status, 200);
     let missing = server.get("/xrpc/com.atproto.sync.subscribeRepos");
-    assert_eq!(missing.refused(), (426, "UpgradeRequired".to_owned()));
+    assert_eq!(missing.error_code(), (426, "UpgradeRequired".to_owned()));
     assert_eq!(missing.header("upgrade"), Some("websocket"));
 }
 

@@ -22,15 +22,15 @@ fn invalid_body_is_rejected_with_a_reason() {
     for body in
         ["", "{", "null", "[]", "{\"repo\":1}", "\u{fffd}", &deep, &format!("{good}x"), "{\"repo\":\"\\ud800\"}"]
     {
-        assert_eq!(send(&server, &json, body.as_bytes()).refused(), (400, "InvalidRequest".to_owned()), "{body:.40}");
+        assert_eq!(send(&server, &json, body.as_bytes()).error_code(), (400, "InvalidRequest".to_owned()), "{body:.40}");
     }
-    assert_eq!(send(&server, &json, &[0xff, 0xfe]).refused().0, 400);
-    assert_eq!(send(&server, &with("text/plain"), good.as_bytes()).refused(), (415, "UnsupportedMediaType".to_owned()));
+    assert_eq!(send(&server, &json, &[0xff, 0xfe]).error_code().0, 400);
+    assert_eq!(send(&server, &with("text/plain"), good.as_bytes()).error_code(), (415, "UnsupportedMediaType".to_owned()));
     let compressed = [json.as_slice(), &[("content-encoding", "gzip")]].concat();
-    assert_eq!(send(&server, &compressed, good.as_bytes()).refused().0, 415);
+    assert_eq!(send(&server, &compressed, good.as_bytes()).error_code().0, 415);
     assert_eq!(send(&server, &with("application/json; charset=utf-8"), good.as_bytes()).status, 200);
     let query = "/xrpc/com.atproto.sync.getRepo?did=%zz";
-    assert_eq!(server.get(query).refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(server.get(query).error_code(), (400, "InvalidRequest".to_owned()));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn oversized_and_slow_bodies_are_rejected() {
     let account = server.account();
     let authorization = format!("Bearer {}", account.did);
     let head = [("authorization", authorization.as_str()), ("content-type", "application/json")];
-    assert_eq!(send(&server, &head, &vec![b' '; 10_001]).refused(), (413, "PayloadTooLarge".to_owned()));
+    assert_eq!(send(&server, &head, &vec![b' '; 10_001]).error_code(), (413, "PayloadTooLarge".to_owned()));
     let mut slow = wire::connect(server.address);
     let request = format!(
         "POST /xrpc/com.atproto.repo.createRecord HTTP/1.1\r\nhost: pds.test\r\nauthorization: {authorization}\r\n\
@@ -91,7 +91,7 @@ fn one_account_cannot_use_the_whole_body_budget() {
     let record = json!({ "$type": COLLECTION, "text": text });
     let input = json!({ "repo": greedy.did.as_str(), "collection": COLLECTION, "record": record });
     let refused = server.write(&greedy, "createRecord", &input);
-    assert_eq!(refused.refused(), (429, "RateLimitExceeded".to_owned()));
+    assert_eq!(refused.error_code(), (429, "RateLimitExceeded".to_owned()));
     server.post(&greedy, "one", "x");
     server.post(&other, "one", &"x".repeat(300_000));
 }
@@ -119,7 +119,7 @@ fn rate_limited_response_says_when_to_retry() {
     server.post(&account, "two", "x");
     let create = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "record": { "text": "x" } });
     let refused = server.write(&account, "createRecord", &create);
-    assert_eq!(refused.refused(), (429, "RateLimitExceeded".to_owned()));
+    assert_eq!(refused.error_code(), (429, "RateLimitExceeded".to_owned()));
     assert_eq!(
         (header_number(&refused, "ratelimit-limit"), header_number(&refused, "ratelimit-remaining")),
         (Some(7), Some(1))

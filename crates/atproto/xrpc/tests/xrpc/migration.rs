@@ -1,6 +1,6 @@
 //! Tests account migration between two servers: the repository import, blobs, and the update of the DID document.
 
-use crate::auth_server::{AuthServer, PASSWORD, audience, refused};
+use crate::auth_server::{AuthServer, PASSWORD, audience, error_code};
 use crate::identity::is_signed_by_published_key;
 use crate::network::{Network, Person, rotation_key, text};
 use crate::server::COLLECTION;
@@ -33,22 +33,22 @@ fn status(home: &AuthServer, person: &Person) -> Value {
     home.call_as(person, "server.checkAccountStatus", Value::Null).ok()
 }
 
-fn try_arrive(from: &AuthServer, to: &AuthServer, person: &Person, did: &str, method: &str) -> Response {
+fn try_migrate_in(from: &AuthServer, to: &AuthServer, person: &Person, did: &str, method: &str) -> Response {
     let query = format!("server.getServiceAuth?aud={}&lxm={method}", audience());
     let token = text(&from.call_as(person, &query, Value::Null).ok()["token"]);
     let input = json!({ "did": did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": to.invite() });
     to.call("com.atproto.server.createAccount", &token, Some(input))
 }
 
-fn arrive(from: &AuthServer, to: &AuthServer, person: &Person) -> Person {
-    Person::of(&try_arrive(from, to, person, &person.did, "com.atproto.server.createAccount"))
+fn migrate_in(from: &AuthServer, to: &AuthServer, person: &Person) -> Person {
+    Person::of(&try_migrate_in(from, to, person, &person.did, "com.atproto.server.createAccount"))
 }
 
 fn switch((from, old): (&AuthServer, &Person), (to, new): (&AuthServer, &Person)) {
     let mut wanted = to.call_as(new, "identity.getRecommendedDidCredentials", Value::Null).ok();
     wanted["token"] = from.token(&old.did, "plc-operation").into();
     let signed = from.call_as(old, "identity.signPlcOperation", wanted.clone()).ok();
-    assert_eq!(from.call_as(old, "identity.signPlcOperation", wanted).refused(), refused(400, "InvalidToken"));
+    assert_eq!(from.call_as(old, "identity.signPlcOperation", wanted).error_code(), error_code(400, "InvalidToken"));
     for (field, wrong) in [
         ("rotationKeys", json!([])),
         ("alsoKnownAs", json!([])),
@@ -80,7 +80,7 @@ fn account_moves_away_and_returns() {
     let blob = upload(&old, &at_old, "uploadBlob", b"a blob").ok()["blob"].clone();
     put(&old, &at_old, "one", &json!({ "file": blob }));
     let rev = text(&put(&old, &at_old, "two", &json!({ "file": blob }))["commit"]["rev"]);
-    let at_new = arrive(&old, &new, &at_old);
+    let at_new = migrate_in(&old, &new, &at_old);
     for _ in 0..2 {
         upload(&new, &at_new, "importRepo", &export(&old, &at_old, "")).ok_empty();
     }
@@ -110,7 +110,7 @@ fn account_moves_away_and_returns() {
     for rkey in ["one", "two"] {
         put(&new, &at_new, rkey, &json!({ "text": "no file" }));
     }
-    let back = arrive(&new, &old, &at_new);
+    let back = migrate_in(&new, &old, &at_new);
     upload(&old, &back, "importRepo", &export(&new, &at_new, "")).ok_empty();
     switch((&new, &at_new), (&old, &back));
     assert_eq!(counts(status(&old, &back)), json!([true, 3, 0, 0]));
@@ -123,9 +123,9 @@ fn erased_did_can_return() {
     let network = Network::start();
     let (old, new) = servers(&network);
     let at_old = old.sign_up("alice");
-    arrive(&old, &new, &at_old);
+    migrate_in(&old, &new, &at_old);
     new.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": at_old.did }))).ok_empty();
-    let again = arrive(&old, &new, &at_old);
+    let again = migrate_in(&old, &new, &at_old);
     new.server.host.checkpoint().expect("a checkpoint");
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(new.try_login("mover.pds.test", PASSWORD).ok()["did"], again.did);
@@ -141,12 +141,12 @@ fn arrival_needs_a_token_of_the_did_for_this_method() {
     let (old, new) = servers(&network);
     let (alice, bob) = (old.sign_up("alice"), old.sign_up("bob"));
     let method = "com.atproto.server.createAccount";
-    assert_eq!(try_arrive(&old, &new, &bob, &alice.did, method).status, 401);
-    assert_eq!(try_arrive(&old, &new, &alice, &alice.did, "com.example.other").refused(), refused(400, "InvalidToken"));
+    assert_eq!(try_migrate_in(&old, &new, &bob, &alice.did, method).status, 401);
+    assert_eq!(try_migrate_in(&old, &new, &alice, &alice.did, "com.example.other").error_code(), error_code(400, "InvalidToken"));
     network.edit(&alice.did, |document| {
         document["verificationMethods"]["atproto"] = rotation_key(9).public().did_key().into()
     });
-    assert_eq!(try_arrive(&old, &new, &alice, &alice.did, method).refused(), refused(400, "InvalidToken"));
+    assert_eq!(try_migrate_in(&old, &new, &alice, &alice.did, method).error_code(), error_code(400, "InvalidToken"));
 }
 
 /// The root and blocks of a repository with one record, the commit last.
@@ -169,7 +169,7 @@ fn import_is_atomic_and_counts_legacy_blobs() {
     let network = Network::start();
     let (old, new) = servers(&network);
     let at_old = old.sign_up("alice");
-    let at_new = arrive(&old, &new, &at_old);
+    let at_new = migrate_in(&old, &new, &at_old);
     let record = json!({ "$type": COLLECTION, "image": { "cid": Cid::of(Codec::Raw, b"legacy").to_string(), "mimeType": "text/plain" } });
     let ((root, blocks), (other_root, other)) =
         (repository(&at_new.did, record.clone()), repository("did:web:other.test", json!({})));
@@ -180,7 +180,7 @@ fn import_is_atomic_and_counts_legacy_blobs() {
     for bad in
         [without(0), archive(&other_root, &other), flipped, intact[..intact.len() - 1].to_vec(), without(2), Vec::new()]
     {
-        assert_eq!(upload(&new, &at_new, "importRepo", &bad).refused(), refused(400, "InvalidRequest"));
+        assert_eq!(upload(&new, &at_new, "importRepo", &bad).error_code(), error_code(400, "InvalidRequest"));
         assert_eq!(new.row(&at_new.did).head, before);
     }
     upload(&new, &at_new, "importRepo", &intact).ok_empty();
@@ -205,7 +205,7 @@ fn account_that_moves_here_gets_the_key_reserved_for_its_did() {
     let key = reserve(&new, json!({ "did": at_old.did }));
     let new = AuthServer::in_directory(new.server.stop(), "https://new.test", network.services(&[2]));
     assert_eq!(reserve(&new, json!({ "did": at_old.did })), key);
-    let at_new = arrive(&old, &new, &at_old);
+    let at_new = migrate_in(&old, &new, &at_old);
     assert_eq!(reserve(&new, json!({ "did": at_old.did })), key);
     switch((&old, &at_old), (&new, &at_new));
     assert_eq!(network.document(&at_new.did)["verificationMethods"]["atproto"], key);
@@ -234,7 +234,7 @@ fn sign_up_publishes_an_operation_with_a_reserved_key() {
     };
     let mut unreserved = operation.clone();
     unreserved["verificationMethods"]["atproto"] = rotation_key(3).public().did_key().into();
-    assert_eq!(create(&unreserved).refused(), refused(400, "IncompatibleDidDoc"));
+    assert_eq!(create(&unreserved).error_code(), error_code(400, "IncompatibleDidDoc"));
     create(&operation).ok();
     let at_new = Person::of(&create(&operation));
     assert_eq!(network.document(&at_new.did), operation);
@@ -247,7 +247,7 @@ fn operator_resumes_an_unfinished_move_without_its_password() {
     let network = Network::start();
     let (old, new) = servers(&network);
     let at_old = old.sign_up("alice");
-    let at_new = arrive(&old, &new, &at_old);
+    let at_new = migrate_in(&old, &new, &at_old);
     let mut wanted = new.call_as(&at_new, "identity.getRecommendedDidCredentials", Value::Null).ok();
     wanted["token"] = old.token(&at_old.did, "plc-operation").into();
     new.call_as(&at_new, "identity.submitPlcOperation", old.call_as(&at_old, "identity.signPlcOperation", wanted).ok())

@@ -38,14 +38,14 @@ fn account_resolves_by_did_and_handle_host() {
     assert_eq!((response.status, response.body.as_slice()), (200, did.as_bytes()));
     assert!(response.header("content-type").is_some_and(|kind| kind.starts_with("text/plain")));
     for other in ["none.pds.test", "elsewhere.example", "pds.test.evil.example", ""] {
-        assert_eq!(at(&server, other, DOCUMENT).refused(), (404, "NotFound".to_owned()), "{other}");
+        assert_eq!(at(&server, other, DOCUMENT).error_code(), (404, "NotFound".to_owned()), "{other}");
         assert_eq!(at(&server, other, HANDLE).status, 404, "{other}");
     }
     let resolve = |handle: &str| server.query("com.atproto.identity.resolveHandle", &format!("handle={handle}"));
     assert_eq!(resolve(handle).ok(), json!({ "did": did }));
     assert_eq!(resolve(&handle.to_uppercase()).ok(), json!({ "did": did }));
-    assert_eq!(resolve("nobody.pds.test").refused(), (400, "HandleNotFound".to_owned()));
-    assert_eq!(resolve("no%20handle").refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(resolve("nobody.pds.test").error_code(), (400, "HandleNotFound".to_owned()));
+    assert_eq!(resolve("no%20handle").error_code(), (400, "InvalidRequest".to_owned()));
 }
 
 /// Relays resolve an unknown DID before accepting its events, and an erased account's events are replayed for days.

@@ -1,8 +1,8 @@
 //! Tests the OAuth authorization server: pushed requests, consent, DPoP proofs, refresh, scopes and client metadata.
 
-use crate::auth_server::{AuthServer, refused};
+use crate::auth_server::{AuthServer, error_code};
 use crate::network::{Network, Person, text};
-use crate::oauth_client::{Client, ISSUER, digest, jwk, jwt, key, returned, with};
+use crate::oauth_client::{Client, ISSUER, digest, jwk, jwt, key, redirect_params, with};
 use crate::wire::Response;
 use highwater_http::outbound::Outbound;
 use highwater_pds::lifecycle::Change;
@@ -44,7 +44,7 @@ fn pushed_requests_are_checked() {
         (json!({ "client_id": "http://localhost:8123" }), "invalid_client"),
         (json!({ "client_id": "http://app.test/client.json" }), "invalid_client"),
     ] {
-        assert_eq!(error(&client.push(&change).0), refused(400, name), "{change}");
+        assert_eq!(error(&client.push(&change).0), error_code(400, name), "{change}");
     }
     assert_eq!(home.server.get("/oauth/authorize?client_id=http://localhost&response_type=code").status, 400);
 }
@@ -71,10 +71,10 @@ fn consent_page_guards_the_password_and_shows_client_text_as_text() {
     }
     let denied = client.decide(&pushed, &json!({ "decision": "deny" }));
     assert!(denied.header("location").is_some_and(|location| location.contains("/back#")));
-    assert_eq!(json!(returned(&denied)), json!({ "error": "access_denied", "iss": ISSUER, "state": "s&1" }));
-    assert_eq!(returned(&client.decide(&pushed, &Value::Null))["iss"], ISSUER);
+    assert_eq!(json!(redirect_params(&denied)), json!({ "error": "access_denied", "iss": ISSUER, "state": "s&1" }));
+    assert_eq!(redirect_params(&client.decide(&pushed, &Value::Null))["iss"], ISSUER);
     assert_eq!(client.page(&pushed).status, 400, "it was granted");
-    let hinted = client.proven("/oauth/token", &client.code(&json!({ "login_hint": "bob.pds.test" }))).ok();
+    let hinted = client.post_with_proof("/oauth/token", &client.code(&json!({ "login_hint": "bob.pds.test" }))).ok();
     assert_ne!(hinted["sub"], alice.did);
 }
 
@@ -83,32 +83,32 @@ fn code_is_bound_and_its_reuse_ends_the_session() {
     let (_network, home, alice) = home();
     let client = Client::local(&home, GENERIC);
     let request = client.code(&Value::Null);
-    assert_eq!(error(&client.form("/oauth/token", &[], &request)), refused(400, "invalid_dpop_proof"));
+    assert_eq!(error(&client.form("/oauth/token", &[], &request)), error_code(400, "invalid_dpop_proof"));
     let mut proof = client.proof("POST", "/oauth/token", None);
     proof["claims"]["nonce"] = Value::Null;
     let without_nonce = client.form("/oauth/token", &[("dpop", &jwt(&client.dpop, &proof))], &request);
-    assert_eq!(error(&without_nonce), refused(400, "use_dpop_nonce"));
+    assert_eq!(error(&without_nonce), error_code(400, "use_dpop_nonce"));
     for change in [
         json!({ "code_verifier": "v".repeat(50) }),
         json!({ "client_id": "http://localhost" }),
         json!({ "redirect_uri": "http://127.0.0.1/" }),
     ] {
         assert_eq!(
-            error(&client.proven("/oauth/token", &with(request.clone(), &change))),
-            refused(400, "invalid_grant"),
+            error(&client.post_with_proof("/oauth/token", &with(request.clone(), &change))),
+            error_code(400, "invalid_grant"),
             "{change}"
         );
     }
-    let tokens = client.proven("/oauth/token", &request).ok();
+    let tokens = client.post_with_proof("/oauth/token", &request).ok();
     assert_eq!(json!([tokens["sub"], tokens["scope"], tokens["token_type"]]), json!([alice.did, GENERIC, "DPoP"]));
     client.session(&tokens).ok();
-    assert_eq!(error(&client.proven("/oauth/token", &request)), refused(400, "invalid_grant"));
-    assert_eq!(client.session(&tokens).refused(), refused(401, "invalid_token"));
+    assert_eq!(error(&client.post_with_proof("/oauth/token", &request)), error_code(400, "invalid_grant"));
+    assert_eq!(client.session(&tokens).error_code(), error_code(401, "invalid_token"));
     let bound = client.code(&json!({ "dpop_jkt": digest("another key") }));
-    assert_eq!(error(&client.proven("/oauth/token", &bound)), refused(400, "invalid_grant"));
+    assert_eq!(error(&client.post_with_proof("/oauth/token", &bound)), error_code(400, "invalid_grant"));
     let late = client.code(&Value::Null);
     home.clock.advance_seconds(300);
-    assert_eq!(error(&client.proven("/oauth/token", &late)), refused(400, "invalid_grant"));
+    assert_eq!(error(&client.post_with_proof("/oauth/token", &late)), error_code(400, "invalid_grant"));
 }
 
 #[test]
@@ -131,22 +131,22 @@ fn every_part_of_a_proof_is_checked() {
     ] {
         let mut proof = valid();
         proof[part][field] = value;
-        assert_eq!(send(&jwt(&client.dpop, &proof)).refused(), refused(401, "invalid_dpop_proof"), "{field}");
+        assert_eq!(send(&jwt(&client.dpop, &proof)).error_code(), error_code(401, "invalid_dpop_proof"), "{field}");
     }
     let (first, mut second) = (jwt(&client.dpop, &valid()), valid());
     home.clock.advance_seconds(180);
     send(&first).ok();
-    assert_eq!(send(&first).refused(), refused(401, "invalid_dpop_proof"), "a replay");
+    assert_eq!(send(&first).error_code(), error_code(401, "invalid_dpop_proof"), "a replay");
     home.clock.advance_seconds(180);
     second["claims"]["iat"] = home.clock.seconds().into();
     let stale = send(&jwt(&client.dpop, &second));
-    assert_eq!(stale.refused(), refused(401, "use_dpop_nonce"));
+    assert_eq!(stale.error_code(), error_code(401, "use_dpop_nonce"));
     assert!(stale.header("www-authenticate").is_some_and(|value| value.starts_with(r#"DPoP error="use_dpop_nonce""#)));
     assert!(stale.header("dpop-nonce").is_some());
-    assert_eq!(Client { dpop: key(2), ..client.clone() }.session(&tokens).refused(), refused(401, "invalid_token"));
-    assert_eq!(home.call(SESSION, &token, None).refused(), refused(400, "InvalidToken"), "as a bearer token");
+    assert_eq!(Client { dpop: key(2), ..client.clone() }.session(&tokens).error_code(), error_code(401, "invalid_token"));
+    assert_eq!(home.call(SESSION, &token, None).error_code(), error_code(400, "InvalidToken"), "as a bearer token");
     home.clock.advance_seconds(540);
-    assert_eq!(client.session(&tokens).refused(), refused(401, "invalid_token"), "after 15 minutes");
+    assert_eq!(client.session(&tokens).error_code(), error_code(401, "invalid_token"), "after 15 minutes");
 }
 
 #[test]
@@ -157,9 +157,9 @@ fn refresh_rotates_survives_a_restart_and_reuse_revokes() {
     let home = network.server_in(home.server.stop());
     let client = Client::local(&home, GENERIC);
     assert_eq!([client.session(&first).status, client.session(&second).status], [401, 200]);
-    assert_eq!(error(&Client { dpop: key(2), ..client.clone() }.refresh(&second)), refused(400, "invalid_grant"));
+    assert_eq!(error(&Client { dpop: key(2), ..client.clone() }.refresh(&second)), error_code(400, "invalid_grant"));
     let third = client.refresh(&second).ok();
-    assert_eq!(error(&client.refresh(&first)), refused(400, "invalid_grant"));
+    assert_eq!(error(&client.refresh(&first)), error_code(400, "invalid_grant"));
     assert_eq!([client.session(&third).status, client.refresh(&third).status], [401, 400]);
 }
 
@@ -176,7 +176,7 @@ fn sessions_end_by_revocation_password_and_age() {
     home.clock.advance_seconds(13 * 86_400);
     let tokens = client.refresh(&tokens).ok();
     home.clock.advance_seconds(86_400);
-    assert_eq!(error(&client.refresh(&tokens)), refused(400, "invalid_grant"), "two weeks in total");
+    assert_eq!(error(&client.refresh(&tokens)), error_code(400, "invalid_grant"), "two weeks in total");
     let (tokens, code) = (client.log_in(), client.code(&Value::Null));
     home.change(&home.row(&alice.did), Change::Lock);
     assert_eq!([client.session(&tokens).status, client.refresh(&tokens).status], [401, 503]);
@@ -186,7 +186,7 @@ fn sessions_end_by_revocation_password_and_age() {
         Some(json!({ "did": alice.did, "password": "a new password" })),
     )
     .ok_empty();
-    assert_eq!([client.session(&tokens).status, client.proven("/oauth/token", &code).status], [401, 400]);
+    assert_eq!([client.session(&tokens).status, client.post_with_proof("/oauth/token", &code).status], [401, 400]);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn each_method_needs_its_scope() {
             let client = Client::local(&home, &format!("atproto {scope}"));
             client.call(&client.log_in(), method, input.clone())
         };
-        assert_eq!(call(too_little).refused(), refused(403, "ScopeMissingError"), "{method}");
+        assert_eq!(call(too_little).error_code(), error_code(403, "ScopeMissingError"), "{method}");
         assert_eq!(call(enough).status, 200, "{method}");
     }
     for (scope, email) in [(GENERIC, Value::Null), ("atproto transition:email", json!("alice@mail.test"))] {
@@ -321,16 +321,16 @@ fn confidential_session_is_bound_to_its_key() {
     let wrong = [json!({ "aud": "https://other.test" }), json!({ "sub": "other" }), json!({ "iat": 1 })]
         .map(|change| client.assertion(&change));
     for assertion in [used, Value::Null, impostor.assertion(&Value::Null)].into_iter().chain(wrong) {
-        assert_eq!(error(&client.push(&json!({ "client_assertion": assertion })).0), refused(400, "invalid_client"));
+        assert_eq!(error(&client.push(&json!({ "client_assertion": assertion })).0), error_code(400, "invalid_client"));
     }
     let code = client.code(&Value::Null);
-    assert_eq!(error(&web_client(&home).proven("/oauth/token", &code)), refused(400, "invalid_client"));
-    let tokens = client.proven("/oauth/token", &code).ok();
+    assert_eq!(error(&web_client(&home).post_with_proof("/oauth/token", &code)), error_code(400, "invalid_client"));
+    let tokens = client.post_with_proof("/oauth/token", &code).ok();
     home.clock.advance_seconds(30 * 86_400);
-    assert_eq!(error(&impostor.refresh(&tokens)), refused(400, "invalid_client"));
+    assert_eq!(error(&impostor.refresh(&tokens)), error_code(400, "invalid_client"));
     let tokens = client.refresh(&tokens).ok();
     *document.lock().expect("a lock") = confidential(4);
-    assert_eq!(error(&impostor.refresh(&tokens)), refused(400, "invalid_grant"));
+    assert_eq!(error(&impostor.refresh(&tokens)), error_code(400, "invalid_grant"));
     assert_eq!(client.session(&tokens).status, 401);
 }
 
@@ -341,18 +341,18 @@ fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
     for (restrict, undo) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
         let (tokens, code) = (client.log_in(), client.code(&Value::Null));
         home.change(&home.row(&alice.did), restrict);
-        assert_eq!(error(&client.refresh(&tokens)), refused(503, "temporarily_unavailable"));
-        assert_eq!(error(&client.proven("/oauth/token", &code)), refused(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.refresh(&tokens)), error_code(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.post_with_proof("/oauth/token", &code)), error_code(503, "temporarily_unavailable"));
         home.change(&home.row(&alice.did), undo);
         client.session(&client.refresh(&tokens).ok()).ok();
-        client.session(&client.proven("/oauth/token", &code).ok()).ok();
+        client.session(&client.post_with_proof("/oauth/token", &code).ok()).ok();
     }
     // Deactivation does not block a refresh. An account that waits for the PLC directory is stored as deactivated too.
     let tokens = client.log_in();
     home.call_as(&alice, "server.deactivateAccount", json!({})).ok_empty();
     let tokens = client.refresh(&tokens).ok();
     home.change(&home.row(&alice.did), Change::Decommission);
-    assert_eq!(error(&client.refresh(&tokens)), refused(400, "invalid_grant"), "that is final");
+    assert_eq!(error(&client.refresh(&tokens)), error_code(400, "invalid_grant"), "that is final");
 }
 
 #[test]
@@ -363,12 +363,12 @@ fn outage_of_the_client_site_delays_token_requests_and_spends_nothing() {
     let (tokens, code) = (client.log_in(), client.code(&Value::Null));
     for outage in [Value::Null, with(confidential(3), &json!({ "jwks": { "error": "try again" } }))] {
         *document.lock().expect("a lock") = outage;
-        assert_eq!(error(&client.refresh(&tokens)), refused(503, "temporarily_unavailable"));
-        assert_eq!(error(&client.proven("/oauth/token", &code)), refused(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.refresh(&tokens)), error_code(503, "temporarily_unavailable"));
+        assert_eq!(error(&client.post_with_proof("/oauth/token", &code)), error_code(503, "temporarily_unavailable"));
     }
     *document.lock().expect("a lock") = confidential(3);
     client.refresh(&tokens).ok();
-    client.proven("/oauth/token", &code).ok();
+    client.post_with_proof("/oauth/token", &code).ok();
 }
 
 #[test]
@@ -379,7 +379,7 @@ fn used_assertions_stay_used_after_a_restart() {
     // The second is from a client whose clock is ahead, so it still looks new after the restart.
     let used = [Value::Null, json!({ "iat": home.clock.seconds() + 200 })].map(|change| client.assertion(&change));
     let code = client.code(&json!({ "client_assertion": used[0] }));
-    let tokens = client.proven("/oauth/token", &with(code, &json!({ "client_assertion": used[1] }))).ok();
+    let tokens = client.post_with_proof("/oauth/token", &with(code, &json!({ "client_assertion": used[1] }))).ok();
 
     let home = AuthServer::in_directory(home.server.stop(), ISSUER, client_site(&network, &document));
     let client = Client { secret: Some(key(3)), ..web_client(&home) };
@@ -387,7 +387,7 @@ fn used_assertions_stay_used_after_a_restart() {
         let replay = json!({
             "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"], "client_assertion": assertion,
         });
-        assert_eq!(error(&client.proven("/oauth/token", &replay)), refused(400, "invalid_client"));
+        assert_eq!(error(&client.post_with_proof("/oauth/token", &replay)), error_code(400, "invalid_client"));
     }
     client.refresh(&tokens).ok();
 }

@@ -51,7 +51,7 @@ pub fn with(mut base: Value, change: &Value) -> Value {
 }
 
 /// The parameters of a redirect.
-pub fn returned(response: &Response) -> BTreeMap<String, String> {
+pub fn redirect_params(response: &Response) -> BTreeMap<String, String> {
     let location = response.header("location").unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(&response.body)));
     form_urlencoded::parse(location.rsplit(['?', '#']).next().unwrap_or_default().as_bytes()).into_owned().collect()
 }
@@ -108,7 +108,7 @@ impl<'a> Client<'a> {
         )
     }
 
-    pub fn proven(&self, path: &str, fields: &Value) -> Response {
+    pub fn post_with_proof(&self, path: &str, fields: &Value) -> Response {
         self.form(path, &[("dpop", &jwt(&self.dpop, &self.proof("POST", path, None)))], fields)
     }
 
@@ -144,16 +144,16 @@ impl<'a> Client<'a> {
     /// The fields of a token request for a new code.
     pub fn code(&self, change: &Value) -> Value {
         let (pushed, verifier) = self.push(change);
-        let code = &returned(&self.decide(&pushed, &Value::Null))["code"];
+        let code = &redirect_params(&self.decide(&pushed, &Value::Null))["code"];
         json!({ "grant_type": "authorization_code", "code": code, "code_verifier": verifier, "redirect_uri": self.redirect })
     }
 
     pub fn log_in(&self) -> Value {
-        self.proven("/oauth/token", &self.code(&Value::Null)).ok()
+        self.post_with_proof("/oauth/token", &self.code(&Value::Null)).ok()
     }
 
     pub fn refresh(&self, tokens: &Value) -> Response {
-        self.proven("/oauth/token", &json!({ "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"] }))
+        self.post_with_proof("/oauth/token", &json!({ "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"] }))
     }
 
     /// Calls an XRPC method. A null input makes it a query.

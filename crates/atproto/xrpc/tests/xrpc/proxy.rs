@@ -1,7 +1,7 @@
 //! Tests the proxying of XRPC requests to other services, and the resolution of remote handles and DIDs. Every host
 //! name resolves to one mock HTTPS server.
 
-use crate::auth_server::{AuthServer, refused};
+use crate::auth_server::{AuthServer, error_code};
 use crate::wire::{self, Response};
 use highwater_http::Network;
 use highwater_http::outbound::{Outbound, Resolver, Resolving};
@@ -121,97 +121,97 @@ impl Fixture {
 
 #[test]
 fn a_proxied_request_carries_a_service_token_and_no_credentials() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
-    let response = it.call(SERVICE, "com.example.echo?q=a%20b", Some(json!([1])));
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let response = fixture.call(SERVICE, "com.example.echo?q=a%20b", Some(json!([1])));
     assert_eq!(response.ok(), json!([1]));
     assert_eq!((response.header("atproto-repo-rev"), response.header("set-cookie")), (Some("7"), None));
-    let head = it.heads.try_iter().last().expect("a request");
+    let head = fixture.heads.try_iter().last().expect("a request");
     assert!(head.starts_with("POST /xrpc/com.example.echo?q=a%20b ") && head.contains("accept-language: nb"), "{head}");
-    assert!(!head.contains("secret") && !head.contains("atproto-proxy") && !head.contains(&it.token), "{head}");
+    assert!(!head.contains("secret") && !head.contains("atproto-proxy") && !head.contains(&fixture.token), "{head}");
     let expected =
-        ServiceExpected { audience: "did:web:service.test", method: "com.example.echo", now: it.home.clock.seconds() };
+        ServiceExpected { audience: "did:web:service.test", method: "com.example.echo", now: fixture.home.clock.seconds() };
     let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
-    let claims = token.verify(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
+    let claims = token.verify(&PublicKey::parse(&fixture.account.key.public).expect("a key"), &expected).expect("valid");
     assert_eq!(claims.exp, expected.now + 60);
 }
 
 #[test]
 fn bodies_are_streamed_in_both_directions() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
-    let mut stream = wire::connect(it.home.server.address);
-    let headers = format!("host: pds.test\r\natproto-proxy: {SERVICE}\r\nauthorization: Bearer {}", it.token);
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let mut stream = wire::connect(fixture.home.server.address);
+    let headers = format!("host: pds.test\r\natproto-proxy: {SERVICE}\r\nauthorization: Bearer {}", fixture.token);
     write!(stream, "POST /xrpc/com.example.partial HTTP/1.1\r\n{headers}\r\ncontent-length: 2\r\n\r\na").expect("sent");
-    while !it.heads.recv_timeout(TIMEOUT).expect("forwarded before its end").starts_with("POST") {}
+    while !fixture.heads.recv_timeout(TIMEOUT).expect("forwarded before its end").starts_with("POST") {}
     stream.write_all(b"b").expect("sent");
     assert!(BufReader::new(stream).lines().any(|line| line.expect("in time") == "first part"));
 }
 
 #[test]
 fn upstream_faults_and_limits_become_xrpc_errors() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
-    assert_eq!(it.call(SERVICE, "com.example.rejects", None).refused(), refused(400, "Theirs"));
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    assert_eq!(fixture.call(SERVICE, "com.example.rejects", None).error_code(), error_code(400, "Theirs"));
     for method in ["com.example.redirects", "com.example.large"] {
-        assert_eq!(it.call(SERVICE, method, None).refused(), refused(502, "UpstreamFailure"), "{method}");
+        assert_eq!(fixture.call(SERVICE, method, None).error_code(), error_code(502, "UpstreamFailure"), "{method}");
     }
     assert_eq!(
-        it.call(SERVICE, "com.example.echo", Some("x".repeat(1_000).into())).refused(),
-        refused(413, "PayloadTooLarge")
+        fixture.call(SERVICE, "com.example.echo", Some("x".repeat(1_000).into())).error_code(),
+        error_code(413, "PayloadTooLarge")
     );
-    let feed = it.call(SERVICE, "app.bsky.feed.getFeed?feed=at://a.test/app.bsky.feed.generator/a", None);
-    assert_eq!(feed.refused(), refused(400, "UnknownFeed"));
+    let feed = fixture.call(SERVICE, "app.bsky.feed.getFeed?feed=at://a.test/app.bsky.feed.generator/a", None);
+    assert_eq!(feed.error_code(), error_code(400, "UnknownFeed"));
     for service in
         ["service.test", "service.test#other", "impostor.test#main", "uncertified.test#main", "service.test:path#main"]
     {
-        let response = it.call(&format!("did:web:{service}"), "com.example.echo", None);
-        assert_eq!(response.refused(), refused(400, "InvalidRequest"), "{service}");
+        let response = fixture.call(&format!("did:web:{service}"), "com.example.echo", None);
+        assert_eq!(response.error_code(), error_code(400, "InvalidRequest"), "{service}");
     }
-    assert!(it.heads.try_iter().all(|head| !head.contains("echo")));
+    assert!(fixture.heads.try_iter().all(|head| !head.contains("echo")));
     let short_timeout = Fixture::new(&Network::LOOPBACK, Duration::from_millis(100));
-    assert_eq!(short_timeout.call(SERVICE, "com.example.silent", None).refused(), refused(504, "UpstreamTimeout"));
+    assert_eq!(short_timeout.call(SERVICE, "com.example.silent", None).error_code(), error_code(504, "UpstreamTimeout"));
 }
 
 #[test]
 fn nothing_is_proxied_without_permission() {
-    let mut it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let mut fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     assert_eq!(
-        it.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).refused(),
-        refused(401, "AuthMissing")
+        fixture.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).error_code(),
+        error_code(401, "AuthMissing")
     );
-    assert_eq!(it.call(SERVICE, "com.atproto.server.unknownMethod", None).refused(), refused(400, "InvalidToken"));
-    assert_eq!(it.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
-    assert_eq!(it.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], it.account.did.as_str());
-    it.token = it.home.app_token(&it.account, &it.token);
-    let chat = it.call(SERVICE, "Chat.Bsky.convo.getLog", None);
-    assert_eq!(chat.refused(), refused(400, "InvalidToken"));
+    assert_eq!(fixture.call(SERVICE, "com.atproto.server.unknownMethod", None).error_code(), error_code(400, "InvalidToken"));
+    assert_eq!(fixture.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
+    assert_eq!(fixture.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], fixture.account.did.as_str());
+    fixture.token = fixture.home.app_token(&fixture.account, &fixture.token);
+    let chat = fixture.call(SERVICE, "Chat.Bsky.convo.getLog", None);
+    assert_eq!(chat.error_code(), error_code(400, "InvalidToken"));
     assert!(chat.json()["message"].to_string().contains("Bad token method"));
-    it.home.change(&it.account, Change::Lock);
-    assert_eq!(it.call(SERVICE, "com.example.echo", None).refused(), refused(401, "AccountTakedown"));
-    assert_eq!(it.heads.try_iter().count(), 0);
+    fixture.home.change(&fixture.account, Change::Lock);
+    assert_eq!(fixture.call(SERVICE, "com.example.echo", None).error_code(), error_code(401, "AccountTakedown"));
+    assert_eq!(fixture.heads.try_iter().count(), 0);
 }
 
 #[test]
 fn lookups_reach_no_private_address_unless_it_is_allowed() {
-    let it = Fixture::new(&[], TIMEOUT);
-    for response in [it.resolve("service.test"), it.call(SERVICE, "com.example.echo", None)] {
+    let fixture = Fixture::new(&[], TIMEOUT);
+    for response in [fixture.resolve("service.test"), fixture.call(SERVICE, "com.example.echo", None)] {
         assert!(response.json()["message"].to_string().contains("private or reserved"), "{}", response.json());
     }
-    assert_eq!(it.heads.try_iter().count(), 0);
+    assert_eq!(fixture.heads.try_iter().count(), 0);
 }
 
 #[test]
 fn handles_and_dids_are_cached_for_ten_minutes() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     for (seconds, lookups) in [(0, 2), (599, 0), (1, 2)] {
-        it.home.clock.advance_seconds(seconds);
-        assert_eq!(it.resolve("Service.test").ok()["did"], "did:web:service.test");
-        assert_eq!(it.call(SERVICE, "com.example.echo", None).status, 200);
-        assert_eq!(it.heads.try_iter().filter(|head| head.contains(".well-known")).count(), lookups);
+        fixture.home.clock.advance_seconds(seconds);
+        assert_eq!(fixture.resolve("Service.test").ok()["did"], "did:web:service.test");
+        assert_eq!(fixture.call(SERVICE, "com.example.echo", None).status, 200);
+        assert_eq!(fixture.heads.try_iter().filter(|head| head.contains(".well-known")).count(), lookups);
     }
 }
 
 #[test]
 fn an_error_without_json_keeps_its_status() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     for (sent, status, name) in [
         (403, 403, "Forbidden"),
         (410, 410, "InvalidRequest"),
@@ -219,46 +219,46 @@ fn an_error_without_json_keeps_its_status() {
         (500, 502, "UpstreamFailure"),
         (503, 503, "UpstreamFailure"),
     ] {
-        let response = it.call(SERVICE, &format!("com.example.status{sent}"), None);
-        assert_eq!(response.refused(), refused(status, name));
+        let response = fixture.call(SERVICE, &format!("com.example.status{sent}"), None);
+        assert_eq!(response.error_code(), error_code(status, name));
         assert_eq!(response.header("retry-after"), Some("9"));
     }
 }
 
 #[test]
 fn a_remote_record_is_read_from_the_requested_service_without_a_token() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     let get = |repo: &str| {
-        it.call(SERVICE, &format!("com.atproto.repo.getRecord?repo={repo}&collection=com.example.note&rkey=far"), None)
+        fixture.call(SERVICE, &format!("com.atproto.repo.getRecord?repo={repo}&collection=com.example.note&rkey=far"), None)
     };
     assert_eq!(get("did:web:far.test").ok()["value"], "far");
-    assert!(it.heads.try_iter().all(|head| !head.contains("authorization")));
-    assert_eq!(get(it.account.did.as_str()).refused(), refused(400, "RecordNotFound"));
+    assert!(fixture.heads.try_iter().all(|head| !head.contains("authorization")));
+    assert_eq!(get(fixture.account.did.as_str()).error_code(), error_code(400, "RecordNotFound"));
 }
 
 #[test]
 fn a_push_token_goes_to_the_service_in_the_body() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     for method in ["app.bsky.notification.registerPush", "app.bsky.notification.unregisterPush"] {
         let input = json!({ "serviceDid": "did:web:service.test", "token": "device" });
-        assert_eq!(it.call("did:web:impostor.test#main", method, Some(input.clone())).ok(), input);
-        let head = it.heads.try_iter().last().expect("a request");
+        assert_eq!(fixture.call("did:web:impostor.test#main", method, Some(input.clone())).ok(), input);
+        let head = fixture.heads.try_iter().last().expect("a request");
         let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
-        let expected = ServiceExpected { audience: "did:web:service.test", method, now: it.home.clock.seconds() };
-        token.verify(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
+        let expected = ServiceExpected { audience: "did:web:service.test", method, now: fixture.home.clock.seconds() };
+        token.verify(&PublicKey::parse(&fixture.account.key.public).expect("a key"), &expected).expect("valid");
         assert_eq!(
-            it.call(SERVICE, method, Some(json!({ "serviceDid": 1 }))).refused(),
-            refused(400, "InvalidRequest")
+            fixture.call(SERVICE, method, Some(json!({ "serviceDid": 1 }))).error_code(),
+            error_code(400, "InvalidRequest")
         );
     }
 }
 
 #[test]
 fn a_handle_follows_a_few_https_redirects() {
-    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
-    assert_eq!(it.resolve("moved.test").ok()["did"], "did:web:service.test");
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    assert_eq!(fixture.resolve("moved.test").ok()["did"], "did:web:service.test");
     for (handle, why) in [("loop.test", "more than 3 times"), ("plain.test", "other than an HTTPS URL")] {
-        let message = it.resolve(handle).json()["message"].to_string();
+        let message = fixture.resolve(handle).json()["message"].to_string();
         assert!(message.contains("Unable to resolve handle") && message.contains(why), "{message}");
     }
 }

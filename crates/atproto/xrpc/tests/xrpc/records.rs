@@ -28,7 +28,7 @@ fn a_record_is_created_read_listed_and_deleted() {
     let delete = json!({ "repo": did, "collection": COLLECTION, "rkey": "one" });
     assert!(server.write(&account, "deleteRecord", &delete).ok()["commit"]["rev"].is_string());
     let read = server.query("com.atproto.repo.getRecord", &format!("repo={did}&collection={COLLECTION}&rkey=one"));
-    assert_eq!(read.refused(), (400, "RecordNotFound".to_owned()));
+    assert_eq!(read.error_code(), (400, "RecordNotFound".to_owned()));
     assert_eq!(server.write(&account, "deleteRecord", &delete).ok(), json!({}), "nothing is there: no commit");
 }
 
@@ -67,14 +67,14 @@ fn failed_swap_writes_nothing() {
         server.write(&account, "putRecord", &input)
     };
     let swapped = (400, "InvalidSwap".to_owned());
-    assert_eq!(put(json!({ "swapRecord": null })).refused(), swapped, "exists");
-    assert_eq!(put(json!({ "swapRecord": commit })).refused(), swapped);
-    assert_eq!(put(json!({ "swapCommit": cid })).refused(), swapped);
+    assert_eq!(put(json!({ "swapRecord": null })).error_code(), swapped, "exists");
+    assert_eq!(put(json!({ "swapRecord": commit })).error_code(), swapped);
+    assert_eq!(put(json!({ "swapCommit": cid })).error_code(), swapped);
     let delete = json!({ "repo": did, "collection": COLLECTION, "rkey": "one", "swapRecord": commit });
-    assert_eq!(server.write(&account, "deleteRecord", &delete).refused(), swapped);
+    assert_eq!(server.write(&account, "deleteRecord", &delete).error_code(), swapped);
     let apply = json!({ "repo": did, "writes": [], "swapCommit": cid });
     assert_eq!(server.write(&account, "applyWrites", &apply).status, 400);
-    assert_eq!(put(json!({ "swapRecord": "nonsense" })).refused().1, "InvalidRequest");
+    assert_eq!(put(json!({ "swapRecord": "nonsense" })).error_code().1, "InvalidRequest");
     assert_eq!(server.row(account.id).head.expect("a head").commit.to_string(), commit.as_str().expect("text"));
     assert!(put(json!({ "swapRecord": cid, "swapCommit": commit })).ok()["commit"].is_object());
     let mut fresh = json!({ "repo": did, "collection": COLLECTION, "rkey": "two", "record": record("x") });
@@ -115,7 +115,7 @@ fn data_model_violations_are_always_rejected() {
                 apply["validate"] = validate.into();
             }
             for (method, input) in [("createRecord", &input), ("putRecord", &input), ("applyWrites", &apply)] {
-                let refused = server.write(&account, method, input).refused();
+                let refused = server.write(&account, method, input).error_code();
                 assert_eq!(refused, (400, "InvalidRequest".to_owned()), "{method} {value} {validate:?}");
             }
         }
@@ -130,7 +130,7 @@ fn data_model_violations_are_always_rejected() {
         &headers,
         Some(twice.as_bytes()),
     );
-    assert_eq!(response.refused().0, 400);
+    assert_eq!(response.error_code().0, 400);
     assert_eq!(server.row(account.id).head, head, "nothing was written");
 }
 
@@ -145,7 +145,7 @@ fn validation_without_a_lexicon_is_never_claimed() {
         server.write(&account, "createRecord", &input)
     };
     let refused = create(json!(true));
-    assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(refused.error_code(), (400, "InvalidRequest".to_owned()));
     assert!(refused.json()["message"].as_str().expect("text").contains("no lexicon"));
     for validate in [json!(false), json!(null)] {
         let created = create(validate).ok();
@@ -177,7 +177,7 @@ fn batch_is_one_atomic_commit() {
     };
     let bad = json!({ "repo": did, "writes": [write("create", "a", Some(record("a"))), write("update", "none", Some(record("b")))] });
     let before = server.row(account.id).head;
-    assert_eq!(server.write(&account, "applyWrites", &bad).refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(server.write(&account, "applyWrites", &bad).error_code(), (400, "InvalidRequest".to_owned()));
     assert_eq!(server.row(account.id).head, before);
     let good = json!({ "repo": did, "writes": [
         write("create", "a", Some(record("a"))),
@@ -227,9 +227,9 @@ fn largest_valid_batch_is_accepted() {
         server.write(&account, "applyWrites", &json!({ "repo": account.did.as_str(), "writes": writes }))
     };
     assert_eq!(writes(0, 1).ok(), json!({ "results": [] }));
-    assert_eq!(writes(201, 1).refused(), (400, "InvalidRequest".to_owned()));
-    assert_eq!(writes(200, 10_000).refused(), (413, "PayloadTooLarge".to_owned()));
-    assert_eq!(writes(1, 1_000_001).refused(), (413, "RecordTooLarge".to_owned()));
+    assert_eq!(writes(201, 1).error_code(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(writes(200, 10_000).error_code(), (413, "PayloadTooLarge".to_owned()));
+    assert_eq!(writes(1, 1_000_001).error_code(), (413, "RecordTooLarge".to_owned()));
     assert_eq!(writes(200, 9_500).ok()["results"].as_array().expect("a list").len(), 200);
 }
 
@@ -269,11 +269,11 @@ fn writes_to_another_repository_are_rejected() {
     let server = Server::start();
     let (account, other) = (server.account(), server.account());
     let input = json!({ "repo": other.did.as_str(), "collection": COLLECTION, "record": record("x") });
-    assert_eq!(server.write(&account, "createRecord", &input).refused(), (403, "Forbidden".to_owned()));
+    assert_eq!(server.write(&account, "createRecord", &input).error_code(), (403, "Forbidden".to_owned()));
     let input = json!({ "repo": account.handle.as_str(), "collection": COLLECTION, "record": record("x") });
     assert!(server.write(&account, "createRecord", &input).ok()["uri"].is_string(), "a handle names it as well");
     let path = "/xrpc/com.atproto.repo.createRecord";
     let json = [("content-type", "application/json")];
     let response = crate::wire::request_once(server.address, "POST", path, &json, Some(input.to_string().as_bytes()));
-    assert_eq!(response.refused(), (401, "AuthMissing".to_owned()));
+    assert_eq!(response.error_code(), (401, "AuthMissing".to_owned()));
 }

@@ -44,7 +44,7 @@ fn export_is_complete_and_tagged_with_its_commit() {
     let since = server.get(&format!("{path}&since={}", head.rev));
     let newest = server.row(account.id).head.expect("a head").commit;
     assert!(blocks(&since.body).1.contains_key(&newest));
-    assert_eq!(server.get(&format!("{path}&since=nonsense")).refused(), (400, "InvalidRequest".to_owned()));
+    assert_eq!(server.get(&format!("{path}&since=nonsense")).error_code(), (400, "InvalidRequest".to_owned()));
     let checkout = server.query("com.atproto.sync.getCheckout", &format!("did={}", account.did));
     assert_eq!(blocks(&checkout.body).0, [newest]);
     let root = server.query("com.atproto.sync.getHead", &format!("did={}", account.did));
@@ -126,7 +126,7 @@ fn get_blocks_returns_or_names_missing_blocks() {
     assert!(found.len() == 2 && found.iter().any(|found| found == cid) && found.iter().any(|found| found == commit));
     let other = "bafyreidfayvfuwqa7qlnopdjiqrxzs6blmoeu4rujcjtnci5beludirz2a";
     let get_blocks =
-        |cids: &str| server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did)).refused();
+        |cids: &str| server.query("com.atproto.sync.getBlocks", &format!("did={}{cids}", account.did)).error_code();
     assert_eq!(get_blocks(&format!("&cids={other}")), (400, "BlockNotFound".to_owned()));
     assert_eq!(get_blocks(""), (400, "InvalidRequest".to_owned()));
     assert_eq!(get_blocks("&cids=x"), (400, "InvalidRequest".to_owned()));

@@ -4,7 +4,7 @@
 //! The PLC directory is not rolled back, so the PDS must catch up with each account's current DID document (handle,
 //! signing key and endpoint). Only then does it *announce* the account, by sending its firehose events.
 
-use crate::auth_server::{AuthServer, PASSWORD, refused};
+use crate::auth_server::{AuthServer, PASSWORD, error_code};
 use crate::identity::is_signed_by_published_key;
 use crate::network::{Network, Person, wait_until};
 use crate::oauth_client::Client;
@@ -48,7 +48,7 @@ fn assert_waits(home: &AuthServer, person: &Person) {
         home.call_as(person, "repo.importRepo", json!({})),
         home.call("app.bsky.feed.getTimeline", &person.token, None),
     ] {
-        assert_eq!(response.refused(), refused(503, "NotEnoughResources"));
+        assert_eq!(response.error_code(), error_code(503, "NotEnoughResources"));
         assert!(response.header("retry-after").is_some());
     }
 }
@@ -110,7 +110,7 @@ fn restore_voids_invites_tokens_and_codes() {
             home.try_refresh(&session.refresh).status,
             client.page(&pushed).status,
             client.refresh(&tokens).status,
-            client.proven("/oauth/token", &code).status,
+            client.post_with_proof("/oauth/token", &code).status,
             home.try_sign_up("bob", &invite).status,
             home.send("com.atproto.server.resetPassword", &[], Some(json!({ "token": reset, "password": PASSWORD })))
                 .status,
@@ -121,7 +121,7 @@ fn restore_voids_invites_tokens_and_codes() {
     assert_eq!(attempts(&restored), [400; 6]);
     assert_eq!(restored.row(&alice.did).credentials.sessions.len(), 2, "only the password sessions are left");
     let restored = network.server_in(restored.server.stop());
-    assert_eq!(restored.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(restored.try_refresh(&session.refresh).error_code(), error_code(400, "ExpiredToken"));
     restored.call("com.atproto.server.getSession", &session.access, None).ok();
     restored.try_refresh(&restored.login(&alice.did, PASSWORD).refresh).ok();
     restored.clock.advance_seconds(2 * 3_600);
@@ -144,7 +144,7 @@ fn restore_follows_the_directory_before_announcing() {
     let restored = network.server_in(backup);
     assert_eq!(restored.events(&same.did).len(), 3, "nothing is announced yet");
     assert_eq!(restored.unannounced(), 4);
-    assert_eq!(restored.call_as(&same, "server.activateAccount", json!({})).refused(), refused(502, "UpstreamFailure"));
+    assert_eq!(restored.call_as(&same, "server.activateAccount", json!({})).error_code(), error_code(502, "UpstreamFailure"));
     assert_waits(&restored, &same);
     assert_eq!(restored.try_login(&resting.did, PASSWORD).ok()["status"], "deactivated");
 

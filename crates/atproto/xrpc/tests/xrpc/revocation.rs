@@ -1,6 +1,6 @@
 //! Tests that a request changes nothing if its credential is revoked between its authentication and its transaction.
 
-use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
+use crate::auth_server::{AuthServer, PASSWORD, Session, error_code};
 use crate::server::COLLECTION;
 use crate::wire::{self, Response};
 use axum::http::request::Parts;
@@ -17,7 +17,7 @@ type AfterAuth = Arc<Mutex<Option<Box<dyn FnOnce(&Host) + Send>>>>;
 struct Guard {
     auth: Auth,
     host: Host,
-    meanwhile: AfterAuth,
+    after_auth: AfterAuth,
 }
 
 impl fmt::Debug for Guard {
@@ -29,8 +29,8 @@ impl fmt::Debug for Guard {
 impl Authenticator for Guard {
     fn access(&self, context: &Context, head: &Parts) -> Result<Access, Error> {
         let access = self.auth.access(context, head);
-        if let Some(meanwhile) = self.meanwhile.lock().expect("no panic").take() {
-            meanwhile(&self.host);
+        if let Some(after_auth) = self.after_auth.lock().expect("no panic").take() {
+            after_auth(&self.host);
         }
         access
     }
@@ -65,17 +65,17 @@ fn revocations() -> Vec<(&'static str, Revocation, (u16, String))> {
         (
             "a logout",
             credentials(move |row| credentials::Change::SessionClosed(newest(row))),
-            refused(400, "ExpiredToken"),
+            error_code(400, "ExpiredToken"),
         ),
         (
             "another password",
             credentials(|_| credentials::Change::Password("another".into())),
-            refused(400, "ExpiredToken"),
+            error_code(400, "ExpiredToken"),
         ),
-        ("a lock", status_change(Change::Lock), refused(401, "AccountTakedown")),
-        ("a takedown", status_change(Change::TakeDown), refused(401, "AccountTakedown")),
-        ("retirement", status_change(Change::Decommission), refused(401, "AccountDeactivated")),
-        ("an erasure", status_change(Change::Erase), refused(400, "ExpiredToken")),
+        ("a lock", status_change(Change::Lock), error_code(401, "AccountTakedown")),
+        ("a takedown", status_change(Change::TakeDown), error_code(401, "AccountTakedown")),
+        ("retirement", status_change(Change::Decommission), error_code(401, "AccountDeactivated")),
+        ("an erasure", status_change(Change::Erase), error_code(400, "ExpiredToken")),
     ]
 }
 
@@ -129,15 +129,15 @@ fn account(home: &AuthServer) -> (Account, Session) {
 /// deactivate the account or finish an upload after the password was changed.
 #[test]
 fn revocation_rejects_requests_in_flight() {
-    let meanwhile = AfterAuth::default();
-    let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
+    let after_auth = AfterAuth::default();
+    let guard = |host: &Host, auth| Guard { auth, host: host.clone(), after_auth: Arc::clone(&after_auth) };
     let home = AuthServer::guarded(guard);
     for (name, withdrawing, expected) in revocations() {
         for method in METHODS {
             let (before, session) = account(&home);
-            *meanwhile.lock().expect("no panic") = Some(withdrawing(&before));
+            *after_auth.lock().expect("no panic") = Some(withdrawing(&before));
             let response = send_request(&home, &before, &session, method);
-            assert_eq!(response.refused(), expected, "{method} after {name}");
+            assert_eq!(response.error_code(), expected, "{method} after {name}");
             let after = home.row(before.did.as_str());
             assert_eq!(after.standing.deactivated, before.standing.deactivated, "{method} after {name}");
             let names = |row: &Account| row.credentials.app_passwords.keys().cloned().collect::<Vec<_>>();
@@ -154,8 +154,8 @@ fn revocation_rejects_requests_in_flight() {
 /// Revoking an app password does not affect the owner's sessions.
 #[test]
 fn app_password_revocation_rejects_only_its_requests() {
-    let meanwhile = AfterAuth::default();
-    let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
+    let after_auth = AfterAuth::default();
+    let guard = |host: &Host, auth| Guard { auth, host: host.clone(), after_auth: Arc::clone(&after_auth) };
     let home = AuthServer::guarded(guard);
     for method in ["repo.createRecord", "repo.applyWrites", "repo.uploadBlob"] {
         let account = home.account();
@@ -164,8 +164,8 @@ fn app_password_revocation_rejects_only_its_requests() {
             home.call("com.atproto.server.createAppPassword", &owner.access, Some(json!({ "name": "bot" }))).ok();
         let bot = home.login(account.did.as_str(), created["password"].as_str().expect("a password"));
         let revoke = credentials(|_| credentials::Change::AppPasswordRevoked("bot".into()));
-        *meanwhile.lock().expect("no panic") = Some(revoke(&account));
-        assert_eq!(send_request(&home, &account, &bot, method).refused(), refused(400, "ExpiredToken"), "{method}");
+        *after_auth.lock().expect("no panic") = Some(revoke(&account));
+        assert_eq!(send_request(&home, &account, &bot, method).error_code(), error_code(400, "ExpiredToken"), "{method}");
         assert_eq!(send_request(&home, &account, &owner, method).status, 200, "{method}");
     }
 }

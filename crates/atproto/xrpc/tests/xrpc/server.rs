@@ -61,10 +61,10 @@ impl Server {
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
         clock: Arc<dyn Clock>,
-        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
+        authenticator: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
     ) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        Self::in_directory(directory, change, host, clock, gatekeeper, Services::default())
+        Self::in_directory(directory, change, host, clock, authenticator, Services::default())
     }
 
     /// Starts on an existing directory.
@@ -84,7 +84,7 @@ impl Server {
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
         clock: Arc<dyn Clock>,
-        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
+        authenticator: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
         services: Services,
     ) -> Self {
         let mut hosting = highwater_host::Options::new(directory.path().join("pds"), ZONE);
@@ -102,7 +102,7 @@ impl Server {
         options.rates.enabled = false;
         change(&mut options);
         let dependencies =
-            Dependencies { clock, random: Box::new(SplitMix::new(host.random_u64())), gatekeeper: gatekeeper(&host) };
+            Dependencies { clock, random: Box::new(SplitMix::new(host.random_u64())), gatekeeper: authenticator(&host) };
         let context = Arc::new(Context::new(host.clone(), options, dependencies).with_services(services));
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");

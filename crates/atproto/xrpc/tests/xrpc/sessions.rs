@@ -1,6 +1,6 @@
 //! Tests logins, token refresh and expiry, app passwords and login rate limits, with a manual clock.
 
-use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
+use crate::auth_server::{AuthServer, PASSWORD, Session, error_code};
 use highwater_pds::credentials::{APP_PASSWORDS_MAX, SESSIONS_MAX};
 use highwater_pds::lifecycle::{Announce, Change};
 use serde_json::json;
@@ -86,8 +86,8 @@ fn password_change_ends_all_sessions() {
     assert_eq!(home.admin("com.atproto.admin.updateAccountPassword", Some(input)).status, 200);
     for session in sessions {
         let response = home.call("com.atproto.server.getSession", &session.access, None);
-        assert_eq!(response.refused(), refused(400, "ExpiredToken"));
-        assert_eq!(home.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
+        assert_eq!(response.error_code(), error_code(400, "ExpiredToken"));
+        assert_eq!(home.try_refresh(&session.refresh).error_code(), error_code(400, "ExpiredToken"));
     }
     let open = home.login(account.handle.as_str(), "another horse");
     assert_eq!(home.call("com.atproto.server.getSession", &open.access, None).status, 200);
@@ -113,7 +113,7 @@ fn no_session_outlives_its_password() {
         });
         for session in opened {
             let response = home.call("com.atproto.server.getSession", &session.access, None);
-            assert_eq!(response.refused(), refused(400, "ExpiredToken"));
+            assert_eq!(response.error_code(), error_code(400, "ExpiredToken"));
         }
     }
 }
@@ -123,7 +123,7 @@ fn unknown_name_and_wrong_password_look_the_same() {
     let home = AuthServer::new();
     let account = home.account();
     let wrong = home.try_login(account.handle.as_str(), "wrong horse");
-    assert_eq!(wrong.refused(), refused(401, "AuthenticationRequired"));
+    assert_eq!(wrong.error_code(), error_code(401, "AuthenticationRequired"));
     let long = "x".repeat(10_000);
     let erased = home.account();
     home.change(&erased, Change::Erase);
@@ -176,16 +176,16 @@ fn reused_refresh_token_returns_the_same_successor() {
         assert_eq!(home.post(&account, &again.access).status, 200, "with a new access token");
     }
     home.clock.advance_seconds(1);
-    assert_eq!(home.try_refresh(&first.refresh).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(home.try_refresh(&first.refresh).error_code(), error_code(400, "ExpiredToken"));
     let newest = Session::of(&home.try_refresh(&next.refresh).ok());
     assert_eq!(home.call("com.atproto.server.deleteSession", &newest.refresh, Some(json!({}))).status, 200);
     for token in [&first.refresh, &next.refresh, &newest.refresh] {
-        assert_eq!(home.try_refresh(token).refused(), refused(400, "ExpiredToken"), "revoked stays revoked");
+        assert_eq!(home.try_refresh(token).error_code(), error_code(400, "ExpiredToken"), "revoked stays revoked");
     }
     assert_eq!(home.call("com.atproto.server.deleteSession", &newest.refresh, Some(json!({}))).status, 200, "again");
     assert_eq!(
-        home.post(&account, &newest.access).refused(),
-        refused(400, "ExpiredToken"),
+        home.post(&account, &newest.access).error_code(),
+        error_code(400, "ExpiredToken"),
         "a logout takes effect immediately"
     );
 }
@@ -212,9 +212,9 @@ fn tokens_last_two_hours_and_ninety_days() {
     home.clock.advance_seconds(2 * HOUR - 1);
     assert_eq!(home.post(&account, &session.access).status, 200);
     home.clock.advance_seconds(1);
-    assert_eq!(home.post(&account, &session.access).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(home.post(&account, &session.access).error_code(), error_code(400, "ExpiredToken"));
     home.clock.advance_seconds(90 * 24 * HOUR - 2 * HOUR);
-    assert_eq!(home.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
+    assert_eq!(home.try_refresh(&session.refresh).error_code(), error_code(400, "ExpiredToken"));
 }
 
 /// A lock must stop a runaway bot whose access token is valid for two more hours.
@@ -225,25 +225,25 @@ fn lock_suspends_tokens_until_lifted() {
     let session = home.login(account.handle.as_str(), PASSWORD);
     for (stop, go) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
         home.change(&account, stop);
-        let cut_off = refused(401, "AccountTakedown");
-        assert_eq!(home.post(&account, &session.access).refused(), cut_off, "{stop:?}");
-        assert_eq!(home.call("com.atproto.server.getSession", &session.access, None).refused(), cut_off);
-        assert_eq!(home.try_refresh(&session.refresh).refused(), cut_off);
-        assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).refused(), cut_off);
+        let cut_off = error_code(401, "AccountTakedown");
+        assert_eq!(home.post(&account, &session.access).error_code(), cut_off, "{stop:?}");
+        assert_eq!(home.call("com.atproto.server.getSession", &session.access, None).error_code(), cut_off);
+        assert_eq!(home.try_refresh(&session.refresh).error_code(), cut_off);
+        assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).error_code(), cut_off);
         let wrong = home.try_login(account.handle.as_str(), "wrong horse");
         assert_eq!(
-            wrong.refused(),
-            refused(401, "AuthenticationRequired"),
+            wrong.error_code(),
+            error_code(401, "AuthenticationRequired"),
             "the status is disclosed only with the right password"
         );
         let service = "com.atproto.server.getServiceAuth?aud=did:web:a.example&lxm=com.example.method";
-        assert_eq!(home.call(service, &session.access, None).refused(), cut_off);
+        assert_eq!(home.call(service, &session.access, None).error_code(), cut_off);
         home.change(&account, go);
         assert_eq!(home.post(&account, &session.access).status, 200, "{go:?}");
     }
     home.change(&account, Change::Erase);
     for response in [home.post(&account, &session.access), home.try_refresh(&session.refresh)] {
-        assert_eq!(response.refused(), refused(400, "ExpiredToken"), "nothing is left of it");
+        assert_eq!(response.error_code(), error_code(400, "ExpiredToken"), "nothing is left of it");
     }
 }
 
@@ -256,13 +256,13 @@ fn activation_changes_cost_points() {
     );
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
-    let stand = |what: &str| home.call(&format!("com.atproto.server.{what}"), &session.access, Some(json!({})));
-    assert_eq!((stand("deactivateAccount").status, stand("activateAccount").status), (200, 200));
+    let call_status_method = |what: &str| home.call(&format!("com.atproto.server.{what}"), &session.access, Some(json!({})));
+    assert_eq!((call_status_method("deactivateAccount").status, call_status_method("activateAccount").status), (200, 200));
     let before = home.server.host.status().seq;
-    assert_eq!(stand("deactivateAccount").refused(), refused(429, "RateLimitExceeded"));
+    assert_eq!(call_status_method("deactivateAccount").error_code(), error_code(429, "RateLimitExceeded"));
     assert_eq!(home.server.host.status().seq, before, "no event is sent");
     home.clock.advance_seconds(3_600);
-    assert_eq!(stand("deactivateAccount").status, 200);
+    assert_eq!(call_status_method("deactivateAccount").status, 200);
 }
 
 #[test]
@@ -273,12 +273,12 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
     assert_eq!(home.call("com.atproto.server.deactivateAccount", &session.access, Some(json!({}))).status, 200);
     let output = home.try_login(account.handle.as_str(), PASSWORD).ok();
     assert_eq!((&output["active"], &output["status"]), (&json!(false), &json!("deactivated")));
-    assert_eq!(home.post(&account, &session.access).refused(), refused(400, "RepoDeactivated"));
-    let deactivated = refused(401, "AccountDeactivated");
+    assert_eq!(home.post(&account, &session.access).error_code(), error_code(400, "RepoDeactivated"));
+    let deactivated = error_code(401, "AccountDeactivated");
     let create = json!({ "name": "bot" });
-    assert_eq!(home.call("com.atproto.server.createAppPassword", &session.access, Some(create)).refused(), deactivated);
+    assert_eq!(home.call("com.atproto.server.createAppPassword", &session.access, Some(create)).error_code(), deactivated);
     let service = "com.atproto.server.getServiceAuth?aud=did:web:a.example&lxm=com.example.method";
-    assert_eq!(home.call(service, &session.access, None).refused(), deactivated);
+    assert_eq!(home.call(service, &session.access, None).error_code(), deactivated);
     let status = home.call("com.atproto.server.checkAccountStatus", &session.access, None).ok();
     assert_eq!(status["activated"], false);
     assert_eq!(home.call("com.atproto.server.activateAccount", &session.access, Some(json!({}))).status, 200);
@@ -292,12 +292,12 @@ fn unactivated_or_decommissioned_account_has_no_sessions() {
     let home = AuthServer::new();
     let account = home.new_account(false);
     let handle = account.handle.as_str();
-    assert_eq!(home.try_login(handle, PASSWORD).refused(), refused(401, "AccountDeactivated"));
+    assert_eq!(home.try_login(handle, PASSWORD).error_code(), error_code(401, "AccountDeactivated"));
     home.change(&account, Change::Activate(Announce::OnActivation));
     let session = home.login(handle, PASSWORD);
     home.change(&account, Change::Decommission);
-    assert_eq!(home.post(&account, &session.access).refused(), refused(401, "AccountDeactivated"));
-    assert_eq!(home.try_login(handle, PASSWORD).refused(), refused(401, "AccountDeactivated"));
+    assert_eq!(home.post(&account, &session.access).error_code(), error_code(401, "AccountDeactivated"));
+    assert_eq!(home.try_login(handle, PASSWORD).error_code(), error_code(401, "AccountDeactivated"));
 }
 
 #[test]
@@ -311,30 +311,30 @@ fn app_password_logs_in_but_cannot_manage() {
     let created = create(&owner.access, "bot").ok();
     let password = created["password"].as_str().expect("a password");
     assert!(password.len() == 19 && created["privileged"] == false, "{created}");
-    assert_eq!(create(&owner.access, "bot").refused(), refused(400, "InvalidRequest"), "names are unique");
+    assert_eq!(create(&owner.access, "bot").error_code(), error_code(400, "InvalidRequest"), "names are unique");
     for name in ["", "a\nb", &"x".repeat(65)] {
-        assert_eq!(create(&owner.access, name).refused().0, 400);
+        assert_eq!(create(&owner.access, name).error_code().0, 400);
     }
     let listed = home.call("com.atproto.server.listAppPasswords", &owner.access, None);
     assert_eq!(listed.ok()["passwords"][0]["name"], "bot");
     assert!(!String::from_utf8_lossy(&listed.body).contains(password), "shown once");
     let bot = home.login(account.did.as_str(), password);
     assert_eq!(home.post(&account, &bot.access).status, 200);
-    let bad = refused(400, "InvalidToken");
-    assert_eq!(create(&bot.access, "another").refused(), bad);
+    let bad = error_code(400, "InvalidToken");
+    assert_eq!(create(&bot.access, "another").error_code(), bad);
     for method in ["deactivateAccount", "activateAccount", "revokeAppPassword"] {
         let input = json!({ "name": "bot" });
         let response = home.call(&format!("com.atproto.server.{method}"), &bot.access, Some(input));
-        assert_eq!(response.refused(), bad, "{method}");
+        assert_eq!(response.error_code(), bad, "{method}");
     }
-    assert_eq!(home.call("com.atproto.server.listAppPasswords", &bot.access, None).refused(), bad);
+    assert_eq!(home.call("com.atproto.server.listAppPasswords", &bot.access, None).error_code(), bad);
     // Refreshing does not widen the scope.
     let bot = Session::of(&home.try_refresh(&bot.refresh).ok());
-    assert_eq!(create(&bot.access, "another").refused(), bad);
+    assert_eq!(create(&bot.access, "another").error_code(), bad);
     home.call("com.atproto.server.revokeAppPassword", &owner.access, Some(json!({ "name": "bot" })));
-    assert_eq!(home.post(&account, &bot.access).refused(), refused(400, "ExpiredToken"));
-    assert_eq!(home.try_refresh(&bot.refresh).refused(), refused(400, "ExpiredToken"));
-    assert_eq!(home.try_login(account.did.as_str(), password).refused(), refused(401, "AuthenticationRequired"));
+    assert_eq!(home.post(&account, &bot.access).error_code(), error_code(400, "ExpiredToken"));
+    assert_eq!(home.try_refresh(&bot.refresh).error_code(), error_code(400, "ExpiredToken"));
+    assert_eq!(home.try_login(account.did.as_str(), password).error_code(), error_code(401, "AuthenticationRequired"));
     assert_eq!(home.post(&account, &owner.access).status, 200, "the owner's session stays");
 }
 
@@ -357,7 +357,7 @@ fn app_passwords_and_sessions_are_limited() {
         home.login(account.handle.as_str(), &last);
     }
     assert_eq!(home.row(account.did.as_str()).credentials.sessions.len(), SESSIONS_MAX);
-    assert_eq!(home.post(&account, &owner.access).refused(), refused(400, "ExpiredToken"), "refreshed longest ago");
+    assert_eq!(home.post(&account, &owner.access).error_code(), error_code(400, "ExpiredToken"), "refreshed longest ago");
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn logins_are_limited_per_address_and_name() {
         assert_eq!(home.try_login(account.handle.as_str(), "wrong horse").status, 401);
     }
     let response = home.try_login(account.handle.as_str(), PASSWORD);
-    assert_eq!(response.refused(), refused(429, "RateLimitExceeded"));
+    assert_eq!(response.error_code(), error_code(429, "RateLimitExceeded"));
     assert_eq!(home.try_login("nobody.pds.test", PASSWORD).status, 401, "another name");
     home.clock.advance_seconds(300);
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 200);
@@ -391,7 +391,7 @@ fn login_limit_ignores_identifier_spelling() {
         assert_eq!(home.try_login(name, "wrong horse").status, 401, "{name}");
     }
     for name in [handle, &format!("@@{}", handle.to_uppercase()), account.did.as_str()] {
-        assert_eq!(home.try_login(name, PASSWORD).refused(), refused(429, "RateLimitExceeded"), "{name}");
+        assert_eq!(home.try_login(name, PASSWORD).error_code(), error_code(429, "RateLimitExceeded"), "{name}");
     }
     for name in ["nobody.pds.test", "@nobody.pds.test", "NOBODY.pds.test", "@@nobody.PDS.test"] {
         assert_eq!(home.try_login(name, PASSWORD).status, 401, "{name}");
@@ -416,7 +416,7 @@ fn logins_are_limited_per_address_overall() {
     for number in 0..20 {
         assert_eq!(home.try_login(&format!("nobody{number}.pds.test"), PASSWORD).status, 401);
     }
-    assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).refused(), refused(429, "RateLimitExceeded"));
+    assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).error_code(), error_code(429, "RateLimitExceeded"));
     home.clock.advance_seconds(300);
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 200);
 }

@@ -125,7 +125,7 @@ fn every_cursor_kind_starts_at_the_right_event() {
             ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
         ];
         let response = wire::request_once(server.address, "GET", &path, &upgrade, None);
-        assert_eq!(response.refused(), (400, "InvalidRequest".to_owned()), "{bad}");
+        assert_eq!(response.error_code(), (400, "InvalidRequest".to_owned()), "{bad}");
     }
     writes(&server, &account, "then", 1);
     for subscriber in open.iter_mut().chain([&mut live]) {
@@ -151,7 +151,7 @@ fn invalid_handshake_is_rejected() {
     for (at, value, status) in [(0, "keep-alive", 426), (1, "h2c", 426), (2, "8", 400), (3, "c2hvcnQ=", 400)] {
         let mut headers = good;
         headers[at].1 = value;
-        assert_eq!(wire::request_once(server.address, "GET", path, &headers, None).refused().0, status, "{value}");
+        assert_eq!(wire::request_once(server.address, "GET", path, &headers, None).error_code().0, status, "{value}");
     }
     let mut stream = wire::connect(server.address);
     let head: String = good.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
@@ -301,12 +301,12 @@ fn sockets_are_limited_in_total_and_per_address() {
     ];
     let path = "/xrpc/com.atproto.sync.subscribeRepos";
     let refused = wire::request_once(server.address, "GET", path, &upgrade, None);
-    assert_eq!(refused.refused(), (429, "RateLimitExceeded".to_owned()));
+    assert_eq!(refused.error_code(), (429, "RateLimitExceeded".to_owned()));
     assert!(refused.header("retry-after").is_some());
     let server = Server::with(|options| options.stream.subscribers_max = 1, |_| ());
     let _held = subscribe(&server, "");
     let refused = wire::request_once(server.address, "GET", path, &upgrade, None);
-    assert_eq!(refused.refused(), (503, "NotEnoughResources".to_owned()));
+    assert_eq!(refused.error_code(), (503, "NotEnoughResources".to_owned()));
 }
 
 /// A subscriber that pauses briefly loses none of the frames written meanwhile.

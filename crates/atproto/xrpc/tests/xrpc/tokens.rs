@@ -1,7 +1,7 @@
 //! Tests that invalid session tokens are rejected, and what service auth tokens permit. A service auth token is a
 //! short-lived JWT that is signed with an account's key and addressed to one service.
 
-use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, audience, auth, refused};
+use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, audience, auth, error_code};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use highwater_repo::key::{Curve, PublicKey, SigningKey};
@@ -17,13 +17,13 @@ fn missing_or_foreign_token_is_rejected() {
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let method = "com.atproto.server.getSession";
-    let missing = refused(401, "AuthMissing");
-    assert_eq!(home.send(method, &[], None).refused(), missing);
+    let missing = error_code(401, "AuthMissing");
+    assert_eq!(home.send(method, &[], None).error_code(), missing);
     for value in ["", "Bearer", "Basic YTpi", &session.access] {
-        assert_eq!(home.send(method, &[("authorization", value)], None).refused(), missing, "{value:.10}");
+        assert_eq!(home.send(method, &[("authorization", value)], None).error_code(), missing, "{value:.10}");
     }
     let as_oauth = format!("DPoP {}", session.access);
-    assert_eq!(home.send(method, &[("authorization", &as_oauth)], None).refused(), refused(401, "invalid_token"));
+    assert_eq!(home.send(method, &[("authorization", &as_oauth)], None).error_code(), error_code(401, "invalid_token"));
     let (header, rest) = session.access.split_once('.').expect("three parts");
     let (payload, signature) = rest.split_once('.').expect("three parts");
     let none = "eyJ0eXAiOiJhdCtqd3QiLCJhbGciOiJub25lIn0";
@@ -47,7 +47,7 @@ fn missing_or_foreign_token_is_rejected() {
         format!("{}.{payload}.{signature}", "a".repeat(9_000)),
         foreign,
     ] {
-        assert_eq!(home.call(method, &bad, None).refused(), refused(400, "InvalidToken"), "{bad:.60}");
+        assert_eq!(home.call(method, &bad, None).error_code(), error_code(400, "InvalidToken"), "{bad:.60}");
     }
 }
 
@@ -56,17 +56,17 @@ fn access_and_refresh_tokens_are_not_interchangeable() {
     let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
-    let bad = refused(400, "InvalidToken");
+    let bad = error_code(400, "InvalidToken");
     for method in ["com.atproto.server.getSession", "com.atproto.server.checkAccountStatus"] {
-        assert_eq!(home.call(method, &session.refresh, None).refused(), bad, "{method}");
+        assert_eq!(home.call(method, &session.refresh, None).error_code(), bad, "{method}");
     }
-    assert_eq!(home.post(&account, &session.refresh).refused(), bad);
+    assert_eq!(home.post(&account, &session.refresh).error_code(), bad);
     for method in ["com.atproto.server.refreshSession", "com.atproto.server.deleteSession"] {
-        assert_eq!(home.call(method, &session.access, Some(json!({}))).refused(), bad, "{method}");
+        assert_eq!(home.call(method, &session.access, Some(json!({}))).error_code(), bad, "{method}");
     }
     for method in ["com.atproto.admin.getAccountInfo?did=did:web:a.example", "com.atproto.admin.getSubjectStatus?did=x"]
     {
-        assert_eq!(home.call(method, &session.access, None).refused(), refused(401, "AuthMissing"), "{method}");
+        assert_eq!(home.call(method, &session.access, None).error_code(), error_code(401, "AuthMissing"), "{method}");
     }
 }
 
@@ -118,7 +118,7 @@ fn service_token_has_the_requested_claims() {
         let response = service_auth(&home, &session.access, &format!("{query}&exp={exp}"));
         match good {
             true => assert_eq!(response.status, 200, "{exp}"),
-            false => assert_eq!(response.refused(), refused(400, "BadExpiration"), "{exp}"),
+            false => assert_eq!(response.error_code(), error_code(400, "BadExpiration"), "{exp}"),
         }
     }
     for bad in [
@@ -128,7 +128,7 @@ fn service_token_has_the_requested_claims() {
         "aud=did:web:a.example%23a%23b",
         "aud=did:web:a.example&lxm=x",
     ] {
-        assert_eq!(service_auth(&home, &session.access, bad).refused(), refused(400, "InvalidRequest"), "{bad}");
+        assert_eq!(service_auth(&home, &session.access, bad).error_code(), error_code(400, "InvalidRequest"), "{bad}");
     }
 }
 
@@ -211,11 +211,11 @@ fn service_token_authorizes_only_uploads() {
         (bad(&|claims| claims.iss = "did:web:other.example".into()), "InvalidToken"),
         (bad(&|claims| claims.exp = now), "ExpiredToken"),
     ] {
-        assert_eq!(upload(&token).refused(), refused(400, name), "{token}");
+        assert_eq!(upload(&token).error_code(), error_code(400, name), "{token}");
     }
-    assert_eq!(home.post(&account, &mint_service(&own, &good)).refused(), refused(400, "InvalidToken"), "nowhere else");
+    assert_eq!(home.post(&account, &mint_service(&own, &good)).error_code(), error_code(400, "InvalidToken"), "nowhere else");
     home.change(&account, Change::Lock);
-    assert_eq!(upload(&mint_service(&own, &good)).refused(), refused(401, "AccountTakedown"));
+    assert_eq!(upload(&mint_service(&own, &good)).error_code(), error_code(401, "AccountTakedown"));
     home.change(&account, Change::Lift);
     assert_eq!(upload(&mint_service(&own, &good)).status, 200);
 }

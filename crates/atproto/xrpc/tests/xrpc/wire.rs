@@ -23,7 +23,7 @@ impl Response {
     }
 
     /// The status and the error's name.
-    pub fn refused(&self) -> (u16, String) {
+    pub fn error_code(&self) -> (u16, String) {
         let body = self.json();
         assert!(body["message"].as_str().is_some_and(|message| !message.is_empty()), "{body}");
         (self.status, body["error"].as_str().unwrap_or_default().to_owned())

@@ -135,7 +135,7 @@ struct Survivor {
     /// The lineage of the PDS that its control replica knows, and that of its own PDS replica.
     cluster_lineage: Lineage,
     own_lineage: Lineage,
-    _held: (Log, Arc<dyn File>),
+    _log_and_lock: (Log, Arc<dyn File>),
 }
 
 impl Survivor {
@@ -217,7 +217,7 @@ impl Survivor {
             spools,
             cluster_lineage,
             own_lineage,
-            _held: (log, lock),
+            _log_and_lock: (log, lock),
         })
     }
 
@@ -310,7 +310,7 @@ fn queue_sizes(replay: &mut Replay) -> BTreeMap<String, u64> {
 /// Finds the queues whose creation or move is in a surviving spool, but reached only lost replicas of the control group.
 fn find_unlisted(survivors: &[Survivor], spools: &Spools, groups: u32) -> Vec<Relisted> {
     let queues_in =
-        |spool: u32| best(survivors, PartitionId::Spool(spool).number(groups)).map(|(_, replica)| &replica.queues);
+        |spool: u32| best_replica(survivors, PartitionId::Spool(spool).number(groups)).map(|(_, replica)| &replica.queues);
     let mut largest = BTreeMap::<(&str, &str), (u64, Relisted)>::new();
     for (number, spool) in spools.active() {
         for (queue, &bytes) in queues_in(number).into_iter().flatten() {
@@ -337,7 +337,7 @@ fn same_cluster(disk: &dyn Disk, one: (&Path, &Member), other: (&Path, &Member))
 }
 
 /// The survivor with the best replica of a partition: intact before corrupt, then the most recent log.
-fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
+fn best_replica(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
     // In reverse, so that the first survivor wins a tie and nothing needs copying.
     let replicas = survivors.iter().enumerate().rev().filter_map(|(at, one)| Some((at, one.replica(number)?)));
     replicas.max_by_key(|(_, replica)| (replica.fault.is_none(), replica.end))
@@ -346,7 +346,7 @@ fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
 impl Step {
     fn new(survivors: &[Survivor], number: u32, listed: bool) -> Self {
         let own = &survivors[0];
-        let best = best(survivors, number).filter(|_| listed);
+        let best = best_replica(survivors, number).filter(|_| listed);
         let owner = own.opener.stores.owner(number);
         let (source, from) = match (best, own.replicas.get(&number).filter(|_| listed)) {
             (Some((at, Replica { fault: Some(reason), .. })), _) => {
@@ -408,7 +408,7 @@ impl Plan {
             survivors.push(Survivor::open(config, disk, data, random)?);
         }
         let groups = survivors[0].cluster.groups;
-        let (control, _) = best(&survivors, PartitionId::Control.number(groups)).ok_or_else(|| {
+        let (control, _) = best_replica(&survivors, PartitionId::Control.number(groups)).ok_or_else(|| {
             OpenError::Settings(
                 "no survivor has an intact control group, which holds the keys. Restore a backup".into(),
             )
@@ -420,7 +420,7 @@ impl Plan {
                 *replica = Err("it is from before a restore of the PDS".to_owned());
             }
         }
-        let has_pds = best(&survivors, pds).is_some();
+        let has_pds = best_replica(&survivors, pds).is_some();
         let spools = &survivors[control].spools;
         let listed = PartitionId::permanent(groups).chain(spools.active().map(|(spool, _)| PartitionId::Spool(spool)));
         let listed = BTreeSet::from_iter(listed.chain(has_pds.then_some(PartitionId::Pds)).map(|id| id.number(groups)));

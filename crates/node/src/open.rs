@@ -41,7 +41,7 @@ pub struct Opened<T> {
 }
 
 /// Names that may already exist in a new data directory.
-const HARMLESS: [&str; 11] = [
+const ALLOWED_NAMES: [&str; 11] = [
     "lock",
     "cluster.tmp",
     "lost+found",
@@ -208,7 +208,7 @@ pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: b
 pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let names = highwater_disk::create_directory_durably(disk, data).and_then(|()| disk.list(data));
     let names = names.map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
-    let other = names.into_iter().find(|name| !HARMLESS.contains(&name.as_str()) && !name.starts_with(member::NAME));
+    let other = names.into_iter().find(|name| !ALLOWED_NAMES.contains(&name.as_str()) && !name.starts_with(member::NAME));
     other.map_or(Ok(()), |name| Err(OpenError::NotEmpty { directory: data.to_owned(), name }))
 }
 
@@ -246,7 +246,7 @@ fn initialize(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Resu
     if names.iter().any(|name| name == "wal" || name == "store") {
         return Err(OpenError::NoClusterFile(data.clone()));
     }
-    if let Some(name) = names.into_iter().find(|name| !HARMLESS.contains(&name.as_str())) {
+    if let Some(name) = names.into_iter().find(|name| !ALLOWED_NAMES.contains(&name.as_str())) {
         return Err(OpenError::NotEmpty { directory: data.clone(), name });
     }
     let cluster = ClusterFile::draw(config.groups, random);

@@ -49,39 +49,39 @@ impl Faults {
         Self(Mutex::new(FaultList { status, origins: Vec::new(), pass: 0, groups: BTreeMap::new() }))
     }
 
-    fn known(&self) -> MutexGuard<'_, FaultList> {
+    fn lock(&self) -> MutexGuard<'_, FaultList> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn status(&self) -> ScrubStatus {
-        self.known().status.clone()
+        self.lock().status.clone()
     }
 
     /// Whether a stream has known corruption.
     pub fn is_corrupt(&self, path: &str) -> bool {
-        self.known().status.faults.iter().any(|fault| fault.stream.as_deref() == Some(path))
+        self.lock().status.faults.iter().any(|fault| fault.stream.as_deref() == Some(path))
     }
 
     /// Drops the faults of a group whose files were replaced.
     pub fn forget(&self, group: u32) {
-        self.known().retain(|fault, _| fault.group != group);
+        self.lock().retain(|fault, _| fault.group != group);
     }
 
     /// Drops the faults of objects that were deleted or replaced, since nothing reads their bytes any more.
     pub fn forget_removed(&self, is_removed: impl Fn(GroupId, u64) -> bool) {
-        self.known()
+        self.lock()
             .retain(|fault, origin| !origin.object.is_some_and(|object| is_removed(GroupId(fault.group), object)));
     }
 
     pub fn began(&self, wall_ms: u64) {
-        let mut known = self.known();
+        let mut known = self.lock();
         known.pass += 1;
         known.status.faults_unlisted = 0;
         known.status.running = Some(ScrubPass { began_ms: wall_ms, ..ScrubPass::default() });
     }
 
     pub fn read(&self, bytes: u64) {
-        let mut known = self.known();
+        let mut known = self.lock();
         known.status.bytes += bytes;
         if let Some(running) = &mut known.status.running {
             running.bytes += bytes;
@@ -89,19 +89,19 @@ impl Faults {
     }
 
     pub fn group_ended(&self, group: u32, pass: ScrubPass) {
-        self.known().groups.insert(group, pass);
+        self.lock().groups.insert(group, pass);
     }
 
     /// The last complete scrub of a group, and its known corruption.
     pub fn of_group(&self, group: u32) -> (Option<ScrubPass>, Vec<StorageFault>) {
-        let known = self.known();
+        let known = self.lock();
         let faults = known.status.faults.iter().filter(|fault| fault.group == group);
         (known.groups.get(&group).copied(), faults.cloned().collect())
     }
 
     /// Finishes a pass. Faults that it did not find again were deleted or repaired, and are dropped.
     pub fn ended(&self, wall_ms: u64) -> Option<ScrubPass> {
-        let mut known = self.known();
+        let mut known = self.lock();
         let pass = known.pass;
         known.retain(|_, origin| origin.pass == pass);
         let mut ended = known.status.running.take()?;
@@ -118,7 +118,7 @@ impl Faults {
 
     /// Like [`Self::note`], for a fault that is dropped when `object` is deleted.
     pub fn note_in(&self, object: Option<u64>, fault: StorageFault) {
-        let mut known = self.known();
+        let mut known = self.lock();
         let pass = known.pass;
         // WAL faults have no position here, so their descriptions distinguish them.
         let same = |known: &StorageFault| {

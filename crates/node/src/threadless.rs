@@ -64,10 +64,10 @@ impl<T: Token> ThreadlessNode<T> {
         wall: Millis,
     ) -> Result<Self, OpenError> {
         let Opened { cluster, lock, log, core, readers, .. } = open(config, disk, random)?;
-        let mut solo = Self::start(core, log, (Arc::clone(disk), config.data.clone()), wall, readers);
-        solo.cluster_id = cluster.cluster_id;
-        solo._lock = Some(lock);
-        Ok(solo)
+        let mut node = Self::start(core, log, (Arc::clone(disk), config.data.clone()), wall, readers);
+        node.cluster_id = cluster.cluster_id;
+        node._lock = Some(lock);
+        Ok(node)
     }
 
     /// Starts a recovered core.
@@ -78,7 +78,7 @@ impl<T: Token> ThreadlessNode<T> {
         wall: Millis,
         readers: Vec<Option<StoreReader>>,
     ) -> Self {
-        let mut solo = Self {
+        let mut node = Self {
             cluster_id: String::new(),
             core,
             log,
@@ -100,9 +100,9 @@ impl<T: Token> ThreadlessNode<T> {
             _lock: None,
         };
         let mut out = Vec::new();
-        solo.core.start(solo.now(), &mut out);
-        solo.take(out);
-        solo
+        node.core.start(node.now(), &mut out);
+        node.handle_outputs(out);
+        node
     }
 
     /// The cluster's identity.
@@ -155,7 +155,7 @@ impl<T: Token> ThreadlessNode<T> {
             self.core.step(now, input, &mut out);
         }
         self.core.turn(now, &mut out);
-        self.take(out);
+        self.handle_outputs(out);
     }
 
     /// Sets the system clock and has the node accept it; [`Self::pass`] moves it on.
@@ -336,7 +336,7 @@ impl<T: Token> ThreadlessNode<T> {
         Now { monotonic: self.monotonic, wall: self.wall }
     }
 
-    fn take(&mut self, out: Vec<Output<T>>) {
+    fn handle_outputs(&mut self, out: Vec<Output<T>>) {
         for output in out {
             match output {
                 Output::Answer(token, answer) => self.answers.push((token, answer)),

@@ -17,28 +17,28 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::runtime::{Builder, Runtime};
 
 /// Counts the bytes that the process has allocated, and their peak.
-struct Counting;
+struct CountingAllocator;
 
-static HELD: AtomicI64 = AtomicI64::new(0);
-static HELD_MAX: AtomicI64 = AtomicI64::new(0);
+static ALLOCATED: AtomicI64 = AtomicI64::new(0);
+static ALLOCATED_PEAK: AtomicI64 = AtomicI64::new(0);
 
 // SAFETY: every call goes to the system's allocator as it came.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let held = HELD.fetch_add(layout.size() as i64, Ordering::Relaxed) + layout.size() as i64;
-        HELD_MAX.fetch_max(held, Ordering::Relaxed);
+        let held = ALLOCATED.fetch_add(layout.size() as i64, Ordering::Relaxed) + layout.size() as i64;
+        ALLOCATED_PEAK.fetch_max(held, Ordering::Relaxed);
         // SAFETY: the caller's promise is passed on.
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size() as i64, Ordering::Relaxed);
+        ALLOCATED.fetch_sub(layout.size() as i64, Ordering::Relaxed);
         // SAFETY: the caller's promise is passed on.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const PATH: &str = "app/db";
 const TYPE: &str = "application/octet-stream";
@@ -103,7 +103,7 @@ async fn stage(handle: &Handle, body: &[u8]) -> Result<Incarnation, Unavailable>
     }
 }
 
-fn named(offset: u64, bodies: &[&[u8]]) -> SnapshotHead {
+fn head_of(offset: u64, bodies: &[&[u8]]) -> SnapshotHead {
     let mut hasher = SnapshotHasher::new(TYPE);
     bodies.iter().for_each(|body| hasher.update(body));
     SnapshotHead { offset: Offset(offset), digest: hasher.finish() }
@@ -124,7 +124,7 @@ async fn try_commit(
 }
 
 async fn publish(handle: &Handle, offset: u64, body: &[u8]) -> Result<Outcome, StreamRejection> {
-    let head = named(offset, &[body]);
+    let head = head_of(offset, &[body]);
     let publish = PublishSnapshot {
         incarnation: None,
         offset: head.offset,
@@ -188,7 +188,7 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
         for part in &parts {
             ids.push(stage(&handle, part).await.expect("serves"));
         }
-        let head = named(2 << 20, &[&contents]);
+        let head = head_of(2 << 20, &[&contents]);
         assert!(matches!(commit(&handle, head, &ids).await, Ok(Outcome::Published { .. })));
         assert!(matches!(retain(&handle, 2 << 20).await, Ok(Outcome::Retained { .. })));
     });
@@ -198,7 +198,7 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
         assert_eq!(runtime.block_on(read(handle, 2 << 20)).expect("retained"), content[2 << 20..], "{when}");
         assert_eq!(runtime.block_on(snapshot(handle, 2 << 20)), contents, "{when}");
         let head = runtime.block_on(handle.head(PATH)).expect("serves").expect("a stream");
-        assert_eq!((head.retained, head.snapshot), (Offset(2 << 20), Some(named(2 << 20, &[&contents]))), "{when}");
+        assert_eq!((head.retained, head.snapshot), (Offset(2 << 20), Some(head_of(2 << 20, &[&contents]))), "{when}");
     };
     check(&handle, "at once");
     node.shutdown().expect("a clean end");
@@ -237,7 +237,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
     let node = open(Arc::new(left.clone()), config(Path::new("/data")));
     let handle = node.handle();
     runtime.block_on(async {
-        let head = named(10, &[&two, &one]);
+        let head = head_of(10, &[&two, &one]);
         let published = commit(&handle, head, &[ids[1], ids[0]]).await;
         assert!(matches!(published, Ok(Outcome::Published { .. })), "{published:?}");
         assert_eq!(snapshot(&handle, 10).await, [two, one].concat());
@@ -304,15 +304,15 @@ fn a_commit_whose_parts_cannot_be_read_publishes_nothing() {
         let part = stage(&handle, &bytes(4, 900_000)).await.expect("serves");
         disk.fail(On::Open, "data-", 0, 1, ENOSPC);
         disk.fail(On::Open, "segment", 0, 1, ENOSPC);
-        drop(try_commit(&handle, named(0, &[b"other bytes"]), &[part]).await);
+        drop(try_commit(&handle, head_of(0, &[b"other bytes"]), &[part]).await);
         disk.clear_faults();
         assert!(
             matches!(scope(&handle, 0).await, Err(StreamRejection::SnapshotNotFound { .. })),
             "nothing was published"
         );
-        let mismatch = commit(&handle, named(0, &[b"other bytes"]), &[part]).await;
+        let mismatch = commit(&handle, head_of(0, &[b"other bytes"]), &[part]).await;
         assert_eq!(mismatch, Err(StreamRejection::SnapshotDigestMismatch));
-        let published = commit(&handle, named(0, &[&bytes(4, 900_000)]), &[part]).await;
+        let published = commit(&handle, head_of(0, &[&bytes(4, 900_000)]), &[part]).await;
         assert!(matches!(published, Ok(Outcome::Published { .. })), "the part was not used up: {published:?}");
     });
 }
@@ -363,7 +363,7 @@ fn commits_are_limited_and_serialized_per_stream() {
     runtime.block_on(async {
         create(&handle).await;
         let part = stage(&handle, b"a part").await.expect("serves");
-        let busy = try_commit(&handle, named(0, &[b"a part"]), &[part]).await;
+        let busy = try_commit(&handle, head_of(0, &[b"a part"]), &[part]).await;
         assert_eq!(busy, Err(Unavailable::SnapshotCommitsBusy));
     });
     node.shutdown().expect("a clean end");
@@ -375,7 +375,7 @@ fn commits_are_limited_and_serialized_per_stream() {
         for _ in 0..8 {
             parts.push(stage(&handle, &body).await.expect("serves"));
         }
-        let head = named(0, &[&body[..]; 8]);
+        let head = head_of(0, &[&body[..]; 8]);
         let (first, second) = tokio::join!(try_commit(&handle, head, &parts), try_commit(&handle, head, &parts));
         let mut answers = [first, second];
         answers.sort_by_key(Result::is_err);
@@ -410,9 +410,9 @@ fn large_snapshot_is_streamed_in_bounded_memory() {
                 Err(other) => panic!("{other:?}"),
             }
         }
-        let head = named(0, &vec![&body[..]; 32]);
-        let before = HELD.load(Ordering::Relaxed);
-        HELD_MAX.store(before, Ordering::Relaxed);
+        let head = head_of(0, &vec![&body[..]; 32]);
+        let before = ALLOCATED.load(Ordering::Relaxed);
+        ALLOCATED_PEAK.store(before, Ordering::Relaxed);
         commit(&handle, head, &parts).await.expect("published");
         let scope = scope(&handle, 0).await.expect("published");
         assert_eq!(scope.length, 256 << 20);
@@ -420,7 +420,7 @@ fn large_snapshot_is_streamed_in_bounded_memory() {
             let chunk = handle.read_part(PATH, part.object, 0..part.length).await.expect("readable").expect("there");
             assert_eq!(chunk.len(), 8 << 20);
         }
-        let grown = HELD_MAX.load(Ordering::Relaxed) - before;
+        let grown = ALLOCATED_PEAK.load(Ordering::Relaxed) - before;
         assert!(grown < 128 << 20, "{grown} bytes more for a snapshot of {}", scope.length);
     });
     node.shutdown().expect("a clean end");

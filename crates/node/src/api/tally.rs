@@ -5,7 +5,7 @@
 
 /// The estimate for one account and resource. Times are monotonic milliseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct UsageEstimate {
     counted: u64,
     /// When the last finished count began; `None` before the first.
     pub counted_at: Option<u64>,
@@ -16,12 +16,12 @@ pub(crate) struct Tally {
 
 /// A count in progress. Only one runs at a time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Counting {
+pub(crate) struct PendingCount {
     at: u64,
     ended: u64,
 }
 
-impl Tally {
+impl UsageEstimate {
     /// Admits `amount` if the estimate stays within `limit`.
     pub fn admit(&mut self, amount: u64, limit: u64) -> bool {
         let fits = self.counted + self.ended + self.in_flight + amount <= limit;
@@ -37,12 +37,12 @@ impl Tally {
         self.ended += amount;
     }
 
-    pub fn begin_count(&self, at: u64) -> Counting {
-        Counting { at, ended: self.ended }
+    pub fn begin_count(&self, at: u64) -> PendingCount {
+        PendingCount { at, ended: self.ended }
     }
 
     /// A count that is not `complete` lacks a group or a spool, so it cannot lower the estimate.
-    pub fn finish_count(&mut self, counting: Counting, count: u64, complete: bool) {
+    pub fn finish_count(&mut self, counting: PendingCount, count: u64, complete: bool) {
         self.counted = if complete { count } else { count.max(self.counted + counting.ended) };
         self.ended -= counting.ended;
         self.counted_at = Some(counting.at);
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_request_counts_until_a_later_count_has_seen_it() {
-        let mut tally = Tally::default();
+        let mut tally = UsageEstimate::default();
         assert!(tally.admit(2, 3) && !tally.admit(2, 3));
         let overlapping = tally.begin_count(1);
         tally.end(2);

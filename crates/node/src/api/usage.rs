@@ -1,6 +1,6 @@
 //! Tracks each account's usage across nodes, so that its plan's limits apply to the whole cluster.
 
-use super::tally::Tally;
+use super::tally::UsageEstimate;
 use highwater_control::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -71,12 +71,12 @@ pub(crate) struct Meter {
     pub account: String,
     pub resource: Resource,
     pub epoch: Instant,
-    tally: Mutex<Tally>,
+    tally: Mutex<UsageEstimate>,
     pub counting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Meter {
-    pub fn tally(&self) -> MutexGuard<'_, Tally> {
+    pub fn tally(&self) -> MutexGuard<'_, UsageEstimate> {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -148,7 +148,7 @@ pub fn copy(
 
 impl Copier<'_> {
     fn file(&mut self, file: &BackupFile) -> Result<(), CopyError> {
-        let digest = match self.share(file)? {
+        let digest = match self.link_unchanged(file)? {
             Some(digest) => {
                 self.done.shared_bytes += file.bytes;
                 digest
@@ -166,7 +166,7 @@ impl Copier<'_> {
 
     /// Hard-links a file from the earlier backup if it matches the source. Returns `None` if it differs or linking
     /// fails.
-    fn share(&self, file: &BackupFile) -> Result<Option<Digest>, CopyError> {
+    fn link_unchanged(&self, file: &BackupFile) -> Result<Option<Digest>, CopyError> {
         let Some((folder, manifest)) = &self.since else { return Ok(None) };
         let Some(before) = manifest.file(&file.path).filter(|before| before.bytes == file.bytes) else {
             return Ok(None);

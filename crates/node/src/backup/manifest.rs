@@ -269,7 +269,7 @@ mod tests {
     }
 
     /// Recomputes the digest after a change.
-    fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+    fn with_new_digest(mut bytes: Vec<u8>) -> Vec<u8> {
         let body = bytes.len() - blake3::OUT_LEN;
         let digest = blake3::hash(&bytes[..body]);
         bytes.splice(body.., digest.as_bytes().iter().copied());
@@ -309,7 +309,7 @@ mod tests {
     fn another_version_is_refused_by_number() {
         let mut bytes = manifest().encode();
         bytes[8] = 4;
-        assert!(matches!(decode(sealed(bytes)), Err(ManifestError::Version { version: 4, .. })));
+        assert!(matches!(decode(with_new_digest(bytes)), Err(ManifestError::Version { version: 4, .. })));
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join("backup-manifest-1.bin");
         let before = std::fs::read(golden).expect("the golden file is there");
         assert!(matches!(decode(before), Err(ManifestError::Version { version: 1, .. })));

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 /// Names that may already exist in the target directory.
-const HARMLESS: [&str; 2] = ["lock", "lost+found"];
+const ALLOWED_NAMES: [&str; 2] = ["lock", "lost+found"];
 
 /// Why a restore failed. A server does not start on the partial result.
 #[derive(Debug, Error)]
@@ -153,7 +153,7 @@ fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(failed(data))?,
     };
-    match names.into_iter().find(|name| !HARMLESS.contains(&name.as_str())) {
+    match names.into_iter().find(|name| !ALLOWED_NAMES.contains(&name.as_str())) {
         Some(name) => Err(RestoreError::NotEmpty { directory: data.to_owned(), name }),
         None => Ok(()),
     }

@@ -32,7 +32,7 @@ const BACKUPS_MAX: usize = 4;
 
 /// The longest that a stream's checkpoint may follow a spool's. A database's outbox (its table of messages for queues)
 /// keeps sent rows this long, and a restored database can resend only the rows that it has kept.
-const CHECKPOINTS_APART_MS_MAX: u64 = 10_000;
+const CHECKPOINT_GAP_MS_MAX: u64 = 10_000;
 /// Checkpoints that took too long are repeated for this long. Each round has less to write than the last.
 const REPEAT_MS_MAX: u64 = 60_000;
 
@@ -98,7 +98,7 @@ impl Handle {
                 self.pin_partition(PartitionId::Streams(group), except_damaged, &mut checkpoints).await?;
             }
             let took_ms = clock.monotonic() - began;
-            if took_ms < CHECKPOINTS_APART_MS_MAX || !self.may_have_outbox_sources().await {
+            if took_ms < CHECKPOINT_GAP_MS_MAX || !self.may_have_outbox_sources().await {
                 return Ok(checkpoints);
             }
             if clock.monotonic() - first_began >= REPEAT_MS_MAX {

@@ -36,13 +36,13 @@ fn write_ids(disk: &dyn Disk, directory: &Path, name: &str, ids: [u64; 2]) -> io
 }
 
 /// The store's run ID, or 0 if it has none.
-fn inside(disk: &dyn Disk, store: &Path) -> io::Result<u64> {
+fn store_run_id(disk: &dyn Disk, store: &Path) -> io::Result<u64> {
     Ok(read_ids(disk, &store.join(NAME_INSIDE))?.map_or(0, |[id, _]| id))
 }
 
 /// Whether the store's run ID matches the one next to the WAL in `home`.
 pub(crate) fn matches(disk: &dyn Disk, store: &Path, home: &Path) -> io::Result<bool> {
-    let id = inside(disk, store)?;
+    let id = store_run_id(disk, store)?;
     Ok(read_ids(disk, &home.join(NAME_BESIDE))?.is_some_and(|ids| ids.contains(&id)))
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn matches(disk: &dyn Disk, store: &Path, home: &Path) -> io::Result<
 /// the rest.
 pub(crate) fn renew(disk: &dyn Disk, store: &Path, home: &Path, random: u64) -> io::Result<()> {
     let new = random.max(1);
-    write_ids(disk, home, NAME_BESIDE, [inside(disk, store)?, new])?;
+    write_ids(disk, home, NAME_BESIDE, [store_run_id(disk, store)?, new])?;
     write_ids(disk, store, NAME_INSIDE, [new, new])?;
     write_ids(disk, home, NAME_BESIDE, [new, new])
 }

@@ -172,7 +172,7 @@ impl Handle {
 
     /// Waits, for a second at most, until every node that is up has applied what the control group has applied here. A
     /// new key then works on all of them, and a revoked one on none.
-    pub(crate) async fn spread_control(&self) {
+    pub(crate) async fn propagate_control(&self) {
         let Ok(applied) = self.query_core(control_applied).await else { return };
         let Some(network) = self.shared.network.get() else { return self.await_control(applied).await };
         let nodes = self.shared.routes.borrow().up.clone();

@@ -125,7 +125,7 @@ impl Handle {
         proposal: Proposal,
     ) -> Result<R, Unavailable> {
         let answer = self.propose(reply, proposal).await?;
-        self.spread_control().await;
+        self.propagate_control().await;
         Ok(answer)
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<String, String> {
 
 /// An object store whose owner is checked before the first write, and again whenever an object is missing. This keeps
 /// an unmounted disk from being mistaken for data loss.
-pub(crate) struct Claimed {
+pub(crate) struct ClaimedTier {
     tier: Arc<dyn ColdTier>,
     cluster_id: String,
     /// Whether this cluster has ever claimed it.
@@ -75,7 +75,7 @@ pub(crate) struct Claimed {
     ours: AtomicBool,
 }
 
-impl Claimed {
+impl ClaimedTier {
     pub fn new(tier: Arc<dyn ColdTier>, cluster_id: String, established: bool) -> Self {
         Self { tier, cluster_id, established: AtomicBool::new(established), ours: AtomicBool::new(false) }
     }
@@ -123,7 +123,7 @@ impl Claimed {
     }
 }
 
-impl ColdTier for Claimed {
+impl ColdTier for ClaimedTier {
     fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         self.check()?;
         self.tier.put(name, bytes, next_chunk)
@@ -180,10 +180,10 @@ mod tests {
     #[test]
     fn object_store_is_claimed_by_one_cluster() {
         let (_disk, tier) = folder();
-        let ours = Claimed::new(tier.clone(), "hw-1".to_owned(), false);
+        let ours = ClaimedTier::new(tier.clone(), "hw-1".to_owned(), false);
         ours.claim().expect("unclaimed");
-        Claimed::new(tier.clone(), "hw-1".to_owned(), false).claim().expect("ours, from another generation");
-        let other = Claimed::new(tier.clone(), "hw-2".to_owned(), false);
+        ClaimedTier::new(tier.clone(), "hw-1".to_owned(), false).claim().expect("ours, from another generation");
+        let other = ClaimedTier::new(tier.clone(), "hw-2".to_owned(), false);
         assert!(matches!(other.claim(), Err(ClaimError::Foreign(_))));
         let refused = other.put("x", 1, &mut || Ok(Bytes::new()));
         assert!(matches!(refused, Err(ColdError::Unreachable(why)) if why.contains("hw-1")), "nothing is written");
@@ -194,12 +194,12 @@ mod tests {
     #[test]
     fn emptied_object_store_is_not_written_or_reported_as_loss() {
         let (disk, tier) = folder();
-        let ours = Claimed::new(tier.clone(), "hw-1".to_owned(), true);
+        let ours = ClaimedTier::new(tier.clone(), "hw-1".to_owned(), true);
         assert!(matches!(ours.claim(), Err(ClaimError::Gone(_))));
         assert!(matches!(ours.put("x", 0, &mut || Ok(Bytes::new())), Err(ColdError::Unreachable(_))));
         assert!(matches!(ours.read("x", 0, 1), Err(ColdError::Unreachable(_))));
         assert!(disk.files().is_empty());
-        Claimed::new(tier, "hw-1".to_owned(), false).claim().expect("unclaimed");
+        ClaimedTier::new(tier, "hw-1".to_owned(), false).claim().expect("unclaimed");
         assert!(matches!(ours.read("x", 0, 1), Err(ColdError::Missing)));
     }
 }

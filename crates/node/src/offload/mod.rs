@@ -7,7 +7,7 @@ mod claim;
 mod generation;
 mod status;
 
-pub(crate) use claim::Claimed;
+pub(crate) use claim::ClaimedTier;
 pub(crate) use generation::GenerationFile;
 pub(crate) use status::OffloadStatus;
 
@@ -30,7 +30,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct Cold {
     /// The object store, with its ownership check.
-    pub tier: Arc<Claimed>,
+    pub tier: Arc<ClaimedTier>,
     /// The generation ID for new objects.
     pub generation: GenerationId,
 }
@@ -74,7 +74,7 @@ pub(crate) fn open(
         // collisions.
         file = GenerationFile::draw(mark, file.established, random);
     }
-    let tier = Arc::new(Claimed::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
+    let tier = Arc::new(ClaimedTier::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
     if known.as_ref() != Some(&file) {
         file.write(&**disk, data).map_err(failed)?;
     }
@@ -85,7 +85,7 @@ pub(crate) fn open(
 }
 
 /// Claims the object store, with a timeout. Returns whether it responded.
-fn claim_with_timeout(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
+fn claim_with_timeout(tier: &Arc<ClaimedTier>) -> Result<bool, OpenError> {
     let (sender, receiver) = mpsc::channel();
     let claimed_tier = Arc::clone(tier);
     let try_claim = move || {

@@ -23,7 +23,7 @@ const TICKS_MAX: u64 = 11;
 pub(super) struct Embedded(Mutex<Option<Running>>);
 
 struct Running {
-    solo: ThreadlessNode<u64>,
+    node: ThreadlessNode<u64>,
     answers: BTreeMap<u64, Answer>,
     next_token: u64,
     /// The caller's monotonic time at the last tick.
@@ -35,17 +35,17 @@ struct Running {
 impl Running {
     /// Passes an input to the state machine (`ShardCore`), and runs the resulting disk I/O, except for checkpoints.
     fn feed(&mut self, input: Input<u64>) {
-        self.solo.turn([input]);
-        self.settle();
+        self.node.turn([input]);
+        self.run_pending_io();
     }
 
-    fn settle(&mut self) {
-        self.solo.sync();
-        while let Some(done) = self.solo.run_job(&mut |_, _| Err(io::ErrorKind::NotConnected.into())) {
-            self.solo.turn([done]);
-            self.solo.sync();
+    fn run_pending_io(&mut self) {
+        self.node.sync();
+        while let Some(done) = self.node.run_job(&mut |_, _| Err(io::ErrorKind::NotConnected.into())) {
+            self.node.turn([done]);
+            self.node.sync();
         }
-        self.answers.extend(self.solo.answers());
+        self.answers.extend(self.node.answers());
     }
 }
 
@@ -60,10 +60,10 @@ impl Embedded {
         let recovery = recovery(disk, &config.data, &recovered, config.store.clone());
         let (core, _) = ShardCore::recover(shard_options(config), &recovery, &log.reader(), random);
         renew_pds_run(&core, &recovery.opener(&log.reader()).stores, random);
-        let solo = ThreadlessNode::start(core, log, (Arc::clone(disk), config.data.clone()), Millis(0), Vec::new());
+        let node = ThreadlessNode::start(core, log, (Arc::clone(disk), config.data.clone()), Millis(0), Vec::new());
         let mut running =
-            Running { solo, answers: BTreeMap::new(), next_token: 0, ticked_ms: None, is_checkpointing: false };
-        running.settle();
+            Running { node, answers: BTreeMap::new(), next_token: 0, ticked_ms: None, is_checkpointing: false };
+        running.run_pending_io();
         Self(Mutex::new(Some(running)))
     }
 
@@ -71,12 +71,12 @@ impl Embedded {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn inspect<R>(&self, look: impl FnOnce(&ShardCore<u64>) -> R) -> Option<R> {
-        self.lock().as_ref().map(|running| look(running.solo.core()))
+    pub fn inspect<R>(&self, visit: impl FnOnce(&ShardCore<u64>) -> R) -> Option<R> {
+        self.lock().as_ref().map(|running| visit(running.node.core()))
     }
 
     pub fn metrics(&self) -> Metrics {
-        self.lock().as_ref().map(|running| running.solo.log().metrics()).unwrap_or_default()
+        self.lock().as_ref().map(|running| running.node.log().metrics()).unwrap_or_default()
     }
 
     pub fn post(&self, input: Input<u64>) {
@@ -93,7 +93,7 @@ impl Embedded {
             running.next_token += 1;
             // Preallocate a WAL segment and update the free space, so that a write that does not fit is rejected before
             // it is proposed.
-            running.solo.make_spare();
+            running.node.make_spare();
             running.feed(input(running.next_token));
             running.next_token
         };
@@ -120,8 +120,8 @@ impl Embedded {
 
     fn tick(&self, ticks: u64) {
         if let Some(running) = self.lock().as_mut() {
-            running.solo.pass(ticks * TICK_MS);
-            running.settle();
+            running.node.pass(ticks * TICK_MS);
+            running.run_pending_io();
         }
     }
 
@@ -129,8 +129,8 @@ impl Embedded {
     fn checkpoint(&self) -> bool {
         let mut guard = self.lock();
         let Some(running) = guard.as_mut() else { return false };
-        let Some((group, checkpoint)) = running.solo.take_checkpoint() else { return false };
-        let log = running.solo.log().reader();
+        let Some((group, checkpoint)) = running.node.take_checkpoint() else { return false };
+        let log = running.node.log().reader();
         running.is_checkpointing = true;
         drop(guard);
         let result = checkpoint.run(&log);
@@ -148,7 +148,7 @@ impl Embedded {
         let ticks = monotonic.saturating_sub(*running.ticked_ms.get_or_insert(monotonic)) / TICK_MS;
         if ticks > 0 {
             running.ticked_ms = Some(monotonic);
-            running.solo.make_spare();
+            running.node.make_spare();
         }
         drop(guard);
         self.tick(ticks.min(TICKS_MAX));
@@ -158,6 +158,6 @@ impl Embedded {
     /// Releases the directory. With `clean`, the WAL records a clean shutdown.
     pub fn close(&self, clean: bool) -> Result<(), String> {
         let running = self.lock().take();
-        running.filter(|_| clean).map_or(Ok(()), |running| running.solo.close())
+        running.filter(|_| clean).map_or(Ok(()), |running| running.node.close())
     }
 }

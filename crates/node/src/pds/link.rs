@@ -133,9 +133,9 @@ impl Link {
         if let Driver::Node(handle) = &self.0 { Some(handle) } else { None }
     }
 
-    /// Calls `look` with this node's replica, if it is open. The node waits meanwhile.
-    pub fn inspect<R>(&self, look: impl FnOnce(Replica<'_>) -> R) -> Option<R> {
-        with_core!(self, |core| core.pds_replica().map(look)).flatten()
+    /// Calls `visit` with this node's replica, if it is open. The node waits meanwhile.
+    pub fn inspect<R>(&self, visit: impl FnOnce(Replica<'_>) -> R) -> Option<R> {
+        with_core!(self, |core| core.pds_replica().map(visit)).flatten()
     }
 
     /// What this node's replica is doing.

@@ -15,8 +15,8 @@ pub trait SimulatedNode: Send + Sync {
     /// The node's ID.
     fn id(&self) -> u64;
 
-    /// Calls `look` with the node, unless it has stopped.
-    fn inspect(&self, look: &mut dyn FnMut(&ThreadlessNode<u64>));
+    /// Calls `visit` with the node, unless it has stopped.
+    fn inspect(&self, visit: &mut dyn FnMut(&ThreadlessNode<u64>));
 
     /// Sends a request and blocks for its response.
     /// # Errors
@@ -36,12 +36,12 @@ pub trait SimulatedNode: Send + Sync {
 }
 
 impl dyn SimulatedNode {
-    pub(super) fn with_node<R>(&self, look: impl FnOnce(&ThreadlessNode<u64>) -> R) -> Option<R> {
-        let mut look = Some(look);
+    pub(super) fn with_node<R>(&self, visit: impl FnOnce(&ThreadlessNode<u64>) -> R) -> Option<R> {
+        let mut visit = Some(visit);
         let mut result = None;
         self.inspect(&mut |node| {
-            if let Some(look) = look.take() {
-                result = Some(look(node));
+            if let Some(visit) = visit.take() {
+                result = Some(visit(node));
             }
         });
         result

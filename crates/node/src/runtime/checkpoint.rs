@@ -8,7 +8,7 @@ use highwater_wal::Location;
 const RETRY_MS: u64 = 1_000;
 
 /// What the running checkpoint covers.
-struct Running {
+struct RunningCheckpoint {
     /// Where replay begins after it.
     position: u64,
     /// The frame bytes that it covers. They are counted again if it fails.
@@ -18,7 +18,7 @@ struct Running {
 /// What a group has in the log that a checkpoint would release.
 #[derive(Default)]
 pub(crate) struct CheckpointState {
-    running: Option<Running>,
+    running: Option<RunningCheckpoint>,
     /// Bytes of frames since the last checkpoint began.
     pub logged_bytes: u64,
     /// The segment of the oldest frame that no finished checkpoint covers.
@@ -64,7 +64,7 @@ impl CheckpointState {
 
     /// A checkpoint begins. `segment_unapplied` holds the first entry that it does not cover.
     pub fn begin(&mut self, position: u64, segment_unapplied: Option<u64>) {
-        self.running = Some(Running { position, logged_bytes: std::mem::take(&mut self.logged_bytes) });
+        self.running = Some(RunningCheckpoint { position, logged_bytes: std::mem::take(&mut self.logged_bytes) });
         self.segment_oldest_next = segment_unapplied;
     }
 

@@ -135,12 +135,12 @@ impl Job {
         let number = self.number;
         let mut forget =
             || forget(stores.owner(number)).then_some(()).ok_or_else(|| io::Error::other("cannot write the WAL state"));
-        let tidy = || stores.remove_others(number, stores.current(number)?.as_deref());
+        let remove_stale_generations = || stores.remove_others(number, stores.current(number)?.as_deref());
         match &self.task {
             Task::Fetch { from, generation } => {
                 let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
                 if fetched.is_err() {
-                    drop(tidy());
+                    drop(remove_stale_generations());
                 }
                 return fetched.map(|meta| Outcome::Fetched(Box::new(meta)));
             }
@@ -154,7 +154,7 @@ impl Job {
                 forget()?;
                 stores.activate(&path)?;
                 // If this fails, the next start deletes the old directories.
-                drop(tidy());
+                drop(remove_stale_generations());
                 return Ok(Outcome::Installed(Box::new(replay)));
             }
             Task::Adopt { replica, lineage, run } => {
@@ -162,7 +162,7 @@ impl Job {
                 forget()?;
                 return self.adopt(*replica, *lineage, *run).map(|replay| Outcome::Installed(Box::new(replay)));
             }
-            Task::Discard => tidy()?,
+            Task::Discard => remove_stale_generations()?,
             Task::Retire { keep } => {
                 self.keep(keep)?;
                 stores.retire(number)?;
@@ -170,7 +170,7 @@ impl Job {
             Task::Remove { keep } => {
                 self.keep(keep)?;
                 self.keep_foreign_pds(0)?;
-                tidy()?;
+                remove_stale_generations()?;
                 stores.retire(number)?;
                 forget()?;
                 stores.remove_others(number, None)?;

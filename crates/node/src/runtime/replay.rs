@@ -27,7 +27,7 @@ pub(crate) trait StateMachine: Any + Send {
     fn checkpoint(&mut self) -> Changes;
 
     /// Whether a restore must call [`Self::detach`] even if the partition has no other members.
-    fn names_replicas(&self) -> bool {
+    fn stores_replica_ids(&self) -> bool {
         false
     }
 

@@ -67,7 +67,7 @@ pub(crate) trait Service<T> {
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool;
 
     /// Whether the service accepts this request even while the replica is not serving.
-    fn takes_without_majority(&self, _request: &Request) -> bool {
+    fn accepts_without_quorum(&self, _request: &Request) -> bool {
         false
     }
 

@@ -85,7 +85,7 @@ impl StateMachine for ControlState {
         (if unused { Bytes::new() } else { self.topology.encode().into() }, self.keys.take_changed())
     }
 
-    fn names_replicas(&self) -> bool {
+    fn stores_replica_ids(&self) -> bool {
         *self.topology != Topology::default()
     }
 

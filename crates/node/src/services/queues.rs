@@ -156,7 +156,7 @@ impl<T> Queues<T> {
 
 impl<T: Token> Queues<T> {
     /// Whether this copy is the primary at this very moment: its lease may have ended while the process was paused.
-    fn serves(&mut self, cx: &Context<'_, T>) -> bool {
+    fn is_serving_primary(&mut self, cx: &Context<'_, T>) -> bool {
         self.partition.replication.set_time(cx.now.monotonic);
         let serves =
             self.partition.serving.is_some() && self.partition.replication.current_term() == self.partition.serving;
@@ -173,7 +173,7 @@ impl<T: Token> Queues<T> {
     }
 
     /// Whether it takes this request as the last primary: one that writes nothing, for a queue that allows it.
-    fn takes_as_last_primary(&self, queue: &str, request: &Request) -> bool {
+    fn accepts_as_last_primary(&self, queue: &str, request: &Request) -> bool {
         let is_delivery = matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe);
         let settings = || self.machine.settings(self.machine.number(queue).ok()?);
         is_delivery
@@ -183,17 +183,17 @@ impl<T: Token> Queues<T> {
     }
 
     /// Whether this copy may respond to waiting receivers. On a last primary, all of them are for queues that allow it.
-    fn delivers(&mut self, cx: &Context<'_, T>) -> bool {
+    fn may_deliver(&mut self, cx: &Context<'_, T>) -> bool {
         if self.is_last_primary() {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);
             self.machine.hold_leases(true);
             return true;
         }
-        self.serves(cx)
+        self.is_serving_primary(cx)
     }
 
     fn queue_request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
-        let is_taken = if self.takes_as_last_primary(queue, &request) { self.delivers(cx) } else { self.serves(cx) };
+        let is_taken = if self.accepts_as_last_primary(queue, &request) { self.may_deliver(cx) } else { self.is_serving_primary(cx) };
         let answer = if !is_taken {
             FAILURE(self.partition.no_leader())
         } else if self.unapplied.is_full() && request.is_write() {
@@ -336,8 +336,8 @@ impl<T: Token> Service<T> for Queues<T> {
         true
     }
 
-    fn takes_without_majority(&self, request: &ServiceRequest) -> bool {
-        matches!(request, ServiceRequest::Queue { queue, request, .. } if self.takes_as_last_primary(queue, request))
+    fn accepts_without_quorum(&self, request: &ServiceRequest) -> bool {
+        matches!(request, ServiceRequest::Queue { queue, request, .. } if self.accepts_as_last_primary(queue, request))
     }
 
     fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
@@ -367,9 +367,9 @@ impl<T: Token> Service<T> for Queues<T> {
     }
 
     fn end_turn(&mut self, cx: &mut Context<'_, T>) {
-        let delivers = self.delivers(cx);
+        let may_deliver = self.may_deliver(cx);
         while let Some(queue) = self.machine.take_woken() {
-            if delivers {
+            if may_deliver {
                 self.wake(queue, false, cx);
             }
         }
@@ -377,7 +377,7 @@ impl<T: Token> Service<T> for Queues<T> {
 
     fn tick(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
         self.set_protocol(cx.protocol);
-        if !self.delivers(cx) {
+        if !self.may_deliver(cx) {
             // A last primary that has learned of a later epoch may still have receivers.
             self.step_down(&self.partition.no_leader(), cx.out);
             return self.partition.serving.is_some();

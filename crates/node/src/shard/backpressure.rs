@@ -17,11 +17,11 @@ impl<T: Token> ShardCore<T> {
     #[must_use]
     pub fn pressure(&self, bytes: u64, frees_space: bool) -> Option<Unavailable> {
         let left_bytes = if frees_space { self.lock_reserve_bytes() } else { 0 };
-        self.pressure_leaving(bytes, left_bytes, frees_space)
+        self.pressure_with_reserve(bytes, left_bytes, frees_space)
     }
 
     /// As [`Self::pressure`], for a write that must leave `left_bytes` more in the WAL.
-    fn pressure_leaving(&self, bytes: u64, left_bytes: u64, frees_space: bool) -> Option<Unavailable> {
+    fn pressure_with_reserve(&self, bytes: u64, left_bytes: u64, frees_space: bool) -> Option<Unavailable> {
         if self.failed.is_some() {
             return Some(Unavailable::ApplyStopped);
         }
@@ -68,7 +68,7 @@ impl<T: Token> ShardCore<T> {
     /// As [`Self::pressure`], for entries of the PDS.
     pub(super) fn pds_pressure(&self, entries: &[Vec<u8>], space: Space) -> Option<Unavailable> {
         let bytes: u64 = entries.iter().map(|entry| entry.len() as u64 + 64).sum();
-        let Space::Leaving(reserve) = space else { return self.pressure_leaving(bytes, 0, true) };
+        let Space::Leaving(reserve) = space else { return self.pressure_with_reserve(bytes, 0, true) };
         if self.wal_lacks_space(bytes + reserve, true) {
             return Some(Unavailable::WalDiskPressure);
         }

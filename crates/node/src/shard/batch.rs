@@ -1,6 +1,6 @@
 //! Group commit: one WAL batch at a time for all partitions, and what happens when the WAL is full or fails.
 
-use super::{Full, Now, Output, Pending, ShardCore, Slot, Token};
+use super::{WalFull, Now, Output, Pending, ShardCore, Slot, Token};
 use crate::api::Unavailable;
 use highwater_wal::{AppendError, Location};
 
@@ -53,7 +53,7 @@ impl<T: Token> ShardCore<T> {
                     );
                 }
                 let since_tick = self.full.map_or(self.ticks, |full| full.since_tick);
-                self.full = Some(Full { since_tick, resubmitted: false });
+                self.full = Some(WalFull { since_tick, resubmitted: false });
             }
             Err(error @ (AppendError::TooLarge { .. } | AppendError::Poisoned(_))) => self.fail(error.to_string(), out),
         }

@@ -338,7 +338,7 @@ impl<T: Token> ShardCore<T> {
             if is_pds {
                 placement = self.pds_goal(placement);
             }
-            let yielding = yielding || is_pds && self.should_pass_pds_on();
+            let yielding = yielding || is_pds && self.should_transfer_pds();
             let spool_number = self.id_of(number).as_spool();
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
 

@@ -15,13 +15,13 @@ const RETRY_MS: u64 = 10_000;
 
 /// The compaction rate limiter.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct CompactionThrottle {
     running: bool,
     /// Monotonic milliseconds before which none begins.
     not_before: u64,
 }
 
-impl Pace {
+impl CompactionThrottle {
     /// Starts a compaction and returns its byte budget.
     pub fn begun(&mut self) -> u64 {
         self.running = true;

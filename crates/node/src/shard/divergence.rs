@@ -57,7 +57,7 @@ impl<T: Token> ShardCore<T> {
     /// after a restart the last writes would look unacknowledged: a group that lost them could overwrite them
     /// unnoticed.
     pub(super) fn store_commit_indexes(&mut self) {
-        if !self.is_member() || !self.may_write_own_record() {
+        if !self.is_member() || !self.may_write_internal_record() {
             return;
         }
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {

@@ -32,7 +32,7 @@ pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, check_follows, checkpoint_spools, open_group, replay};
+pub(crate) use recover::{begin_group, check_no_wal_gap, checkpoint_spools, open_group, replay};
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
@@ -49,7 +49,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Bytes of the largest record that a service proposes by itself: a path, and numbers.
-const OWN_BYTES_MAX: u64 = limits::PATH_BYTES_MAX as u64 + 128;
+const INTERNAL_RECORD_BYTES_MAX: u64 = limits::PATH_BYTES_MAX as u64 + 128;
 
 /// A shard's limits.
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ pub struct ShardOptions {
 
 /// The state while the WAL has no space for the batch in flight.
 #[derive(Clone, Copy)]
-struct Full {
+struct WalFull {
     since_tick: u64,
     /// The batch was submitted again, and the result is pending.
     resubmitted: bool,
@@ -98,7 +98,7 @@ pub struct ShardCore<T> {
     /// The tick at which that batch was submitted.
     in_flight_since: u64,
     /// Set if the batch in flight found no space. It is resubmitted whenever space may have been freed.
-    full: Option<Full>,
+    full: Option<WalFull>,
     /// The file space left in the WAL, if the disk cannot hold another segment.
     wal_free_bytes: Option<u64>,
     /// Bytes that queues may store until the disk's free space is measured again. Checkpoints are delayed only
@@ -108,7 +108,7 @@ pub struct ShardCore<T> {
     reclaim_due: bool,
     segment_newest: u64,
     checkpoint_running: Option<u32>,
-    compaction: compaction::Pace,
+    compaction: compaction::CompactionThrottle,
     bulk: bulk::Bulk,
     uncommitted_bytes: u64,
     aggregates: Aggregates,
@@ -254,7 +254,7 @@ impl<T: Token> ShardCore<T> {
         waiters_left: &mut usize,
         out: &mut Vec<Output<T>>,
     ) -> Result<(), PartitionError> {
-        let may_write = self.may_write_own_record();
+        let may_write = self.may_write_internal_record();
         let may_free = self.may_free_space();
         let is_member = self.is_member();
         let protocol = self.routes().topology.version();
@@ -290,13 +290,13 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Whether a service may propose a small record by itself.
-    fn may_write_own_record(&self) -> bool {
-        self.pressure(OWN_BYTES_MAX, false).is_none()
+    fn may_write_internal_record(&self) -> bool {
+        self.pressure(INTERNAL_RECORD_BYTES_MAX, false).is_none()
     }
 
     /// The same for a record that frees space.
     fn may_free_space(&self) -> bool {
-        self.pressure(OWN_BYTES_MAX, true).is_none()
+        self.pressure(INTERNAL_RECORD_BYTES_MAX, true).is_none()
     }
 
     fn tick(&mut self, now: Now, out: &mut Vec<Output<T>>) {
@@ -304,7 +304,7 @@ impl<T: Token> ShardCore<T> {
         self.bulk.tick();
         let protocol = self.routes().topology.version();
         let is_member = self.is_member();
-        let may_write = self.may_write_own_record();
+        let may_write = self.may_write_internal_record();
         let may_free = self.may_free_space();
         let may_expire = self.health_state.clock.may_expire();
         let uncommitted = &mut self.uncommitted_bytes;

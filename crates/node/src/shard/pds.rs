@@ -140,7 +140,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Whether another node could serve the PDS, and this one cannot.
-    pub(super) fn should_pass_pds_on(&self) -> bool {
+    pub(super) fn should_transfer_pds(&self) -> bool {
         let peers = &self.cluster.peers;
         let mut replicas = peers.up().filter_map(|(node, _)| peers.replica(node, self.pds_number()));
         self.pds.hosts != Some(true) && replicas.any(|replica| replica.hosts == Some(true))

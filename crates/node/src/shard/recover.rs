@@ -227,17 +227,17 @@ pub(crate) fn open_group(
     let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
     if is_pds {
         // Opening deletes the files that only an unreadable checkpoint uses, and an operator may still want them.
-        check_follows(opener.pds_meta(&directory)?.position, released)?;
+        check_no_wal_gap(opener.pds_meta(&directory)?.position, released)?;
     }
     let mut replay = opener.open(number, directory, None, member)?;
     replay.begun |= recovery.first_start;
-    check_follows(if replay.begun { replay.start } else { 1 }, released)?;
+    check_no_wal_gap(if replay.begun { replay.start } else { 1 }, released)?;
     Ok(Some(replay))
 }
 
 /// Checks that there is no gap between a checkpoint and the WAL. The WAL releases only what a checkpoint covered, so a
 /// gap means that a later checkpoint was lost.
-pub(crate) fn check_follows(start: u64, released: u64) -> Result<(), String> {
+pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), String> {
     if released > start {
         return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", start - 1));
     }
@@ -307,7 +307,7 @@ fn check_replayed(recovery: &Recovery<'_>, opener: &Opener, replay: &mut Replay,
         let node = replay.replica.node();
         return if node == recovery.node.0 { Ok(()) } else { Err(format!("its files belong to node {node}")) };
     }
-    if replay.is_shared(recovery.node) || recovery.mark.is_some() && replay.machine.names_replicas() {
+    if replay.is_shared(recovery.node) || recovery.mark.is_some() && replay.machine.stores_replica_ids() {
         recovery
             .mark
             .ok_or("it belongs to a cluster, but the file `member` is missing. See docs/operations/lost-node.md")?;

@@ -78,7 +78,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Why a request is rejected before its service sees it, if it is.
     fn admit(&mut self, number: u32, request: &Request) -> Option<Unavailable> {
-        let rejection = self.rejection(number).filter(|_| !self.takes_without_majority(number, request));
+        let rejection = self.rejection(number).filter(|_| !self.accepts_without_quorum(number, request));
         match request {
             Request::Write(proposal) => self.pressure(proposal.record.len() as u64, proposal.makes_room).or(rejection),
             Request::Pds(PdsRequest::Commit { entries, space, .. }) => {
@@ -96,9 +96,9 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    fn takes_without_majority(&self, number: u32, request: &Request) -> bool {
+    fn accepts_without_quorum(&self, number: u32, request: &Request) -> bool {
         let Some(service) = self.slots.get(&number).and_then(Slot::service) else { return false };
-        self.failed.is_none() && service.partition().is_running() && service.takes_without_majority(request)
+        self.failed.is_none() && service.partition().is_running() && service.accepts_without_quorum(request)
     }
 
     /// The spool copies on this node: each spool's number, its queues, and whether the copy is the primary.

@@ -21,7 +21,7 @@ const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
 
 /// The throttle adds up short delays, and sleeps only once their total reaches this.
-const DEBT: Duration = Duration::from_millis(10);
+const SLEEP_MIN: Duration = Duration::from_millis(10);
 
 /// How long a shutdown waits for the thread, so that an unreachable object store cannot block it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,7 +93,7 @@ impl Throttle {
     /// Waits until `bytes` may be transferred. Returns `false` on shutdown.
     fn pace(&mut self, bytes: u64) -> bool {
         self.debt += Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        if self.debt < DEBT {
+        if self.debt < SLEEP_MIN {
             return !self.stopping.load(Ordering::Relaxed);
         }
         let debt = std::mem::take(&mut self.debt);

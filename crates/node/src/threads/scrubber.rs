@@ -19,7 +19,7 @@ const START_MS: u64 = 10_000;
 const BUSY_FACTOR: u32 = 4;
 
 /// Throttling delay accumulates up to this much before the thread sleeps, because very short sleeps are inefficient.
-const DEBT: Duration = Duration::from_millis(10);
+const SLEEP_MIN: Duration = Duration::from_millis(10);
 
 /// The scrub's rate and interval.
 pub(crate) struct ScrubOptions {
@@ -103,7 +103,7 @@ impl Scrub {
             shared.ingress_bytes.load(Ordering::Relaxed) > 0 || shared.uncommitted_bytes.load(Ordering::Relaxed) > 0;
         let wait = Duration::from_secs_f64(bytes as f64 / self.options.bytes_per_second as f64);
         self.debt += if busy { wait * BUSY_FACTOR } else { wait };
-        if self.debt < DEBT {
+        if self.debt < SLEEP_MIN {
             return !matches!(self.stopped.try_recv(), Err(mpsc::TryRecvError::Disconnected));
         }
         let debt = std::mem::take(&mut self.debt);

@@ -79,7 +79,7 @@ struct Engine {
 
 /// Work to do after the core's lock is released.
 #[derive(Default)]
-struct Due {
+struct DeferredWork {
     answers: Vec<(Reply, Answer)>,
     frames: Option<Vec<Frame>>,
     /// The turn is incomplete, and another must follow.
@@ -156,8 +156,8 @@ impl Shard {
     }
 
     /// Reads the core without running a turn, so that the caller never waits for a sync. `None` after the shard has stopped.
-    pub fn inspect<R>(&self, look: impl FnOnce(&ShardCore<Reply>) -> R) -> Option<R> {
-        let found = self.engine().as_ref().map(|engine| look(&engine.core));
+    pub fn inspect<R>(&self, visit: impl FnOnce(&ShardCore<Reply>) -> R) -> Option<R> {
+        let found = self.engine().as_ref().map(|engine| visit(&engine.core));
         // A thread that posted meanwhile found the lock taken, and left its message to the holder.
         if !self.inbox_may_wait() {
             self.wake();
@@ -279,17 +279,17 @@ impl Shard {
     }
 
     /// One turn with everything that was posted. The WAL thread leaves it unfinished if the next batch is ready early.
-    fn turn(&self, slot: &mut MutexGuard<'_, Option<Engine>>, driver: Driver) -> Due {
+    fn turn(&self, slot: &mut MutexGuard<'_, Option<Engine>>, driver: Driver) -> DeferredWork {
         let Some(engine) = slot.as_mut() else {
             drop(std::mem::take(&mut *self.inbox()));
-            return Due::default();
+            return DeferredWork::default();
         };
         let now = self.now();
         self.take_messages(&mut engine.messages);
         engine.step(now, self);
         let batch = engine.out.iter().any(|output| matches!(output, Output::Append(_)));
         if driver == Driver::Log && batch {
-            return Due { unfinished: true, ..self.perform(engine) };
+            return DeferredWork { unfinished: true, ..self.perform(engine) };
         }
         let waits = engine.core.turn_may_wait();
         if !waits {
@@ -326,8 +326,8 @@ impl Shard {
     }
 
     /// Performs the core's outputs. Replies and WAL appends are slow, so they are returned to be done outside the lock.
-    fn perform(&self, engine: &mut Engine) -> Due {
-        let mut due = Due::default();
+    fn perform(&self, engine: &mut Engine) -> DeferredWork {
+        let mut due = DeferredWork::default();
         let mut loads = Vec::new();
         for output in engine.out.drain(..) {
             match output {

@@ -12,7 +12,7 @@ pub(crate) struct Commits {
 }
 
 /// A commit's permit, released on drop.
-pub(crate) struct Running {
+pub(crate) struct CommitPermit {
     commits: Arc<Commits>,
     path: String,
 }
@@ -31,7 +31,7 @@ impl Commits {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn begin(self: &Arc<Self>, path: &str) -> Result<Running, Unavailable> {
+    pub fn begin(self: &Arc<Self>, path: &str) -> Result<CommitPermit, Unavailable> {
         let mut running = self.lock();
         if running.contains(path) {
             return Err(Unavailable::SnapshotCommitInProgress);
@@ -40,11 +40,11 @@ impl Commits {
             return Err(Unavailable::SnapshotCommitsBusy);
         }
         running.insert(path.to_owned());
-        Ok(Running { commits: Arc::clone(self), path: path.to_owned() })
+        Ok(CommitPermit { commits: Arc::clone(self), path: path.to_owned() })
     }
 }
 
-impl Drop for Running {
+impl Drop for CommitPermit {
     fn drop(&mut self) {
         self.commits.lock().remove(&self.path);
     }

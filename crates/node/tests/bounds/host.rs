@@ -5,9 +5,9 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Millis};
 use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{Disk, OsDisk};
-use highwater_node::config::Config;
+use highwater_node::Config;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::path::Path;
@@ -106,7 +106,7 @@ pub fn request(path: &str, from: ReadFrom, wait_ms: Option<u64>) -> ReadRequest 
 }
 
 /// The error of a failed read.
-pub fn refused(answer: &Answer) -> Option<&Unavailable> {
+pub fn read_error(answer: &Answer) -> Option<&Unavailable> {
     match answer {
         Answer::Read(Err(why)) => Some(why),
         _ => None,

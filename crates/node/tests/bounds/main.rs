@@ -11,7 +11,7 @@ mod streams;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Keeps the other tests of this binary from running concurrently.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn run_exclusively() -> MutexGuard<'static, ()> {
+    static TEST_LOCK: Mutex<()> = Mutex::new(());
+    TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! Tests that a very long stream is written and read in bounded memory.
 
-use crate::alone;
+use crate::run_exclusively;
 use crate::counting::{held, peak_of};
 use crate::host::{CountingDisk, Host, request};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ fn mebibytes() -> u64 {
 #[test]
 fn a_long_stream_is_written_and_read_in_bounded_memory() {
     const MIB: usize = 1 << 20;
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
     let create = host.create("s", b"");

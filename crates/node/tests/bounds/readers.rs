@@ -1,8 +1,8 @@
 //! Tests the memory cost of waiting readers, and the limit on their number.
 
-use crate::alone;
+use crate::run_exclusively;
 use crate::counting::held;
-use crate::host::{CountingDisk, Host, refused, request};
+use crate::host::{CountingDisk, Host, read_error, request};
 use bytes::Bytes;
 use highwater_node::shard::Answer;
 use highwater_stream::ReadFrom;
@@ -16,7 +16,7 @@ fn path(number: usize) -> String {
 
 #[test]
 fn waiting_readers_take_600_bytes_each_and_all_wake() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
     let creates: Vec<_> = (0..STREAMS).map(|number| host.create(&path(number), b"")).collect();
@@ -48,7 +48,7 @@ fn waiting_readers_take_600_bytes_each_and_all_wake() {
 
 #[test]
 fn reader_over_the_limit_is_rejected_and_others_keep_waiting() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
     let create = host.create("s", b"");
@@ -58,6 +58,6 @@ fn reader_over_the_limit_is_rejected_and_others_keep_waiting() {
         assert!(host.read(request("s", ReadFrom::Now, Some(60_000))).is_none());
     }
     let answer = host.read(request("s", ReadFrom::Now, Some(60_000))).expect("an answer at once");
-    assert_eq!(refused(&answer), Some(&highwater_node::Unavailable::LiveReadsExhausted));
+    assert_eq!(read_error(&answer), Some(&highwater_node::Unavailable::LiveReadsExhausted));
     assert_eq!(host.node.core().live_reads(), bound);
 }

@@ -1,6 +1,6 @@
 //! Tests memory use, append cost and restart reads with very many streams.
 
-use crate::alone;
+use crate::run_exclusively;
 use crate::counting::{held, ran_ns};
 use crate::host::{CountingDisk, Host};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ fn path(number: u64) -> String {
     format!("s-{:03}/docs/{number:013}", number % 1_000)
 }
 
-fn make(host: &mut Host, numbers: std::ops::Range<u64>, body: &'static [u8]) {
+fn create_streams(host: &mut Host, numbers: std::ops::Range<u64>, body: &'static [u8]) {
     let mut numbers = numbers.peekable();
     while numbers.peek().is_some() {
         let some: Vec<_> = numbers.by_ref().take(1_000).map(|number| host.create(&path(number), body)).collect();
@@ -27,12 +27,12 @@ fn make(host: &mut Host, numbers: std::ops::Range<u64>, body: &'static [u8]) {
 /// cost another 16.
 #[test]
 fn idle_streams_take_300_bytes_and_restart_reads_no_payload() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let before = held();
     let mut host = Host::open(directory.path(), &CountingDisk::default());
     let empty = held() - before;
-    make(&mut host, 0..STREAMS, b"");
+    create_streams(&mut host, 0..STREAMS, b"");
     host.node.close().expect("a clean end");
     let disk = CountingDisk::default();
     let before = held();
@@ -64,7 +64,7 @@ fn idle_streams_take_300_bytes_and_restart_reads_no_payload() {
 /// Evicted streams cost a few bytes each, also after a restart, and can be read and written like any other.
 #[test]
 fn evicted_streams_cost_a_few_bytes_each() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let budget_bytes = 4 << 20;
     let directory = tempfile::tempdir().expect("a directory");
     let before = held();
@@ -72,7 +72,7 @@ fn evicted_streams_cost_a_few_bytes_each() {
     let empty = held() - before;
     let mut costs = Vec::new();
     for part in 0..5 {
-        make(&mut host, part * STREAMS / 5..(part + 1) * STREAMS / 5, b"x");
+        create_streams(&mut host, part * STREAMS / 5..(part + 1) * STREAMS / 5, b"x");
         costs.push(held() - before - empty);
     }
     host.node.close().expect("a clean end");
@@ -109,22 +109,22 @@ fn evicted_streams_cost_a_few_bytes_each() {
 /// cost of an append, a tick and a checkpoint must not depend on the number of idle streams.
 #[test]
 fn append_cost_is_independent_of_stream_count() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
-    make(&mut host, 0..100, b"");
-    work(&mut host);
-    let few = work(&mut host);
-    make(&mut host, 100..STREAMS, b"");
+    create_streams(&mut host, 0..100, b"");
+    time_appends(&mut host);
+    let few = time_appends(&mut host);
+    create_streams(&mut host, 100..STREAMS, b"");
     // An occasional checkpoint rewrites a group's whole index, which visits every stream, so take the fastest run.
-    let many = (0..4).map(|_| work(&mut host)).min().unwrap_or_default();
+    let many = (0..4).map(|_| time_appends(&mut host)).min().unwrap_or_default();
     println!("{few} ns with 100 streams, {many} ns with {STREAMS}");
     assert!(few > 0, "the thread's CPU time is readable");
     assert!(many < few * 4, "{few} ns with 100 streams, {many} ns with {STREAMS}");
 }
 
 /// Nanoseconds for a few thousand appends and two seconds of ticks.
-fn work(host: &mut Host) -> u64 {
+fn time_appends(host: &mut Host) -> u64 {
     let begun = ran_ns();
     for _ in 0..60 {
         host.write((0..64).map(|number| Host::append(&path(number), Bytes::from_static(&[1; 256]))));
@@ -136,7 +136,7 @@ fn work(host: &mut Host) -> u64 {
 /// On another server, 300 parallel creates took 4 ms each, one after another.
 #[test]
 fn concurrent_creates_share_one_sync() {
-    let _alone = alone();
+    let _guard = run_exclusively();
     let directory = tempfile::tempdir().expect("a directory");
     let mut host = Host::open(directory.path(), &CountingDisk::default());
     let creates: Vec<_> = (0..300).map(|number| host.create(&path(number), b"x")).collect();

@@ -90,7 +90,7 @@ fn backed_up(runtime: &Runtime) -> (SimDisk, Arc<dyn Disk>) {
     let node = open(&disk, Path::new("/data")).expect("opens");
     let handle = node.handle();
     runtime.block_on(fill(&handle));
-    take(runtime, &handle, &*disk, Path::new("/backup"), None);
+    take_backup(runtime, &handle, &*disk, Path::new("/backup"), None);
     node.shutdown().expect("a clean end");
     (sim, disk)
 }
@@ -104,7 +104,7 @@ fn data_file(sim: &SimDisk) -> std::path::PathBuf {
     sim.files().into_iter().map(|(path, _)| path).find(in_backup).expect("a data file")
 }
 
-fn take(runtime: &Runtime, handle: &Handle, disk: &dyn Disk, to: &Path, since: Option<&Path>) -> (BackupPlan, u64) {
+fn take_backup(runtime: &Runtime, handle: &Handle, disk: &dyn Disk, to: &Path, since: Option<&Path>) -> (BackupPlan, u64) {
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
     let copied = copy(&plan, &Local { handle, id: &plan.id }, disk, to, since, &mut |_| {}).expect("copied");
     assert!(handle.end_backup(&plan.id) && !handle.end_backup(&plan.id));
@@ -113,13 +113,13 @@ fn take(runtime: &Runtime, handle: &Handle, disk: &dyn Disk, to: &Path, since: O
 }
 
 /// A backup source that writes to the node before each read.
-struct Busy<'a> {
+struct WritingSource<'a> {
     runtime: &'a Runtime,
     local: Local<'a>,
     reads: Cell<u32>,
 }
 
-impl Source for Busy<'_> {
+impl Source for WritingSource<'_> {
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, String> {
         self.reads.set(self.reads.get() + 1);
         self.runtime.block_on(async {
@@ -148,7 +148,7 @@ fn online_backup_includes_all_acknowledged_writes() {
     runtime.block_on(fill(&handle));
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
     assert_eq!(handle.status().backups, 1);
-    let source = Busy { runtime: &runtime, local: Local { handle: &handle, id: &plan.id }, reads: Cell::new(0) };
+    let source = WritingSource { runtime: &runtime, local: Local { handle: &handle, id: &plan.id }, reads: Cell::new(0) };
     let mut through = 0;
     let copied =
         copy(&plan, &source, &*disk, Path::new("/backup"), None, &mut |bytes| through = bytes).expect("copied");
@@ -187,9 +187,9 @@ fn incremental_backup_reuses_files_and_is_self_contained() {
     let handle = node.handle();
     runtime.block_on(fill(&handle));
     let (first, second) = (folder.path().join("first"), folder.path().join("second"));
-    take(&runtime, &handle, &*disk, &first, None);
+    take_backup(&runtime, &handle, &*disk, &first, None);
     runtime.block_on(append(&handle, "a", 7, 10));
-    let (plan, shared) = take(&runtime, &handle, &*disk, &second, Some(&first));
+    let (plan, shared) = take_backup(&runtime, &handle, &*disk, &second, Some(&first));
     let bytes: u64 = plan.files.iter().map(|file| file.bytes).sum();
     assert!(shared > 0 && shared < bytes, "{shared} of {bytes} bytes");
     node.shutdown().expect("a clean end");
@@ -217,7 +217,7 @@ fn changed_file_with_same_name_and_length_is_copied_again() {
             append(&handle, "a", fill, 100_000).await;
         });
         let backup = folder.path().join(format!("backup-{fill}"));
-        take(&runtime, &handle, &*disk, &backup, backups.last().map(std::path::PathBuf::as_path));
+        take_backup(&runtime, &handle, &*disk, &backup, backups.last().map(std::path::PathBuf::as_path));
         backups.push(backup);
         node.shutdown().expect("a clean end");
     }
@@ -261,9 +261,9 @@ fn restore_rejects_missing_files_and_existing_data() {
 }
 
 /// A backup source that fails after two reads.
-struct Broken<'a>(Local<'a>, Cell<u32>);
+struct FailingSource<'a>(Local<'a>, Cell<u32>);
 
-impl Source for Broken<'_> {
+impl Source for FailingSource<'_> {
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, String> {
         self.1.set(self.1.get() + 1);
         if self.1.get() > 2 { Err("no answer".to_owned()) } else { self.0.read(path, offset, length) }
@@ -282,7 +282,7 @@ fn interrupted_copy_and_ended_backup_are_unusable() {
     let handle = node.handle();
     runtime.block_on(fill(&handle));
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
-    let broken = Broken(Local { handle: &handle, id: &plan.id }, Cell::new(0));
+    let broken = FailingSource(Local { handle: &handle, id: &plan.id }, Cell::new(0));
     let refused = copy(&plan, &broken, &*disk, Path::new("/backup"), None, &mut |_| {});
     assert!(matches!(refused, Err(CopyError::Source { .. })), "{refused:?}");
     assert!(matches!(verify(&disk, Path::new("/backup"), &mut |_| {}), Err(ManifestError::Missing(_))));
@@ -354,18 +354,18 @@ fn a_file_of_the_disk_is_left_as_it_is_by_a_check() {
 }
 
 /// Stream paths that cover both groups.
-fn spread() -> impl Iterator<Item = String> {
+fn paths_in_both_groups() -> impl Iterator<Item = String> {
     (0..12).map(|number| format!("spread-{number}"))
 }
 
 /// A data directory with streams in both groups, one of them corrupt, and a backup without that group.
-fn backed_up_in_part(runtime: &Runtime, corrupt: &str) -> (Arc<dyn Disk>, BackupPlan) {
+fn partial_backup(runtime: &Runtime, corrupt: &str) -> (Arc<dyn Disk>, BackupPlan) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let node = open(&disk, Path::new("/data")).expect("opens");
     runtime.block_on(async {
         fill(&node.handle()).await;
-        for path in spread() {
+        for path in paths_in_both_groups() {
             create(&node.handle(), &path).await;
             append(&node.handle(), &path, 5, 5_000).await;
         }
@@ -394,7 +394,7 @@ fn backed_up_in_part(runtime: &Runtime, corrupt: &str) -> (Arc<dyn Disk>, Backup
 #[test]
 fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
     let runtime = runtime();
-    let (disk, plan) = backed_up_in_part(&runtime, "g0");
+    let (disk, plan) = partial_backup(&runtime, "g0");
     let [absent] = &plan.absent[..] else { panic!("{:?}", plan.absent) };
     assert!(absent.group == "g0" && absent.why.contains("cannot open its store"), "{absent:?}");
     let verified = verify(&disk, Path::new("/backup"), &mut |_| {}).expect("a manifest");
@@ -410,7 +410,7 @@ fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
     let handle = node.handle();
     let (mut complete, mut refused) = (0, 0);
     assert!(matches!(handle.status().groups[0].state, GroupState::Damaged(_)), "a group that is not there serves");
-    for path in spread() {
+    for path in paths_in_both_groups() {
         match runtime.block_on(handle.head(&path)) {
             Ok(head) => {
                 assert!(head.is_ok(), "{path}");
@@ -430,7 +430,7 @@ fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
 #[test]
 fn backup_without_control_group_restores_streams_without_keys() {
     let runtime = runtime();
-    let (disk, plan) = backed_up_in_part(&runtime, "control");
+    let (disk, plan) = partial_backup(&runtime, "control");
     assert_eq!(plan.absent.iter().map(|absent| absent.group.as_str()).collect::<Vec<_>>(), ["control"]);
     let again = Path::new("/again");
     restore(&disk, Path::new("/backup"), again, true, &mut SystemRandom, &mut |_| {}).expect("restored");

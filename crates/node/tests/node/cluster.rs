@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
-use highwater_node::cluster::NodeInfo;
+use highwater_node::handle::cluster::NodeInfo;
 use highwater_node::{Config, Durability, Handle, Node, ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::collections::BTreeMap;

@@ -6,7 +6,8 @@ use highwater_base::random::SplitMix;
 use highwater_disk::system::{SystemClock, SystemRandom};
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::backup::{Local, copy, restore, verify};
-use highwater_node::{ColdOptions, ColdStatus, Config, Handle, Node, OpenError, ReadRequest, Unavailable, restored};
+use highwater_node::data_dir::restore_marker;
+use highwater_node::{ColdOptions, ColdStatus, Config, Handle, Node, OpenError, ReadRequest, Unavailable};
 use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier, Folder};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
@@ -28,24 +29,24 @@ fn runtime() -> Runtime {
 struct FlakyStore {
     folder: Folder,
     /// 0: responds; 1: fails; 2: blocks until the value changes.
-    mood: AtomicU64,
+    mode: AtomicU64,
 }
 
 impl FlakyStore {
     fn new(disk: &SimDisk) -> Arc<Self> {
         disk.create_directory(Path::new("/cold")).expect("made");
-        Arc::new(Self { folder: Folder::new(Arc::new(disk.clone()), "/cold"), mood: AtomicU64::new(0) })
+        Arc::new(Self { folder: Folder::new(Arc::new(disk.clone()), "/cold"), mode: AtomicU64::new(0) })
     }
 
-    fn set(&self, mood: u64) {
-        self.mood.store(mood, Ordering::SeqCst);
+    fn set(&self, mode: u64) {
+        self.mode.store(mode, Ordering::SeqCst);
     }
 
-    fn answers(&self) -> Result<(), ColdError> {
-        while self.mood.load(Ordering::SeqCst) == 2 {
+    fn check_available(&self) -> Result<(), ColdError> {
+        while self.mode.load(Ordering::SeqCst) == 2 {
             std::thread::sleep(Duration::from_millis(5));
         }
-        match self.mood.load(Ordering::SeqCst) {
+        match self.mode.load(Ordering::SeqCst) {
             0 => Ok(()),
             _ => Err(ColdError::Unreachable("connection refused".to_owned())),
         }
@@ -54,15 +55,15 @@ impl FlakyStore {
 
 impl ColdTier for FlakyStore {
     fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
-        self.answers().and_then(|()| self.folder.put(name, bytes, next_chunk))
+        self.check_available().and_then(|()| self.folder.put(name, bytes, next_chunk))
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
-        self.answers().and_then(|()| self.folder.read(name, offset, length))
+        self.check_available().and_then(|()| self.folder.read(name, offset, length))
     }
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
-        self.answers().and_then(|()| self.folder.delete(name))
+        self.check_available().and_then(|()| self.folder.delete(name))
     }
 
     fn place(&self) -> String {
@@ -127,7 +128,7 @@ async fn check(handle: &Handle, path: &str, chunks: usize) {
     }
 }
 
-fn cold(handle: &Handle) -> ColdStatus {
+fn cold_status(handle: &Handle) -> ColdStatus {
     handle.status().object_store.expect("there is one")
 }
 
@@ -135,7 +136,7 @@ fn cold(handle: &Handle) -> ColdStatus {
 fn wait(handle: &Handle, what: &str, condition: impl Fn(&ColdStatus) -> bool) -> ColdStatus {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
-        let status = cold(handle);
+        let status = cold_status(handle);
         if condition(&status) {
             return status;
         }
@@ -286,7 +287,7 @@ fn restored_directory_leaves_newer_objects_untouched() {
     let node = open(&disk, "/data", &tier).expect("opens");
     runtime.block_on(fill(&node.handle(), "a"));
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
-    let generation = cold(&node.handle()).life;
+    let generation = cold_status(&node.handle()).life;
     node.shutdown().expect("a clean end");
     // Copy the directory, then keep writing to the original.
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with("/data")) {
@@ -300,10 +301,10 @@ fn restored_directory_leaves_newer_objects_untouched() {
     node.shutdown().expect("a clean end");
     let newer = objects(&disk);
 
-    restored::mark(&disk, Path::new("/copy"), &mut SplitMix::new(3)).expect("marked");
+    restore_marker::mark(&disk, Path::new("/copy"), &mut SplitMix::new(3)).expect("marked");
     let node = open(&disk, "/copy", &tier).expect("opens");
     let handle = node.handle();
-    assert_ne!(cold(&handle).life, generation, "the copy has its own generation ID");
+    assert_ne!(cold_status(&handle).life, generation, "the copy has its own generation ID");
     runtime.block_on(async {
         check(&handle, "a", CHUNKS.into()).await;
         let delete = Operation::Delete { incarnation: None };
@@ -311,11 +312,11 @@ fn restored_directory_leaves_newer_objects_untouched() {
         fill(&handle, "c").await;
     });
     wait(&handle, "it to move files of its own", |status| status.moved_files >= 2);
-    let own = cold(&handle).life;
+    let own = cold_status(&handle).life;
     node.shutdown().expect("a clean end");
     // The marker is consumed, and the generation ID stays.
     let node = open(&disk, "/copy", &tier).expect("opens again");
-    assert_eq!(cold(&node.handle()).life, own);
+    assert_eq!(cold_status(&node.handle()).life, own);
     node.shutdown().expect("a clean end");
     let after = objects(&disk);
     assert!(newer.iter().all(|object| after.contains(object)), "every object of the newer generation is unchanged");

@@ -6,7 +6,7 @@ use highwater_control::{CreateKey, KeyId, Operation, Outcome, Rejection, Scope, 
 use highwater_disk::{Disk, OpenMode};
 use highwater_node::api::GroupState;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{ControlAnswer, Durability};
 use std::path::Path;
 use std::sync::Arc;

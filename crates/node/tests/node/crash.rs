@@ -3,7 +3,7 @@
 //! Afterwards every acknowledged write is present with its receipt, an unacknowledged write is either complete or
 //! absent and can be retried, and a deleted stream stays deleted.
 
-use crate::harness::{Host, Written, create, delete, keyed, receipt};
+use crate::harness::{Host, WriteResult, create, delete, keyed, receipt};
 use highwater_base::Incarnation;
 use highwater_stream::{Operation, Outcome, Receipt, StreamRejection};
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ impl Model {
 /// Runs the script from step `from` until a step gets no response, and returns that step.
 fn run(host: &mut Host, from: usize, model: &mut Model) -> usize {
     for (number, step) in SCRIPT.iter().enumerate().skip(from) {
-        let token = host.issue();
+        let token = host.new_incarnation();
         let Some((path, operation)) = operation(*step, token) else {
             host.node().checkpoint();
             if host.disk.stopped() {
@@ -133,14 +133,14 @@ fn check(host: &mut Host, model: &Model, unanswered: Option<Step>, what: &str) {
             |step| !matches!(step, Step::Append(p, ..) | Step::Close(p, _) | Step::Delete(p) if p == *path),
         );
         if newest {
-            repeat(host, path, kept, what);
+            assert_deduplicated(host, path, kept, what);
         }
     }
 }
 
-fn repeat(host: &mut Host, path: &str, kept: &Receipt, what: &str) {
+fn assert_deduplicated(host: &mut Host, path: &str, kept: &Receipt, what: &str) {
     let bytes = body(path, kept.seq, usize::try_from(kept.next.since(kept.start)).expect("small"));
-    let again: Written = host.write(path, keyed(Some(("p", kept.epoch, kept.seq)), &bytes, kept.closed_stream));
+    let again: WriteResult = host.write(path, keyed(Some(("p", kept.epoch, kept.seq)), &bytes, kept.closed_stream));
     let again = again.unwrap_or_else(|error| panic!("{what}: {path}: {error}"));
     assert_eq!(again.result, Ok(Outcome::Repeated(kept.clone())), "{what}: {path}");
 }

@@ -276,7 +276,7 @@ fn delete_reclaims_space_on_a_full_disk() {
     let (in_0, in_1) = two_groups();
     let used = host.disk.used_bytes();
     assert_eq!(host.write(&in_1, append(b"x")), Err(Unavailable::WalDiskPressure));
-    host.done(&in_0, delete());
+    host.write_ok(&in_0, delete());
     for _ in 0..20 {
         host.node().pass(1_100);
         host.node().checkpoint();
@@ -440,7 +440,7 @@ fn wal_corruption_at_runtime_stops_only_its_group() {
 fn two_groups() -> (String, String) {
     let path_in = |group: u32| {
         let mut paths = (0..).map(|i| format!("stream-{i}"));
-        paths.find(|path| highwater_node::route::group_of(path, 2).0 == group).expect("one of them")
+        paths.find(|path| highwater_node::api::route::group_of(path, 2).0 == group).expect("one of them")
     };
     (path_in(0), path_in(1))
 }

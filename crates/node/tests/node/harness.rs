@@ -4,15 +4,15 @@ use bytes::Bytes;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_disk::{Disk, SimDisk};
-use highwater_node::config::Config;
+use highwater_node::Config;
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{OpenError, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use highwater_stream::{Append, Create, Head, Operation, Outcome, ProducerKey, ReadFrom, Receipt, StreamRejection};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub type Written = Result<WriteAnswer, Unavailable>;
+pub type WriteResult = Result<WriteAnswer, Unavailable>;
 pub type Read = Result<Result<ReadAnswer, StreamRejection>, Unavailable>;
 
 /// A machine with a disk, and a node on it while it runs.
@@ -61,7 +61,7 @@ impl Host {
     }
 
     /// A host on a disk that was used before.
-    pub fn on(disk: SimDisk, seed: u64) -> Self {
+    pub fn with_disk(disk: SimDisk, seed: u64) -> Self {
         Self { disk, ..Self::new(seed) }
     }
 
@@ -112,7 +112,7 @@ impl Host {
         self.token
     }
 
-    pub fn issue(&mut self) -> Incarnation {
+    pub fn new_incarnation(&mut self) -> Incarnation {
         Incarnation::issue(&mut self.random)
     }
 
@@ -150,7 +150,7 @@ impl Host {
         self.answers.remove(&token)
     }
 
-    pub fn try_write(&mut self, path: &str, operation: Operation) -> Option<Written> {
+    pub fn try_write(&mut self, path: &str, operation: Operation) -> Option<WriteResult> {
         let (token, input) = self.proposal(path, operation);
         match self.request(token, input)? {
             Answer::Write(answer) => Some(answer),
@@ -158,17 +158,17 @@ impl Host {
         }
     }
 
-    pub fn write(&mut self, path: &str, operation: Operation) -> Written {
+    pub fn write(&mut self, path: &str, operation: Operation) -> WriteResult {
         self.try_write(path, operation).expect("a write is answered once it is synced")
     }
 
-    pub fn done(&mut self, path: &str, operation: Operation) -> Outcome {
+    pub fn write_ok(&mut self, path: &str, operation: Operation) -> Outcome {
         self.write(path, operation).expect("the node serves").result.expect("the machine takes it")
     }
 
     pub fn create(&mut self, path: &str) -> Incarnation {
-        let new_incarnation = self.issue();
-        match self.done(path, create(new_incarnation, b"")) {
+        let new_incarnation = self.new_incarnation();
+        match self.write_ok(path, create(new_incarnation, b"")) {
             Outcome::Created(created) => created.incarnation,
             other => panic!("{path} was there: {other:?}"),
         }
@@ -188,7 +188,7 @@ impl Host {
     }
 
     pub fn append(&mut self, path: &str, body: &[u8]) -> (Offset, Offset) {
-        match self.done(path, append(body)) {
+        match self.write_ok(path, append(body)) {
             Outcome::Appended { start, next, .. } => (start, next),
             other => panic!("an append was answered with {other:?}"),
         }

@@ -7,8 +7,8 @@ use crate::harness::{Host, append, config, keyed, receipt};
 use highwater_base::random::SplitMix;
 use highwater_base::{Offset, limits};
 use highwater_disk::Disk;
-use highwater_node::config::Config;
-use highwater_node::restored::{self, Mark};
+use highwater_node::Config;
+use highwater_node::data_dir::restore_marker::{self, Mark};
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_node::{GroupState, ReadRequest, Unavailable};
 use highwater_stream::{Append, Operation, Outcome, ReadFrom, StreamRejection};
@@ -17,14 +17,14 @@ use std::path::Path;
 const DATA: &str = "/data";
 
 fn mark(host: &Host, seed: u64) {
-    restored::mark(&host.disk, Path::new(DATA), &mut SplitMix::new(seed)).expect("a stopped server's directory");
+    restore_marker::mark(&host.disk, Path::new(DATA), &mut SplitMix::new(seed)).expect("a stopped server's directory");
 }
 
-fn marked(host: &Host) -> bool {
+fn has_restore_marker(host: &Host) -> bool {
     Mark::read(&host.disk, Path::new(DATA)).expect("readable").is_some()
 }
 
-fn tokened(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Result<Outcome, StreamRejection> {
+fn append_with_incarnation(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Result<Outcome, StreamRejection> {
     let Operation::Append(append) = keyed(Some(("owner", 1, seq)), format!("write {seq}").as_bytes(), false) else {
         panic!("an append")
     };
@@ -40,36 +40,36 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
     let mut host = Host::serving(1);
     let token = host.create("db");
     for seq in 0..3 {
-        assert!(tokened(&mut host, token, seq).is_ok());
+        assert!(append_with_incarnation(&mut host, token, seq).is_ok());
     }
     let copy = host.disk.fork(77);
     let kept = host.head("db").expect("there").next;
     for seq in 3..6 {
-        assert!(tokened(&mut host, token, seq).is_ok());
+        assert!(append_with_incarnation(&mut host, token, seq).is_ok());
     }
     let lost = host.head("db").expect("there").next;
     assert!(lost > kept);
     // Replace the newer directory with the copy.
-    let mut host = Host::on(copy, 2);
+    let mut host = Host::with_disk(copy, 2);
     mark(&host, 7);
     host.open().expect("it recovers");
     let head = host.head("db").expect("there");
     assert_ne!(head.incarnation, token);
     assert_eq!((head.next, head.previous), (kept, Some((token, kept))));
     assert_eq!(
-        tokened(&mut host, token, 6),
+        append_with_incarnation(&mut host, token, 6),
         Err(StreamRejection::IncarnationMismatch { current: Some(head.incarnation) })
     );
     // With the new incarnation ID, a retry of a surviving write gets its receipt. Later sequence numbers are rejected,
     // because the epoch is closed at the last surviving write.
-    let again = tokened(&mut host, head.incarnation, 2).expect("a repeat");
+    let again = append_with_incarnation(&mut host, head.incarnation, 2).expect("a repeat");
     assert!(receipt(&again).is_some_and(|(receipt, repeat)| repeat && receipt.next == kept));
     for seq in [3, 6] {
-        let fenced = tokened(&mut host, head.incarnation, seq);
+        let fenced = append_with_incarnation(&mut host, head.incarnation, seq);
         let Err(StreamRejection::EpochClosedByHistory { closed }) = fenced else { panic!("{fenced:?}") };
         assert_eq!((closed.epoch, closed.last_seq), (1, 2));
     }
-    assert!(!marked(&host), "the mark is gone once every group has its history");
+    assert!(!has_restore_marker(&host), "the mark is gone once every group has its history");
 }
 
 #[test]
@@ -100,13 +100,13 @@ fn restoring_a_backup_twice_gives_distinct_incarnation_ids() {
     let copy = host.disk.fork(77);
     host.open().expect("it recovers");
     let first = host.head("db").expect("there").incarnation;
-    host.done("db", append(b"in the first"));
-    let mut host = Host::on(copy, 5);
+    host.write_ok("db", append(b"in the first"));
+    let mut host = Host::with_disk(copy, 5);
     mark(&host, 12);
     host.open().expect("it recovers");
     let second = host.head("db").expect("there").incarnation;
     assert_ne!(first, second);
-    host.done("db", append(b"in the second"));
+    host.write_ok("db", append(b"in the second"));
 }
 
 /// Cuts the power during the first start after a restore. The history event is recorded once, before anything is
@@ -129,7 +129,7 @@ fn a_crash_while_the_history_is_recorded_leaves_one_event() {
         assert_ne!(head.incarnation, token, "after {steps} steps");
         assert_eq!(head.previous, Some((token, Offset(0))));
         assert!(host.node().core().status().iter().all(|group| group.history_events == 1), "after {steps} steps");
-        assert!(!marked(&host));
+        assert!(!has_restore_marker(&host));
     }
 }
 
@@ -175,7 +175,7 @@ fn marker_stays_while_a_group_is_corrupt() {
     let states: Vec<_> = host.node().core().status().into_iter().map(|group| group.state).collect();
     assert!(matches!(states[0], GroupState::Damaged(_)) && states[1] == GroupState::Serving, "{states:?}");
     assert!(host.node().core().history_pending());
-    assert!(marked(&host), "for the group that has not recorded it");
+    assert!(has_restore_marker(&host), "for the group that has not recorded it");
     assert!(host.node().core().ready(), "what can serve, serves");
 }
 

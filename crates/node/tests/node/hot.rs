@@ -14,19 +14,19 @@ fn path(number: usize) -> String {
 }
 
 /// A host with streams of which none is in memory.
-fn cold(seed: u64) -> Host {
+fn host_with_evicted_streams(seed: u64) -> Host {
     let mut host = Host::with(seed, config_cold());
     host.open().expect("an empty disk is initialised");
     for number in 0..STREAMS {
         host.create(&path(number));
         host.append(&path(number), path(number).as_bytes());
     }
-    chill(&mut host);
+    evict_all(&mut host);
     host
 }
 
 /// Checkpoints both groups, and lets every stream be evicted from memory.
-fn chill(host: &mut Host) {
+fn evict_all(host: &mut Host) {
     for group in 0..2 {
         let token = host.token();
         let pin = Input::Pin { token, group: highwater_base::GroupId(group) };
@@ -35,11 +35,11 @@ fn chill(host: &mut Host) {
         assert!(matches!(host.answer(token), Some(Answer::Pin(Ok(_)))));
     }
     host.pass(500);
-    assert_eq!(hot(host).streams, 0, "{:?}", hot(host));
+    assert_eq!(cache_status(host).streams, 0, "{:?}", cache_status(host));
 }
 
 /// What all groups have in memory.
-fn hot(host: &mut Host) -> HotStatus {
+fn cache_status(host: &mut Host) -> HotStatus {
     host.node().core().status().iter().fold(HotStatus::default(), |sum, group| HotStatus {
         streams: sum.streams + group.hot.streams,
         bytes: sum.bytes + group.hot.bytes,
@@ -55,41 +55,41 @@ fn streams(host: &mut Host) -> u64 {
 
 #[test]
 fn evicted_stream_is_read_written_deleted_and_recreated() {
-    let mut host = cold(1);
+    let mut host = host_with_evicted_streams(1);
     assert_eq!(streams(&mut host), STREAMS as u64, "they are counted all the same");
     for restart in [false, true] {
         if restart {
             host.power_off();
             host.open().expect("what was synced is there");
-            assert_eq!(hot(&mut host).streams, 0, "a restart respects the cache budget");
+            assert_eq!(cache_status(&mut host).streams, 0, "a restart respects the cache budget");
         }
-        let before = hot(&mut host).loads;
+        let before = cache_status(&mut host).loads;
         for number in (0..STREAMS).step_by(7) {
             let path = path(number);
             assert_eq!(host.content(&path).map(|bytes| bytes.starts_with(path.as_bytes())), Some(true));
             let end = host.head(&path).expect("it is there").next;
             assert_eq!(host.append(&path, b"more").0, end);
-            let again = host.issue();
-            assert!(matches!(host.done(&path, create(again, b"")), Outcome::Matched(_)));
+            let again = host.new_incarnation();
+            assert!(matches!(host.write_ok(&path, create(again, b"")), Outcome::Matched(_)));
         }
-        assert!(hot(&mut host).loads > before, "{:?}", hot(&mut host));
+        assert!(cache_status(&mut host).loads > before, "{:?}", cache_status(&mut host));
         assert_eq!(host.head("bucket/none"), Err(StreamRejection::StreamNotFound));
-        chill(&mut host);
+        evict_all(&mut host);
     }
-    host.done(&path(3), delete());
+    host.write_ok(&path(3), delete());
     assert_eq!(host.head(&path(3)), Err(StreamRejection::StreamNotFound));
-    chill(&mut host);
+    evict_all(&mut host);
     assert_eq!(host.content(&path(3)), None, "it does not come back from the index");
     host.create(&path(3));
     assert_eq!(host.content(&path(3)), Some(Vec::new()));
-    chill(&mut host);
+    evict_all(&mut host);
     assert_eq!((host.content(&path(3)), streams(&mut host)), (Some(Vec::new()), STREAMS as u64));
 }
 
 /// Requests for one stream complete in order, and another stream does not wait for them.
 #[test]
 fn requests_waiting_for_a_load_keep_their_order() {
-    let mut host = cold(2);
+    let mut host = host_with_evicted_streams(2);
     host.node().hold_loads(true);
     let (first, one) = host.proposal(&path(5), append(b"one"));
     let (second, two) = host.proposal(&path(5), append(b"two"));
@@ -123,7 +123,7 @@ fn requests_waiting_for_a_load_keep_their_order() {
 /// The records that a write needs start loading before its entry is durable.
 #[test]
 fn a_write_looks_its_stream_up_while_the_log_is_synced() {
-    let mut host = cold(3);
+    let mut host = host_with_evicted_streams(3);
     host.node().hold_loads(true);
     let (token, input) = host.proposal(&path(8), append(b"more"));
     host.node().turn([input]);
@@ -137,9 +137,9 @@ fn a_write_looks_its_stream_up_while_the_log_is_synced() {
 
 #[test]
 fn evicted_streams_snapshot_is_served_replaced_and_deleted() {
-    let mut host = cold(4);
+    let mut host = host_with_evicted_streams(4);
     let publish = |host: &mut Host, offset: u64| {
-        let part = host.issue();
+        let part = host.new_incarnation();
         highwater_stream::Operation::PublishSnapshot(PublishSnapshot {
             incarnation: None,
             offset: Offset(offset),
@@ -151,14 +151,14 @@ fn evicted_streams_snapshot_is_served_replaced_and_deleted() {
     };
     for offset in [1, 3, 5] {
         let operation = publish(&mut host, offset);
-        host.done(&path(9), operation);
-        chill(&mut host);
+        host.write_ok(&path(9), operation);
+        evict_all(&mut host);
         let head = host.head(&path(9)).expect("it is there");
         assert_eq!(head.snapshot.map(|snapshot| snapshot.offset), Some(Offset(offset)));
     }
-    chill(&mut host);
-    host.done(&path(9), delete());
-    chill(&mut host);
+    evict_all(&mut host);
+    host.write_ok(&path(9), delete());
+    evict_all(&mut host);
     assert_eq!(host.head(&path(9)), Err(StreamRejection::StreamNotFound));
     assert!(host.node().scrub().faults.is_empty());
     host.power_off();
@@ -169,7 +169,7 @@ fn evicted_streams_snapshot_is_served_replaced_and_deleted() {
 /// A failed index read is retried, at once and then after a delay. The waiting request sees no error.
 #[test]
 fn an_index_that_could_not_be_read_is_read_again() {
-    let mut host = cold(5);
+    let mut host = host_with_evicted_streams(5);
     host.disk.fail_next(Operation::Read, "index");
     assert!(host.head(&path(2)).is_ok());
     host.disk.fail(Operation::Read, "index", 0, 3, EIO);
@@ -183,7 +183,7 @@ fn an_index_that_could_not_be_read_is_read_again() {
 /// An unreadable index stops its group, so that no response is based on whatever happens to be in memory.
 #[test]
 fn unreadable_index_stops_the_group_with_a_reason() {
-    let mut host = cold(6);
+    let mut host = host_with_evicted_streams(6);
     let (token, write) = host.proposal(&path(1), append(b"more"));
     host.disk.fail(Operation::Read, "index", 0, u64::MAX, EIO);
     assert!(host.request(token, write).is_none());

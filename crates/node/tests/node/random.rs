@@ -40,14 +40,14 @@ impl World {
         match (self.random.below(20), self.streams.contains_key(path)) {
             (0..=11, true) => self.append(path),
             (0..=11, false) => {
-                self.until_answered(path, |host| {
-                    let token = host.issue();
+                self.write_with_retries(path, |host| {
+                    let token = host.new_incarnation();
                     create(token, b"")
                 });
                 self.streams.insert(path, Stream::default());
             }
             (12, true) => {
-                self.until_answered(path, |_| delete());
+                self.write_with_retries(path, |_| delete());
                 self.streams.remove(path);
             }
             (12 | 13, _) => self.read(path),
@@ -72,14 +72,14 @@ impl World {
         let fill = self.random.next_u64() as u8;
         let body: Vec<u8> = (0..length.max(1)).map(|i| fill ^ (i as u8)).collect();
         let seq = self.streams[path].seq;
-        self.until_answered(path, |_| keyed(Some(("p", 1, seq)), &body, false));
+        self.write_with_retries(path, |_| keyed(Some(("p", 1, seq)), &body, false));
         let stream = self.streams.get_mut(path).expect("it is there");
         stream.bytes.extend(body);
         stream.seq += 1;
     }
 
     /// Retries a write across crashes and full disks until it gets a definite response.
-    fn until_answered(&mut self, path: &str, operation: impl Fn(&mut Host) -> Operation) {
+    fn write_with_retries(&mut self, path: &str, operation: impl Fn(&mut Host) -> Operation) {
         for attempt in 0..20 {
             let operation = operation(&mut self.host);
             let deletes = matches!(operation, Operation::Delete { .. });

@@ -2,7 +2,7 @@
 
 use crate::harness::{Host, config, create, delete, keyed};
 use highwater_base::{Offset, limits};
-use highwater_node::config::Config;
+use highwater_node::Config;
 use highwater_node::shard::{Answer, Input};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use highwater_stream::{ReadFrom, StreamRejection};
@@ -113,7 +113,7 @@ fn a_waiting_reader_is_woken_by_the_end_of_its_stream() {
     let mut host = Host::serving(1);
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
-    host.done("s", keyed(None, b"", true));
+    host.write_ok("s", keyed(None, b"", true));
     let answer = woken(&mut host, token).expect("readable");
     assert!(answer.closed && answer.body.is_empty() && !answer.timed_out);
     // A read at the tail of a closed stream does not wait.
@@ -126,13 +126,13 @@ fn waiting_reader_is_notified_of_deletion_or_recreation() {
     let mut host = Host::serving(1);
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
-    host.done("s", delete());
+    host.write_ok("s", delete());
     assert_eq!(woken(&mut host, token), Err(StreamRejection::StreamNotFound));
 
     host.create("s");
     let token = wait(&mut host, waiting("s", ReadFrom::Start, 1_000));
     let (_, gone) = host.proposal("s", delete());
-    let incarnation = host.issue();
+    let incarnation = host.new_incarnation();
     let (_, back) = host.proposal("s", create(incarnation, b"other"));
     host.node().turn([gone, back]);
     host.node().sync();
@@ -181,7 +181,7 @@ fn a_read_sees_every_write_that_was_answered_before_it() {
 fn early_response_needs_no_request_body() {
     let mut host = Host::serving(1);
     let incarnation = host.create("s");
-    host.done("s", keyed(Some(("p", 1, 0)), b"body", false));
+    host.write_ok("s", keyed(Some(("p", 1, 0)), b"body", false));
     let Some(key) = (match keyed(Some(("p", 1, 0)), b"body", false) {
         highwater_stream::Operation::Append(append) => append.producer,
         _ => None,

@@ -25,7 +25,7 @@ impl Workload<'_> {
                 self.streams.insert(path, Vec::new());
             }
             (0, true) => {
-                assert_eq!(self.host.done(&path, delete()), Outcome::Deleted);
+                assert_eq!(self.host.write_ok(&path, delete()), Outcome::Deleted);
                 self.streams.remove(&path);
             }
             (1, true) => {
@@ -46,7 +46,7 @@ impl Workload<'_> {
     }
 
     /// Submits an append without syncing it, before the caller cuts the power. Returns its path and body.
-    fn last_words(&mut self) -> Option<(String, Vec<u8>)> {
+    fn append_unsynced(&mut self) -> Option<(String, Vec<u8>)> {
         let path = self.streams.keys().next().cloned()?;
         let body = self.body(255);
         let (token, input) = self.host.proposal(&path, append(&body));
@@ -69,7 +69,7 @@ fn wal_rollover_and_power_loss_neither_lose_nor_resurrect_data() {
             for step in 0..40 {
                 workload.step(step);
             }
-            let unacknowledged = workload.last_words();
+            let unacknowledged = workload.append_unsynced();
             rolled += host.node().log_bytes() / host.config.wal_segment_bytes;
             host.power_off();
             host.open().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -104,7 +104,7 @@ fn three_hundred_streams_created_at_once_share_their_syncs() {
     let mut host = Host::serving(5);
     let inputs: Vec<_> = (0..300)
         .map(|number| {
-            let token = host.issue();
+            let token = host.new_incarnation();
             host.proposal(&format!("new/{number}"), create(token, b"")).1
         })
         .collect();

@@ -87,8 +87,8 @@ fn background_scrub_reports_progress_and_corruption() {
         let stream = fault.stream.clone().expect("named");
         let refused = handle.read(read(&stream, 0)).await.expect_err("corrupt bytes are not served");
         assert!(matches!(&refused, Unavailable::StoredBytesDamaged(why) if why.contains("data-00000001")), "{refused}");
-        let sound = handle.read(read(&stream, 70_000)).await.expect("serves").expect("readable");
-        assert_eq!(sound.body[..], [7; 60_000]);
+        let intact = handle.read(read(&stream, 70_000)).await.expect("serves").expect("readable");
+        assert_eq!(intact.body[..], [7; 60_000]);
         let other = if stream == "hit" { "spared" } else { "hit" };
         assert!(handle.read(read(other, 0)).await.expect("serves").is_ok());
     });
@@ -179,9 +179,9 @@ fn long_read_is_split_at_blocks_and_reports_corruption() {
             .await
             .expect_err("an answer that could not be ended does not begin");
         assert!(matches!(reported, Unavailable::StoredBytesDamaged(_)), "{reported}");
-        let sound =
+        let intact =
             handle.read_begun(ReadRequest { length_max: BLOCK, ..read("s", 0) }, BLOCK, ClientId::UNMETERED).await;
-        assert!(sound.expect("serves").is_ok(), "what is sound is still served");
+        assert!(intact.expect("serves").is_ok(), "what is sound is still served");
     });
     node.shutdown().expect("a clean end");
 }

@@ -16,8 +16,8 @@ fn one_group() -> Config {
 }
 
 fn stage(host: &mut Host, body: &[u8]) -> Incarnation {
-    let part = host.issue();
-    match host.done("s", Operation::StagePart { incarnation: None, part, body: Bytes::copy_from_slice(body) }) {
+    let part = host.new_incarnation();
+    match host.write_ok("s", Operation::StagePart { incarnation: None, part, body: Bytes::copy_from_slice(body) }) {
         Outcome::PartStaged { part, .. } => part,
         other => panic!("{other:?}"),
     }
@@ -97,9 +97,9 @@ fn replacing_a_snapshot_removes_only_its_parts() {
     host.create("filler");
     host.append("s", &[7; 1000]);
     let parts: Vec<Incarnation> = (0..3).map(|number| stage(&mut host, &[number; 50_000])).collect();
-    host.done("s", publish(vec![parts[0], parts[1]], 10, 1));
+    host.write_ok("s", publish(vec![parts[0], parts[1]], 10, 1));
     settle(&mut host);
-    host.done("s", publish(vec![parts[2]], 20, 2));
+    host.write_ok("s", publish(vec![parts[2]], 20, 2));
     for when in ["at once", "after a checkpoint", "after a crash"] {
         match when {
             "after a checkpoint" => drop(settle(&mut host)),
@@ -132,12 +132,12 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
     // The rounds whose snapshot and whose retention were acknowledged.
     let workload = |host: &mut Host, reached: &mut (u64, u64)| -> Option<()> {
         host.open().ok()?;
-        let token = host.issue();
+        let token = host.new_incarnation();
         host.try_write("s", create(token, b""))?.ok()?;
         for round in 1..5u64 {
             let operation = crate::harness::append(&[round as u8; 30_000]);
             host.try_write("s", operation)?.ok()?;
-            let part = host.issue();
+            let part = host.new_incarnation();
             let body = Bytes::from(vec![round as u8; 20_000]);
             host.try_write("s", Operation::StagePart { incarnation: None, part, body })?.ok()?;
             host.try_write("s", publish(vec![part], round * 10_000, round as u8))?.ok()?;

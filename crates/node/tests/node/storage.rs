@@ -63,7 +63,7 @@ fn corruption_is_located_and_fails_only_affected_reads() {
     let answer = host.try_read(request).expect("answered").expect("serves").expect("readable");
     assert_eq!(&answer.body[..], b"more");
     // Deleting the stream clears the fault.
-    host.done(&hit, delete());
+    host.write_ok(&hit, delete());
     settle(&mut host);
     for path in ["hit", "spared", "elsewhere"].into_iter().filter(|path| *path != hit) {
         (0..3).for_each(|_| {
@@ -109,13 +109,13 @@ fn disk_usage_stays_proportional_to_live_data() {
             let path = path.clone();
             *bytes += length;
             written += length;
-            host.done(&path, append(&vec![round as u8; length as usize]));
+            host.write_ok(&path, append(&vec![round as u8; length as usize]));
         }
         while alive.len() > 12 {
             // The oldest streams are never deleted, so that reclaiming their files needs compaction.
             let index = 3 + random.next_u64() as usize % (alive.len() - 3);
             let (path, _) = alive.remove(index);
-            host.done(&path, delete());
+            host.write_ok(&path, delete());
         }
         settle(&mut host);
         if round > 60 {

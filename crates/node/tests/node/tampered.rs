@@ -10,7 +10,7 @@ use highwater_node::shard::{Answer, Input};
 use highwater_stream::ReadFrom;
 
 /// The bytes that a reader gets; `None` if the node reports a fault.
-fn served(host: &mut Host) -> Option<usize> {
+fn readable_bytes(host: &mut Host) -> Option<usize> {
     host.open().ok()?;
     let mut length = 0;
     loop {
@@ -40,10 +40,10 @@ fn no_deleted_truncated_or_rolled_back_file_shortens_a_stream_silently() {
     host.kill();
     let mut outcomes = [0, 0];
     tamper::each(&host.disk.files(), &older, |case, disk| {
-        let mut host = Host::on(disk, 2);
+        let mut host = Host::with_disk(disk, 2);
         // The first start must not erase the evidence.
         for start in 1..=2 {
-            let length = served(&mut host);
+            let length = readable_bytes(&mut host);
             assert!(matches!(length, None | Some(180_010)), "{case}, start {start}: {length:?}");
             outcomes[usize::from(length.is_some())] += 1;
             host.kill();

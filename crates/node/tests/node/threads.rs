@@ -409,23 +409,23 @@ fn full_disk_rejects_appends_until_a_delete_frees_space() {
 /// Once armed, panics on the named thread: either in the clock, which the shard reads in every iteration, or in a disk
 /// operation under a path.
 #[derive(Clone)]
-struct Planted {
+struct PanicInjector {
     thread: &'static str,
     armed: Arc<AtomicBool>,
 }
 
-impl Planted {
-    fn meet(&self) {
+impl PanicInjector {
+    fn panic_if_armed(&self) {
         if self.armed.load(Ordering::Relaxed) && std::thread::current().name() == Some(self.thread) {
             panic!("a planted panic on the thread {}", self.thread);
         }
     }
 }
 
-impl Clock for Planted {
+impl Clock for PanicInjector {
     /// Only the shard reads this clock. A caller also reads the monotonic one, before it enters the shard.
     fn wall(&self) -> Millis {
-        self.meet();
+        self.panic_if_armed();
         Millis(1)
     }
 
@@ -434,10 +434,10 @@ impl Clock for Planted {
     }
 }
 
-impl Watcher for Planted {
+impl Watcher for PanicInjector {
     fn before(&self, call: Call, _path: &Path, _bytes: u64) {
         if call != Call::Read {
-            self.meet();
+            self.panic_if_armed();
         }
     }
 }
@@ -447,16 +447,16 @@ const CALLER: &str = "tokio-rt-worker";
 
 /// Makes a thread panic while a write is in flight and a reader waits, and checks that the node reports the failure.
 /// `answered` means that the write may also succeed, or be rejected with `ApplyStopped`.
-fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
-    let planted = Planted { thread, armed: Arc::default() };
+fn check_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
+    let injector = PanicInjector { thread, armed: Arc::default() };
     let config = Config {
         wal_segment_bytes: 1 << 20,
         wal_bytes_max: 8 << 20,
         checkpoint_bytes: 1 << 10,
         ..Config::new("/data")
     };
-    let disk = Arc::new(WatchedDisk::new(SimDisk::new(1), Arc::new(planted.clone())));
-    let node = Node::open(config, disk, Arc::new(planted.clone()), Box::new(SystemRandom)).expect("opens");
+    let disk = Arc::new(WatchedDisk::new(SimDisk::new(1), Arc::new(injector.clone())));
+    let node = Node::open(config, disk, Arc::new(injector.clone()), Box::new(SystemRandom)).expect("opens");
     let handle = node.handle();
     let limit = Duration::from_secs(20);
     runtime().block_on(async {
@@ -466,7 +466,7 @@ fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
             async move { handle.read(ReadRequest { wait_ms: Some(60_000), ..request("t", 0) }).await }
         });
         create(&handle, "t").await;
-        planted.armed.store(true, Ordering::Relaxed);
+        injector.armed.store(true, Ordering::Relaxed);
         let write = tokio::spawn({
             let handle = handle.clone();
             async move {
@@ -496,28 +496,28 @@ fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
         let reader = tokio::time::timeout(limit, reader).await.expect("the reader is answered");
         assert!(reader.is_ok() || thread == CALLER, "{reader:?}");
     });
-    planted.armed.store(false, Ordering::Relaxed);
+    injector.armed.store(false, Ordering::Relaxed);
     assert!(matches!(node.shutdown(), Err(OpenError::LogFailed(_))));
 }
 
 #[test]
 fn shard_thread_panic_fails_the_node() {
-    a_panic_on("shard", 10, true);
+    check_panic_on("shard", 10, true);
 }
 
 /// A caller drives the shard for all others; a panic there must fail every caller.
 #[test]
 fn caller_panic_inside_the_shard_fails_the_node() {
-    a_panic_on(CALLER, 10, true);
+    check_panic_on(CALLER, 10, true);
 }
 
 #[test]
 fn wal_thread_panic_fails_the_node() {
     // Too large to be written by its caller.
-    a_panic_on("wal", 100_000, false);
+    check_panic_on("wal", 100_000, false);
 }
 
 #[test]
 fn checkpointer_panic_fails_the_node() {
-    a_panic_on("checkpointer", 10_000, true);
+    check_panic_on("checkpointer", 10_000, true);
 }

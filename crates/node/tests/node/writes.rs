@@ -2,7 +2,7 @@
 
 use crate::harness::{Host, append, config, delete, keyed, receipt};
 use highwater_base::{Offset, limits};
-use highwater_node::config::Config;
+use highwater_node::Config;
 use highwater_node::shard::{Answer, Input};
 use highwater_node::{Durability, Unavailable};
 use highwater_stream::{Outcome, ReadFrom, StreamRejection};
@@ -82,7 +82,7 @@ fn a_kill_between_append_and_answer_applies_the_write_exactly_once() {
     for power in [false, true] {
         let mut host = Host::serving(7);
         host.create("s");
-        host.done("s", keyed(Some(("p", 1, 0)), b"claim", false));
+        host.write_ok("s", keyed(Some(("p", 1, 0)), b"claim", false));
         let (_, input) = host.proposal("s", keyed(Some(("p", 1, 1)), b"once", false));
         host.node().turn([input]);
         host.node().sync();
@@ -93,7 +93,7 @@ fn a_kill_between_append_and_answer_applies_the_write_exactly_once() {
             host.kill()
         }
         host.open().expect("recovers");
-        let repeated = host.done("s", keyed(Some(("p", 1, 1)), b"once", false));
+        let repeated = host.write_ok("s", keyed(Some(("p", 1, 1)), b"once", false));
         let (again, repeat) = receipt(&repeated).expect("a keyed answer");
         assert!(repeat, "it was synced, so it had applied");
         assert_eq!((again.start, again.next), (Offset(5), Offset(9)));
@@ -111,7 +111,7 @@ fn a_deleted_stream_stays_deleted() {
         if checkpointed {
             assert!(host.node().checkpoint() > 0, "60 kB and the rest start a checkpoint");
         }
-        assert_eq!(host.done("s", delete()), Outcome::Deleted);
+        assert_eq!(host.write_ok("s", delete()), Outcome::Deleted);
         host.power_off();
         host.open().expect("recovers");
         assert_eq!(host.content("s"), None);

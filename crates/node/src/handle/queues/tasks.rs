@@ -39,7 +39,7 @@ impl Handle {
                     running.entry((spool.number, None)).or_insert_with(|| tokio::spawn(update));
                 }
                 for task in spool.tasks {
-                    if task.state == TaskState::Running && self.key_has_ended(&task) {
+                    if task.state == TaskState::Running && self.is_key_inactive(&task) {
                         let reason = "the key that started it was revoked or has expired".to_owned();
                         self.request_in_background(spool.number, Request::Manage(Manage::Fail(task.id, reason)));
                     } else if task.target_spool().is_some() {
@@ -104,7 +104,7 @@ impl Handle {
 
     /// Whether the key that started a task has expired or was revoked, or its account was. False for a key that this
     /// node does not know yet.
-    fn key_has_ended(&self, task: &Task) -> bool {
+    fn is_key_inactive(&self, task: &Task) -> bool {
         let Some(view) = self.shared.control.borrow().clone() else { return false };
         let id = task.details.caller.key.as_deref().and_then(KeyId::parse);
         let Some(key) = id.and_then(|id| view.key(id)) else { return false };

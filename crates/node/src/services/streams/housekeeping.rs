@@ -23,7 +23,7 @@ const SWEEP_STREAMS_MAX: usize = 256;
 
 /// The state of a group's own proposals.
 #[derive(Default)]
-pub(super) struct OwnProposals {
+pub(super) struct InternalProposals {
     /// The restore marker. Its history event must precede all other commands.
     mark: Option<Mark>,
     /// The term in which the initial commands were proposed, and the index of the last one.
@@ -37,7 +37,7 @@ pub(super) struct OwnProposals {
     waited_for: BTreeSet<String>,
 }
 
-impl OwnProposals {
+impl InternalProposals {
     pub fn new(mark: Option<Mark>) -> Self {
         Self { mark, ..Self::default() }
     }
@@ -45,7 +45,7 @@ impl OwnProposals {
 
 impl<T> Streams<T> {
     /// Proposes an internal command, which has no caller.
-    fn propose_own(&mut self, path: String, operation: Operation, at: Millis, uncommitted: &mut u64) -> Option<u64> {
+    fn propose_internal(&mut self, path: String, operation: Operation, at: Millis, uncommitted: &mut u64) -> Option<u64> {
         let record = Command { at, path, operation }.encode_behind(&[0; ENTRY_HEADER_BYTES]);
         self.partition.propose(record, &mut None, uncommitted)
     }
@@ -62,7 +62,7 @@ impl<T> Streams<T> {
         let has_commands = event.is_some() || grace.is_some();
         for operation in event.into_iter().chain(grace) {
             self.own.proposed =
-                self.propose_own(String::new(), operation, now.wall, uncommitted).map(|index| (term, index));
+                self.propose_internal(String::new(), operation, now.wall, uncommitted).map(|index| (term, index));
         }
         !has_commands
     }
@@ -101,7 +101,7 @@ impl<T> Streams<T> {
             }
             let token = self.state.machine.touch_due(&path, now.wall);
             let Some(incarnation) = token.filter(|_| !self.own.touching.contains(&path)) else { continue };
-            if self.propose_own(path.clone(), Operation::Touch { incarnation }, now.wall, uncommitted).is_some() {
+            if self.propose_internal(path.clone(), Operation::Touch { incarnation }, now.wall, uncommitted).is_some() {
                 self.own.touching.insert(path);
                 proposed = true;
             }
@@ -133,7 +133,7 @@ impl<T> Streams<T> {
             cx.out.push(Output::Cleanup(cleanups));
         }
         for Due { path, incarnation } in due {
-            self.propose_own(path, Operation::Expire { incarnation }, cx.now.wall, cx.uncommitted);
+            self.propose_internal(path, Operation::Expire { incarnation }, cx.now.wall, cx.uncommitted);
         }
     }
 

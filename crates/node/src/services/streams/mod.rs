@@ -35,7 +35,7 @@ pub(crate) struct Streams<T> {
     pub state: StreamState,
     reads: read::Reads<T>,
     waiters: wait::Waiters<T>,
-    own: housekeeping::OwnProposals,
+    own: housekeeping::InternalProposals,
     cache: cache::StreamCache<T>,
     feed: feed::Feed,
     /// The latest time that a command carried.
@@ -51,7 +51,7 @@ impl<T> Streams<T> {
             partition,
             reads: read::Reads::new(),
             waiters: wait::Waiters::new(),
-            own: housekeeping::OwnProposals::new(mark),
+            own: housekeeping::InternalProposals::new(mark),
             cache: cache::StreamCache::new(state.hot_bytes_max),
             state,
             feed: feed::Feed::default(),

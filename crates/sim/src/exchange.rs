@@ -31,7 +31,7 @@ impl World {
         self.outstanding.insert(from, call);
     }
 
-    pub(crate) fn arrive(&mut self, call: u64, returns: ReplyDelivery) {
+    pub(crate) fn deliver_request(&mut self, call: u64, returns: ReplyDelivery) {
         let now_ms = self.schedule.now_ms();
         let Some(Call { from, request }) = self.calls.get(&call) else { return };
         if !self.server.is_up() {
@@ -123,9 +123,9 @@ impl World {
                 }
                 Answer::Control(answer) => {
                     let request = execution.request.clone();
-                    self.control_answered(&request, &answer)?
+                    self.handle_control_reply(&request, &answer)?
                 }
-                Answer::Snapshot(answer) => match self.snapshot_answered(token, answer)? {
+                Answer::Snapshot(answer) => match self.handle_snapshot_reply(token, answer)? {
                     Some(reply) => reply,
                     None => continue,
                 },
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    pub(crate) fn give_up(&mut self, call: u64) -> Checked {
+    pub(crate) fn time_out_request(&mut self, call: u64) -> Checked {
         let Some(Call { from, request }) = self.calls.get(&call) else { return Ok(()) };
         let is_outstanding = self.outstanding.get(from) == Some(&call);
         if !is_outstanding {

@@ -19,7 +19,7 @@ const TAKEOVERS_MAX: usize = 8;
 const FREE_BYTES_MAX: u64 = 64 << 10;
 
 /// The operations that can fail with EIO, weighted by how common they are.
-const FAILING: [Operation; 14] = [
+const FALLIBLE_OPERATIONS: [Operation; 14] = [
     Operation::Write,
     Operation::Write,
     Operation::Write,
@@ -59,11 +59,11 @@ impl World {
                 Ok(())
             }
             FaultKind::ServerEio => {
-                self.eio(None);
+                self.inject_eio(None);
                 Ok(())
             }
             FaultKind::ServerFull => {
-                self.fill(None);
+                self.fill_disk(None);
                 Ok(())
             }
             FaultKind::ClockJump => {
@@ -78,7 +78,7 @@ impl World {
                 Ok(())
             }
             FaultKind::Cut => {
-                if let Some(party) = self.party() {
+                if let Some(party) = self.random_party() {
                     let until_ms = self.schedule.now_ms() + self.random.below(20_000);
                     self.network.cut(party, until_ms);
                 }
@@ -129,8 +129,8 @@ impl World {
         match kind {
             FaultKind::DatabaseCrash => self.database_crash(index, CrashKind::Process),
             FaultKind::DatabasePowerLoss => self.database_crash(index, CrashKind::Power),
-            FaultKind::DatabaseEio => self.eio(Some(index)),
-            FaultKind::DatabaseFull => self.fill(Some(index)),
+            FaultKind::DatabaseEio => self.inject_eio(Some(index)),
+            FaultKind::DatabaseFull => self.fill_disk(Some(index)),
             FaultKind::DatabasePause => {
                 self.databases[index].paused_until_ms = self.schedule.now_ms() + self.random.below(30_000);
             }
@@ -212,7 +212,7 @@ impl World {
         Ok(())
     }
 
-    fn party(&mut self) -> Option<Party> {
+    fn random_party(&mut self) -> Option<Party> {
         let (clients, databases) = (self.clients.len(), self.databases.len());
         let chosen = self.random.below((clients + databases) as u64) as usize;
         match chosen {
@@ -226,8 +226,8 @@ impl World {
         database.map_or_else(|| self.server.disk.clone(), |index| self.databases[index].disk.clone())
     }
 
-    fn eio(&mut self, database: Option<usize>) {
-        let operation = FAILING[self.random.below(FAILING.len() as u64) as usize];
+    fn inject_eio(&mut self, database: Option<usize>) {
+        let operation = FALLIBLE_OPERATIONS[self.random.below(FALLIBLE_OPERATIONS.len() as u64) as usize];
         let (disk, after) = (self.disk(database), self.random.below(20));
         if operation == Operation::Read {
             // A single failed read is transient. Two in a row would be a lost sector, which is a different fault.
@@ -236,7 +236,7 @@ impl World {
         disk.fail(operation, "", after, 1, EIO);
     }
 
-    fn fill(&mut self, database: Option<usize>) {
+    fn fill_disk(&mut self, database: Option<usize>) {
         let disk = self.disk(database);
         disk.set_capacity(Some(disk.used_bytes() + self.random.below(FREE_BYTES_MAX)));
         self.schedule.after(self.random.below(10_000), Event::Space(database));

@@ -124,7 +124,7 @@ pub enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) fn broken(self, seen: String) -> Violation {
+    pub(crate) fn violation(self, seen: String) -> Violation {
         Violation { invariant: self, seen }
     }
 

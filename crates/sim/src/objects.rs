@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Takes the reply to a snapshot query. Returns `None` if the parts must be read first.
-    pub(crate) fn snapshot_answered(
+    pub(crate) fn handle_snapshot_reply(
         &mut self,
         token: u64,
         answer: Result<Result<SnapshotAnswer, StreamRejection>, Unavailable>,
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Checks the result of a control plane change, and builds the reply.
-    pub(crate) fn control_answered(
+    pub(crate) fn handle_control_reply(
         &mut self,
         request: &ClientRequest,
         answer: &Result<ControlAnswer, Unavailable>,

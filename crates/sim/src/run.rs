@@ -18,9 +18,9 @@ const HEAL_MS: u64 = 240_000;
 const HEAL_EVENTS: u64 = 60_000;
 
 /// Milliseconds after which every expiring stream has expired. This exceeds any backward clock jump in a run.
-const RUN_OUT_MS: i64 = 10 * 365 * 24 * 3_600_000;
+const EXPIRE_ALL_MS: i64 = 10 * 365 * 24 * 3_600_000;
 /// The number of 100 ms ticks that the server gets to remove all expired streams.
-const RUN_OUT_TICKS: u32 = 30;
+const EXPIRE_ALL_TICKS: u32 = 30;
 
 /// The summary of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,9 +70,9 @@ fn replay(seed: u64) -> String {
 }
 
 /// Prints the seed on a panic, since assertions in production code do not know it.
-struct Named(u64);
+struct SeedOnPanic(u64);
 
-impl Drop for Named {
+impl Drop for SeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("seed {} panicked; {}", self.0, replay(self.0));
@@ -84,10 +84,10 @@ impl Drop for Named {
 /// # Errors
 /// The first invariant violation.
 pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    let _named = Named(seed);
+    let _guard = SeedOnPanic(seed);
     let failed = |violation, lines| Box::new(Failure { seed, violation, lines, replay: replay(seed) });
     let mut world = World::new(seed, print).map_err(|violation| failed(violation, Vec::new()))?;
-    match live(&mut world) {
+    match run_steps(&mut world) {
         Ok(()) => Ok(Report {
             seed,
             hash: world.hash(),
@@ -101,7 +101,7 @@ pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     }
 }
 
-fn live(world: &mut World) -> Checked {
+fn run_steps(world: &mut World) -> Checked {
     for _ in 0..world.swarm.steps {
         if !world.step()? {
             break;
@@ -217,9 +217,9 @@ fn scan(world: &mut World) -> Checked {
 /// Advances time until every stream with an expiry and every unpublished snapshot part has expired, then checks what
 /// remains.
 fn expire_everything(world: &mut World) -> Checked {
-    world.server.jump(RUN_OUT_MS);
+    world.server.jump(EXPIRE_ALL_MS);
     world.oracle.clock_jumped();
-    for _ in 0..RUN_OUT_TICKS {
+    for _ in 0..EXPIRE_ALL_TICKS {
         world.server.tick()?;
         world.server.sync();
         let answers = world.server.answers();

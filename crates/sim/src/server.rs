@@ -8,9 +8,9 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, SimDisk};
-use highwater_node::restored;
+use highwater_node::data_dir::restore_marker;
 use highwater_node::shard::{Answer, Input, Proposal, ReadLocated, SnapshotQuery};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState, ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::Operation;
@@ -48,7 +48,7 @@ pub struct Server {
     inbox: Vec<Input<u64>>,
     fetches: Vec<(u64, ReadRequest, ReadLocated)>,
     /// Replies to clients that were produced during the oracle's probes.
-    kept: Vec<(u64, Answer)>,
+    deferred_replies: Vec<(u64, Answer)>,
     wall_offset_ms: i64,
     now_ms: u64,
     cluster_id: Option<String>,
@@ -78,7 +78,7 @@ impl Server {
             node: None,
             inbox: Vec::new(),
             fetches: Vec::new(),
-            kept: Vec::new(),
+            deferred_replies: Vec::new(),
             wall_offset_ms: 0,
             now_ms: 0,
             cluster_id: None,
@@ -149,7 +149,7 @@ impl Server {
         self.node = None;
         self.inbox.clear();
         self.fetches.clear();
-        self.kept.clear();
+        self.deferred_replies.clear();
         match crash_kind {
             CrashKind::Process => self.disk.crash_process(),
             CrashKind::Power => self.disk.power_loss(),
@@ -262,7 +262,7 @@ impl Server {
     /// Whether replies produced during the oracle's probes are pending.
     #[must_use]
     pub fn answers_wait(&self) -> bool {
-        !self.kept.is_empty()
+        !self.deferred_replies.is_empty()
     }
 
     /// A copy of its current files, like a file system snapshot.
@@ -277,7 +277,7 @@ impl Server {
         self.crash(CrashKind::Process);
         self.disk = copy.fork(self.random.next_u64());
         self.disk.set_capacity(None);
-        match restored::mark(&self.disk, Path::new(DATA), &mut self.random) {
+        match restore_marker::mark(&self.disk, Path::new(DATA), &mut self.random) {
             Ok(_) => Ok(()),
             Err(error) => violated(Invariant::RestoreIsTold, error.to_string()),
         }
@@ -309,7 +309,7 @@ impl Server {
 
     /// Takes the responses that are ready. Reads have no bytes yet: see [`Server::fetch`].
     pub fn answers(&mut self) -> Vec<(u64, Answer)> {
-        let mut answers = std::mem::take(&mut self.kept);
+        let mut answers = std::mem::take(&mut self.deferred_replies);
         answers.extend(self.node.as_mut().map(ThreadlessNode::answers).unwrap_or_default());
         answers
     }
@@ -321,7 +321,7 @@ impl Server {
 
     /// Fetches the bytes of a located read. Returns `Err` if it must be retried or the disk failed.
     pub fn fetch(&mut self, token: u64) -> Option<Result<ReadAnswer, ReadError>> {
-        let at = self.fetches.iter().position(|(kept, _, _)| *kept == token)?;
+        let at = self.fetches.iter().position(|(pending, _, _)| *pending == token)?;
         let (_, request, located) = self.fetches.remove(at);
         let fetched = self.node.as_ref()?.fetch(located);
         if let Err(ReadError::Moved) = fetched {

@@ -11,13 +11,13 @@ use highwater_stream::{ClosedEpoch, Outcome as Applied, Receipt, StreamRejection
 
 /// A response: its status, header fields and error code.
 #[derive(Debug, Default)]
-struct Wire {
+struct HttpResponse {
     status: u16,
     fields: Vec<(&'static str, String)>,
     code: &'static str,
 }
 
-impl Wire {
+impl HttpResponse {
     fn new(status: u16) -> Self {
         Self { status, ..Self::default() }
     }
@@ -54,9 +54,9 @@ impl Wire {
 #[must_use]
 pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> Answer<Written> {
     let wire = match answer {
-        Ok(WriteAnswer { result: Ok(outcome), .. }) => done(outcome),
-        Ok(WriteAnswer { result: Err(rejection), .. }) => refused(rejection),
-        Err(unavailable) => unavailable_wire(unavailable),
+        Ok(WriteAnswer { result: Ok(outcome), .. }) => applied_response(outcome),
+        Ok(WriteAnswer { result: Err(rejection), .. }) => rejection_response(rejection),
+        Err(unavailable) => unavailable_response(unavailable),
     };
     wire.read(kind)
 }
@@ -64,7 +64,7 @@ pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> An
 /// The client's result when a proxy rejects a body above `limit` bytes.
 #[must_use]
 pub fn too_large(kind: WriteKind, limit: u64) -> Answer<Written> {
-    Wire::rejection(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", limit).read(kind)
+    HttpResponse::rejection(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", limit).read(kind)
 }
 
 /// The client's result for a read.
@@ -75,8 +75,8 @@ pub fn read_response(answer: Result<Result<ReadAnswer, StreamRejection>, Unavail
             let ReadAnswer { next, incarnation, content_type, up_to_date, closed, body, .. } = read;
             return succeeded(ReadResponse { body, content_type, next, incarnation, up_to_date, closed });
         }
-        Ok(Err(rejection)) => refused(&rejection),
-        Err(unavailable) => unavailable_wire(&unavailable),
+        Ok(Err(rejection)) => rejection_response(&rejection),
+        Err(unavailable) => unavailable_response(&unavailable),
     };
     failed(wire)
 }
@@ -100,8 +100,8 @@ pub fn head(
             expiry: None,
             request_bytes_max: Some(request_bytes_max),
         }),
-        Ok(Err(rejection)) => failed(refused(&rejection)),
-        Err(unavailable) => failed(unavailable_wire(&unavailable)),
+        Ok(Err(rejection)) => failed(rejection_response(&rejection)),
+        Err(unavailable) => failed(unavailable_response(&unavailable)),
     };
     HeadAnswer { identity, answer }
 }
@@ -112,7 +112,7 @@ fn succeeded<T>(done: T) -> Answer<T> {
 }
 
 /// A failed read. Errors parse the same way for every kind of request.
-fn failed<T>(wire: Wire) -> Answer<T> {
+fn failed<T>(wire: HttpResponse) -> Answer<T> {
     let Answer { outcome, status, code, message, retry_after_ms } = wire.read(WriteKind::Delete);
     let outcome = match outcome {
         Outcome::Refused(rejection) => Outcome::Refused(rejection),
@@ -122,42 +122,42 @@ fn failed<T>(wire: Wire) -> Answer<T> {
     Answer { outcome, status, code, message, retry_after_ms }
 }
 
-fn done(outcome: &Applied) -> Wire {
+fn applied_response(outcome: &Applied) -> HttpResponse {
     match outcome {
         Applied::Fork(_) => unreachable!("this workload has no forks"),
-        Applied::Created(stream) => Wire::new(201).with("stream-incarnation", stream.incarnation),
-        Applied::Matched(stream) => Wire::new(200).with("stream-incarnation", stream.incarnation),
+        Applied::Created(stream) => HttpResponse::new(201).with("stream-incarnation", stream.incarnation),
+        Applied::Matched(stream) => HttpResponse::new(200).with("stream-incarnation", stream.incarnation),
         Applied::Appended { next, incarnation, closed, .. } => {
-            let wire = Wire::new(204).with("stream-next-offset", next).with("stream-incarnation", incarnation);
+            let wire = HttpResponse::new(204).with("stream-next-offset", next).with("stream-incarnation", incarnation);
             if *closed { wire.with("stream-closed", "true") } else { wire }
         }
-        Applied::Applied(receipt) => receipt_wire(if receipt.had_body { 200 } else { 204 }, receipt),
-        Applied::Repeated(receipt) => receipt_wire(204, receipt),
-        Applied::Evicted { epoch, seq, incarnation, closed } => Wire::new(204)
+        Applied::Applied(receipt) => receipt_response(if receipt.had_body { 200 } else { 204 }, receipt),
+        Applied::Repeated(receipt) => receipt_response(204, receipt),
+        Applied::Evicted { epoch, seq, incarnation, closed } => HttpResponse::new(204)
             .with("producer-epoch", epoch)
             .with("producer-seq", seq)
             .with("stream-incarnation", incarnation)
             .closed(*closed)
             .with("producer-outcome", "receipt-evicted"),
         Applied::PartStaged { part, incarnation } => {
-            Wire::new(201).with("stream-snapshot-part", part).with("stream-incarnation", incarnation)
+            HttpResponse::new(201).with("stream-snapshot-part", part).with("stream-incarnation", incarnation)
         }
-        Applied::PartsDiscarded { incarnation } => Wire::new(204).with("stream-incarnation", incarnation),
-        Applied::Published { snapshot, incarnation } => Wire::new(204)
+        Applied::PartsDiscarded { incarnation } => HttpResponse::new(204).with("stream-incarnation", incarnation),
+        Applied::Published { snapshot, incarnation } => HttpResponse::new(204)
             .with("stream-snapshot-offset", snapshot.offset)
             .with("stream-snapshot-digest", snapshot.digest)
             .with("stream-incarnation", incarnation),
         Applied::Retained { offset, incarnation } => {
-            Wire::new(204).with("stream-retained-offset", offset).with("stream-incarnation", incarnation)
+            HttpResponse::new(204).with("stream-retained-offset", offset).with("stream-incarnation", incarnation)
         }
         Applied::Deleted | Applied::Touched | Applied::Expired { .. } | Applied::HistoryBegun | Applied::Led => {
-            Wire::new(204)
+            HttpResponse::new(204)
         }
     }
 }
 
-fn receipt_wire(status: u16, receipt: &Receipt) -> Wire {
-    let wire = Wire::new(status)
+fn receipt_response(status: u16, receipt: &Receipt) -> HttpResponse {
+    let wire = HttpResponse::new(status)
         .with("producer-epoch", receipt.epoch)
         .with("producer-seq", receipt.seq)
         .with("stream-incarnation", receipt.incarnation)
@@ -167,18 +167,18 @@ fn receipt_wire(status: u16, receipt: &Receipt) -> Wire {
     if receipt.closed_stream { wire.with("stream-closed", "true") } else { wire }
 }
 
-fn refused(rejection: &StreamRejection) -> Wire {
+fn rejection_response(rejection: &StreamRejection) -> HttpResponse {
     let fence = |code, epoch: u64, outcome: &'static str| {
-        Wire::rejection(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
+        HttpResponse::rejection(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
     };
-    let next = |status, code, next: &Offset| Wire::rejection(status, code).with("stream-next-offset", next);
+    let next = |status, code, next: &Offset| HttpResponse::rejection(status, code).with("stream-next-offset", next);
     match rejection {
-        StreamRejection::StreamNotFound => Wire::rejection(404, "STREAM_NOT_FOUND"),
-        StreamRejection::IncarnationMismatch { current: None } => Wire::rejection(412, "INCARNATION_MISMATCH"),
+        StreamRejection::StreamNotFound => HttpResponse::rejection(404, "STREAM_NOT_FOUND"),
+        StreamRejection::IncarnationMismatch { current: None } => HttpResponse::rejection(412, "INCARNATION_MISMATCH"),
         StreamRejection::IncarnationMismatch { current: Some(current) } => {
-            Wire::rejection(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
+            HttpResponse::rejection(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
         }
-        StreamRejection::AlreadyExists => Wire::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
+        StreamRejection::AlreadyExists => HttpResponse::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
         StreamRejection::EpochClosedByClaim { current, closed } => {
             fence("PRODUCER_EPOCH_CLOSED", *current, "epoch-closed;by=claim").closed(Some(*closed))
         }
@@ -188,20 +188,20 @@ fn refused(rejection: &StreamRejection) -> Wire {
         StreamRejection::EpochStale { current } => fence("PRODUCER_EPOCH_STALE", *current, "stale-epoch"),
         StreamRejection::KeyConflict { current } => fence("PRODUCER_KEY_CONFLICT", *current, "key-conflict"),
         StreamRejection::ProducerExpired { floor } => fence("PRODUCER_EXPIRED", *floor, "producer-expired"),
-        StreamRejection::EpochNotClaimed => Wire::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
-        StreamRejection::SeqGap { expected, received } => Wire::rejection(409, "PRODUCER_SEQ_CONFLICT")
+        StreamRejection::EpochNotClaimed => HttpResponse::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
+        StreamRejection::SeqGap { expected, received } => HttpResponse::rejection(409, "PRODUCER_SEQ_CONFLICT")
             .with("producer-expected-seq", expected)
             .with("producer-received-seq", received),
-        StreamRejection::ProducerLimit => Wire::rejection(429, "PRODUCER_LIMIT"),
+        StreamRejection::ProducerLimit => HttpResponse::rejection(429, "PRODUCER_LIMIT"),
         StreamRejection::StreamClosed { next: end } => next(409, "STREAM_CLOSED", end).with("stream-closed", "true"),
-        StreamRejection::DigestMismatch => Wire::rejection(400, "PRODUCER_DIGEST_MISMATCH"),
-        StreamRejection::EmptyAppend | StreamRejection::EmptyArray => Wire::rejection(400, "EMPTY_APPEND"),
-        StreamRejection::InvalidJson => Wire::rejection(400, "INVALID_JSON"),
-        StreamRejection::NotJsonBoundary => Wire::rejection(400, "NOT_JSON_BOUNDARY"),
-        StreamRejection::MissingContentType => Wire::rejection(400, "MISSING_CONTENT_TYPE"),
+        StreamRejection::DigestMismatch => HttpResponse::rejection(400, "PRODUCER_DIGEST_MISMATCH"),
+        StreamRejection::EmptyAppend | StreamRejection::EmptyArray => HttpResponse::rejection(400, "EMPTY_APPEND"),
+        StreamRejection::InvalidJson => HttpResponse::rejection(400, "INVALID_JSON"),
+        StreamRejection::NotJsonBoundary => HttpResponse::rejection(400, "NOT_JSON_BOUNDARY"),
+        StreamRejection::MissingContentType => HttpResponse::rejection(400, "MISSING_CONTENT_TYPE"),
         StreamRejection::ContentTypeMismatch { next: end, .. } => next(409, "CONTENT_TYPE_MISMATCH", end),
         StreamRejection::StreamSeqConflict { last } => {
-            Wire::rejection(409, "STREAM_SEQ_CONFLICT").with("stream-last-seq", last)
+            HttpResponse::rejection(409, "STREAM_SEQ_CONFLICT").with("stream-last-seq", last)
         }
         StreamRejection::OffsetOutOfRange { next: end, incarnation } => {
             next(416, "OFFSET_OUT_OF_RANGE", end).with("stream-incarnation", incarnation)
@@ -210,7 +210,7 @@ fn refused(rejection: &StreamRejection) -> Wire {
             next(410, "STREAM_GONE", retained).with("stream-incarnation", incarnation)
         }
         StreamRejection::SnapshotConflict { latest, incarnation } => {
-            let wire = Wire::rejection(409, "SNAPSHOT_CONFLICT").with("stream-incarnation", incarnation);
+            let wire = HttpResponse::rejection(409, "SNAPSHOT_CONFLICT").with("stream-incarnation", incarnation);
             match latest {
                 Some(latest) => {
                     wire.with("stream-snapshot-offset", latest.offset).with("stream-snapshot-digest", latest.digest)
@@ -222,45 +222,45 @@ fn refused(rejection: &StreamRejection) -> Wire {
             next(409, "SNAPSHOT_CONFLICT", end).with("stream-incarnation", incarnation)
         }
         StreamRejection::SnapshotNotFound { incarnation } => {
-            Wire::rejection(404, "SNAPSHOT_NOT_FOUND").with("stream-incarnation", incarnation)
+            HttpResponse::rejection(404, "SNAPSHOT_NOT_FOUND").with("stream-incarnation", incarnation)
         }
         StreamRejection::UnknownPart { incarnation } => {
-            Wire::rejection(400, "UNKNOWN_PART").with("stream-incarnation", incarnation)
+            HttpResponse::rejection(400, "UNKNOWN_PART").with("stream-incarnation", incarnation)
         }
-        StreamRejection::SnapshotDigestMismatch => Wire::rejection(400, "SNAPSHOT_DIGEST_MISMATCH"),
+        StreamRejection::SnapshotDigestMismatch => HttpResponse::rejection(400, "SNAPSHOT_DIGEST_MISMATCH"),
         StreamRejection::SnapshotTooLarge { bytes_max } => {
-            Wire::rejection(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
+            HttpResponse::rejection(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
         }
         StreamRejection::SoftDeleted | StreamRejection::Fork(_) | StreamRejection::Inherited(_) => {
             unreachable!("this workload has no forks")
         }
         StreamRejection::StagedPartsLimit { incarnation, .. } => {
-            Wire::rejection(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
+            HttpResponse::rejection(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
         }
     }
 }
 
-fn unavailable_wire(unavailable: &Unavailable) -> Wire {
-    let again = |code| Wire::rejection(503, code).with("retry-after", 1);
+fn unavailable_response(unavailable: &Unavailable) -> HttpResponse {
+    let again = |code| HttpResponse::rejection(503, code).with("retry-after", 1);
     match unavailable {
         Unavailable::NoLeader { .. } => again("NO_LEADER"),
         Unavailable::OutcomeUnknown { leadership_lost: true } => again("OUTCOME_UNKNOWN"),
-        Unavailable::OutcomeUnknown { leadership_lost: false } => Wire::rejection(503, "OUTCOME_UNKNOWN"),
+        Unavailable::OutcomeUnknown { leadership_lost: false } => HttpResponse::rejection(503, "OUTCOME_UNKNOWN"),
         Unavailable::WalDiskPressure => again("WAL_DISK_PRESSURE"),
         Unavailable::RaftLogPressure => again("RAFT_LOG_PRESSURE"),
         Unavailable::RaftUncommittedBackpressure => again("RAFT_UNCOMMITTED_BACKPRESSURE"),
         Unavailable::IngressBodyBytesLimit => again("INGRESS_BODY_BYTES_LIMIT_REACHED"),
         Unavailable::HistoryPending => again("HISTORY_PENDING"),
         Unavailable::GroupRestarting => again("GROUP_RESTARTING"),
-        Unavailable::ApplyStopped => Wire::rejection(503, "APPLY_STOPPED"),
-        Unavailable::ReadBytesExhausted => Wire::rejection(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1),
+        Unavailable::ApplyStopped => HttpResponse::rejection(503, "APPLY_STOPPED"),
+        Unavailable::ReadBytesExhausted => HttpResponse::rejection(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1),
         Unavailable::ColdStoreUnreachable | Unavailable::ColdReadsExhausted => again("COLD_BACKPRESSURE"),
-        Unavailable::LiveReadsExhausted => Wire::rejection(429, "LIVE_READS_EXHAUSTED").with("retry-after", 1),
+        Unavailable::LiveReadsExhausted => HttpResponse::rejection(429, "LIVE_READS_EXHAUSTED").with("retry-after", 1),
         Unavailable::SnapshotCommitsBusy => again("SNAPSHOT_COMMITS_BUSY"),
         Unavailable::SnapshotCommitInProgress => again("SNAPSHOT_COMMIT_IN_PROGRESS"),
-        Unavailable::LedElsewhere { url, .. } => Wire::rejection(307, "").with("location", url),
-        Unavailable::StoredBytesDamaged(_) => Wire::rejection(500, "STORED_BYTES_DAMAGED"),
-        Unavailable::Internal(_) => Wire::rejection(500, "INTERNAL"),
+        Unavailable::LedElsewhere { url, .. } => HttpResponse::rejection(307, "").with("location", url),
+        Unavailable::StoredBytesDamaged(_) => HttpResponse::rejection(500, "STORED_BYTES_DAMAGED"),
+        Unavailable::Internal(_) => HttpResponse::rejection(500, "INTERNAL"),
     }
 }
 

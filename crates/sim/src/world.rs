@@ -182,8 +182,8 @@ impl World {
     fn bind(&mut self, index: usize, path: &str) -> Checked {
         let draft = &mut self.draft();
         let new_incarnation = highwater_base::Incarnation::issue(draft.random);
-        let deed = crate::oracle::register::WriteIntent::Create(new_incarnation, None);
-        let write = draft.oracle.register.add(path, deed, None, false, bytes::Bytes::new());
+        let intent = crate::oracle::register::WriteIntent::Create(new_incarnation, None);
+        let write = draft.oracle.register.add(path, intent, None, false, bytes::Bytes::new());
         let create = Create {
             content_type: CONTENT_TYPE.to_owned(),
             closed: false,
@@ -240,18 +240,18 @@ impl World {
         let Some(event) = self.schedule.take() else { return Ok(false) };
         self.server.at(self.schedule.now_ms());
         match event {
-            Event::Arrive(call, returns) => self.arrive(call, returns),
+            Event::Arrive(call, returns) => self.deliver_request(call, returns),
             Event::Answer(call, reply) => self.answer(call, &reply)?,
-            Event::GiveUp(call) => self.give_up(call)?,
+            Event::GiveUp(call) => self.time_out_request(call)?,
             Event::ServerTurn => {
                 self.turn_due = false;
                 self.server.turn();
-                self.after_server()?;
+                self.after_server_event()?;
             }
             Event::ServerSync => {
                 self.sync_due = false;
                 self.server.sync();
-                self.after_server()?;
+                self.after_server_event()?;
             }
             Event::ServerCheckpoint => {
                 let done = self.server.checkpoint();
@@ -259,13 +259,13 @@ impl World {
                     self.trace.cover("a checkpoint moved payload");
                     self.trace.note(self.schedule.now_ms(), format_args!("{done} checkpoints"));
                 }
-                self.after_server()?;
+                self.after_server_event()?;
                 let delay_ms = 1 + self.random.below(100);
                 self.schedule.after(delay_ms, Event::ServerCheckpoint);
             }
             Event::ServerTick => {
                 self.server.tick()?;
-                self.after_server()?;
+                self.after_server_event()?;
                 self.schedule.after(100, Event::ServerTick);
             }
             Event::ServerFetch(execution) => self.fetch(execution)?,
@@ -288,7 +288,7 @@ impl World {
     }
 
     /// Runs after each server event: handles a crash, inspects the streams and sends replies.
-    pub(crate) fn after_server(&mut self) -> Checked {
+    pub(crate) fn after_server_event(&mut self) -> Checked {
         if let Some(crash_kind) = self.server.pending_crash() {
             return self.handle_server_crash(crash_kind, "its disk or its log failed");
         }
@@ -443,7 +443,7 @@ impl World {
             self.schedule.after(100, Event::ServerStart);
             return Ok(());
         }
-        self.after_server()
+        self.after_server_event()
     }
 
     /// Forgets a party's request, so that its reply is dropped.

@@ -39,7 +39,7 @@ pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mu
     for (hears, is_heard) in [(false, true), (true, false), (false, false)] {
         // The hardest case: the control group must elect a leader first.
         if let Some(node) = cluster.leader(GROUPS)
-            && cluster.up[&node].solo.core().placement(ASYNCHRONOUS).contains(node)
+            && cluster.up[&node].threadless.core().placement(ASYNCHRONOUS).contains(node)
             && cluster.chance(70)
         {
             change(cluster, workload, &Change::Spool(SpoolChange::HandOver(ASYNCHRONOUS - GROUPS, node)))?;
@@ -59,7 +59,7 @@ pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mu
             }
         }
         cluster.run_for(10_000, workload)?;
-        let primary = cluster.up[&others[0]].solo.core().routes().leaders.get(&ASYNCHRONOUS).copied();
+        let primary = cluster.up[&others[0]].threadless.core().routes().leaders.get(&ASYNCHRONOUS).copied();
         hold(Invariant::ImpairedNodeFailsOver, primary.is_some_and(|node| node != old), || {
             format!("node {old} (hears: {hears}, is heard: {is_heard}) was followed by {primary:?}")
         })?;

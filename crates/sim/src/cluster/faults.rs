@@ -8,12 +8,12 @@ use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::{Change, Node, NodeState};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
-use highwater_node::member::{Invitation, Member};
+use highwater_node::data_dir::member::{Invitation, Member};
 use highwater_node::shard::{Answer, Input, Proposal};
 use std::path::Path;
 
 /// The disk operations that can fail, repeated to weight them.
-const FAILING: [Operation; 10] = [
+const FALLIBLE_OPERATIONS: [Operation; 10] = [
     Operation::Write,
     Operation::Write,
     Operation::Sync,
@@ -99,7 +99,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         0 | 1 => {
             // While one replica lags, so that the lost disk held one of only two copies of the latest writes. Often the
             // holder of the other is then cut off.
-            let placed = cluster.up[&node].solo.core().placement(cluster.target(GROUPS + 1)).voters;
+            let placed = cluster.up[&node].threadless.core().placement(cluster.target(GROUPS + 1)).voters;
             let [holder, node, lagging] = placed.first_chunk().copied().filter(|_| cluster.chance(70)).unwrap_or([
                 victim(cluster),
                 node,
@@ -123,7 +123,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             cluster.disks.insert(node, old.clone());
             cluster.crash(node, true, 1);
             if marked {
-                highwater_node::restored::mark(&old, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+                highwater_node::data_dir::restore_marker::mark(&old, Path::new(DATA), &mut cluster.random).expect("a stopped node");
                 if let Some(options) = &cluster.pds.options {
                     // As `mark-restored` does. It fails on a node that has never led the PDS, which needs no marker.
                     drop(highwater_host::mark_restored(
@@ -145,7 +145,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         }
         4 => {
             cluster.note("corruption found", node);
-            let numbers = Vec::from_iter(cluster.up[&node].solo.core().states().map(|(number, _)| GroupId(number)));
+            let numbers = Vec::from_iter(cluster.up[&node].threadless.core().states().map(|(number, _)| GroupId(number)));
             for (file, _) in cluster.disks[&node].files() {
                 numbers.iter().for_each(|number| _ = cluster.request(node, |_| Input::Corrupt(*number, file.clone())));
             }
@@ -221,7 +221,7 @@ pub(super) fn inject_transient_faults(cluster: &mut Cluster, workload: &mut dyn 
 
 /// One of a node's next disk operations fails. Only one, because two failed reads would be a lost sector.
 pub(super) fn fail_disk(cluster: &mut Cluster, node: u64) {
-    let operation = FAILING[cluster.random.below(FAILING.len() as u64) as usize];
+    let operation = FALLIBLE_OPERATIONS[cluster.random.below(FALLIBLE_OPERATIONS.len() as u64) as usize];
     let disk = &cluster.disks[&node];
     if !disk.stopped() {
         disk.clear_faults();
@@ -240,9 +240,9 @@ pub(super) fn shut_down(cluster: &mut Cluster, workload: &mut dyn Workload, node
     }
     if let Some(mut process) = cluster.up.remove(&node) {
         cluster.note("shut down", node);
-        process.solo.sync();
+        process.threadless.sync();
         // A failed shutdown shows at the next start.
-        drop(process.solo.close());
+        drop(process.threadless.close());
     }
     cluster.crash(node, false, 10);
     Ok(())
@@ -272,7 +272,7 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
     let (mut healthy, mut why) = (0, String::new());
     for _ in 0..200 {
         cluster.run_for(400, workload)?;
-        let nodes = cluster.up.values().flat_map(|process| &process.solo.core().routes().topology.nodes);
+        let nodes = cluster.up.values().flat_map(|process| &process.threadless.core().routes().topology.nodes);
         for node in Vec::from_iter(nodes.filter(|(_, node)| node.state == NodeState::Removed).map(|(id, _)| *id)) {
             cluster.up.remove(&node);
             cluster.pds.running.remove(&node);
@@ -287,12 +287,12 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
             None => healthy += 1,
         }
     }
-    Err(Invariant::Heals.broken(why))
+    Err(Invariant::Heals.violation(why))
 }
 
 fn unhealthy(cluster: &Cluster) -> Option<String> {
     let problem = cluster.up.iter().find_map(|(node, process)| {
-        let core = process.solo.core();
+        let core = process.threadless.core();
         let topology = &core.routes().topology;
         let spools = &topology.spools;
         if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, DEFAULT_REPLICAS)) {

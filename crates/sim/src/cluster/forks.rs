@@ -12,7 +12,7 @@ use super::world::{Cluster, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
-use highwater_node::route::group_of;
+use highwater_node::api::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal, SnapshotAnswer, SnapshotQuery, SnapshotQueryKind};
 use highwater_stream::chunk::chunk_id;
 use highwater_stream::fork::{ForkId, Grant, Layer, Progress, Request, Step};
@@ -188,8 +188,8 @@ impl Forks {
             self,
             group_of(path, GROUPS).0,
             |token| Input::Locate { token, path: path.to_owned(), object, range: range.clone() },
-            |solo, answer| match answer {
-                Answer::Located(Ok(located)) => solo.fetch_object(&located).ok().map(Vec::from),
+            |threadless, answer| match answer {
+                Answer::Located(Ok(located)) => threadless.fetch_object(&located).ok().map(Vec::from),
                 _ => None,
             },
         )
@@ -203,7 +203,7 @@ impl Forks {
         };
         let chunks = self.manifests.as_ref().map(|manifests| manifests.chunks(Some(scope.head.digest)));
         for chunk in chunks.unwrap_or_default() {
-            let lost = || Invariant::AcknowledgedIsThere.broken(format!("{path} lost the chunk {chunk:?}"));
+            let lost = || Invariant::AcknowledgedIsThere.violation(format!("{path} lost the chunk {chunk:?}"));
             let mut holder = path.to_owned();
             let mut fork = None;
             let part = loop {
@@ -236,7 +236,7 @@ impl Forks {
         if let Some(origin) = origin {
             let about = SnapshotQueryKind::SourceOf(ForkId { path: path.to_owned(), object });
             let Some(SnapshotAnswer::SourceOf(layer)) = self.query(cluster, &origin.source, about)? else {
-                return Err(Invariant::AcknowledgedIsThere.broken(format!("{path} lost its source")));
+                return Err(Invariant::AcknowledgedIsThere.violation(format!("{path} lost its source")));
             };
             bytes = self.fetch(cluster, &origin.source, layer, end.min(origin.offset.0))?;
             cluster.trace.count("inherited bytes read");
@@ -277,7 +277,7 @@ impl Forks {
 
 impl Workload for Forks {
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
-        for (path, step) in Vec::from_iter(cluster.up.values_mut().flat_map(|process| process.solo.cleanups())) {
+        for (path, step) in Vec::from_iter(cluster.up.values_mut().flat_map(|process| process.threadless.cleanups())) {
             cluster.trace.count("cleanup by the sweep");
             self.post(cluster, None, &path, step.into());
         }
@@ -338,13 +338,13 @@ impl Workload for Forks {
         (0..PATHS).try_for_each(|number| self.verify_and_delete(cluster, &format!("b/{number}")))?;
         hold(Invariant::AcknowledgedIsThere, self.alive.is_empty(), || format!("missing: {:?}", self.alive))?;
         for _ in 0..600 {
-            let mut cores = cluster.up.values().map(|process| process.solo.core());
+            let mut cores = cluster.up.values().map(|process| process.threadless.core());
             if cores.all(|core| core.stored_bytes("b") == 0 && core.status().iter().all(|group| group.streams == 0)) {
                 return Ok(());
             }
             cluster.run_for(1_000, self)?;
         }
-        Err(Invariant::Heals.broken("records of deleted forks or sources remain".to_owned()))
+        Err(Invariant::Heals.violation("records of deleted forks or sources remain".to_owned()))
     }
 }
 

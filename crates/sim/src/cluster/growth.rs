@@ -52,7 +52,7 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
     let at_raise = cluster.chance(50);
     for _ in 0..1_000 {
         cluster.run_for(10, workload)?;
-        let mut topologies = cluster.up.values().map(|process| &process.solo.core().routes().topology);
+        let mut topologies = cluster.up.values().map(|process| &process.threadless.core().routes().topology);
         let is_due = topologies.any(|topology| {
             let Some(spool) = topology.spools.by_number.get(&DEFAULT) else { return false };
             spool.sync == sync || !at_raise && spool.copies.len() > sync
@@ -76,7 +76,7 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
 
 fn check_replication(cluster: &Cluster, number: u32, replicas: usize, sync: usize) -> Checked {
     for process in cluster.up.values() {
-        let spool = &process.solo.core().routes().topology.spools.by_number[&number];
+        let spool = &process.threadless.core().routes().topology.spools.by_number[&number];
         let is_expected = spool.replicas == replicas && spool.copies.len() == replicas && spool.sync == sync;
         hold(Invariant::Heals, is_expected, || format!("expected {replicas} and {sync}: {spool:?}"))?;
     }

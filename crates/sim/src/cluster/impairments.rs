@@ -78,7 +78,7 @@ fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(2_000, workload)?;
     // Skip the check unless every leader is on its preferred node, because moving it there also changes the term.
     let settled = cluster.up.values().all(|process| {
-        let core = process.solo.core();
+        let core = process.threadless.core();
         // The PDS has no preferred node.
         let mut preferring = partitions(core).filter(|number| *number != PDS);
         preferring.all(|number| core.routes().leaders.get(&number) == core.placement(number).voters.first())
@@ -87,7 +87,7 @@ fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
         return Ok(());
     }
     let terms = |cluster: &Cluster| {
-        let core = cluster.up[&node].solo.core();
+        let core = cluster.up[&node].threadless.core();
         Vec::from_iter(partitions(core).map(|number| core.partition_status(number).term))
     };
     let before = terms(cluster);
@@ -107,7 +107,7 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     }
     cluster.run_for(300, workload)?;
     // A stalled disk can be detected only when the node has a write pending.
-    let idle = |node: &u64| cluster.up.get(node).is_none_or(|process| process.solo.appends_waiting() == 0);
+    let idle = |node: &u64| cluster.up.get(node).is_none_or(|process| process.threadless.appends_waiting() == 0);
     let noticeable = !cluster.impairments.stalled.iter().any(idle);
     cluster.run_for(HANDOVER_MS - 300, workload)?;
     if noticeable {
@@ -167,7 +167,7 @@ fn set_wrong_clock(cluster: &mut Cluster, node: u64, error: i64) {
     cluster.note(what, node);
     cluster.impairments.wrong_clock = Some((node, error));
     if let Some(process) = cluster.up.get_mut(&node) {
-        process.solo.jump_clock(error - before);
+        process.threadless.jump_clock(error - before);
     }
 }
 
@@ -182,7 +182,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     // The ends of a single link each form a majority with a third node.
     let one_link = affected.nodes.is_empty() && affected.link_ends.len() == 2;
     let Some((observer, process)) = cluster.up.iter().find(|(node, _)| unaffected(node)) else { return Ok(()) };
-    let core = process.solo.core();
+    let core = process.threadless.core();
     let can_work = |number: u32| {
         let nodes = core.placement(number).voters;
         let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(GROUPS)) {
@@ -228,8 +228,8 @@ fn is_restored(cluster: &Cluster, node: u64) -> bool {
 /// Checks that every node that may expire data has the true time, within the allowed skew.
 fn check_time(cluster: &Cluster) -> Checked {
     let now = EPOCH.plus(cluster.now());
-    cluster.up.iter().filter(|(_, process)| process.solo.core().clock().may_expire()).try_for_each(|(node, process)| {
-        let time = process.solo.time();
+    cluster.up.iter().filter(|(_, process)| process.threadless.core().clock().may_expire()).try_for_each(|(node, process)| {
+        let time = process.threadless.time();
         hold(Invariant::TimeIsKept, time.0.abs_diff(now.0) <= SKEW_MS_MAX, || {
             format!("node {node} is at {time:?} at {now:?}")
         })

@@ -55,13 +55,13 @@ fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked
     heal(cluster, workload)?;
     // The partitions can be healthy before the change is committed.
     for _ in 0..10 {
-        let mut views = cluster.up.values().map(|process| &process.solo.core().routes().topology);
+        let mut views = cluster.up.values().map(|process| &process.threadless.core().routes().topology);
         if views.all(|topology| topology.nodes[&node].peer_address == address) {
             return Ok(());
         }
         cluster.run_for(500, workload)?;
     }
-    Err(Invariant::Heals.broken(format!("node {node} is not listed at {address}")))
+    Err(Invariant::Heals.violation(format!("node {node} is not listed at {address}")))
 }
 
 /// A node stays down. Its groups must become healthy on the others, and take it back when it returns.
@@ -71,7 +71,7 @@ fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.note("node lost", node);
     cluster.crash(node, true, OUTAGE_MS + 500);
     cluster.run_for(OUTAGE_MS, workload)?;
-    let core = cluster.up.values().next().expect("the other nodes run").solo.core();
+    let core = cluster.up.values().next().expect("the other nodes run").threadless.core();
     let spools = core.routes().topology.spools.active().filter(|(_, spool)| spool.replicas < cluster.size);
     let pds = core.routes().topology.replicates_pds().then_some(PDS);
     for number in (0..GROUPS).chain(spools.map(|(spool, _)| GROUPS + spool)).chain(pds) {
@@ -115,7 +115,7 @@ fn restart_majority(cluster: &mut Cluster, workload: &mut dyn Workload) -> Check
 
 /// The partitions of a healthy cluster that must have a leader without the nodes in `down`.
 fn partitions_that_survive(cluster: &Cluster, down: &BTreeSet<u64>) -> Vec<u32> {
-    let core = cluster.up.values().next().expect("a healthy cluster").solo.core();
+    let core = cluster.up.values().next().expect("a healthy cluster").threadless.core();
     let left = |number| core.placement(number).voters.iter().filter(|node| !down.contains(node)).count();
     let has_majority = |number: &u32| left(*number) > core.placement(*number).voters.len() / 2;
     let pds = core.routes().topology.replicates_pds().then_some(PDS);
@@ -138,14 +138,14 @@ fn await_leaders(
     loop {
         cluster.run_for(200, workload)?;
         let led = |number: &&u32| {
-            let mut views = cluster.up.values().map(|process| process.solo.core().routes().leaders.get(number));
+            let mut views = cluster.up.values().map(|process| process.threadless.core().routes().leaders.get(number));
             views.all(|leader| leader.is_some_and(|node| !down.contains(node)))
         };
         match partitions.iter().find(|number| !led(number)) {
             None => return Ok(()),
             Some(number) if cluster.now() >= end => {
                 return Err(
-                    Invariant::MajorityServes.broken(format!("partition {number} has no leader without {down:?}"))
+                    Invariant::MajorityServes.violation(format!("partition {number} has no leader without {down:?}"))
                 );
             }
             Some(_) => {}

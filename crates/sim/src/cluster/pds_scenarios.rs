@@ -163,7 +163,7 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
         Files::Volume(volume) => {
             let volume = volume.fork(cluster.random.next_u64());
             let disk = restore_volume(&cluster.disks[&node], volume, &options).expect("a healthy disk");
-            highwater_node::restored::mark(&disk, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+            highwater_node::data_dir::restore_marker::mark(&disk, Path::new(DATA), &mut cluster.random).expect("a stopped node");
             cluster.disks.insert(node, disk);
         }
         Files::Directory(files) => {
@@ -233,7 +233,7 @@ fn restore_in_cluster(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
         return Ok(());
     }
     let node = victim(cluster);
-    pds.lost_lineages.push(cluster.up[&node].solo.core().routes().topology.pds);
+    pds.lost_lineages.push(cluster.up[&node].threadless.core().routes().topology.pds);
     restore(cluster, pds, node, false)?;
     cluster.note("PDS restored in a cluster", node);
     if cluster.chance(50) {

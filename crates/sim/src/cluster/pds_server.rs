@@ -14,7 +14,7 @@ use highwater_host::{Boot, Dependencies, Host, OpenError, Options, Worker, witne
 use highwater_node::Unavailable;
 use highwater_node::pds::{BuildRequest, Link, LinkError, SimulatedNode};
 use highwater_node::shard::{Answer, Input, Proposal};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use std::collections::BTreeMap;
 use std::future::Future as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -76,9 +76,9 @@ impl SimulatedNode for BorrowedNode {
         self.id
     }
 
-    fn inspect(&self, look: &mut dyn FnMut(&ThreadlessNode<u64>)) {
+    fn inspect(&self, visit: &mut dyn FnMut(&ThreadlessNode<u64>)) {
         if let Some(process) = &*self.process() {
-            look(&process.solo);
+            visit(&process.threadless);
         }
     }
 
@@ -243,7 +243,7 @@ impl Cluster {
 
     pub(super) fn start_pds(&mut self, node: u64) {
         let Some(options) = self.pds.options.clone() else { return };
-        let lent = Arc::new(BorrowedNode {
+        let borrowed = Arc::new(BorrowedNode {
             id: node,
             process: Mutex::default(),
             wall_ms: AtomicU64::default(),
@@ -251,9 +251,9 @@ impl Cluster {
             is_stopping: AtomicBool::default(),
         });
         let (sender, events) = mpsc::channel();
-        let server = PdsServer { threads: Vec::new(), node: Arc::clone(&lent), events, is_stalled: false };
+        let server = PdsServer { threads: Vec::new(), node: Arc::clone(&borrowed), events, is_stalled: false };
         let (disk, random) = (self.disks[&node].clone(), SplitMix::new(self.random.next_u64()));
-        let supervisor = Supervisor { node: lent, link: server.link(), options, disk, random, events: sender };
+        let supervisor = Supervisor { node: borrowed, link: server.link(), options, disk, random, events: sender };
         self.pds.running.insert(node, server);
         self.spawn(node, move || _ = supervisor.run());
     }
@@ -263,20 +263,20 @@ impl Cluster {
         let token = self.next_token();
         let Some(server) = self.pds.running.get_mut(&node) else { return };
         server.threads.push(Thread { fiber: Fiber::new(body), token, waits_for_work: false });
-        self.later(0, node, Local::Resume(token, None));
+        self.schedule_local(0, node, Local::Resume(token, None));
     }
 
     /// Calls `run` while the PDS code of a node can see that node.
     pub(super) fn with_node<R>(&mut self, node: u64, run: impl FnOnce(&mut Trace) -> R) -> R {
-        let Some(lent) = self.pds.running.get(&node).map(|server| Arc::clone(&server.node)) else {
+        let Some(borrowed) = self.pds.running.get(&node).map(|server| Arc::clone(&server.node)) else {
             return run(&mut self.trace);
         };
         let wall_ms = self.pds_time().0.saturating_add_signed(self.impairments.clock_error(node));
-        lent.wall_ms.store(wall_ms - self.pds.clock_lag_ms, Ordering::Relaxed);
-        lent.monotonic_ms.store(self.now() + self.pds.skipped_ms, Ordering::Relaxed);
-        *lent.process() = self.up.remove(&node);
+        borrowed.wall_ms.store(wall_ms - self.pds.clock_lag_ms, Ordering::Relaxed);
+        borrowed.monotonic_ms.store(self.now() + self.pds.skipped_ms, Ordering::Relaxed);
+        *borrowed.process() = self.up.remove(&node);
         let result = run(&mut self.trace);
-        if let Some(process) = lent.process().take() {
+        if let Some(process) = borrowed.process().take() {
             self.up.insert(node, process);
         }
         result
@@ -288,7 +288,7 @@ impl Cluster {
         let Some(writer) = writer.filter(|writer| writer.waits_for_work) else { return };
         writer.waits_for_work = false;
         let (token, delay_ms) = (writer.token, self.random.below(3));
-        self.later(delay_ms, node, Local::Resume(token, None));
+        self.schedule_local(delay_ms, node, Local::Resume(token, None));
     }
 
     /// Runs the thread that waits for `token` until it waits again.
@@ -296,7 +296,7 @@ impl Cluster {
         let Some(server) = self.pds.running.get_mut(&node) else { return };
         let Some(index) = server.threads.iter().position(|thread| thread.token == token) else { return };
         if server.is_stalled {
-            return self.later(POLL_MS, node, Local::Resume(token, response));
+            return self.schedule_local(POLL_MS, node, Local::Resume(token, response));
         }
         let mut thread = server.threads.remove(index);
         let Some(wait) = self.with_node(node, |_| thread.fiber.resume(response.map(|response| *response))) else {
@@ -316,10 +316,10 @@ impl Cluster {
             Wait::Sleep(milliseconds) | Wait::Work(milliseconds) => (None, Some(milliseconds)),
         };
         if let (Some(input), Some(process)) = (input, self.up.get_mut(&node)) {
-            process.solo.turn([input]);
+            process.threadless.turn([input]);
         }
         if let Some(timer_ms) = timer_ms {
-            self.later(timer_ms, node, Local::Resume(token, None));
+            self.schedule_local(timer_ms, node, Local::Resume(token, None));
         }
         if index > 0 {
             self.wake_writer(node);
@@ -327,9 +327,9 @@ impl Cluster {
     }
 
     fn forward_change(&mut self, node: u64, token: u64, change: &Change) {
-        let leader = self.up[&node].solo.core().routes().leaders.get(&GROUPS).copied();
+        let leader = self.up[&node].threadless.core().routes().leaders.get(&GROUPS).copied();
         if let Some(leader) = leader.filter(|leader| !self.blocked_links.contains(&(node, *leader))) {
-            self.later(1, leader, Local::Input(Box::new(Input::Write { token, proposal: Proposal::topology(change) })));
+            self.schedule_local(1, leader, Local::Input(Box::new(Input::Write { token, proposal: Proposal::topology(change) })));
         }
     }
 }

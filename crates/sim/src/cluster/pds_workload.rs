@@ -9,7 +9,7 @@ use super::world::{Cluster, DATA, PDS, Workload};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::pds::clients::Clients;
 use crate::pds::convergence::{Driver, converge, settle};
-use crate::pds::startup::owes_events;
+use crate::pds::startup::has_unannounced_changes;
 use crate::pds::swarm::Swarm;
 use crate::trace::Trace;
 use bytes::Bytes;
@@ -131,12 +131,12 @@ impl Pds {
             return violated(Invariant::Heals, "the PDS does not serve");
         };
         let expected = host.state(State::clone);
-        let voters = cluster.up[&self.node].solo.core().placement(PDS).voters;
+        let voters = cluster.up[&self.node].threadless.core().placement(PDS).voters;
         let mut first = None;
         for node in if cluster.size == 1 { vec![self.node] } else { voters } {
             let link = cluster.pds.running[&node].link();
             let objects = cluster.with_node(node, |_| read_replica(&link, &expected));
-            let objects = objects.map_err(|why| Invariant::ReplicasAgree.broken(format!("node {node}: {why}")))?;
+            let objects = objects.map_err(|why| Invariant::ReplicasAgree.violation(format!("node {node}: {why}")))?;
             let is_same = *first.get_or_insert_with(|| objects.clone()) == objects;
             hold(Invariant::ReplicasAgree, is_same, || format!("node {node} stores other bytes"))?;
             cluster.trace.count("PDS replica compared");
@@ -245,12 +245,12 @@ impl Workload for Pds {
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
         self.is_paused = true;
         settle(&mut Running(cluster, self))?;
-        if self.clients.host.as_ref().is_some_and(owes_events) {
+        if self.clients.host.as_ref().is_some_and(has_unannounced_changes) {
             // A new session sends the events that did not fit on a full disk.
             cluster.crash(self.node, false, 1);
             heal(cluster, self)?;
-            let owes = self.clients.host.as_ref().is_some_and(owes_events);
-            hold(Invariant::Heals, !owes, || "a start leaves changes unannounced".to_owned())?;
+            let has_unannounced = self.clients.host.as_ref().is_some_and(has_unannounced_changes);
+            hold(Invariant::Heals, !has_unannounced, || "a start leaves changes unannounced".to_owned())?;
         }
         converge(&mut Running(cluster, self))?;
         cluster.run_for(500, self)?;

@@ -10,7 +10,7 @@ use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
-use highwater_node::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
+use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
 use highwater_node::shard::{Answer, Input};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
@@ -81,7 +81,7 @@ fn receive(max: usize) -> Request {
 /// The latest epoch of a spool that began with possible loss. Guarantees from earlier epochs no longer apply.
 fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
     let spools =
-        cluster.up.values().filter_map(|process| process.solo.core().routes().topology.spools.by_number.get(&spool));
+        cluster.up.values().filter_map(|process| process.threadless.core().routes().topology.spools.by_number.get(&spool));
     spools.flat_map(|spool| &spool.history).filter(|past| past.possible_loss).map(|past| past.epoch).max().unwrap_or(0)
 }
 
@@ -94,7 +94,7 @@ impl Spool {
         let intact = delivery.content.body == number.to_le_bytes().repeat(16);
         let known = known
             .filter(|known| intact && known.possible > 0)
-            .ok_or_else(|| Invariant::NothingUnwritten.broken(seen()))?;
+            .ok_or_else(|| Invariant::NothingUnwritten.violation(seen()))?;
         hold(
             Invariant::AcknowledgedIsThere,
             known.sent.is_none_or(|(id, epoch)| id == delivery.id || epoch < lossy),
@@ -142,8 +142,8 @@ impl Queues {
             self,
             GROUPS + spool,
             |token| input(token, spool, request.clone()),
-            |solo, answer| match answer {
-                Answer::Queue(Ok(located)) => solo.fetch_messages(located).ok()?.result.ok(),
+            |threadless, answer| match answer {
+                Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
                 _ => None,
             },
         )
@@ -152,7 +152,7 @@ impl Queues {
     /// With every copy synchronous and one cut off, a send waits and a receive does not.
     fn check_waiting(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
         let primary = cluster.leader(GROUPS + spool).unwrap_or(0);
-        let copies = cluster.up.values().flat_map(|process| process.solo.core().placement(GROUPS + spool).voters);
+        let copies = cluster.up.values().flat_map(|process| process.threadless.core().placement(GROUPS + spool).voters);
         let other = copies.filter(|node| *node != primary).max().unwrap_or(0);
         isolate(cluster, other);
         let messages = &mut self.spools.entry(spool).or_default().messages;
@@ -248,9 +248,9 @@ impl Workload for Queues {
         })?;
         let QueueAnswer { result, durability, epoch } = match (located, pending_request) {
             (Ok(located), _) => cluster.up[&node]
-                .solo
+                .threadless
                 .fetch_messages(located)
-                .map_err(|error| Invariant::AcknowledgedIsThere.broken(error.to_string()))?,
+                .map_err(|error| Invariant::AcknowledgedIsThere.violation(error.to_string()))?,
             (Err(why), PendingRequest::Send(number, _)) => {
                 spool.messages[number].possible -= u32::from(!matches!(why, Unavailable::OutcomeUnknown { .. }));
                 return Ok(());
@@ -281,7 +281,7 @@ impl Workload for Queues {
                 messages.into_iter().try_for_each(|one| spool.deliver(one, epoch, lossy, cluster.now()))?
             }
             (Ok(_), _) => {}
-            (Err(error), _) => return Err(Invariant::AcknowledgedIsThere.broken(error.to_string())),
+            (Err(error), _) => return Err(Invariant::AcknowledgedIsThere.violation(error.to_string())),
         }
         Ok(())
     }
@@ -307,7 +307,7 @@ impl Workload for Queues {
                 hold(Invariant::AcknowledgedIsThere, kept, || format!("spool {id} lost message {number}: {known:?}"))?;
             }
             let copies =
-                cluster.up.values().flat_map(|process| process.solo.core().spools().filter(|(spool, ..)| *spool == id));
+                cluster.up.values().flat_map(|process| process.threadless.core().spools().filter(|(spool, ..)| *spool == id));
             let states = Vec::from_iter(copies.map(|(_, machine, _)| machine.fingerprint()));
             hold(Invariant::ReplicasAgree, states.iter().all(|state| *state == states[0]), || {
                 format!("spool {id}: {states:?}")

@@ -10,7 +10,7 @@ use highwater_base::{GroupId, Incarnation, Millis, Random as _};
 use highwater_cluster::{Change, SpoolChange};
 use highwater_disk::{Disk, OpenMode, SimDisk, create_directory_durably};
 use highwater_node::disaster_recovery::Plan;
-use highwater_node::route::group_of;
+use highwater_node::api::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_queue::api::Manage;
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
@@ -51,8 +51,8 @@ fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
 
 fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
     let input = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request: request.clone() };
-    cluster.call(&mut Idle, GROUPS + SPOOL, input, |solo, answer| match answer {
-        Answer::Queue(Ok(located)) => solo.fetch_messages(located).ok()?.result.ok(),
+    cluster.call(&mut Idle, GROUPS + SPOOL, input, |threadless, answer| match answer {
+        Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
         _ => None,
     })
 }
@@ -82,10 +82,10 @@ fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
 }
 
 /// The bytes of the stream and of the queue's messages.
-fn served(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
+fn read_contents(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
     let whole = |token| read(token, PATH, 0, true);
-    let stream = cluster.call(&mut Idle, group_of(PATH, GROUPS).0, whole, |solo, answer| match answer {
-        Answer::Read(Ok(Ok(located))) => solo.fetch(located).ok(),
+    let stream = cluster.call(&mut Idle, group_of(PATH, GROUPS).0, whole, |threadless, answer| match answer {
+        Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
         _ => None,
     })?;
     let mut bodies = Vec::new();
@@ -100,7 +100,7 @@ fn contains(bytes: &[u8], record: &[u8]) -> bool {
 }
 
 fn check_served(cluster: &mut Cluster, records: &[Bytes]) -> Checked {
-    let served = served(cluster)?;
+    let served = read_contents(cluster)?;
     let missing = records.iter().find(|record| !served.iter().all(|bytes| contains(bytes, record)));
     hold(Invariant::AcknowledgedIsThere, missing.is_none(), || format!("{missing:?} is missing"))
 }
@@ -154,7 +154,7 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
 
     let (disk, mounted) = (cluster.disks[&own].clone(), PathBuf::from("/mnt"));
     mount(&cluster.disks[&other], &disk, &mounted).expect("a healthy disk");
-    let failed = |error: String| Invariant::RestartAgrees.broken(format!("the recovery failed: {error}"));
+    let failed = |error: String| Invariant::RestartAgrees.violation(format!("the recovery failed: {error}"));
     let plan = Plan::new(&config(), &[mounted], &(Arc::new(disk) as Arc<dyn Disk>), &mut cluster.random);
     let plan = plan.map_err(|error| failed(error.to_string()))?;
     plan.execute(&mut cluster.random, &mut |_, _| {}).map_err(|error| failed(error.to_string()))?;
@@ -166,7 +166,7 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     change(cluster, &mut Idle, &Change::AcceptSingleCopy)?;
     records.extend(write(cluster, "alone", 1)?);
     // No control replica has ever listed the queue.
-    let listed = cluster.up[&own].solo.core().routes().topology.spools.of_queue("", "q");
+    let listed = cluster.up[&own].threadless.core().routes().topology.spools.of_queue("", "q");
     hold(Invariant::AcknowledgedIsThere, listed == Some(SPOOL), || format!("the queue is listed in {listed:?}"))?;
     check_served(cluster, &records)
 }

@@ -8,7 +8,7 @@ use super::world::{Cluster, DATA, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_node::data_dir::rotation::{self, RotationStep};
-use highwater_node::member::Member;
+use highwater_node::data_dir::member::Member;
 use std::collections::VecDeque;
 use std::path::Path;
 
@@ -32,7 +32,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
             let index = cluster.random.below(rotations.len() as u64) as usize;
             let loses_power = cluster.chance(10);
             let goes_on =
-                rotations[index].pop_front().is_some_and(|(node, step)| take(cluster, node, step, loses_power));
+                rotations[index].pop_front().is_some_and(|(node, step)| apply_step(cluster, node, step, loses_power));
             if !goes_on {
                 rotations.remove(index);
             }
@@ -48,7 +48,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
 
     let last = [u8::MAX; 32];
     for (node, step) in begin(cluster, last) {
-        let taken = take(cluster, node, step, false);
+        let taken = apply_step(cluster, node, step, false);
         hold(Invariant::Heals, taken, || format!("node {node} rejected an undisturbed rotation"))?;
     }
     for node in cluster.disks.keys() {
@@ -75,7 +75,7 @@ fn secrets(cluster: &Cluster, node: u64) -> (Secret, Vec<Secret>) {
 }
 
 /// Returns whether the node confirmed the step.
-fn take(cluster: &mut Cluster, node: u64, step: RotationStep, loses_power: bool) -> bool {
+fn apply_step(cluster: &mut Cluster, node: u64, step: RotationStep, loses_power: bool) -> bool {
     let disk = cluster.disks[&node].clone();
     let mut member = member(cluster, node);
     if loses_power {

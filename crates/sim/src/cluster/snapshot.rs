@@ -32,7 +32,7 @@ impl Export for Snapshot {
 
 /// Scrubs a node and reports the faults to its shard, as its threads do.
 pub(super) fn scrub(cluster: &mut Cluster, node: u64) {
-    let faults = cluster.up.get(&node).map(|process| process.solo.scrub().faults).unwrap_or_default();
+    let faults = cluster.up.get(&node).map(|process| process.threadless.scrub().faults).unwrap_or_default();
     for fault in faults {
         cluster.note("bad block found", node);
         cluster.request(node, |_| Input::Corrupt(GroupId(fault.group), fault.file.into()));

@@ -4,7 +4,7 @@ use super::world::{Cluster, EPOCH, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset, Random as _};
-use highwater_node::route::group_of;
+use highwater_node::api::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Expiry, Operation, Outcome, ReadFrom};
@@ -84,7 +84,7 @@ impl Workload for Streams {
                     self.observe_record(path, start.0, token)?;
                 }
                 Ok(_) => _ = self.known.entry(path).or_default(),
-                Err(rejection) => return Err(Invariant::AcknowledgedIsThere.broken(format!("{path}: {rejection}"))),
+                Err(rejection) => return Err(Invariant::AcknowledgedIsThere.violation(format!("{path}: {rejection}"))),
             },
             Answer::Write(Err(Unavailable::OutcomeUnknown { .. })) => cluster.trace.count("outcome unknown"),
             Answer::Write(Err(_)) => _ = self.rejected.insert(token),
@@ -93,7 +93,7 @@ impl Workload for Streams {
                 hold(Invariant::ReadsAreCurrent, current, || {
                     format!("node {node}: {path} had reached {end}: {located:?}")
                 })?;
-                if let Some(read) = located.ok().and_then(|located| cluster.up[&node].solo.fetch(located).ok()) {
+                if let Some(read) = located.ok().and_then(|located| cluster.up[&node].threadless.fetch(located).ok()) {
                     self.observe_read(path, &read)?;
                 }
             }
@@ -112,8 +112,8 @@ impl Workload for Streams {
                 self,
                 group,
                 |token| read(token, path, 0, true),
-                |solo, answer| match answer {
-                    Answer::Read(Ok(Ok(located))) => solo.fetch(located).ok(),
+                |threadless, answer| match answer {
+                    Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
                     _ => None,
                 },
             )?;
@@ -124,12 +124,12 @@ impl Workload for Streams {
             bytes[group as usize] += whole.next.0;
         }
         cluster.up.iter().try_for_each(|(node, process)| {
-            let core = process.solo.core();
+            let core = process.threadless.core();
             let expected: u64 = (0..GROUPS)
                 .filter(|group| core.placement(*group).contains(*node))
                 .map(|group| bytes[group as usize])
                 .sum();
-            let agrees = core.stored_bytes("b") == expected && process.solo.scrub().faults.is_empty();
+            let agrees = core.stored_bytes("b") == expected && process.threadless.scrub().faults.is_empty();
             hold(Invariant::ReplicasAgree, agrees, || {
                 format!("node {node} holds {} of {expected} bytes", core.stored_bytes("b"))
             })

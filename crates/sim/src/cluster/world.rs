@@ -16,7 +16,7 @@ use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
 use highwater_node::shard::{Answer, Export, Input, Packet};
-use highwater_node::solo::ThreadlessNode;
+use highwater_node::threadless::ThreadlessNode;
 use highwater_node::{Config, GroupState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -100,7 +100,7 @@ pub(super) enum Local {
 }
 
 pub(super) struct Process {
-    pub solo: ThreadlessNode<u64>,
+    pub threadless: ThreadlessNode<u64>,
     pub id: u64,
     pub paused_until: u64,
     syncing: bool,
@@ -188,14 +188,14 @@ impl Cluster {
     /// The leader of a partition in the view of some node, which may be outdated.
     pub(super) fn leader(&mut self, partition: u32) -> Option<u64> {
         let views =
-            self.up.values().filter_map(|process| process.solo.core().routes().leaders.get(&partition).copied());
+            self.up.values().filter_map(|process| process.threadless.core().routes().leaders.get(&partition).copied());
         self.pick(views.collect())
     }
 
     /// Sends a request to a node and returns its token. It may never get a response.
     pub(super) fn request(&mut self, node: u64, input: impl FnOnce(u64) -> Input<u64>) -> u64 {
         let token = self.next_token();
-        self.later(0, node, Local::Input(Box::new(input(token))));
+        self.schedule_local(0, node, Local::Input(Box::new(input(token))));
         token
     }
 
@@ -227,16 +227,16 @@ impl Cluster {
                 self.awaited = Some((self.request(node, &input), None));
                 self.run_for(2_000, workload)?;
                 let response = self.awaited.take().and_then(|(_, answer)| answer).zip(self.up.get(&node));
-                if let Some(result) = response.and_then(|(answer, process)| accept(&process.solo, answer)) {
+                if let Some(result) = response.and_then(|(answer, process)| accept(&process.threadless, answer)) {
                     return Ok(result);
                 }
             }
             self.run_for(200, workload)?;
         }
-        Err(Invariant::Heals.broken(format!("no response to {:?}", input(0))))
+        Err(Invariant::Heals.violation(format!("no response to {:?}", input(0))))
     }
 
-    pub(super) fn later(&mut self, delay_ms: u64, node: u64, event: Local) {
+    pub(super) fn schedule_local(&mut self, delay_ms: u64, node: u64, event: Local) {
         if let Some(process) = self.up.get(&node) {
             self.schedule.after(delay_ms, Event::Local(node, process.id, event));
         }
@@ -269,20 +269,20 @@ impl Cluster {
         let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
         let wall = EPOCH.plus(self.now() + self.random.below(5_000));
         let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
-        let solo = match ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall) {
-            Ok(solo) => solo,
+        let threadless = match ThreadlessNode::open_at(&self.config, &disk, &mut self.random, wall) {
+            Ok(threadless) => threadless,
             Err(_) if self.disks[&node].stopped() || self.failing.contains(&node) => {
                 self.note("start interrupted", node);
                 self.crash(node, self.disk_stop_is_power_loss && self.disks[&node].stopped(), 10);
                 return Ok(());
             }
-            Err(error) => return Err(Invariant::RestartAgrees.broken(format!("node {node}: {error}"))),
+            Err(error) => return Err(Invariant::RestartAgrees.violation(format!("node {node}: {error}"))),
         };
         let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
         let clock = (rate, self.now() * rate / 1_000);
-        self.up.insert(node, Process { solo, id, paused_until: 0, syncing: false, clock, answers: Vec::new() });
+        self.up.insert(node, Process { threadless, id, paused_until: 0, syncing: false, clock, answers: Vec::new() });
         self.note("started", node);
-        self.later(0, node, Local::Tick);
+        self.schedule_local(0, node, Local::Tick);
         self.start_pds(node);
         self.check(node)
     }
@@ -319,32 +319,32 @@ impl Cluster {
             // Clients get to a resumed node first, while its view of the cluster is still stale.
             let news = matches!(&event, Local::Input(input) if matches!(**input, Input::Peer(..)));
             let delay_ms = process.paused_until - now + self.random.below(5) + if news { 3 } else { 0 };
-            self.later(delay_ms, node, event);
+            self.schedule_local(delay_ms, node, event);
             return Ok(());
         }
         let reading = now * process.clock.0 / 1_000;
-        process.solo.advance(reading - std::mem::replace(&mut process.clock.1, reading));
+        process.threadless.advance(reading - std::mem::replace(&mut process.clock.1, reading));
         let stalled = self.impairments.stalled.contains(&node);
         match event {
-            Local::Input(input) => process.solo.turn([*input]),
+            Local::Input(input) => process.threadless.turn([*input]),
             Local::Resume(token, response) => {
                 self.resume(node, token, response);
                 workload.poll(self)?;
             }
-            Local::Sync if stalled => self.later(100, node, Local::Sync),
+            Local::Sync if stalled => self.schedule_local(100, node, Local::Sync),
             Local::Sync => {
                 process.syncing = false;
-                process.solo.sync();
+                process.threadless.sync();
             }
             Local::Tick => {
-                process.solo.turn([Input::Tick]);
+                process.threadless.turn([Input::Tick]);
                 if !stalled {
-                    process.solo.measure_disk();
-                    process.solo.make_spare();
-                    process.solo.checkpoint();
+                    process.threadless.measure_disk();
+                    process.threadless.make_spare();
+                    process.threadless.checkpoint();
                     self.run_job(node);
                 }
-                self.later(100, node, Local::Tick);
+                self.schedule_local(100, node, Local::Tick);
                 self.check(node)?;
             }
         }
@@ -355,16 +355,16 @@ impl Cluster {
     fn run_job(&mut self, node: u64) {
         let Some(mut process) = self.up.remove(&node) else { return };
         let (corrupt, reported) = std::sync::mpsc::channel();
-        let done = process.solo.run_job(&mut |from, group| {
+        let done = process.threadless.run_job(&mut |from, group| {
             let source = self
                 .up
                 .get_mut(&from)
                 .filter(|_| !self.blocked_links.contains(&(from, node)))
                 .ok_or(io::ErrorKind::NotConnected)?;
-            source.solo.turn([Input::Export { token: 0, group }]);
-            source.solo.checkpoint();
+            source.threadless.turn([Input::Export { token: 0, group }]);
+            source.threadless.checkpoint();
             let (mut pins, others): (Vec<_>, Vec<_>) =
-                source.solo.answers().into_iter().partition(|(token, _)| *token == 0);
+                source.threadless.answers().into_iter().partition(|(token, _)| *token == 0);
             source.answers.extend(others);
             let Some((_, Answer::Pin(Ok(pin)))) = pins.pop() else { return Err(io::ErrorKind::TimedOut.into()) };
             self.note("snapshot fetched", node);
@@ -376,7 +376,7 @@ impl Cluster {
         }
         if let Some(done) = done {
             let delay_ms = self.delay(30, 1_000);
-            self.later(delay_ms, node, Local::Input(Box::new(done)));
+            self.schedule_local(delay_ms, node, Local::Input(Box::new(done)));
         }
     }
 
@@ -394,20 +394,20 @@ impl Cluster {
             self.crash(node, self.disk_stop_is_power_loss, if self.size == 1 { 10 } else { 300 });
             return Ok(());
         }
-        if self.failing.contains(&node) && process.solo.failed().is_some() {
+        if self.failing.contains(&node) && process.threadless.failed().is_some() {
             self.note("WAL failed", node);
             self.crash(node, false, 10);
             return Ok(());
         }
-        hold(Invariant::Heals, process.solo.failed().is_none(), || {
-            format!("node {node}: {:?}", process.solo.failed())
+        hold(Invariant::Heals, process.threadless.failed().is_none(), || {
+            format!("node {node}: {:?}", process.threadless.failed())
         })?;
-        let (packets, mut voted) = (process.solo.packets(), false);
-        let answers = Vec::from_iter(process.answers.drain(..).chain(process.solo.answers()));
-        if process.solo.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
+        let (packets, mut voted) = (process.threadless.packets(), false);
+        let answers = Vec::from_iter(process.answers.drain(..).chain(process.threadless.answers()));
+        if process.threadless.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
             let delay_ms =
                 if self.impairments.slow == Some(node) { self.delay(2_500, 2_500) } else { self.delay(8, 400) };
-            self.later(delay_ms, node, Local::Sync);
+            self.schedule_local(delay_ms, node, Local::Sync);
         }
         for (to, packet) in packets {
             for (group, bytes) in packet.messages().filter(|(group, _)| *group <= GROUPS || *group >= PDS) {
@@ -425,7 +425,7 @@ impl Cluster {
             match &mut self.awaited {
                 Some((awaited, slot)) if *awaited == token => *slot = Some(answer),
                 _ => match self.pds.waiting_for(token) {
-                    Some(caller) => self.later(0, caller, Local::Resume(token, Some(Box::new(answer)))),
+                    Some(caller) => self.schedule_local(0, caller, Local::Resume(token, Some(Box::new(answer)))),
                     None => workload.response(self, node, token, answer)?,
                 },
             }
@@ -446,7 +446,7 @@ impl Cluster {
     fn check(&mut self, node: u64) -> Checked {
         let tampered = self.tampered.contains(&node) || self.failing.contains(&node) || self.disks[&node].stopped();
         let process = &self.up[&node];
-        let core = process.solo.core();
+        let core = process.threadless.core();
         let lineage = core.pds_replica().map(|replica| replica.machine.group.lineage);
         for (group, replica) in core.peers().get(node).iter().flat_map(|own| &own.report.replicas).filter(|_| !tampered)
         {

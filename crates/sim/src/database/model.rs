@@ -81,11 +81,11 @@ impl Model {
         hold(Invariant::ConfirmedSurvives, last >= least, || {
             format!("{name} came back with {last} commits, {least} were durable (power lost: {lost_power})")
         })?;
-        let made = self.images.get(&last);
-        hold(Invariant::ConfirmedSurvives, made.is_some(), || {
+        let expected = self.images.get(&last);
+        hold(Invariant::ConfirmedSurvives, expected.is_some(), || {
             format!("{name} came back with {last} commits, more than were committed")
         })?;
-        let differs = made.and_then(|made| difference(made, image));
+        let differs = expected.and_then(|expected| difference(expected, image));
         hold(Invariant::ConfirmedSurvives, differs.is_none(), || {
             format!("{name} came back and is not what commit {last} made it: {}", differs.unwrap_or_default())
         })?;
@@ -104,8 +104,8 @@ impl Model {
     /// How `image` differs from this log's state after a commit; `None` if it matches.
     #[must_use]
     pub fn differs(&self, lsn: u64, image: &Image) -> Option<String> {
-        let made = self.earlier.iter().chain([&self.images]).filter_map(|images| images.get(&lsn));
-        let mut differences = made.map(|made| difference(made, image));
+        let expected = self.earlier.iter().chain([&self.images]).filter_map(|images| images.get(&lsn));
+        let mut differences = expected.map(|expected| difference(expected, image));
         let first = differences.next().unwrap_or_else(|| Some("no such commit exists".to_owned()));
         if first.is_none() || differences.any(|differs| differs.is_none()) { None } else { first }
     }
@@ -121,10 +121,10 @@ impl Model {
 
 /// Describes the first difference between two databases.
 #[must_use]
-pub fn difference(made: &Image, found: &Image) -> Option<String> {
-    if made.len() != found.len() {
-        return Some(format!("it has {} pages instead of {}", found.len(), made.len()));
+pub fn difference(expected: &Image, found: &Image) -> Option<String> {
+    if expected.len() != found.len() {
+        return Some(format!("it has {} pages instead of {}", found.len(), expected.len()));
     }
-    let differs = made.iter().zip(found.iter()).position(|(a, b)| !Arc::ptr_eq(a, b) && a != b);
+    let differs = expected.iter().zip(found.iter()).position(|(a, b)| !Arc::ptr_eq(a, b) && a != b);
     differs.map(|index| format!("page {} differs", index + 1))
 }

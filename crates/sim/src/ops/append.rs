@@ -8,8 +8,8 @@ use highwater_stream::{Append, Operation};
 
 /// Appends to the stream at `path`, sometimes conditional on the last seen incarnation ID.
 pub fn append(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
-    let tokened = draft.random.below(2) == 0;
-    let incarnation = draft.oracle.token(path).filter(|_| tokened);
+    let with_incarnation = draft.random.below(2) == 0;
+    let incarnation = draft.oracle.token(path).filter(|_| with_incarnation);
     let (_, body) = draft.body();
     let write = draft.oracle.register.add(path, WriteIntent::Keyless, incarnation, false, body.clone());
     let operation = Operation::Append(Append {

@@ -32,8 +32,8 @@ pub fn commit(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let offset = draft.covered(path);
     let (digest, honest) = draft.digest(&body);
     let head = SnapshotHead { offset, digest };
-    let deed = WriteIntent::Publish { head, honest, parts: parts.clone() };
-    let write = draft.oracle.register.add(path, deed, incarnation, false, body.into());
+    let intent = WriteIntent::Publish { head, honest, parts: parts.clone() };
+    let write = draft.oracle.register.add(path, intent, incarnation, false, body.into());
     let publish = PublishSnapshot {
         incarnation,
         offset,

@@ -13,8 +13,8 @@ pub fn create(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let closed = draft.random.below(20) == 0;
     let body = if draft.random.below(3) == 0 { draft.body().1 } else { Bytes::new() };
     let expiry = if draft.expires && draft.random.below(2) == 0 { Some(expiry(draft)) } else { None };
-    let deed = WriteIntent::Create(new_incarnation, expiry);
-    let write = draft.oracle.register.add(path, deed, None, closed, body.clone());
+    let intent = WriteIntent::Create(new_incarnation, expiry);
+    let write = draft.oracle.register.add(path, intent, None, closed, body.clone());
     let content_type = CONTENT_TYPE.to_owned();
     let operation =
         Operation::Create(Create { content_type, closed, incarnation: None, new_incarnation, expiry, body });

@@ -16,18 +16,18 @@ impl Draft<'_> {
     /// One more attempt of a keyed write.
     #[must_use]
     pub fn attempt(&self, write: WriteId) -> Option<ClientRequest> {
-        let fact = self.oracle.register.get(write)?;
-        let WriteIntent::Keyed(Key { producer, epoch, seq }) = &fact.deed else { return None };
-        let digest = Some(Digest::of(&fact.body));
+        let record = self.oracle.register.get(write)?;
+        let WriteIntent::Keyed(Key { producer, epoch, seq }) = &record.deed else { return None };
+        let digest = Some(Digest::of(&record.body));
         let operation = Operation::Append(Append {
-            incarnation: fact.token,
+            incarnation: record.token,
             producer: Some(ProducerKey { id: producer.clone(), epoch: *epoch, seq: *seq, digest }),
             body_fault: None,
             content_type: Some(CONTENT_TYPE.to_owned()),
             stream_seq: None,
             close: false,
-            body: fact.body.clone(),
+            body: record.body.clone(),
         });
-        Some(ClientRequest::Write { path: fact.path.clone(), operation, write })
+        Some(ClientRequest::Write { path: record.path.clone(), operation, write })
     }
 }

@@ -16,8 +16,8 @@ pub fn publish(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let offset = draft.covered(path);
     let (digest, honest) = draft.digest(&body);
     let head = SnapshotHead { offset, digest };
-    let deed = WriteIntent::Publish { head, honest, parts: Vec::new() };
-    let write = draft.oracle.register.add(path, deed, incarnation, false, body.clone());
+    let intent = WriteIntent::Publish { head, honest, parts: Vec::new() };
+    let write = draft.oracle.register.add(path, intent, incarnation, false, body.clone());
     let operation = Operation::PublishSnapshot(PublishSnapshot {
         incarnation,
         offset,

@@ -16,10 +16,10 @@ pub fn read(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
         _ => ReadFrom::At(Offset(draft.random.below(end + 2))),
     };
     let waits = draft.random.below(4) == 0;
-    let tokened = draft.random.below(2) == 0;
+    let with_incarnation = draft.random.below(2) == 0;
     ClientRequest::Read(ReadRequest {
         path: path.to_owned(),
-        incarnation: draft.oracle.token(path).filter(|_| tokened),
+        incarnation: draft.oracle.token(path).filter(|_| with_incarnation),
         from,
         length_max: 1 + draft.random.below(20_000),
         leader: !waits && draft.random.below(2) == 0,

@@ -11,7 +11,7 @@ pub fn snapshot(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
         Some(latest) if draft.random.below(8) > 0 => latest.offset,
         _ => Offset(draft.random.below(1_000)),
     };
-    let tokened = draft.random.below(2) == 0;
-    let incarnation = draft.oracle.token(path).filter(|_| tokened);
+    let with_incarnation = draft.random.below(2) == 0;
+    let incarnation = draft.oracle.token(path).filter(|_| with_incarnation);
     ClientRequest::Snapshot { path: path.to_owned(), incarnation, offset }
 }

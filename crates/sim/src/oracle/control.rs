@@ -34,7 +34,7 @@ struct RequestedChange {
 /// The oracle of the control plane.
 #[derive(Debug, Clone, Default)]
 pub struct Control {
-    orders: Vec<RequestedChange>,
+    requested_changes: Vec<RequestedChange>,
     fields: BTreeMap<Field, String>,
     keys: Vec<KeyId>,
     seen: Option<Arc<View>>,
@@ -48,14 +48,14 @@ impl Control {
     pub fn add(&mut self, operation: &Operation) -> OrderId {
         let (undecided, just_succeeded, server_run) = (false, false, 0);
         let creates = matches!(operation, Operation::CreateAccount(_));
-        self.orders.push(RequestedChange {
+        self.requested_changes.push(RequestedChange {
             creates,
             effects: effects(operation),
             undecided,
             just_succeeded,
             server_run,
         });
-        OrderId(self.orders.len() - 1)
+        OrderId(self.requested_changes.len() - 1)
     }
 
     /// Keys that were published.
@@ -67,7 +67,7 @@ impl Control {
     /// Records that a change reached the server.
     pub fn arrived(&mut self, order: OrderId) {
         let server_run = self.server_run;
-        let order = &mut self.orders[order.0];
+        let order = &mut self.requested_changes[order.0];
         order.undecided = true;
         order.server_run = server_run;
     }
@@ -76,7 +76,7 @@ impl Control {
     pub fn answered(&mut self, order: OrderId, answer: &Result<ControlAnswer, Unavailable>) {
         let decided = !matches!(answer, Err(Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)));
         let done = matches!(answer, Ok(ControlAnswer { result: Ok(_), .. }));
-        let order = &mut self.orders[order.0];
+        let order = &mut self.requested_changes[order.0];
         order.undecided = order.undecided && !decided;
         order.just_succeeded = done;
     }
@@ -85,7 +85,7 @@ impl Control {
     /// # Errors
     /// `AcknowledgedIsThere`, `RevokedStaysRevoked`.
     pub fn acknowledged(&self, order: OrderId) -> Checked {
-        let RequestedChange { creates, effects, .. } = &self.orders[order.0];
+        let RequestedChange { creates, effects, .. } = &self.requested_changes[order.0];
         // An existing account may already be revoked.
         for (field, value) in effects.iter().filter(|(field, _)| !creates || field.1 != ACCOUNT_REVOKED) {
             if field.1 == DELETED {
@@ -116,10 +116,10 @@ impl Control {
 
     /// Rolls back to the state at which `earlier` was taken.
     pub fn rewind(&mut self, earlier: &Self) {
-        let (server_run, orders) = (self.server_run, std::mem::take(&mut self.orders));
+        let (server_run, requested_changes) = (self.server_run, std::mem::take(&mut self.requested_changes));
         *self = earlier.clone();
-        let later = orders.into_iter().skip(earlier.orders.len());
-        self.orders.extend(later.map(|order| RequestedChange { undecided: false, just_succeeded: false, ..order }));
+        let later = requested_changes.into_iter().skip(earlier.requested_changes.len());
+        self.requested_changes.extend(later.map(|order| RequestedChange { undecided: false, just_succeeded: false, ..order }));
         self.server_run = server_run;
     }
 
@@ -134,7 +134,7 @@ impl Control {
             self.seen = Some(Arc::clone(view));
         }
         let (server_run, restarted) = (self.server_run, std::mem::take(&mut self.restarted));
-        for order in &mut self.orders {
+        for order in &mut self.requested_changes {
             order.just_succeeded = false;
             order.undecided &= !restarted || order.server_run == server_run;
         }
@@ -171,7 +171,7 @@ impl Control {
 
     /// The effects of orders that may have been applied since the view was last inspected.
     fn possible_effects(&self) -> impl Iterator<Item = &(Field, String)> {
-        let possible_effects = self.orders.iter().filter(|order| order.undecided || order.just_succeeded);
+        let possible_effects = self.requested_changes.iter().filter(|order| order.undecided || order.just_succeeded);
         possible_effects.flat_map(|order| &order.effects)
     }
 }

@@ -25,7 +25,7 @@ pub enum Content {
 pub struct History {
     token: Incarnation,
     /// Its earlier incarnation IDs, each with the offset at which it ended.
-    names: Vec<(Incarnation, Offset)>,
+    earlier_incarnations: Vec<(Incarnation, Offset)>,
     /// The number of server restores that it reflects.
     restores: u64,
     seen: Vec<u8>,
@@ -47,7 +47,7 @@ impl History {
     pub fn new(token: Incarnation, restores: u64, content: Content, lifetime: Option<Lifetime>) -> Self {
         Self {
             token,
-            names: Vec::new(),
+            earlier_incarnations: Vec::new(),
             restores,
             seen: Vec::new(),
             parsed: 0,
@@ -74,7 +74,7 @@ impl History {
     /// Whether this is its current or an earlier incarnation ID.
     #[must_use]
     pub fn has_incarnation(&self, token: Incarnation) -> bool {
-        self.token == token || self.names.iter().any(|(name, _)| *name == token)
+        self.token == token || self.earlier_incarnations.iter().any(|(name, _)| *name == token)
     }
 
     /// Records the new incarnation ID after a server restore.
@@ -90,14 +90,14 @@ impl History {
         let (named, inherited) = before;
         let end = self.end();
         // Writes with an unknown outcome may be included too.
-        let shares = match self.names.iter().find(|(name, _)| *name == named) {
+        let shares = match self.earlier_incarnations.iter().find(|(name, _)| *name == named) {
             Some((_, ended)) => inherited == *ended,
             None => named == self.token && inherited >= end,
         };
         hold(Invariant::RestoreIsTold, shares && restores > self.restores, || {
             format!("{path} has the token {token}, and shares {inherited} bytes with {named}, which ends at {end}")
         })?;
-        self.names.push((self.token, inherited));
+        self.earlier_incarnations.push((self.token, inherited));
         self.token = token;
         self.restores = restores;
         Ok(())
@@ -105,7 +105,7 @@ impl History {
 
     /// The incarnation ID under which the bytes at an offset were written.
     fn token_at(&self, start: Offset) -> Incarnation {
-        match self.names.last() {
+        match self.earlier_incarnations.last() {
             Some((name, end)) if start < *end => *name,
             _ => self.token,
         }

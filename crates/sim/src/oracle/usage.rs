@@ -62,9 +62,9 @@ impl Oracle {
         let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
-        let sure = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::must_exist);
+        let must_exist = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::must_exist);
         let distinct: BTreeSet<_> = parts.iter().collect();
-        let missing = distinct.len() < parts.len() || !parts.iter().all(sure);
+        let missing = distinct.len() < parts.len() || !parts.iter().all(must_exist);
         hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {rejection}"))
     }
 
@@ -116,9 +116,9 @@ impl Oracle {
             let (least, most) = buckets.entry(bucket_of(path)).or_default();
             if let Some(history) = &known.current {
                 let parts = history.snapshots.parts().values();
-                let (sure, maybe_removed): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
-                *least += history.held_bytes() + sure.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
-                let parts = maybe_removed.iter().chain(&sure).map(|part| part.bytes.len() as u64);
+                let (must_exist, maybe_removed): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
+                *least += history.held_bytes() + must_exist.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
+                let parts = maybe_removed.iter().chain(&must_exist).map(|part| part.bytes.len() as u64);
                 *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.

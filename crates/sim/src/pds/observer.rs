@@ -179,7 +179,7 @@ impl Observer {
                 }
             }
             let Some(message) = self.socket.pop_front() else { break };
-            self.take(host, message, now)?;
+            self.handle_message(host, message, now)?;
             read += 1;
         }
         Ok(read)
@@ -204,7 +204,7 @@ impl Observer {
         }
     }
 
-    fn take(&mut self, host: Option<&Host>, message: Bytes, now: Millis) -> Checked {
+    fn handle_message(&mut self, host: Option<&Host>, message: Bytes, now: Millis) -> Checked {
         self.extend_chain(message.clone());
         let mut fetcher = Fetcher { host, missed: false, fetched: 0 };
         let outputs = self.follower.follow(now, Input::Message(message), &mut fetcher);

@@ -63,7 +63,7 @@ pub struct Seen {
     /// The current history.
     pub history: History,
     /// The event for each sequence number.
-    ever: BTreeMap<u64, Bytes>,
+    by_seq: BTreeMap<u64, Bytes>,
     /// The commit for each revision.
     revs: BTreeMap<(Did, Tid), Cid>,
 }
@@ -72,13 +72,13 @@ impl Seen {
     /// The highest number that was ever seen.
     #[must_use]
     pub fn newest_ever(&self) -> Option<u64> {
-        self.ever.keys().next_back().copied()
+        self.by_seq.keys().next_back().copied()
     }
 
     /// Numbers that were ever seen.
     #[must_use]
     pub fn numbers(&self) -> Vec<u64> {
-        self.ever.keys().copied().collect()
+        self.by_seq.keys().copied().collect()
     }
 
     /// The newest revision that was ever seen of an account.
@@ -109,7 +109,7 @@ impl Seen {
         let (seq, event) = read(message)?;
         let newest = self.history.window.keys().next_back().copied().unwrap_or_default();
         hold(Invariant::NumbersOnce, seq > newest, || format!("{seq} came after {newest}"))?;
-        self.note(seq, event)?;
+        self.record_event(seq, event)?;
         Ok(seq)
     }
 
@@ -117,16 +117,16 @@ impl Seen {
     pub(crate) fn check_late(&self, message: Bytes, seq_max: u64) -> Checked {
         let (seq, event) = read(message)?;
         hold(Invariant::FramesStay, seq <= seq_max, || format!("a deposed leader sent {seq}, beyond {seq_max}"))?;
-        let is_same = self.ever.get(&seq).is_none_or(|known| *known == event.bytes);
+        let is_same = self.by_seq.get(&seq).is_none_or(|known| *known == event.bytes);
         hold(Invariant::NumbersOnce, is_same, || format!("a deposed leader sent another event as {seq}"))
     }
 
-    fn note(&mut self, seq: u64, event: SeenEvent) -> Checked {
-        if let Some(known) = self.ever.insert(seq, event.bytes.clone()) {
+    fn record_event(&mut self, seq: u64, event: SeenEvent) -> Checked {
+        if let Some(known) = self.by_seq.insert(seq, event.bytes.clone()) {
             hold(Invariant::NumbersOnce, known == event.bytes, || {
                 format!(
                     "{seq} was {:?} and is {:?} of {}",
-                    read(known.clone()).map(|it| it.1.kind),
+                    read(known.clone()).map(|decoded| decoded.1.kind),
                     event.kind,
                     event.did
                 )
@@ -201,7 +201,7 @@ impl Seen {
                 self.history.window.insert(seq, event);
             } else if seq > newest {
                 new.push(seq);
-                self.note(seq, event)?;
+                self.record_event(seq, event)?;
             } else {
                 return violated(Invariant::FramesStay, format!("{seq} appears before {newest}, which had been seen"));
             }

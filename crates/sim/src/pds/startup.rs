@@ -81,11 +81,11 @@ pub(super) struct PreviousSession {
     /// Whether it had requests with an unknown outcome.
     had_pending: bool,
     /// Whether it may have stored a status change without its event, as on a full disk.
-    may_owe_events: bool,
+    may_have_unannounced_changes: bool,
 }
 
 /// Whether any account has an unannounced change.
-pub(crate) fn owes_events(host: &Host) -> bool {
+pub(crate) fn has_unannounced_changes(host: &Host) -> bool {
     host.state(|state| highwater_pds::boot::due(state).next().is_some())
 }
 
@@ -129,7 +129,7 @@ impl Clients {
         PreviousSession {
             state: StateSummary::of(host),
             had_pending: self.has_pending(),
-            may_owe_events: was_changing || owes_events(host),
+            may_have_unannounced_changes: was_changing || has_unannounced_changes(host),
         }
     }
 
@@ -337,7 +337,7 @@ impl Clients {
 
     /// Checks that a restart, a failover or a rebuilt replica sends nothing. After an idle session, it also signs nothing.
     fn check_restart_is_silent(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
-        let Some(previous) = self.previous.take().filter(|previous| !previous.may_owe_events) else { return Ok(()) };
+        let Some(previous) = self.previous.take().filter(|previous| !previous.may_have_unannounced_changes) else { return Ok(()) };
         hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
         trace.cover("silent start");
         // With a witness (high-water-mark) file, a start logs its nonce. That changes the latest timestamp but adds no

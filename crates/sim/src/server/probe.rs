@@ -48,7 +48,7 @@ impl Server {
             };
             let fetched = self.node.as_ref()?.fetch(located);
             attempts += 1;
-            if !passes(&fetched) || attempts == ATTEMPTS_MAX {
+            if !is_transient(&fetched) || attempts == ATTEMPTS_MAX {
                 return Some(fetched);
             }
         }
@@ -74,7 +74,7 @@ impl Server {
             }
             let fetched = self.node.as_ref()?.fetch_object(&located);
             attempts += 1;
-            if !passes(&fetched) || attempts == ATTEMPTS_MAX {
+            if !is_transient(&fetched) || attempts == ATTEMPTS_MAX {
                 return Some(fetched.map(Some));
             }
         }
@@ -83,15 +83,15 @@ impl Server {
     /// Runs a probe in its own turn. Replies to other requests are kept for later.
     fn probe(&mut self, input: Input<u64>) -> Option<Answer> {
         let node = self.node.as_mut()?;
-        self.kept.extend(node.answers());
+        self.deferred_replies.extend(node.answers());
         node.turn([input]);
         let (found, others): (Vec<_>, Vec<_>) = node.answers().into_iter().partition(|(token, _)| *token == PROBE);
-        self.kept.extend(others);
+        self.deferred_replies.extend(others);
         found.into_iter().next().map(|(_, answer)| answer)
     }
 }
 
 /// Whether a fetch error may be transient.
-fn passes<T>(fetched: &Result<T, ReadError>) -> bool {
+fn is_transient<T>(fetched: &Result<T, ReadError>) -> bool {
     matches!(fetched, Err(ReadError::Io { .. } | ReadError::Log(_) | ReadError::LogDamaged(_) | ReadError::Moved))
 }

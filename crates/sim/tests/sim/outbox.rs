@@ -7,21 +7,21 @@ use highwater_base::planted::Bug;
 use highwater_sim::Invariant;
 use std::collections::BTreeSet;
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 #[test]
 fn random_runs_keep_the_invariants() {
-    if let Some(seed) = number(OUTBOX.seed_variable) {
+    if let Some(seed) = env_number(OUTBOX.seed_variable) {
         println!("{:#?}", OUTBOX.run_checked(seed, true));
         return;
     }
-    let mut met = BTreeSet::new();
-    for seed in 1..=200 * number("HIGHWATER_SEEDS").unwrap_or(1) {
-        met.extend(OUTBOX.run_checked(seed, false).met.into_keys());
+    let mut coverage = BTreeSet::new();
+    for seed in 1..=200 * env_number("HIGHWATER_SEEDS").unwrap_or(1) {
+        coverage.extend(OUTBOX.run_checked(seed, false).met.into_keys());
     }
-    assert_eq!(met, BTreeSet::from_iter(OUTBOX.coverage_events.iter().copied()));
+    assert_eq!(coverage, BTreeSet::from_iter(OUTBOX.coverage_events.iter().copied()));
     for seed in 0..OUTBOX.repeated {
         assert_eq!(OUTBOX.run_checked(seed, false), OUTBOX.run_checked(seed, false));
     }

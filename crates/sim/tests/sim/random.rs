@@ -13,7 +13,7 @@ const SECONDS: u64 = 5;
 /// Runs within which every coverage event must have occurred.
 const COVERING_SEEDS: u64 = 500;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 
@@ -23,12 +23,12 @@ struct Runs {
     spent: Duration,
     seeds: u64,
     events: u64,
-    met: BTreeMap<&'static str, u64>,
+    coverage: BTreeMap<&'static str, u64>,
 }
 
 impl Runs {
     fn new(world: &'static World) -> Self {
-        Self { world, spent: Duration::ZERO, seeds: 0, events: 0, met: BTreeMap::new() }
+        Self { world, spent: Duration::ZERO, seeds: 0, events: 0, coverage: BTreeMap::new() }
     }
 
     fn next(&mut self, first: u64) {
@@ -38,7 +38,7 @@ impl Runs {
         self.seeds += 1;
         self.events += report.events;
         for (what, times) in report.met {
-            *self.met.entry(what).or_insert(0) += times;
+            *self.coverage.entry(what).or_insert(0) += times;
         }
     }
 
@@ -49,27 +49,27 @@ impl Runs {
             self.world.name,
             60.0 * seeds as f64 / seconds,
             self.events,
-            self.met
+            self.coverage
         );
         let missing = self.missing();
         assert!(missing.is_empty(), "in {seeds} runs of {} these never happened: {missing:?}", self.world.name);
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        self.world.coverage_events.iter().copied().filter(|what| !self.met.contains_key(what)).collect()
+        self.world.coverage_events.iter().copied().filter(|what| !self.coverage.contains_key(what)).collect()
     }
 }
 
 #[test]
 fn random_runs_violate_no_invariant() {
     for world in WORLDS {
-        if let Some(seed) = number(world.seed_variable) {
+        if let Some(seed) = env_number(world.seed_variable) {
             println!("{:#?}", world.run_checked(seed, true));
             return;
         }
     }
-    let budget = Duration::from_secs(number("HIGHWATER_SIM_SECONDS").unwrap_or(SECONDS));
-    let first = number("HIGHWATER_SIM_FIRST").unwrap_or(1);
+    let budget = Duration::from_secs(env_number("HIGHWATER_SIM_SECONDS").unwrap_or(SECONDS));
+    let first = env_number("HIGHWATER_SIM_FIRST").unwrap_or(1);
     let mut runs = WORLDS.map(Runs::new);
     let started = Instant::now();
     while started.elapsed() < budget {

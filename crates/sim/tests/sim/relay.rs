@@ -31,13 +31,13 @@ struct Socket {
     subscription: Option<Subscription>,
     /// What the server would write next.
     ready: VecDeque<Bytes>,
-    way: VecDeque<Item>,
+    in_transit: VecDeque<Item>,
     bytes: usize,
     progress: u64,
 }
 
 /// A server, a relay, and a socket between them.
-struct Wire {
+struct Harness {
     server: Server,
     relay: Relay,
     socket: Option<Socket>,
@@ -66,7 +66,7 @@ fn seq(server: &Server) -> u64 {
 }
 
 /// A server that drops no events, so a relay that takes hours can still read them from the three-day window.
-fn kept() -> Swarm {
+fn long_retention() -> Swarm {
     Swarm {
         log_segments: 512,
         checkpoint_bytes: 1 << 20,
@@ -78,8 +78,8 @@ fn kept() -> Swarm {
 }
 
 /// A restored server with the given number of accounts, and a relay that had read all events before the restore.
-fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
-    let mut server = Server::new(&kept(), 1);
+fn restored(accounts: usize, limit: u64) -> (Harness, Vec<(AccountId, Did)>, u64) {
+    let mut server = Server::new(&long_retention(), 1);
     server.start().expect("it starts");
     for _ in 0..accounts.div_ceil(100) {
         let host = server.host().expect("it runs").clone();
@@ -110,7 +110,7 @@ fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
     let boot = server.start().expect("it starts");
     assert_eq!(boot.frames, 2 * accounts as u64);
     let now = Millis(server.clocks.true_ms());
-    let wire = Wire {
+    let wire = Harness {
         server,
         relay: Relay::resuming(now, limit, cursor),
         socket: None,
@@ -123,7 +123,7 @@ fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
     (wire, dids, cursor)
 }
 
-impl Wire {
+impl Harness {
     fn now(&self) -> u64 {
         self.server.clocks.true_ms()
     }
@@ -137,7 +137,7 @@ impl Wire {
                     self.connect(cursor);
                     self.input(Input::Dialed(true));
                 }
-                Output::Ping => self.socket.iter_mut().for_each(|socket| socket.way.push_back(Item::Pong)),
+                Output::Ping => self.socket.iter_mut().for_each(|socket| socket.in_transit.push_back(Item::Pong)),
                 Output::Close => self.socket = None,
                 Output::GetRepoStatus { did } => {
                     let host = self.server.host().expect("it runs");
@@ -156,8 +156,8 @@ impl Wire {
             Err(CursorRefused::Future { .. }) => panic!("a cursor of the lost run is one of the future"),
             Err(refused) => panic!("{refused}"),
         };
-        let (ready, way, progress) = (VecDeque::new(), VecDeque::new(), self.now());
-        self.socket = Some(Socket { subscription, ready, way, bytes: 0, progress });
+        let (ready, in_transit, progress) = (VecDeque::new(), VecDeque::new(), self.now());
+        self.socket = Some(Socket { subscription, ready, in_transit, bytes: 0, progress });
     }
 
     /// Writes as much as fits in the socket buffer, and delivers it to the relay for as long as the relay reads.
@@ -171,7 +171,7 @@ impl Wire {
                         Some(Delivery::TooSlow) => {
                             self.too_slow += 1;
                             socket.subscription = None;
-                            socket.way.push_back(Item::End);
+                            socket.in_transit.push_back(Item::End);
                         }
                         Some(Delivery::Ended(why)) => panic!("{why}"),
                         None => {}
@@ -180,13 +180,13 @@ impl Wire {
                 let Some(message) = socket.ready.pop_front() else { break };
                 self.outdated += u64::from(matches!(Frame::decode(message.clone()), Ok(Frame::Outdated(_))));
                 socket.bytes += message.len();
-                socket.way.push_back(Item::Message(message));
+                socket.in_transit.push_back(Item::Message(message));
             }
             if !self.relay.reads() {
                 return;
             }
             let now = self.server.clocks.true_ms();
-            let Some(item) = socket.way.pop_front() else { return };
+            let Some(item) = socket.in_transit.pop_front() else { return };
             socket.progress = now;
             let input = match item {
                 Item::Message(message) => {
@@ -215,7 +215,7 @@ impl Wire {
             {
                 socket.subscription = None;
                 socket.ready.clear();
-                socket.way.push_back(Item::End);
+                socket.in_transit.push_back(Item::End);
             }
             self.input(Input::Tick);
             if self.now() >= end {
@@ -226,7 +226,7 @@ impl Wire {
 }
 
 /// Runs the relay until it has caught up, while accounts keep writing. Returns the minutes that took.
-fn read(wire: &mut Wire, dids: &[(AccountId, Did)]) -> u64 {
+fn read(wire: &mut Harness, dids: &[(AccountId, Did)]) -> u64 {
     let frames: Vec<u64> = {
         let mut all = wire.server.host().expect("it runs").subscribe(Some(0)).expect("subscribed");
         let mut seqs = Vec::new();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const SKEW_MS_MAX: u64 = 30_000;
 
 /// Clocks this close count as equal. Covers the delay of a report.
-const EQUAL_MS: u64 = 1_000;
+const TOLERANCE_MS: u64 = 1_000;
 
 /// Delayed reports make peers look slow, so a step back waits until the majority has asked for it this long.
 const STEP_BACK_DELAY_MS: u64 = 2_000;
@@ -209,7 +209,7 @@ impl ClusterClock {
 
     /// `clocks` is sorted, and has at least `majority` elements.
     fn follow_majority(&mut self, clocks: &[i64], majority: usize, monotonic: u64) {
-        let equal = clocks.iter().filter(|clock| clock.abs_diff(self.system_offset) <= EQUAL_MS).count();
+        let equal = clocks.iter().filter(|clock| clock.abs_diff(self.system_offset) <= TOLERANCE_MS).count();
         if equal >= majority {
             return self.confirm(self.system_offset);
         }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[derive(Clone, Copy)]
-    enum Other {
+    enum PeerState {
         Down,
         Old,
         Starting(i64),
@@ -264,19 +264,19 @@ mod tests {
         }
 
         /// Lets a second pass, and returns the error of the node's time.
-        fn tick(&mut self, own: i64, others: &[Other]) -> i64 {
+        fn tick(&mut self, own: i64, others: &[PeerState]) -> i64 {
             self.monotonic += 1_000;
             let mut peers = Peers::default();
             for (node, other) in (2..).zip(others) {
                 let mut report = NodeReport::default();
                 report.v3.health = match *other {
-                    Other::Down => continue,
-                    Other::Old => None,
-                    Other::Starting(error) => Some(Health { system_time: self.at(error), ..Health::default() }),
-                    Other::SetBack(error) => {
+                    PeerState::Down => continue,
+                    PeerState::Old => None,
+                    PeerState::Starting(error) => Some(Health { system_time: self.at(error), ..Health::default() }),
+                    PeerState::SetBack(error) => {
                         Some(Health { system_time: self.at(error), clock_set_back: true, ..Health::default() })
                     }
-                    Other::Running(error) => {
+                    PeerState::Running(error) => {
                         Some(Health { system_time: self.at(error), time: Some(self.at(0)), ..Health::default() })
                     }
                 };
@@ -291,15 +291,15 @@ mod tests {
     fn one_wrong_clock_is_ignored_while_a_node_is_down() {
         for error in [5 * DAY, -5 * DAY] {
             let mut node = Node::default();
-            assert_eq!(node.tick(0, &[Other::Starting(0), Other::Starting(0)]), 0);
-            for third in [Other::Running(0), Other::Down, Other::Old] {
+            assert_eq!(node.tick(0, &[PeerState::Starting(0), PeerState::Starting(0)]), 0);
+            for third in [PeerState::Running(0), PeerState::Down, PeerState::Old] {
                 for _ in 0..5 {
-                    assert_eq!(node.tick(error, &[Other::Running(0), third]), 0);
+                    assert_eq!(node.tick(error, &[PeerState::Running(0), third]), 0);
                     assert_eq!(node.clock.skew_ms(), error);
-                    assert_eq!(node.tick(0, &[Other::Running(error), third]), 0);
+                    assert_eq!(node.tick(0, &[PeerState::Running(error), third]), 0);
                 }
             }
-            assert_eq!(node.tick(error, &[Other::Down, Other::Down]), 0);
+            assert_eq!(node.tick(error, &[PeerState::Down, PeerState::Down]), 0);
             assert!(node.clock.may_expire());
         }
     }
@@ -307,9 +307,9 @@ mod tests {
     #[test]
     fn a_node_that_starts_with_a_wrong_clock_takes_the_time_of_its_peers() {
         for error in [5 * DAY, -5 * DAY] {
-            for others in [[Other::Starting(0), Other::Starting(0)], [Other::Running(0), Other::Down]] {
+            for others in [[PeerState::Starting(0), PeerState::Starting(0)], [PeerState::Running(0), PeerState::Down]] {
                 let mut node = Node::default();
-                node.tick(error, &[Other::Down, Other::Down]);
+                node.tick(error, &[PeerState::Down, PeerState::Down]);
                 assert!(!node.clock.may_expire());
                 assert_eq!(node.tick(error, &others), 0);
                 assert!(node.clock.may_expire());
@@ -322,22 +322,22 @@ mod tests {
         let mut node = Node::default();
         node.clock.update(0, node.at(5 * DAY), &Peers::default(), None::<std::iter::Empty<u64>>);
         assert!(!node.clock.may_expire());
-        assert_eq!(node.tick(5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert_eq!(node.tick(5 * DAY, &[PeerState::Starting(0), PeerState::Down]), 0);
     }
 
     #[test]
     fn two_starting_nodes_that_disagree_hold_deletions() {
         let mut node = Node::default();
-        assert_eq!(node.tick(5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert_eq!(node.tick(5 * DAY, &[PeerState::Starting(0), PeerState::Down]), 0);
         assert!(!node.clock.may_expire());
     }
 
     #[test]
     fn a_clock_that_went_back_does_not_stamp_writes() {
-        assert_eq!(Node::default().tick(0, &[Other::SetBack(-5 * DAY), Other::Down]), 0);
+        assert_eq!(Node::default().tick(0, &[PeerState::SetBack(-5 * DAY), PeerState::Down]), 0);
         let mut node = Node::default();
         node.clock.note_set_back();
-        assert_eq!(node.tick(-5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert_eq!(node.tick(-5 * DAY, &[PeerState::Starting(0), PeerState::Down]), 0);
         assert!(!node.clock.may_expire());
     }
 
@@ -345,26 +345,26 @@ mod tests {
     fn a_clock_that_was_behind_before_a_restart_does_not_stamp_writes() {
         let mut node = Node::default();
         node.clock.note_earlier_lag(5 * DAY as u64);
-        assert_eq!(node.tick(-5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert_eq!(node.tick(-5 * DAY, &[PeerState::Starting(0), PeerState::Down]), 0);
         assert!(node.clock.is_set_back(), "the peer must ignore it too");
 
         let mut corrected = Node::default();
         corrected.clock.note_earlier_lag(5 * DAY as u64);
-        assert_eq!(corrected.tick(0, &[Other::Starting(DAY), Other::Down]), 0);
+        assert_eq!(corrected.tick(0, &[PeerState::Starting(DAY), PeerState::Down]), 0);
     }
 
     #[test]
     fn the_time_follows_a_majority_forwards_at_once_and_back_after_a_delay() {
         let mut node = Node::default();
-        node.tick(0, &[Other::Starting(0); 2]);
-        assert_eq!(node.tick(0, &[Other::Running(DAY); 2]), DAY);
-        let errors = [(); 3].map(|()| node.tick(0, &[Other::Running(-DAY); 2]));
+        node.tick(0, &[PeerState::Starting(0); 2]);
+        assert_eq!(node.tick(0, &[PeerState::Running(DAY); 2]), DAY);
+        let errors = [(); 3].map(|()| node.tick(0, &[PeerState::Running(-DAY); 2]));
         assert_eq!(errors, [DAY, DAY, -DAY]);
     }
 
     #[test]
     fn a_single_node_follows_small_steps_and_not_jumps() {
-        for others in [&[][..], &[Other::Old; 2]] {
+        for others in [&[][..], &[PeerState::Old; 2]] {
             let mut node = Node::default();
             assert_eq!([0, 20_000, 0].map(|error| node.tick(error, others)), [0, 20_000, 0]);
             assert_eq!(node.tick(DAY, others), 0);

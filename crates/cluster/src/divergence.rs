@@ -38,12 +38,12 @@ impl Comparison<'_> {
         let Some(voters) = leader.or(peers.live(self.id, partition)).map(|replica| &replica.voters) else {
             return false;
         };
-        let opposed = voters.iter().filter(|id| conflicts.contains(id));
-        let opposed = Vec::from_iter(opposed.filter_map(|id| peers.live(*id, partition)));
-        let united = opposed.iter().all(|one| opposed.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
+        let conflicting = voters.iter().filter(|id| conflicts.contains(id));
+        let conflicting = Vec::from_iter(conflicting.filter_map(|id| peers.live(*id, partition)));
+        let all_agree = conflicting.iter().all(|one| conflicting.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
         // Two copies have no majority. The control group's election of the primary decides.
         let loses_tie = self.spool && voters.len() == 2 && leader.is_some_and(|leader| conflicts.contains(&leader.id));
-        united && opposed.len() > voters.len() / 2 || loses_tie
+        all_agree && conflicting.len() > voters.len() / 2 || loses_tie
     }
 }
 

@@ -202,7 +202,7 @@ impl SpoolView<'_> {
         }
         let winner = match returned {
             Some(previous) => self.successor_of(previous, &sealed).unwrap_or(previous),
-            None => self.furthest(&sealed)?,
+            None => self.most_up_to_date(&sealed)?,
         };
         let (_, lsn) = winner.sealed?;
         let lease_end = if returned.is_some() || spool.replicas == 1 { 0 } else { timers.lease_end };
@@ -265,7 +265,7 @@ impl SpoolView<'_> {
     }
 
     /// The copy with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
-    fn furthest<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
+    fn most_up_to_date<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
         sealed.iter().copied().max_by_key(|copy| {
             let log_end = copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn));
             let node = copy.id.node();

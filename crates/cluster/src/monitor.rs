@@ -43,12 +43,12 @@ impl Monitor {
         if fault != self.link_fault.map(|(known, _)| known) {
             self.link_fault = fault.map(|fault| (fault, now));
         }
-        let lasting = self.link_fault.filter(|(_, since)| now >= since + LINK_FAULT_MS).map(|(fault, _)| fault);
-        let impairment = match lasting {
+        let persistent_fault = self.link_fault.filter(|(_, since)| now >= since + LINK_FAULT_MS).map(|(fault, _)| fault);
+        let impairment = match persistent_fault {
             _ if stalled && !disk_full => Some(Impairment::DiskStalled),
-            Some(Impairment::Isolated) => lasting,
+            Some(Impairment::Isolated) => persistent_fault,
             _ if disk_full => Some(Impairment::DiskFull),
-            _ => lasting,
+            _ => persistent_fault,
         };
         // Not after isolation, which every node sees while a cluster starts.
         if matches!(impairment, Some(Impairment::DiskStalled | Impairment::BrokenLink)) {

@@ -124,7 +124,7 @@ pub struct Group {
     reads_lost: Vec<u64>,
     proposals_lost: Vec<u64>,
     /// The term in which this replica leads. Pending proposals and reads depend on it.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// The hard state of the latest [`Ready`] that had one, and whether it has yet to be returned.
     hard_state: HardState,
     hard_state_dirty: bool,
@@ -205,7 +205,7 @@ impl Group {
             reads_pending: BTreeSet::new(),
             reads_lost: Vec::new(),
             proposals_lost: Vec::new(),
-            leads: None,
+            leader_term: None,
             hard_state: base.hard_state,
             hard_state_dirty: false,
             batches: VecDeque::new(),
@@ -216,7 +216,7 @@ impl Group {
             withheld: Vec::new(),
             batch_membership: 0,
         };
-        group.settle();
+        group.update_role_state();
         Ok(group)
     }
 
@@ -225,14 +225,14 @@ impl Group {
         // The library fails only for a local message that arrived from the network, which this is not.
         let campaign = self.raw.campaign();
         debug_assert!(campaign.is_ok());
-        self.settle();
+        self.update_role_state();
     }
 
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.flush();
         self.raw.tick();
-        self.settle();
+        self.update_role_state();
     }
 
     /// Processes a message from another replica.
@@ -255,7 +255,7 @@ impl Group {
         }
         self.raw.store().may_read.set(true);
         self.raw.step(message).map_err(|_| StepError::Stranger(from))?;
-        self.settle();
+        self.update_role_state();
         Ok(())
     }
 
@@ -267,7 +267,7 @@ impl Group {
     /// [`NotLeader`]: nothing was proposed.
     pub fn propose(&mut self, mut record: Vec<u8>) -> Result<(u64, u64), NotLeader> {
         assert!(record.len() >= ENTRY_HEADER_BYTES, "a command's record must include space for the header");
-        let term = self.leads.filter(|_| self.accepts_proposals()).ok_or(NotLeader)?;
+        let term = self.leader_term.filter(|_| self.accepts_proposals()).ok_or(NotLeader)?;
         record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(EntryKind::Command, term, &[]));
         self.queued.push(eraftpb::Entry { data: Bytes::from(record), ..Default::default() });
         let index = self.raw.raft.raft_log.last_index() + self.queued.len() as u64;
@@ -279,7 +279,7 @@ impl Group {
     /// Whether this replica leads and is not handing its leadership over.
     #[must_use]
     pub fn accepts_proposals(&self) -> bool {
-        self.leads.is_some() && self.raw.raft.lead_transferee.is_none() && self.raw.raft.promotable()
+        self.leader_term.is_some() && self.raw.raft.lead_transferee.is_none() && self.raw.raft.promotable()
     }
 
     /// Appends the queued proposals. Runs before anything that could end the leadership.
@@ -288,7 +288,7 @@ impl Group {
             return;
         }
         let appended = self.raw.raft.append_entry(&mut self.queued);
-        assert!(appended && self.leads.is_some(), "a leader accepts its own proposals");
+        assert!(appended && self.leader_term.is_some(), "a leader accepts its own proposals");
         self.queued.clear();
         self.raw.raft.bcast_append();
     }
@@ -314,7 +314,7 @@ impl Group {
     /// Whether this replica leads and has committed an entry of its own term, which it needs to confirm reads.
     #[must_use]
     pub fn reads_possible(&self) -> bool {
-        self.leads.is_some() && self.raw.raft.commit_to_current_term()
+        self.leader_term.is_some() && self.raw.raft.commit_to_current_term()
     }
 
     /// Whether [`Self::ready`] has anything.
@@ -438,11 +438,11 @@ impl Group {
         // An empty batch is durable once the batch before it is. The library treats a number as covering all lower
         // ones, so stop before the first batch in flight.
         self.raw.on_persist_ready(self.batches.front().map_or(self.batch_latest, |next| next - 1));
-        if active(Bug::MinorityCommit) && self.leads.is_some() {
+        if active(Bug::MinorityCommit) && self.leader_term.is_some() {
             let log = &mut self.raw.raft.raft_log;
             log.commit_to(log.persisted);
         }
-        self.settle();
+        self.update_role_state();
     }
 
     /// Notes that the driver has applied every entry up to `index`, and releases their memory.
@@ -451,7 +451,7 @@ impl Group {
         // A leader keeps the entries that a follower still lacks.
         let progress = self.raw.raft.prs().iter();
         let needed = progress.filter(|(id, _)| **id != self.node.0).map(|(_, p)| p.matched).min();
-        let needed = needed.filter(|_| self.leads.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
+        let needed = needed.filter(|_| self.leader_term.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
         self.raw.mut_store().compact(needed.clamp(index.saturating_sub(LAG_ENTRIES_MAX), index));
     }
 
@@ -516,7 +516,7 @@ impl Group {
 
     /// Runs after anything that may change the role. Sets our own election timeout, and fails the proposals and reads
     /// of a lost leadership.
-    fn settle(&mut self) {
+    fn update_role_state(&mut self) {
         let raft = &mut self.raw.raft;
         // The library draws a new timeout at every change of term or role, and we cannot observe when. So derive ours
         // from the seed, the term and the role. A new term gives a new timeout, which resolves split votes.
@@ -524,11 +524,11 @@ impl Group {
         let spread = draw.below(self.election_ticks_min as u64);
         let spread = usize::try_from(spread).expect("below a usize");
         raft.set_randomized_election_timeout(self.election_ticks_min + spread);
-        let leads = (raft.state == StateRole::Leader).then_some(raft.term);
-        if leads != self.leads {
+        let leader_term = (raft.state == StateRole::Leader).then_some(raft.term);
+        if leader_term != self.leader_term {
             self.proposals_lost.extend(std::mem::take(&mut self.proposals).into_keys());
             self.reads_lost.extend(std::mem::take(&mut self.reads_pending));
-            self.leads = leads;
+            self.leader_term = leader_term;
         }
     }
 }

@@ -37,13 +37,13 @@ impl Group {
         if raft.state != StateRole::Follower && !raft.promotable() {
             raft.become_follower(raft.term, 0);
         }
-        self.settle();
+        self.update_role_state();
         Ok(())
     }
 
     /// Hands the leadership to another voter. Proposals are rejected until that succeeds or times out.
     pub fn transfer_leadership(&mut self, to: NodeId) {
-        if self.leads.is_some() {
+        if self.leader_term.is_some() {
             self.flush();
             self.raw.transfer_leader(to.0);
         }
@@ -68,7 +68,7 @@ impl Group {
     #[must_use]
     pub fn applied_own_term(&self) -> Option<u64> {
         let log = &self.raw.raft.raft_log;
-        self.leads.filter(|term| log.match_term(log.applied, *term))
+        self.leader_term.filter(|term| log.match_term(log.applied, *term))
     }
 
     /// On the leader: the last entry that a member is known to have stored.

@@ -19,7 +19,7 @@ struct Node {
 
 struct Cluster {
     nodes: BTreeMap<u64, Node>,
-    cut: Vec<u64>,
+    isolated: Vec<u64>,
 }
 
 impl Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
             let group = Group::open(NodeId(id), log, GroupOptions::default(), &mut SplitMix::new(id)).expect("valid");
             (id, Node { group, applied: vec![], lost: vec![], reads: vec![], reads_lost: vec![] })
         };
-        Self { nodes: (1..=3).map(open).collect(), cut: vec![] }
+        Self { nodes: (1..=3).map(open).collect(), isolated: vec![] }
     }
 
     fn group(&mut self, id: u64) -> &mut Group {
@@ -69,7 +69,7 @@ impl Cluster {
 
     fn deliver(&mut self, message: &Message) {
         let (from, to) = (message.from().0, message.to().0);
-        if self.cut.contains(&from) || self.cut.contains(&to) {
+        if self.isolated.contains(&from) || self.isolated.contains(&to) {
             return;
         }
         // Through the codec, as on a wire.
@@ -93,7 +93,7 @@ impl Cluster {
 
     fn leader(&self) -> Option<u64> {
         let leads = |(id, node): (&u64, &Node)| {
-            (!self.cut.contains(id) && node.group.status().role == Role::Leader).then_some(*id)
+            (!self.isolated.contains(id) && node.group.status().role == Role::Leader).then_some(*id)
         };
         self.nodes.iter().find_map(leads)
     }
@@ -131,7 +131,7 @@ fn isolated_leader_fails_its_proposals_and_reads() {
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());
     let old = cluster.leader().expect("elected");
-    cluster.cut.push(old);
+    cluster.isolated.push(old);
     let (_, index) = cluster.group(old).propose(command(b"lost")).expect("still considers itself the leader");
     cluster.group(old).read_index(77).expect("still considers itself the leader");
     cluster.tick_until(|c| c.leader().is_some_and(|l| l != old) && c.group(old).status().role != Role::Leader);
@@ -141,7 +141,7 @@ fn isolated_leader_fails_its_proposals_and_reads() {
     let new = cluster.leader().expect("elected");
     cluster.group(new).propose(command(b"kept")).expect("leads");
     cluster.settle();
-    cluster.cut.clear();
+    cluster.isolated.clear();
     let kept = |n: &Node| n.applied.iter().any(|e| e.data() == b"kept"[..]);
     cluster.tick_until(|c| c.nodes.values().all(kept));
     assert!(cluster.nodes.values().all(|n| n.applied.iter().all(|e| e.data() != b"lost"[..])));
@@ -251,7 +251,7 @@ fn a_membership_change_is_applied_only_after_its_commit_index_is_durable() {
     let log = RecoveredLog::new(Base::bootstrap(NodeId(1)));
     let group = Group::open(NodeId(1), log, GroupOptions::default(), &mut SplitMix::new(1)).expect("valid");
     let node = Node { group, applied: vec![], lost: vec![], reads: vec![], reads_lost: vec![] };
-    let mut cluster = Cluster { nodes: [(1, node)].into(), cut: vec![] };
+    let mut cluster = Cluster { nodes: [(1, node)].into(), isolated: vec![] };
     cluster.tick_until(|c| c.leader().is_some());
     let group = cluster.group(1);
     group.propose_membership(highwater_consensus::MembershipChange::Learner(NodeId(2))).expect("leads");

@@ -7,14 +7,14 @@ use highwater_consensus::{
     Base, Entry, EntryKind, Group, GroupOptions, HardState, NotLeader, Ready, RecoveredLog, RecoveryError, Role,
 };
 
-const US: NodeId = NodeId(1);
+const LOCAL_NODE: NodeId = NodeId(1);
 
 fn open(log: RecoveredLog) -> Result<Group, RecoveryError> {
-    Group::open(US, log, GroupOptions::default(), &mut SplitMix::new(7))
+    Group::open(LOCAL_NODE, log, GroupOptions::default(), &mut SplitMix::new(7))
 }
 
-fn fresh() -> Group {
-    open(RecoveredLog::new(Base::bootstrap(US))).expect("a bootstrap is valid")
+fn new_group() -> Group {
+    open(RecoveredLog::new(Base::bootstrap(LOCAL_NODE))).expect("a bootstrap is valid")
 }
 
 fn command(text: &[u8]) -> Vec<u8> {
@@ -48,8 +48,8 @@ fn settle(group: &mut Group) -> Vec<Entry> {
     committed
 }
 
-fn leading() -> Group {
-    let mut group = fresh();
+fn new_leader() -> Group {
+    let mut group = new_group();
     group.campaign();
     let committed = settle(&mut group);
     assert_eq!(committed.iter().map(|e| e.kind).collect::<Vec<_>>(), [EntryKind::Noop]);
@@ -58,7 +58,7 @@ fn leading() -> Group {
 
 #[test]
 fn a_lone_voter_leads_at_once_and_its_first_entry_is_a_noop() {
-    let mut group = fresh();
+    let mut group = new_group();
     group.campaign();
     assert_eq!(group.status().role, Role::Leader);
     let ready = drain(&mut group);
@@ -70,7 +70,7 @@ fn a_lone_voter_leads_at_once_and_its_first_entry_is_a_noop() {
 
 #[test]
 fn nothing_is_committed_before_it_is_durable() {
-    let mut group = leading();
+    let mut group = new_leader();
     let (term, index) = group.propose(command(b"a")).expect("leads");
     let ready = drain(&mut group);
     assert!(ready.iter().all(|r| r.committed.is_empty()), "committed before its batch was durable");
@@ -84,7 +84,7 @@ fn nothing_is_committed_before_it_is_durable() {
 
 #[test]
 fn batches_become_durable_in_order() {
-    let mut group = leading();
+    let mut group = new_leader();
     let mut numbers = Vec::new();
     for text in [b"a", b"b", b"c"] {
         group.propose(command(text)).expect("leads");
@@ -102,7 +102,7 @@ fn batches_become_durable_in_order() {
 
 #[test]
 fn proposal_without_a_leader_is_rejected() {
-    let mut group = fresh();
+    let mut group = new_group();
     assert_eq!(group.propose(command(b"a")), Err(NotLeader));
     assert!(!group.has_ready());
 }
@@ -110,7 +110,7 @@ fn proposal_without_a_leader_is_rejected() {
 #[test]
 fn read_index_requires_a_commit_in_the_current_term() {
     // Raft thesis, section 6.4, step 1: a new leader does not yet know what is committed.
-    let mut group = fresh();
+    let mut group = new_group();
     group.campaign();
     assert_eq!(group.read_index(1), Err(NotLeader));
     settle(&mut group);
@@ -121,7 +121,7 @@ fn read_index_requires_a_commit_in_the_current_term() {
 
 #[test]
 fn applying_entries_compacts_the_memory_log() {
-    let mut group = leading();
+    let mut group = new_leader();
     for _ in 0..100 {
         group.propose(command(&[7; 1000])).expect("leads");
     }
@@ -133,11 +133,11 @@ fn applying_entries_compacts_the_memory_log() {
 
 #[test]
 fn restart_keeps_the_log_and_raises_the_term() {
-    let mut group = leading();
+    let mut group = new_leader();
     group.propose(command(b"kept")).expect("leads");
     let batch = drain(&mut group).into_iter().find_map(|r| r.batch).expect("stored");
     // Stored, and the process dies before anything is known to be committed.
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     log.entry(Entry::decode(2, Entry::record(EntryKind::Noop, 2, &[])).expect("noop")).expect("follows");
     log.hard_state(HardState { term: 2, vote: 1, commit: 1 });
     for entry in batch.entries {
@@ -154,8 +154,8 @@ fn restart_keeps_the_log_and_raises_the_term() {
 #[test]
 fn election_timeouts_follow_from_the_seed() {
     let ticks_to_lead = |seed| {
-        let log = RecoveredLog::new(Base::bootstrap(US));
-        let mut group = Group::open(US, log, GroupOptions::default(), &mut SplitMix::new(seed)).expect("valid");
+        let log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
+        let mut group = Group::open(LOCAL_NODE, log, GroupOptions::default(), &mut SplitMix::new(seed)).expect("valid");
         (1..).find(|_| {
             group.tick();
             group.status().role == Role::Leader

@@ -9,16 +9,16 @@ use proptest::prelude::*;
 
 /// What a test does to a replica.
 #[derive(Debug, Clone)]
-enum Act {
+enum Action {
     Tick(u8),
     Propose,
     Campaign,
-    Receive(Wire),
+    Receive(RawMessage),
 }
 
 /// A message's fields, as `docs/formats/raft.md` lays them out.
 #[derive(Debug, Clone)]
-struct Wire {
+struct RawMessage {
     kind: u8,
     from: u64,
     numbers: [u64; 6],
@@ -28,7 +28,7 @@ struct Wire {
     entries: Vec<(u64, u64)>,
 }
 
-impl Wire {
+impl RawMessage {
     fn encode(&self) -> Vec<u8> {
         let [term, log_term, index, commit, commit_term, request_snapshot] = self.numbers;
         let mut w = Writer::new();
@@ -50,7 +50,7 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![20 => 0u64..8, 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1)]
 }
 
-fn wire() -> impl Strategy<Value = Wire> {
+fn wire() -> impl Strategy<Value = RawMessage> {
     // Entries usually follow their message's index, as valid ones do.
     let entries = proptest::collection::vec((0u64..2, 1u64..6), 0..4);
     let numbers = [(); 6].map(|()| number());
@@ -64,16 +64,16 @@ fn wire() -> impl Strategy<Value = Wire> {
             (index, term)
         };
         let entries = steps.into_iter().map(follow).collect();
-        Wire { kind, from, numbers, reject, reject_hint, snapshot, entries }
+        RawMessage { kind, from, numbers, reject, reject_hint, snapshot, entries }
     })
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = Action> {
     prop_oneof![
-        2 => (1u8..25).prop_map(Act::Tick),
-        1 => Just(Act::Propose),
-        1 => Just(Act::Campaign),
-        8 => wire().prop_map(Act::Receive),
+        2 => (1u8..25).prop_map(Action::Tick),
+        1 => Just(Action::Propose),
+        1 => Just(Action::Campaign),
+        8 => wire().prop_map(Action::Receive),
     ]
 }
 
@@ -100,10 +100,10 @@ proptest! {
         let mut group = opened.expect("valid");
         for act in acts {
             match act {
-                Act::Tick(times) => (0..times).for_each(|_| group.tick()),
-                Act::Campaign => group.campaign(),
-                Act::Propose => drop(group.propose(vec![0; ENTRY_HEADER_BYTES])),
-                Act::Receive(wire) => {
+                Action::Tick(times) => (0..times).for_each(|_| group.tick()),
+                Action::Campaign => group.campaign(),
+                Action::Propose => drop(group.propose(vec![0; ENTRY_HEADER_BYTES])),
+                Action::Receive(wire) => {
                     let message = Message::decode(wire.encode().into()).expect("well formed");
                     // Either result is fine, as long as it does not panic.
                     let _taken = group.step(message).is_ok();

@@ -9,23 +9,23 @@ use highwater_consensus::{
 };
 use proptest::prelude::*;
 
-const US: NodeId = NodeId(1);
+const LOCAL_NODE: NodeId = NodeId(1);
 
 fn entry(index: u64, term: u64) -> Entry {
     Entry::decode(index, Entry::record(EntryKind::Command, term, b"x")).expect("an entry")
 }
 
 fn open(log: RecoveredLog) -> Result<Group, RecoveryError> {
-    Group::open(US, log, GroupOptions::default(), &mut SplitMix::new(1))
+    Group::open(LOCAL_NODE, log, GroupOptions::default(), &mut SplitMix::new(1))
 }
 
 fn with_conf(conf_state: ConfState) -> Result<Group, RecoveryError> {
-    open(RecoveredLog::new(Base { conf_state, ..Base::bootstrap(US) }))
+    open(RecoveredLog::new(Base { conf_state, ..Base::bootstrap(LOCAL_NODE) }))
 }
 
 #[test]
 fn a_hole_in_the_log_is_named() {
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     log.entry(entry(2, 1)).expect("follows");
     assert_eq!(log.entry(entry(4, 1)), Err(RecoveryError::Gap { expected: 3, found: 4 }));
 }
@@ -33,7 +33,7 @@ fn a_hole_in_the_log_is_named() {
 #[test]
 fn commit_index_beyond_the_log_is_reported_as_loss() {
     // The library panics here: "hs.commit is out of range".
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     log.hard_state(HardState { term: 1, vote: 1, commit: 9 });
     assert_eq!(open(log).err(), Some(RecoveryError::CommitBeyondLog { commit: 9, last: 1 }));
 }
@@ -43,28 +43,28 @@ fn a_number_beyond_every_log_is_refused() {
     for hard_state in
         [HardState { term: u64::MAX, vote: 1, commit: 1 }, HardState { term: 1, vote: 1, commit: u64::MAX }]
     {
-        let log = RecoveredLog::new(Base { hard_state, ..Base::bootstrap(US) });
+        let log = RecoveredLog::new(Base { hard_state, ..Base::bootstrap(LOCAL_NODE) });
         assert_eq!(open(log).err(), Some(RecoveryError::Range));
     }
 }
 
 #[test]
 fn terms_never_fall_along_a_log() {
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     log.entry(entry(2, 5)).expect("follows");
     assert_eq!(log.entry(entry(3, 4)), Err(RecoveryError::TermFell { index: 3, term: 4, previous: 5 }));
 }
 
 #[test]
 fn term_is_never_below_the_last_entry() {
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     log.entry(entry(2, 5)).expect("follows");
     assert_eq!(open(log).err(), Some(RecoveryError::TermBehindLog { term: 1, log_term: 5 }));
 }
 
 #[test]
 fn only_an_uncommitted_tail_can_be_replaced() {
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     for index in 2..=5 {
         log.entry(entry(index, 1)).expect("follows");
     }
@@ -76,7 +76,7 @@ fn only_an_uncommitted_tail_can_be_replaced() {
 
 #[test]
 fn committed_entries_can_be_taken_out_as_they_are_read() {
-    let mut log = RecoveredLog::new(Base::bootstrap(US));
+    let mut log = RecoveredLog::new(Base::bootstrap(LOCAL_NODE));
     for index in 2..=5 {
         log.entry(entry(index, 1)).expect("follows");
     }
@@ -93,7 +93,7 @@ fn committed_entries_can_be_taken_out_as_they_are_read() {
 #[test]
 fn an_older_hard_state_does_not_undo_a_later_vote() {
     let mut log =
-        RecoveredLog::new(Base { hard_state: HardState { term: 7, vote: 3, commit: 1 }, ..Base::bootstrap(US) });
+        RecoveredLog::new(Base { hard_state: HardState { term: 7, vote: 3, commit: 1 }, ..Base::bootstrap(LOCAL_NODE) });
     log.hard_state(HardState { term: 6, vote: 2, commit: 1 });
     assert_eq!(log.base().hard_state, HardState { term: 7, vote: 3, commit: 1 });
 }
@@ -119,7 +119,7 @@ fn a_membership_that_contradicts_itself_is_refused() {
         let refused = with_conf(bad.clone()).err();
         assert!(matches!(refused, Some(RecoveryError::Membership(_))), "{bad:?}: {refused:?}");
     }
-    assert_eq!(with_conf(conf(&[2, 3], &[], &[], &[], false)).err(), Some(RecoveryError::NotAMember(US)));
+    assert_eq!(with_conf(conf(&[2, 3], &[], &[], &[], false)).err(), Some(RecoveryError::NotAMember(LOCAL_NODE)));
     with_conf(conf(&[1, 2], &[4], &[1, 3], &[3], true)).expect("a joint change is valid");
 }
 
@@ -205,7 +205,7 @@ proptest! {
 
 #[test]
 fn a_later_format_is_refused() {
-    let mut bytes = Base::bootstrap(US).encode().to_vec();
+    let mut bytes = Base::bootstrap(LOCAL_NODE).encode().to_vec();
     bytes[0] = 2;
     assert!(Base::decode(bytes.into()).is_err());
 }

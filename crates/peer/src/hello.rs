@@ -14,7 +14,7 @@ pub const VERSION: u16 = 6;
 pub const VERSION_OLDEST: u16 = 2;
 
 /// The cluster ID's padding ends with a zero byte and the newest version. Version 2 ignores what follows the zero.
-const NEWEST_AT: usize = Hello::BYTES - 2;
+const NEWEST_VERSION_OFFSET: usize = Hello::BYTES - 2;
 
 /// The kind of traffic on a connection. Each kind has its own, so that large responses do not delay heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,8 +53,8 @@ impl Hello {
         writer.raw(MAGIC).u16(self.version).u64(self.from).u64(self.to).bool(self.channel == Channel::Calls);
         writer.raw(self.cluster_id.as_bytes());
         let mut bytes = writer.into_vec();
-        if bytes.len() < NEWEST_AT {
-            bytes.resize(NEWEST_AT, 0);
+        if bytes.len() < NEWEST_VERSION_OFFSET {
+            bytes.resize(NEWEST_VERSION_OFFSET, 0);
             bytes.extend_from_slice(&self.newest.to_le_bytes());
         }
         bytes.resize(Self::BYTES, 0);

@@ -74,7 +74,7 @@ struct State {
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
     /// The length of the first queued frame has been written.
-    begun: bool,
+    length_written: bool,
     stopped: bool,
     status: LinkStatus,
 }
@@ -88,14 +88,14 @@ impl State {
         while plain.len() < CHUNK_BYTES
             && let Some(frame) = self.queue.front_mut()
         {
-            if !self.begun {
+            if !self.length_written {
                 plain.extend_from_slice(&(frame.len() as u32).to_le_bytes());
             }
             let length = frame.len().min(CHUNK_BYTES);
             plain.extend_from_slice(&frame[..length]);
             frame.advance(length);
             self.queued_bytes -= length;
-            self.begun = !frame.is_empty();
+            self.length_written = !frame.is_empty();
             self.queue.pop_front_if(|frame| frame.is_empty());
         }
     }
@@ -108,7 +108,7 @@ impl State {
         self.session = None;
         self.queue = VecDeque::new();
         self.queued_bytes = 0;
-        self.begun = false;
+        self.length_written = false;
     }
 }
 

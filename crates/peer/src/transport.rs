@@ -323,7 +323,7 @@ mod tests {
         }
     }
 
-    fn until<T>(mut poll: impl FnMut() -> Option<T>) -> T {
+    fn wait_for<T>(mut poll: impl FnMut() -> Option<T>) -> T {
         for _ in 0..3_000 {
             std::thread::sleep(Duration::from_millis(10));
             if let Some(value) = poll() {
@@ -342,7 +342,7 @@ mod tests {
             pair[0].flush(Channel::Replication);
             sent
         };
-        until(|| send(&0).then_some(()));
+        wait_for(|| send(&0).then_some(()));
         assert_eq!(pair[0].version(2), Some(VERSION));
         let accepted = (1..200).take_while(send).count();
         assert!((31..100).contains(&accepted), "{accepted} MiB were accepted");
@@ -383,7 +383,7 @@ mod tests {
         });
         let proxy = slow_return_path(pair[1].listener().local_addr().expect("bound").to_string());
         pair[0].set_peers(&[(2, proxy)].into()).expect("threads");
-        until(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        wait_for(|| pair[1].hears(1, Channel::Calls).then_some(()));
         assert!(pair[0].send(2, Channel::Calls, Bytes::from_static(b"response")));
         pair[0].flush(Channel::Calls);
         assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), Ok(Bytes::from_static(b"response")));
@@ -395,10 +395,10 @@ mod tests {
         let (pair, _inbox) = pair("a", 2, 9);
         pair[0].set_secrets(&[1; 32], &[[9; 32]]).expect("certificates");
         pair[1].set_secrets(&[9; 32], &[[1; 32]]).expect("certificates");
-        until(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        wait_for(|| pair[1].hears(1, Channel::Calls).then_some(()));
         pair[1].set_secrets(&[9; 32], &[]).expect("certificates");
         pair[1].reconnect();
-        until(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].hears(1, Channel::Calls)));
+        wait_for(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].hears(1, Channel::Calls)));
         stop(&pair);
     }
 
@@ -408,7 +408,7 @@ mod tests {
             [("a", 2, 9, "wrong certificate"), ("b", 2, 1, "wrong cluster id"), ("a", 3, 1, "wrong node id")]
         {
             let (pair, _inbox) = pair(cluster, node, secret);
-            let error = until(|| pair[0].status().remove(&2)?.error);
+            let error = wait_for(|| pair[0].status().remove(&2)?.error);
             assert!(error.contains(expected), "{error}");
             assert!(!pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].hears(1, Channel::Calls));
             let own = pair[0].identity.lock().hello.clone();

@@ -88,8 +88,8 @@ impl Credential {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
-        let whole = secret.len() == SECRET_DIGITS && secret.bytes().all(|digit| DIGITS.contains(&digit));
-        Some(Self { id: KeyId::parse(id)?, secret: whole.then(|| secret.to_owned())? })
+        let is_valid = secret.len() == SECRET_DIGITS && secret.bytes().all(|digit| DIGITS.contains(&digit));
+        Some(Self { id: KeyId::parse(id)?, secret: is_valid.then(|| secret.to_owned())? })
     }
 
     /// The hash that is stored instead of the secret.
@@ -167,11 +167,11 @@ mod tests {
     fn credential_round_trips_and_hides_its_secret() {
         for drawn in [[0; 4], [u64::MAX; 4], [1, 2, 3, 4], [0x0123_4567_89ab_cdef; 4]] {
             let credential = Credential::new(KeyId::new(drawn[0] ^ 77), drawn);
-            let spelled = credential.reveal();
-            assert_eq!(spelled.len(), 68);
-            assert_eq!(Credential::parse(&spelled), Some(credential.clone()));
+            let revealed = credential.reveal();
+            assert_eq!(revealed.len(), 68);
+            assert_eq!(Credential::parse(&revealed), Some(credential.clone()));
             assert!(credential.matches(credential.hash()));
-            assert!(!format!("{credential:?}").contains(&spelled[20..]), "{credential:?}");
+            assert!(!format!("{credential:?}").contains(&revealed[20..]), "{credential:?}");
         }
     }
 

@@ -55,7 +55,7 @@ impl View {
         if !credential.matches(key.secret) {
             return Err(Denied::Invalid);
         }
-        self.in_force(key, at).map(|()| Arc::clone(key))
+        self.check_active(key, at).map(|()| Arc::clone(key))
     }
 
     /// The secret of an SQS access key ID, and its key. After checking the signature, call [`Self::recheck`], so that
@@ -70,10 +70,10 @@ impl View {
     /// # Errors
     /// As [`Self::authenticate`].
     pub fn recheck(&self, id: KeyId, at: Millis) -> Result<(), Denied> {
-        self.keys.get(&id).ok_or(Denied::Invalid).and_then(|key| self.in_force(key, at))
+        self.keys.get(&id).ok_or(Denied::Invalid).and_then(|key| self.check_active(key, at))
     }
 
-    fn in_force(&self, key: &Key, at: Millis) -> Result<(), Denied> {
+    fn check_active(&self, key: &Key, at: Millis) -> Result<(), Denied> {
         if key.revoked.is_some() {
             return Err(Denied::Invalid);
         }

@@ -36,12 +36,12 @@ struct Model {
 }
 
 impl Model {
-    fn in_force(&self, key: &ModelKey, at: u64) -> bool {
+    fn is_active(&self, key: &ModelKey, at: u64) -> bool {
         let account = key.account.as_ref().and_then(|name| self.accounts.iter().find(|a| a.name == *name));
         !key.revoked && key.expires.is_none_or(|end| at < end) && !account.is_some_and(|account| account.revoked)
     }
 
-    fn administered(&self, at: u64, except: Option<u64>) -> bool {
+    fn has_active_admin(&self, at: u64, except: Option<u64>) -> bool {
         let admin = |key: &&ModelKey| key.scopes.contains(Scope::Admin) && Some(key.id) != except;
         self.keys.iter().filter(admin).any(|key| !key.revoked && key.expires.is_none_or(|end| at < end))
     }
@@ -73,7 +73,7 @@ impl Model {
                 if new.scopes.contains(Scope::Metrics) && bounded || new.expires.is_some_and(|end| end.0 <= at) {
                     return false;
                 }
-                if !admin && !self.administered(at, None) {
+                if !admin && !self.has_active_admin(at, None) {
                     return false;
                 }
                 let mut id = new.id.get();
@@ -91,7 +91,7 @@ impl Model {
                     return true;
                 }
                 let left = self.keys.iter().filter(|key| !key.revoked).count();
-                let needed = self.keys[index].scopes.contains(Scope::Admin) && !self.administered(at, Some(id.get()));
+                let needed = self.keys[index].scopes.contains(Scope::Admin) && !self.has_active_admin(at, Some(id.get()));
                 if !last && (left == 1 || needed) {
                     return false;
                 }
@@ -103,7 +103,7 @@ impl Model {
                 let ends = expires.is_some_and(|end| end.0 <= at)
                     && known.is_some_and(|key| key.expires != expires.map(|end| end.0));
                 let admin = known.is_some_and(|key| key.scopes.contains(Scope::Admin));
-                if ends && admin && !self.administered(at, Some(id.get())) {
+                if ends && admin && !self.has_active_admin(at, Some(id.get())) {
                     return false;
                 }
                 let key = self.keys.iter_mut().find(|key| key.id == id.get() && !key.revoked);
@@ -172,7 +172,7 @@ impl Model {
         assert_eq!(view.keys().count(), self.keys.len());
         for key in &self.keys {
             let id = KeyId::new(key.id);
-            assert_eq!(view.recheck(id, Millis(at)).is_ok(), self.in_force(key, at), "{key:?}");
+            assert_eq!(view.recheck(id, Millis(at)).is_ok(), self.is_active(key, at), "{key:?}");
             let found = view.key(id).expect("it is there");
             for scope in Scope::ALL {
                 for path in PATHS {

@@ -21,7 +21,7 @@ pub(crate) struct Context<S> {
     pub service: S,
     pub options: Arc<HttpOptions>,
     /// Memory budget of responses that clients have not read yet.
-    pub answers: ReadBudget,
+    pub response_budget: ReadBudget,
     /// Signals shutdown to requests that wait.
     pub closing: Closing,
     pub guard: Arc<Guard>,
@@ -36,7 +36,7 @@ impl<S: Service> Context<S> {
             node.share_rates(guard.clone());
         }
         Self {
-            answers: ReadBudget::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
+            response_budget: ReadBudget::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
             guard,
             service,
             options: Arc::new(options),

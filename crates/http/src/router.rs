@@ -156,7 +156,7 @@ impl Exchange {
     fn begin<S: Service>(context: &Context<S>, request: Request) -> (Self, Parts, Result<Body, Box<Response>>) {
         let (request, unread_body) = drain::watch(request);
         let (mut head, body) = request.into_parts();
-        let (arrival, streams) = (arrive(&mut head), below_streams(head.uri.path()).is_some());
+        let (arrival, streams) = (resolve_client_address(&mut head), below_streams(head.uri.path()).is_some());
         let mut credential = head.headers.get(header::AUTHORIZATION).cloned();
         if streams && head.method == Method::POST {
             // An append that waits for its sync must not hold the read buffer, or hyper allocates a new one.
@@ -198,7 +198,7 @@ impl Exchange {
     /// Adds the shared headers, counts the response, and drains an unread body.
     async fn end<S: Service>(self, context: &Context<S>, mut response: Response) -> Response {
         if self.streams {
-            if self.is_head && (self.open || auth::may_name(response.status())) {
+            if self.is_head && (self.open || auth::may_identify_server(response.status())) {
                 identify(response.headers_mut(), context.service.identity());
             }
             if self.plain_post && response.status().is_success() && response.body().is_end_stream() {
@@ -217,8 +217,8 @@ impl Exchange {
             response = unread_body.follow(response, &context.options);
         }
         // The PDS limits failed requests itself.
-        if !self.open && !self.xrpc && auth::refuses(&response) {
-            Box::pin(context.guard.hold(auth::throttle_key(self.credential.as_ref(), self.client))).await;
+        if !self.open && !self.xrpc && auth::is_auth_failure(&response) {
+            Box::pin(context.guard.delay_rejection(auth::throttle_key(self.credential.as_ref(), self.client))).await;
         }
         response
     }
@@ -310,7 +310,7 @@ fn is_monitoring(head: &Parts) -> bool {
 fn is_delivery(head: &Parts) -> bool {
     match head.method {
         Method::POST => paths::is_lease_operation(head.uri.path()),
-        Method::GET => paths::is_description(head.uri.path()),
+        Method::GET => paths::is_queue_description(head.uri.path()),
         _ => false,
     }
 }
@@ -325,7 +325,7 @@ fn scope(path: &str) -> Option<Scope> {
 }
 
 /// Determines the client's address from the request's headers.
-fn arrive(head: &mut Parts) -> Arrival {
+fn resolve_client_address(head: &mut Parts) -> Arrival {
     let mut arrival = Arrival::of(&head.extensions);
     if !arrival.front.proxies.is_empty() {
         arrival.client = arrival.front.client(arrival.peer.ip(), &head.headers);

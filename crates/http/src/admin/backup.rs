@@ -71,7 +71,7 @@ async fn read<S: Service>(
     let length = range.length.unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
     // Charge the response to the same memory budget as stream reads.
     let busy = || Error::new(Code::LiveReadBackpressure, "the response memory budget is exhausted; retry later");
-    let reservation = app.answers.wait(length, ClientId::UNMETERED).await.ok_or_else(busy)?;
+    let reservation = app.response_budget.wait(length, ClientId::UNMETERED).await.ok_or_else(busy)?;
     let bytes = blocking(move || app.service.read_backup(&id, &path, range.offset, length)).await?;
     let octets = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];
     Ok((octets, Body::from(reservation.around(bytes))).into_response())

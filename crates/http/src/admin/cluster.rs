@@ -1,6 +1,6 @@
 //! `/v1/admin/cluster` and `/v1/admin/nodes`: cluster status, membership and metrics.
 
-use crate::admin::manage::{by, json_response, only, read};
+use crate::admin::manage::{caller_label, json_response, with_allowed_methods, read};
 use crate::context::Context;
 use crate::core::metrics::{family, label, number};
 use crate::error::{Code, Error};
@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
 use highwater_node::Handle;
-use highwater_node::cluster::{ClusterError, ClusterStatus, NodeInfo, NodeState, NodeStatus, Rejection};
+use highwater_node::handle::cluster::{ClusterError, ClusterStatus, NodeInfo, NodeState, NodeStatus, Rejection};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -20,16 +20,16 @@ type App = State<Context<Handle>>;
 
 pub(crate) fn routes(context: Context<Handle>) -> Router {
     Router::new()
-        .route("/v1/admin/cluster", only("GET, POST", get(status).post(init)))
-        .route("/v1/admin/cluster/address", only("POST", post(set_address)))
-        .route("/v1/admin/cluster/replace-after", only("POST", post(set_replace_after)))
-        .route("/v1/admin/cluster/rotate-secret", only("POST", post(rotate_secret)))
-        .route("/v1/admin/cluster/accept-single-copy", only("POST", post(accept_single_copy)))
-        .route("/v1/admin/nodes/{id}/zone", only("POST", post(set_zone)))
-        .route("/v1/admin/cluster/verify", only("POST", post(verify)))
-        .route("/v1/admin/nodes", only("POST", post(invite)))
-        .route("/v1/admin/nodes/{id}/drain", only("POST, DELETE", post(drain).delete(cancel_drain)))
-        .route("/v1/admin/clock/accept", only("POST", post(accept_clock)))
+        .route("/v1/admin/cluster", with_allowed_methods("GET, POST", get(status).post(init)))
+        .route("/v1/admin/cluster/address", with_allowed_methods("POST", post(set_address)))
+        .route("/v1/admin/cluster/replace-after", with_allowed_methods("POST", post(set_replace_after)))
+        .route("/v1/admin/cluster/rotate-secret", with_allowed_methods("POST", post(rotate_secret)))
+        .route("/v1/admin/cluster/accept-single-copy", with_allowed_methods("POST", post(accept_single_copy)))
+        .route("/v1/admin/nodes/{id}/zone", with_allowed_methods("POST", post(set_zone)))
+        .route("/v1/admin/cluster/verify", with_allowed_methods("POST", post(verify)))
+        .route("/v1/admin/nodes", with_allowed_methods("POST", post(invite)))
+        .route("/v1/admin/nodes/{id}/drain", with_allowed_methods("POST, DELETE", post(drain).delete(cancel_drain)))
+        .route("/v1/admin/clock/accept", with_allowed_methods("POST", post(accept_clock)))
         .with_state(context)
 }
 
@@ -101,7 +101,7 @@ async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     app.service.set_initial_zone(zone).await.map_err(rejected)?;
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
     app.service.init_cluster(node, peer_listen).await.map_err(rejected)?;
-    tracing::info!(event = "cluster_initialized", by = by(&head), "this node is the first member of a cluster");
+    tracing::info!(event = "cluster_initialized", by = caller_label(&head), "this node is the first member of a cluster");
     status(app).await
 }
 
@@ -116,14 +116,14 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     if let Some(zone) = zone {
         app.service.set_zone(invitation.node, zone).await.map_err(rejected)?;
     }
-    tracing::info!(event = "node_invited", node = invitation.node, replaces, by = by(&head), "admitted a node");
+    tracing::info!(event = "node_invited", node = invitation.node, replaces, by = caller_label(&head), "admitted a node");
     Ok(json_response(StatusCode::CREATED, &json!(invitation)))
 }
 
 async fn set_address(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let Address { peer_address, peer_listen, url } = read(&app, &head, body).await?;
     app.service.set_address(peer_address.clone(), peer_listen, url).await.map_err(rejected)?;
-    tracing::info!(event = "address_changed", peer_address, by = by(&head), "this node has a new address");
+    tracing::info!(event = "address_changed", peer_address, by = caller_label(&head), "this node has a new address");
     status(app).await
 }
 
@@ -131,26 +131,26 @@ async fn set_zone(app: App, Path(id): Path<String>, head: Parts, body: Body) -> 
     let id = node_id(&id)?;
     let Zone { zone } = read(&app, &head, body).await?;
     app.service.set_zone(id, zone.clone()).await.map_err(rejected)?;
-    tracing::info!(event = "zone_changed", node = id, zone, by = by(&head), "a node has a new zone");
+    tracing::info!(event = "zone_changed", node = id, zone, by = caller_label(&head), "a node has a new zone");
     status(app).await
 }
 
 async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let ReplaceAfter { seconds } = read(&app, &head, body).await?;
     app.service.set_replace_after(seconds.map(|seconds| seconds.saturating_mul(1_000))).await.map_err(rejected)?;
-    tracing::info!(event = "replace_after_changed", seconds, by = by(&head), "the delay before re-replication changed");
+    tracing::info!(event = "replace_after_changed", seconds, by = caller_label(&head), "the delay before re-replication changed");
     status(app).await
 }
 
 async fn rotate_secret(app: App, head: Parts) -> Result<Response, Error> {
-    tracing::info!(event = "secret_rotation_began", by = by(&head), "rotating the cluster secret");
+    tracing::info!(event = "secret_rotation_began", by = caller_label(&head), "rotating the cluster secret");
     app.service.rotate_secret().await.map_err(rejected)?;
     status(app).await
 }
 
 async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
     let spools = app.service.accept_single_copy().await.map_err(rejected)?;
-    tracing::warn!(event = "single_copy_accepted", spools, by = by(&head), "spools confirm writes with one copy");
+    tracing::warn!(event = "single_copy_accepted", spools, by = caller_label(&head), "spools confirm writes with one copy");
     Ok(json_response(StatusCode::OK, &json!({ "spools": spools })))
 }
 
@@ -158,14 +158,14 @@ async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Res
     let id = node_id(&id)?;
     let Drain { force } = read(&app, &head, body).await?;
     app.service.drain(id, force).await.map_err(rejected)?;
-    tracing::info!(event = "node_draining", node = id, force, by = by(&head), "draining a node");
+    tracing::info!(event = "node_draining", node = id, force, by = caller_label(&head), "draining a node");
     status(app).await
 }
 
 async fn cancel_drain(app: App, Path(id): Path<String>, head: Parts) -> Result<Response, Error> {
     let id = node_id(&id)?;
     app.service.cancel_drain(id).await.map_err(rejected)?;
-    tracing::info!(event = "drain_cancelled", node = id, by = by(&head), "a draining node returns to service");
+    tracing::info!(event = "drain_cancelled", node = id, by = caller_label(&head), "a draining node returns to service");
     status(app).await
 }
 
@@ -175,7 +175,7 @@ fn node_id(text: &str) -> Result<u64, Error> {
 
 async fn accept_clock(app: App, head: Parts) -> Result<Response, Error> {
     let step_ms = app.service.accept_clock().await.map_err(rejected)?;
-    tracing::info!(event = "clock_accepted", step_ms, by = by(&head), "the server follows its system clock");
+    tracing::info!(event = "clock_accepted", step_ms, by = caller_label(&head), "the server follows its system clock");
     Ok(json_response(StatusCode::OK, &json!({ "step_ms": step_ms })))
 }
 

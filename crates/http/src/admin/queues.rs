@@ -2,7 +2,7 @@
 
 use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
-use highwater_node::queues::{CopyState, SpoolStatus};
+use highwater_node::handle::queues::{CopyState, SpoolStatus};
 use highwater_queue::api::Description;
 
 /// A metric family: its name, type, help text, and a function that extracts the value.

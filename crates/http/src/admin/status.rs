@@ -47,9 +47,9 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
             };
             (StatusCode::SERVICE_UNAVAILABLE, no_store, why).into_response()
         }
-        Ok(status) if app.service.ready() && (member || serves(&status)) => match pds_readiness(&app, &arrival) {
-            Ok(said) => (no_store, said).into_response(),
-            Err(said) => (StatusCode::SERVICE_UNAVAILABLE, no_store, said).into_response(),
+        Ok(status) if app.service.ready() && (member || is_serving(&status)) => match pds_readiness(&app, &arrival) {
+            Ok(body) => (no_store, body).into_response(),
+            Err(body) => (StatusCode::SERVICE_UNAVAILABLE, no_store, body).into_response(),
         },
         Ok(status) => {
             (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", reason(&arrival, &not_ready_reason(&status))))
@@ -80,7 +80,7 @@ fn reason<'a>(arrival: &Arrival, why: &'a str) -> &'a str {
 }
 
 /// Whether any group is serving. A node stays ready while only some groups are corrupt.
-fn serves(status: &Status) -> bool {
+fn is_serving(status: &Status) -> bool {
     status.failed.is_none() && status.groups.iter().any(|group| group.state == GroupState::Serving)
 }
 
@@ -244,7 +244,7 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
 
 fn render_health(health: &NodeHealth, out: &mut String) {
     let NodeHealth { impairment, clock, spool_copies, spool_copies_max } = *health;
-    let spools_max = spool_copies_max.unwrap_or(highwater_node::queues::ACTIVE_SPOOLS_MAX as u32);
+    let spools_max = spool_copies_max.unwrap_or(highwater_node::handle::queues::ACTIVE_SPOOLS_MAX as u32);
     for (name, help, value) in [
         (
             "highwater_impaired",

@@ -1,6 +1,6 @@
 //! `GET /v1/admin/streams` and `/v1/admin/forks`: a paged list of all streams, and one stream's source and forks.
 
-use crate::admin::manage::{invalid, json_response, only};
+use crate::admin::manage::{invalid, json_response, with_allowed_methods};
 use crate::context::Context;
 use crate::core::page_cursor;
 use crate::error::Error;
@@ -18,8 +18,8 @@ const SEARCH_PAGES_MAX: usize = 200;
 
 pub(crate) fn routes(context: Context<Handle>) -> Router {
     Router::new()
-        .route("/v1/admin/streams", only("GET", get(list)))
-        .route("/v1/admin/forks", only("GET", get(forks)))
+        .route("/v1/admin/streams", with_allowed_methods("GET", get(list)))
+        .route("/v1/admin/forks", with_allowed_methods("GET", get(forks)))
         .with_state(context)
 }
 

@@ -26,7 +26,7 @@ use axum::response::Response;
 use highwater_base::Millis;
 use highwater_control::{Credential, Denied, Key, KeyId, Resource, Scope, View};
 use highwater_node::read_budget::ClientId;
-use highwater_node::usage::{RateLimiter, Spent};
+use highwater_node::api::usage::{RateLimiter, Spent};
 use open_requests::{OpenRequest, OpenRequests};
 use rates::Rates;
 use std::collections::BTreeMap;
@@ -145,7 +145,7 @@ impl Guard {
         let writes = matches!(*method, Method::POST | Method::PUT);
         match self.rates.take(&account.name, &plan.limits, writes) {
             Ok(None) => Ok(body),
-            Ok(Some(meter)) => Ok(meter.around(body)),
+            Ok(Some(meter)) => Ok(meter.wrap(body)),
             Err(seconds) => {
                 let message = format!("the account {} has exceeded its plan's rate limit", account.name);
                 Err((Error::new(Code::RateLimited, message).with(header::RETRY_AFTER, seconds), body))
@@ -167,8 +167,8 @@ impl Guard {
     }
 
     /// Delays the response to a client that is rejected repeatedly.
-    pub(crate) async fn hold(&self, client: u64) {
-        self.throttle.hold(client).await;
+    pub(crate) async fn delay_rejection(&self, client: u64) {
+        self.throttle.delay_rejection(client).await;
     }
 }
 
@@ -186,7 +186,7 @@ impl RateLimiter for Guard {
 }
 
 /// Whether a response is an authentication or authorization failure. A producer's fencing 403 is not.
-pub(crate) fn refuses(response: &Response) -> bool {
+pub(crate) fn is_auth_failure(response: &Response) -> bool {
     let refused = matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
     refused && !response.headers().contains_key(names::PRODUCER_OUTCOME)
 }
@@ -201,7 +201,7 @@ pub(crate) fn throttle_key(credential: Option<&HeaderValue>, client: IpAddr) -> 
 /// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
 pub(crate) fn client_id(head: &Parts) -> ClientId {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
-    let address = key.is_none().then(|| permits::site(Arrival::of(&head.extensions).client));
+    let address = key.is_none().then(|| permits::address_bucket(Arrival::of(&head.extensions).client));
     let mut hasher = DefaultHasher::new();
     (key.map(|key| key.to_string()), address).hash(&mut hasher);
     ClientId::numbered(hasher.finish())
@@ -322,7 +322,7 @@ fn forbidden(message: String) -> Error {
 }
 
 /// Whether a HEAD response may identify the server. Rejected clients must not learn which deployment this is.
-pub(crate) fn may_name(status: StatusCode) -> bool {
+pub(crate) fn may_identify_server(status: StatusCode) -> bool {
     !matches!(status.as_u16(), 401 | 402 | 403 | 429)
 }
 

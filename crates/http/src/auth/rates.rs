@@ -4,7 +4,7 @@ use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
 use axum::body::Body;
 use bytes::Bytes;
 use highwater_control::PlanLimits;
-use highwater_node::usage::Spent;
+use highwater_node::api::usage::Spent;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -99,7 +99,7 @@ pub(super) struct Meter {
 
 impl Meter {
     /// Wraps the body so that it is counted as it is read.
-    pub(super) fn around(self, body: Body) -> Body {
+    pub(super) fn wrap(self, body: Body) -> Body {
         if body.is_end_stream() { body } else { Body::new(Metered { body, meter: self }) }
     }
 

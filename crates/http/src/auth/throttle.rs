@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 /// Rejections per client that are not delayed.
-const FREE: u64 = 3;
+const UNDELAYED_REJECTIONS: u64 = 3;
 
 /// The first delay. It doubles with each further rejection.
 const WAIT_MS_MIN: u64 = 100;
@@ -23,7 +23,7 @@ const FORGET_MS: u64 = 10_000;
 const CLIENTS_MAX: usize = 1_024;
 
 /// The limit on responses being delayed. Further ones are sent at once, so that delays cannot exhaust the server.
-const HELD_MAX: usize = 256;
+const DELAYED_MAX: usize = 256;
 
 /// Rejection counts, by a hash of address and credential.
 #[derive(Debug)]
@@ -35,14 +35,14 @@ pub(super) struct Throttle {
 
 impl Default for Throttle {
     fn default() -> Self {
-        Self { epoch: Instant::now(), clients: Limiter::new(CLIENTS_MAX), permits: Semaphore::new(HELD_MAX) }
+        Self { epoch: Instant::now(), clients: Limiter::new(CLIENTS_MAX), permits: Semaphore::new(DELAYED_MAX) }
     }
 }
 
 impl Throttle {
     /// Waits before a rejection is sent.
-    pub(super) async fn hold(&self, client: u64) {
-        let wait = self.note(client, Instant::now());
+    pub(super) async fn delay_rejection(&self, client: u64) {
+        let wait = self.record_rejection(client, Instant::now());
         if wait.is_zero() {
             return;
         }
@@ -51,8 +51,8 @@ impl Throttle {
     }
 
     /// Counts a rejection and returns its delay.
-    fn note(&self, client: u64, now: Instant) -> Duration {
-        let quota = Quota { limit: FREE, refill: Refill::Idle(FORGET_MS) };
+    fn record_rejection(&self, client: u64, now: Instant) -> Duration {
+        let quota = Quota { limit: UNDELAYED_REJECTIONS, refill: Refill::Idle(FORGET_MS) };
         let now_ms = now.saturating_duration_since(self.epoch).as_millis() as u64;
         let debt = -self.clients.charge(client, quota, 1.0, now_ms).left as u64;
         match debt.checked_sub(1) {
@@ -69,9 +69,9 @@ mod tests {
     #[test]
     fn delay_grows_with_rejections_and_resets_when_idle() {
         let (throttle, start) = (Throttle::default(), Instant::now());
-        let waits: Vec<u128> = (0..9).map(|_| throttle.note(1, start).as_millis()).collect();
+        let waits: Vec<u128> = (0..9).map(|_| throttle.record_rejection(1, start).as_millis()).collect();
         assert_eq!(waits, [0, 0, 0, 100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(throttle.note(2, start), Duration::ZERO, "another client");
-        assert_eq!(throttle.note(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
+        assert_eq!(throttle.record_rejection(2, start), Duration::ZERO, "another client");
+        assert_eq!(throttle.record_rejection(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
     }
 }

@@ -39,14 +39,14 @@ pub(crate) fn check(
     if !open {
         return check_proxy_only(head, arrival);
     }
-    direct(head)?;
+    check_direct(head)?;
     // Let preflights through. A response without CORS headers is the rejection.
     if head.method == Method::OPTIONS {
         return Ok(());
     }
     match allowed_origins {
         AllowedOrigins::All => Ok(()),
-        AllowedOrigins::Origin(origin) if streams_or_probe(head.uri.path()) || is_own(origin, head) => Ok(()),
+        AllowedOrigins::Origin(origin) if streams_or_probe(head.uri.path()) || is_same_origin(origin, head) => Ok(()),
         AllowedOrigins::Origin(_) => Err(Error::new(Code::Forbidden, "cross-origin requests may access only streams")),
         // An OAuth client sends the browser here from its own site. The page only asks for a password.
         AllowedOrigins::None if head.method == Method::GET && path == "/oauth/authorize" => Ok(()),
@@ -66,7 +66,7 @@ fn is_probe(path: &str) -> bool {
 }
 
 /// Whether the page was served by this listener.
-fn is_own(origin: &HeaderValue, head: &Parts) -> bool {
+fn is_same_origin(origin: &HeaderValue, head: &Parts) -> bool {
     let host = head.uri.authority().map(|authority| authority.as_str().as_bytes());
     let host = host.or_else(|| head.headers.get(header::HOST).map(HeaderValue::as_bytes));
     let (_, page) = origin.to_str().ok().and_then(|origin| origin.split_once("://")).unwrap_or_default();
@@ -106,7 +106,7 @@ pub(crate) fn allowed_origins(head: &Parts, policy: &ListenerPolicy, open: bool)
 }
 
 /// Vendor-specific headers that proxies and CDNs add. Browsers and clients do not send them.
-const PROXIES_OWN: [&str; 6] =
+const VENDOR_PROXY_HEADERS: [&str; 6] =
     ["x-real-ip", "x-client-ip", "x-cluster-client-ip", "true-client-ip", "cf-connecting-ip", "fastly-client-ip"];
 
 /// Whether a header shows that the request came through a proxy.
@@ -115,10 +115,10 @@ fn is_forwarding(name: &HeaderName) -> bool {
     *name == header::FORWARDED
         || *name == header::VIA
         || text.starts_with("x-forwarded-")
-        || PROXIES_OWN.contains(&text)
+        || VENDOR_PROXY_HEADERS.contains(&text)
 }
 
-fn direct(head: &Parts) -> Result<(), Error> {
+fn check_direct(head: &Parts) -> Result<(), Error> {
     let forwarded = head.headers.keys().find(|name| is_forwarding(name));
     if let Some(name) = forwarded {
         return Err(misdirected(format!("the request came through a proxy ({name})")));
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn proxied_request_is_misdirected() {
         let common = ["forwarded", "via", "x-forwarded-for", "X-Forwarded-Proto", "x-forwarded-anything"];
-        for name in common.into_iter().chain(PROXIES_OWN) {
+        for name in common.into_iter().chain(VENDOR_PROXY_HEADERS) {
             assert_eq!(
                 check_request("GET", &[("host", "localhost"), (name, "x")]),
                 Err(Code::MisdirectedRequest),

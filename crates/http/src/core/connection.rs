@@ -35,7 +35,7 @@ const PING_S: u64 = 20;
 const RESETS_PENDING_MAX: usize = 20;
 
 /// The limit on HTTP/2 requests that the server resets for protocol errors.
-const RESETS_OWN_MAX: usize = 128;
+const LOCAL_RESETS_MAX: usize = 128;
 
 /// What all connections of a server share.
 pub(crate) struct Acceptor {
@@ -133,7 +133,7 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.http2_requests_max)
         .max_pending_accept_reset_streams(RESETS_PENDING_MAX)
-        .max_local_error_reset_streams(RESETS_OWN_MAX)
+        .max_local_error_reset_streams(LOCAL_RESETS_MAX)
         .max_header_list_size(HEAD_BYTES_HTTP2_MAX)
         .keep_alive_interval(Duration::from_secs(PING_S))
         .keep_alive_timeout(Duration::from_secs(PING_S));
@@ -166,7 +166,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
         Box::pin(async move {
             let answer = answering.await;
             if answer.as_ref().is_ok_and(|answer| answer.status() == StatusCode::SWITCHING_PROTOCOLS) {
-                held.become_socket();
+                held.mark_upgraded();
             }
             answer
         })

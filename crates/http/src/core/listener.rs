@@ -135,7 +135,7 @@ async fn accept(
     let public = front.services.streams || front.services.xrpc;
     let permits = if public { &acceptor.permits } else { &acceptor.admin_permits };
     // A proxy's address stands for many clients, and loopback for all local processes.
-    let spared: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
+    let exempt: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
         let (stream, peer) = tokio::select! {
             () = acceptor.closing.wait() => break,
@@ -149,7 +149,7 @@ async fn accept(
                 }
             },
         };
-        let Some(permit) = permits.take(peer.ip(), &spared) else {
+        let Some(permit) = permits.take(peer.ip(), &exempt) else {
             refuse(&acceptor.traffic, peer);
             continue;
         };

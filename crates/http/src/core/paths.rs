@@ -18,7 +18,7 @@ pub(crate) fn is_databases(path: &str) -> bool {
 
 /// Whether a path is the AT Protocol's.
 pub(crate) fn is_xrpc(path: &str) -> bool {
-    below(path, "/xrpc") || below(path, "/oauth") || below(path, "/.well-known") || path == "/robots.txt"
+    is_under(path, "/xrpc") || is_under(path, "/oauth") || is_under(path, "/.well-known") || path == "/robots.txt"
 }
 
 /// Whether a request is from an SQS client, which posts to the root or to a queue's URL.
@@ -40,19 +40,19 @@ pub(crate) fn sqs_action(headers: &HeaderMap) -> Option<&str> {
 
 /// Whether a path belongs to the PDS management API.
 pub(crate) fn is_operator(path: &str) -> bool {
-    below(path, "/v1/pds")
+    is_under(path, "/v1/pds")
 }
 
 /// Whether a path belongs to the queue API.
 pub(crate) fn is_queues(path: &str) -> bool {
     ["/v1/queues", "/v1/spools", "/v1/tasks", "/v1/limits", "/v1/usage", "/openapi.json"]
         .iter()
-        .any(|root| below(path, root))
+        .any(|root| is_under(path, root))
 }
 
 /// Whether a path belongs to the queue API, including its admin paths.
 pub(crate) fn is_queue_api(path: &str) -> bool {
-    is_queues(path) || below(path, "/v1/admin/spools")
+    is_queues(path) || is_under(path, "/v1/admin/spools")
 }
 
 /// Whether a POST to this path sends messages.
@@ -71,7 +71,7 @@ pub(crate) fn is_lease_operation(path: &str) -> bool {
 }
 
 /// Whether a GET of this path describes one queue.
-pub(crate) fn is_description(path: &str) -> bool {
+pub(crate) fn is_queue_description(path: &str) -> bool {
     path.starts_with("/v1/queues/") && matches!(below_queue(path), None | Some("stats"))
 }
 
@@ -79,6 +79,6 @@ fn below_queue(path: &str) -> Option<&str> {
     Some(path.strip_prefix("/v1/queues/")?.split_once('/')?.1)
 }
 
-fn below(path: &str, root: &str) -> bool {
+fn is_under(path: &str, root: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -25,7 +25,7 @@ pub(crate) struct StallTimeout<T> {
     opening: Pin<Box<Sleep>>,
     pace: Pace,
     /// Runs while a write waits for the peer.
-    writing: Option<Waiting>,
+    writing: Option<PendingWrite>,
     held: ConnectionResources,
 }
 
@@ -44,7 +44,7 @@ impl ConnectionResources {
     }
 
     /// Marks the connection as upgraded, so that the socket timeout applies.
-    pub(crate) fn become_socket(&self) {
+    pub(crate) fn mark_upgraded(&self) {
         self.0.socket.store(true, Ordering::Relaxed);
     }
 
@@ -54,7 +54,7 @@ impl ConnectionResources {
 }
 
 /// A write that waits for the peer.
-struct Waiting {
+struct PendingWrite {
     since: Instant,
     timer: Pin<Box<Sleep>>,
 }
@@ -84,12 +84,12 @@ impl Pace {
     }
 
     /// How long the next write may wait.
-    fn left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         self.idle.min(self.wait_budget.saturating_sub(self.waited))
     }
 
     /// Records that the peer read `bytes` after a wait of `waited`.
-    fn took(&mut self, bytes: usize, waited: Duration) {
+    fn record_progress(&mut self, bytes: usize, waited: Duration) {
         let earned_us = (bytes as u64).saturating_mul(1_000_000) / self.bytes_per_second_min;
         self.waited = (self.waited + waited).saturating_sub(Duration::from_micros(earned_us));
     }
@@ -118,7 +118,7 @@ impl<T> StallTimeout<T> {
     }
 
     /// Fails a write if the peer has read too little for too long.
-    fn bound<R>(
+    fn enforce_timeout<R>(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<R>>,
@@ -127,14 +127,14 @@ impl<T> StallTimeout<T> {
         if let Poll::Ready(result) = &written {
             let waited = self.writing.take().map_or(Duration::ZERO, |waiting| waiting.since.elapsed());
             if let (Ok(taken), true) = (result, !waited.is_zero() || !self.pace.waited.is_zero()) {
-                self.pace.took(bytes(taken), waited);
+                self.pace.record_progress(bytes(taken), waited);
             }
             return written;
         }
-        let left = if self.held.is_socket() { self.pace.socket_idle } else { self.pace.left() };
+        let left = if self.held.is_socket() { self.pace.socket_idle } else { self.pace.time_left() };
         let waiting = self.writing.get_or_insert_with(|| {
             let since = Instant::now();
-            Waiting { since, timer: Box::pin(tokio::time::sleep_until(since + left)) }
+            PendingWrite { since, timer: Box::pin(tokio::time::sleep_until(since + left)) }
         });
         match waiting.timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
@@ -163,20 +163,20 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for StallTimeout<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.io).poll_write(cx, bytes);
-        this.bound(cx, written, |taken| *taken)
+        this.enforce_timeout(cx, written, |taken| *taken)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // With TLS, a flush sends what an earlier write only encrypted, so it can stall too.
         let this = self.get_mut();
         let flushed = Pin::new(&mut this.io).poll_flush(cx);
-        this.bound(cx, flushed, |()| 0)
+        this.enforce_timeout(cx, flushed, |()| 0)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let shut = Pin::new(&mut this.io).poll_shutdown(cx);
-        this.bound(cx, shut, |()| 0)
+        this.enforce_timeout(cx, shut, |()| 0)
     }
 
     fn poll_write_vectored(
@@ -192,7 +192,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for StallTimeout<T> {
         }
         let this = self.get_mut();
         let written = Pin::new(&mut this.io).poll_write_vectored(cx, slices);
-        this.bound(cx, written, |taken| *taken)
+        this.enforce_timeout(cx, written, |taken| *taken)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -215,7 +215,7 @@ mod tests {
     async fn upgraded_socket_has_a_longer_finite_timeout() {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut timed = timed(ours, 1_000, 20);
-        timed.held.become_socket();
+        timed.held.mark_upgraded();
         let begun = Instant::now();
         let error = timed.write_all(&[0; 64]).await.expect_err("the peer takes nothing");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -255,14 +255,14 @@ mod tests {
             HttpOptions { write_idle_ms_max: 10_000, answer_bytes_per_second_min: 1_000, ..HttpOptions::default() };
         let mut trickle = Pace::new(&options);
         let cut = (1..100).find(|_| {
-            trickle.took(1, Duration::from_secs(1));
-            trickle.left() < Duration::from_secs(1)
+            trickle.record_progress(1, Duration::from_secs(1));
+            trickle.time_left() < Duration::from_secs(1)
         });
         assert_eq!(cut, Some(10), "after ten seconds of waiting in all");
         let mut floor = Pace::new(&options);
         for _ in 0..100_000 {
-            floor.took(2_000, Duration::from_secs(2));
-            assert_eq!(floor.left(), Duration::from_secs(10));
+            floor.record_progress(2_000, Duration::from_secs(2));
+            assert_eq!(floor.time_left(), Duration::from_secs(10));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::skew;
 use highwater_node::api::SKEW_MS_MAX;
-use highwater_node::cluster::{ClusterStatus, NodeState, NodeStatus, ReplicaStatus, SpoolSummary};
+use highwater_node::handle::cluster::{ClusterStatus, NodeState, NodeStatus, ReplicaStatus, SpoolSummary};
 use std::collections::BTreeSet;
 
 /// The name, commit index and replicas of every group and spool.

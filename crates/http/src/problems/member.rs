@@ -2,7 +2,7 @@
 
 use super::{cluster, node};
 use highwater_node::api::Impairment;
-use highwater_node::cluster::ClusterStatus;
+use highwater_node::handle::cluster::ClusterStatus;
 use serde_json::Value;
 
 const NO_MAJORITY: &str = "this node cannot reach a majority of the cluster, so it rejects most requests";
@@ -24,7 +24,7 @@ pub(crate) fn describe(own: &Value, mut status: ClusterStatus) -> (Vec<String>, 
         node.unheard.retain(|other| !down.contains(other));
     }
     let warnings = cluster::warnings_of_others(status.clone());
-    let mut problems = node::problems_given(own, has_majority);
+    let mut problems = node::problems_with_majority_state(own, has_majority);
     if has_majority {
         // The node's own problems include its impairment.
         for node in status.nodes.iter_mut().filter(|node| node.id == status.node_id) {

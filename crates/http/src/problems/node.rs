@@ -26,11 +26,11 @@ fn text(value: &Value) -> &str {
 /// Lists a node's problems. `status` is the response of `/v1/admin/status`.
 #[must_use]
 pub fn problems(status: &Value) -> Vec<String> {
-    problems_given(status, true)
+    problems_with_majority_state(status, true)
 }
 
 /// As `problems`. If the node cannot reach a majority, problems that merely follow from that are omitted.
-pub(super) fn problems_given(status: &Value, has_majority: bool) -> Vec<String> {
+pub(super) fn problems_with_majority_state(status: &Value, has_majority: bool) -> Vec<String> {
     let (node, pds) = (&status["node"], &status["pds"]);
     let conditions = [
         (status["disk_pressure"] == true, "the disk or the WAL is full, so writes are rejected"),

@@ -15,7 +15,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
-use highwater_node::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
+use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
 use highwater_node::read_budget::ReadBudget;
 use highwater_node::{Admission, Durability, Handle, Unavailable};
 use highwater_queue::api::Caller;
@@ -287,9 +287,9 @@ impl<'a> Call<'a> {
     }
 
     /// A 200 that counts against the response memory budget. Not for writes, since it can fail with 503.
-    pub async fn large<T: Serialize>(&self, value: T) -> Reply<T> {
+    pub async fn large_reply<T: Serialize>(&self, value: T) -> Reply<T> {
         let Json(status, bytes, kind) = reply(200, value)?;
-        let reservation = self.app.context.answers.wait(bytes.len() as u64, auth::client_id(self.head));
+        let reservation = self.app.context.response_budget.wait(bytes.len() as u64, auth::client_id(self.head));
         let reservation = tokio::time::timeout(BUDGET_WAIT, reservation).await.ok().flatten();
         Ok(Json(status, reservation.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
     }

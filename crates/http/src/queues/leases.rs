@@ -150,7 +150,7 @@ pub(crate) fn releases(found: &[api::Delivery]) -> Vec<(String, Settle)> {
 
 /// The response to a receive. If there is no memory for it, its leases are released.
 pub(crate) async fn deliver<T: Serialize>(call: &mut Call<'_>, releases: Vec<(String, Settle)>, value: T) -> Reply<T> {
-    let reply = call.large(value).await;
+    let reply = call.large_reply(value).await;
     if reply.is_err() {
         // If this fails too, the leases expire.
         drop(run(call, releases).await);

@@ -3,7 +3,7 @@
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
-use highwater_node::queues::DEFAULT_SPOOL;
+use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
 use highwater_queue::{Request, Response, Setting, Settings};
 use serde::{Deserialize, Serialize};
@@ -305,5 +305,5 @@ pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limi
             None => ListedQueue::Unavailable(UnavailableQueue { name: name.clone(), spool }),
         }
     }));
-    call.large(QueuePage { queues, cursor }).await
+    call.large_reply(QueuePage { queues, cursor }).await
 }

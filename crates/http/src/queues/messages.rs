@@ -320,13 +320,13 @@ pub(super) async fn browse(call: &mut Call<'_>, Browse { state, cursor, limit }:
     });
     let page =
         page(call, Request::Browse { state, from: cursor.unwrap_or(0), limit: limit.unwrap_or(BATCH_MAX) }).await?;
-    call.large(page).await
+    call.large_reply(page).await
 }
 
 pub(super) async fn peek(call: &mut Call<'_>, _: Empty) -> Reply<Message> {
     let id = call.item.parse().map_err(|_| Error::MessageNotFound)?;
     let message = page(call, Request::Peek(id)).await?.messages.pop().ok_or(Error::MessageNotFound)?;
-    call.large(message).await
+    call.large_reply(message).await
 }
 
 pub(super) async fn delete_message(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {

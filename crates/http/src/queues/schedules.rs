@@ -82,7 +82,7 @@ async fn all(call: &mut Call<'_>) -> Result<BTreeMap<String, schedule::Schedule>
 
 pub(super) async fn list_schedules(call: &mut Call<'_>, _: Empty) -> Reply<Schedules> {
     let schedules = all(call).await?.into_iter().map(|(name, schedule)| Schedule::new(name, schedule)).collect();
-    call.large(Schedules { schedules }).await
+    call.large_reply(Schedules { schedules }).await
 }
 
 pub(super) async fn get_schedule(call: &mut Call<'_>, _: Empty) -> Reply<Schedule> {

@@ -7,8 +7,8 @@ use super::call::{Call, Reply, no_content, reply};
 use super::input::Empty;
 use super::problem::{Kind, Problem};
 use crate::core::date;
-use highwater_node::cluster::SpoolChange;
-use highwater_node::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
+use highwater_node::handle::cluster::SpoolChange;
+use highwater_node::handle::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -173,7 +173,7 @@ async fn show(call: &mut Call<'_>, status: u16, name: &str) -> Reply<Spool> {
 pub(super) async fn list_spools(call: &mut Call<'_>, _: Empty) -> Reply<Spools> {
     let all = call.node.spools(call.account).await?.into_iter();
     let spools = all.filter(|status| call.require_spool(&status.spool.name).is_ok()).map(Spool::from).collect();
-    call.large(Spools { spools }).await
+    call.large_reply(Spools { spools }).await
 }
 
 pub(super) async fn create_spool(

@@ -55,7 +55,7 @@ impl Attribute<'_> {
     }
 
     /// Whether the value is `yes` rather than `no`.
-    fn either(&self, yes: &str, no: &str) -> Result<bool, SqsError> {
+    fn parse_choice(&self, yes: &str, no: &str) -> Result<bool, SqsError> {
         let is_yes = self.value.eq_ignore_ascii_case(yes);
         if is_yes || self.value.eq_ignore_ascii_case(no) {
             return Ok(is_yes);
@@ -64,7 +64,7 @@ impl Attribute<'_> {
     }
 
     fn flag(&self) -> Result<bool, SqsError> {
-        self.either("true", "false")
+        self.parse_choice("true", "false")
     }
 
     /// Accepts an attribute that has no setting, unless it asks for protection that the server would not provide.
@@ -120,8 +120,8 @@ impl Attribute<'_> {
             "FifoQueue" if self.flag()? == fifo => return Ok(Vec::new()),
             "FifoQueue" => return Err(SqsError::invalid("a queue is FIFO if and only if its name ends with .fifo")),
             "ContentBasedDeduplication" if fifo || !self.flag()? => Setting::ContentBasedDedup(self.flag()?),
-            "DeduplicationScope" if fifo => Setting::DedupPerGroup(self.either("messageGroup", "queue")?),
-            "FifoThroughputLimit" if fifo => Setting::ThroughputPerGroup(self.either("perMessageGroupId", "perQueue")?),
+            "DeduplicationScope" if fifo => Setting::DedupPerGroup(self.parse_choice("messageGroup", "queue")?),
+            "FifoThroughputLimit" if fifo => Setting::ThroughputPerGroup(self.parse_choice("perMessageGroupId", "perQueue")?),
             "Policy" => return self.unenforced(self.value.is_empty(), USE_KEYS),
             "RedriveAllowPolicy" => return self.unenforced(self.allows_all_redrives(), USE_KEYS),
             "KmsMasterKeyId" => return self.unenforced(self.value.is_empty(), ENCRYPT),

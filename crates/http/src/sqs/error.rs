@@ -6,7 +6,7 @@ use crate::queues::{Kind, Problem};
 use axum::body::Body;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use highwater_node::queues::QueueError;
+use highwater_node::handle::queues::QueueError;
 use serde_json::{Value, json};
 
 const QUERY_ERROR: HeaderName = HeaderName::from_static("x-amzn-query-error");

@@ -5,7 +5,7 @@ use super::error::{ErrorCode, SqsError};
 use super::identifiers::queue_url;
 use super::request::{Page, QueueOperation};
 use crate::queues::Call;
-use highwater_node::queues::DEFAULT_SPOOL;
+use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
 use highwater_queue::{Request, Response, Setting, Settings};
 use serde_json::{Value, json};

@@ -94,7 +94,7 @@ async fn serve(app: &Sqs, action: Action, head: &mut Parts, body: Body) -> Resul
             app.context.counts.degraded_sqs_receives.fetch_add(1, Ordering::Relaxed);
             let wait = match request::parse(action, head.uri.path(), &bytes) {
                 Ok(Parsed { operation: Operation::Receive(receive), .. }) => receive.wait_after_error(),
-                _ => request::UNSTATED_WAIT,
+                _ => request::DEFAULT_ERROR_DELAY,
             };
             tokio::select! {
                 () = sleep_until(began + wait) => {}

@@ -20,7 +20,7 @@ const PAGE_MAX: u64 = 1_000;
 
 /// How long the response to a failed receive is delayed if the request has no `WaitTimeSeconds`. The queue's default
 /// wait is unknown then.
-pub(super) const UNSTATED_WAIT: Duration = Duration::from_secs(1);
+pub(super) const DEFAULT_ERROR_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Parsed {
     /// Empty for `ListQueues`.
@@ -89,7 +89,7 @@ pub(super) struct Receive {
 
 impl Receive {
     pub fn wait_after_error(&self) -> Duration {
-        self.wait_seconds.map_or(UNSTATED_WAIT, Duration::from_secs)
+        self.wait_seconds.map_or(DEFAULT_ERROR_DELAY, Duration::from_secs)
     }
 }
 

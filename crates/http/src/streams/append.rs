@@ -5,7 +5,7 @@ use crate::core::headers;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::fields;
-use crate::streams::json::{self, Fault};
+use crate::streams::json::{self, JsonError};
 use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
@@ -14,7 +14,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::Incarnation;
-use highwater_node::json::{BOUNDARY, is_json};
+use highwater_node::api::json::{BOUNDARY, is_json};
 use highwater_stream::{Append, BodyFault, Operation, ProducerKey, StreamRejection};
 use hyper::body::Body as _;
 
@@ -72,7 +72,7 @@ pub(crate) async fn append<S: Service>(
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
     let is_json = requested.content_type.as_deref().is_some_and(is_json);
     let (body, fault) = if is_json { Box::pin(messages(whole.bytes)).await } else { (whole.bytes, None) };
-    let body_fault = if digest_matches { fault.map(Fault::kind) } else { Some(BodyFault::DigestMismatch) };
+    let body_fault = if digest_matches { fault.map(JsonError::kind) } else { Some(BodyFault::DigestMismatch) };
     let operation = Operation::Append(Append {
         incarnation: requested.incarnation,
         producer: requested.producer,
@@ -91,7 +91,7 @@ pub(crate) async fn append<S: Service>(
 
 /// Splits a JSON body into messages. For an invalid body, only the fault is passed on, and the stream decides whether
 /// to report it.
-async fn messages(body: Bytes) -> (Bytes, Option<Fault>) {
+async fn messages(body: Bytes) -> (Bytes, Option<JsonError>) {
     if body.is_empty() {
         return (body, None);
     }

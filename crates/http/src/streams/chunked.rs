@@ -61,7 +61,7 @@ impl<S: Service> ChunkedBody<S> {
         answer: &ReadAnswer,
     ) -> Option<Self> {
         let (at, end) = (Offset(answer.start.0 + answer.body.len() as u64), answer.next);
-        let json = highwater_node::json::is_json(&answer.content_type);
+        let json = highwater_node::api::json::is_json(&answer.content_type);
         if json || at >= end {
             return None;
         }
@@ -118,7 +118,7 @@ async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, client: C
         return Err(Aborted::Gone);
     }
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let reservation = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
+    let reservation = app.response_budget.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
     Ok(reservation.around(answer.body))
 }
 

@@ -7,7 +7,7 @@ use crate::service::Service;
 use crate::streams::expiry;
 use crate::streams::fields;
 use crate::streams::fork;
-use crate::streams::json::{self, Fault};
+use crate::streams::json::{self, JsonError};
 use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
@@ -16,8 +16,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Resource, Scope};
 use highwater_node::Handle;
-use highwater_node::json::is_json;
-use highwater_node::usage::LimitReservation;
+use highwater_node::api::json::is_json;
+use highwater_node::api::usage::LimitReservation;
 use highwater_stream::fork::Request;
 use highwater_stream::{Create, Operation};
 
@@ -32,7 +32,7 @@ pub(crate) async fn create<S: Service>(
     body: Body,
 ) -> Result<Response, Error> {
     let headers = &head.headers;
-    if fields::names_producer(headers) {
+    if fields::has_producer_headers(headers) {
         return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed when creating a stream"));
     }
     let incarnation = fields::incarnation(headers)?;
@@ -82,7 +82,7 @@ async fn messages(body: Bytes) -> Result<Bytes, Error> {
     }
     match json::messages(body).await {
         Ok(messages) => Ok(messages),
-        Err(Fault::Empty) => Ok(Bytes::new()),
+        Err(JsonError::Empty) => Ok(Bytes::new()),
         Err(fault) => Err(Error::new(Code::InvalidJson, fault.to_string())),
     }
 }

@@ -88,16 +88,16 @@ async fn part<S: Service>(
             chunks::manifest(chunks::require_support(app.of_node())?, path, head, body).await
         }
         Part::Snapshot(offset) if *method == Method::PUT => snapshot::publish(app, path, &offset, head, body).await,
-        Part::Snapshot(offset) if reads(method) => snapshot::read(app, path, &offset, head).await,
+        Part::Snapshot(offset) if is_read(method) => snapshot::read(app, path, &offset, head).await,
         Part::StageParts(offset) if *method == Method::POST => snapshot::stage(app, path, &offset, head, body).await,
         Part::DiscardParts if *method == Method::DELETE => snapshot::discard(app, path, head).await,
         Part::Retention(offset) if *method == Method::PUT => retention::retain(app, path, &offset, head).await,
-        Part::Immutable(token, rest) if reads(method) => immutable::read(app, path, &token, &rest, head).await,
+        Part::Immutable(token, rest) if is_read(method) => immutable::read(app, path, &token, &rest, head).await,
         other => Err(not_served(&other, method)),
     }
 }
 
-fn reads(method: &Method) -> bool {
+fn is_read(method: &Method) -> bool {
     *method == Method::GET || *method == Method::HEAD
 }
 

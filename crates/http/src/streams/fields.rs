@@ -89,7 +89,7 @@ pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<ProducerKey>, Error
 }
 
 /// Whether the request carries any header of a producer's write.
-pub(crate) fn names_producer(headers: &HeaderMap) -> bool {
+pub(crate) fn has_producer_headers(headers: &HeaderMap) -> bool {
     [names::PRODUCER_ID, names::PRODUCER_EPOCH, names::PRODUCER_SEQ, names::PRODUCER_DIGEST]
         .iter()
         .any(|name| headers.contains_key(name))

@@ -69,7 +69,7 @@ async fn chunk<S: Service>(
     head: &Parts,
 ) -> Result<Response, Error> {
     let end = (offset.0 / CHUNK_BYTES).saturating_add(1).saturating_mul(CHUNK_BYTES);
-    let reservation = app.answers.wait(end - offset.0, auth::client_id(head)).await;
+    let reservation = app.response_budget.wait(end - offset.0, auth::client_id(head)).await;
     let reservation =
         reservation.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let answer = read_to(app, path, incarnation, offset, end).await?;
@@ -93,7 +93,7 @@ async fn chunk<S: Service>(
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     set(&mut headers, header::CONTENT_TYPE, &answer.content_type);
-    let json = highwater_node::json::is_json(&answer.content_type);
+    let json = highwater_node::api::json::is_json(&answer.content_type);
     let body = if json { json::array(&answer.body).into() } else { answer.body };
     if head.method == Method::HEAD {
         set(&mut headers, header::CONTENT_LENGTH, body.len());

@@ -7,7 +7,7 @@
 //! Source: PROTOCOL.md section 9.1; RFC 8259.
 
 use bytes::Bytes;
-use highwater_node::json::BOUNDARY;
+use highwater_node::api::json::BOUNDARY;
 use highwater_stream::BodyFault;
 use thiserror::Error;
 
@@ -21,7 +21,7 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Why a body holds no messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(crate) enum Fault {
+pub(crate) enum JsonError {
     /// It is not valid JSON.
     #[error("the body is not valid JSON: {what}, at byte {at}")]
     Invalid {
@@ -35,7 +35,7 @@ pub(crate) enum Fault {
     Empty,
 }
 
-impl Fault {
+impl JsonError {
     /// The fault to pass to the stream.
     pub(crate) fn kind(self) -> BodyFault {
         match self {
@@ -49,19 +49,19 @@ impl Fault {
 ///
 /// # Errors
 /// The body is invalid or an empty array.
-pub(crate) async fn messages(body: Bytes) -> Result<Bytes, Fault> {
+pub(crate) async fn messages(body: Bytes) -> Result<Bytes, JsonError> {
     if body.len() <= INLINE_BYTES_MAX {
         return split(&body).map(Bytes::from);
     }
     let split = tokio::task::spawn_blocking(move || split(&body).map(Bytes::from)).await;
     // The scanner should not panic. If it does, treat the body as invalid.
-    split.unwrap_or(Err(Fault::Invalid { at: 0, what: "it could not be read" }))
+    split.unwrap_or(Err(JsonError::Invalid { at: 0, what: "it could not be read" }))
 }
 
 /// As [`messages`], on this thread.
-pub(crate) fn split(body: &[u8]) -> Result<Vec<u8>, Fault> {
+pub(crate) fn split(body: &[u8]) -> Result<Vec<u8>, JsonError> {
     if let Err(error) = std::str::from_utf8(body) {
-        return Err(Fault::Invalid { at: error.valid_up_to(), what: "invalid UTF-8" });
+        return Err(JsonError::Invalid { at: error.valid_up_to(), what: "invalid UTF-8" });
     }
     // In an array, each line feed replaces a comma or bracket. A bare value needs one more byte.
     let mut scanner = Scanner { text: body, at: 0, out: Vec::with_capacity(body.len() + 1), depth: 1, arrays: 0 };
@@ -100,7 +100,7 @@ enum Expect {
 }
 
 impl Scanner<'_> {
-    fn body(&mut self) -> Result<(), Fault> {
+    fn body(&mut self) -> Result<(), JsonError> {
         self.space();
         if self.peek() != Some(b'[') {
             self.message()?;
@@ -111,7 +111,7 @@ impl Scanner<'_> {
         if self.peek() == Some(b']') {
             self.at += 1;
             self.end()?;
-            return Err(Fault::Empty);
+            return Err(JsonError::Empty);
         }
         loop {
             self.message()?;
@@ -128,7 +128,7 @@ impl Scanner<'_> {
     }
 
     /// Copies one value of any depth, followed by a line feed.
-    fn message(&mut self) -> Result<(), Fault> {
+    fn message(&mut self) -> Result<(), JsonError> {
         let floor = self.depth;
         let mut expect = Expect::Value;
         loop {
@@ -159,7 +159,7 @@ impl Scanner<'_> {
     }
 
     /// Copies a scalar or opens a container, and returns what must follow.
-    fn value(&mut self) -> Result<Option<Expect>, Fault> {
+    fn value(&mut self) -> Result<Option<Expect>, JsonError> {
         match self.peek() {
             Some(b'[') => self.open(true).map(|()| Some(Expect::ValueOrEnd)),
             Some(b'{') => self.open(false).map(|()| Some(Expect::NameOrEnd)),
@@ -174,7 +174,7 @@ impl Scanner<'_> {
     }
 
     /// Closes the containers that end after a value. Returns what must follow, or `None` at the end of the message.
-    fn after_value(&mut self, floor: u32) -> Result<Option<Expect>, Fault> {
+    fn after_value(&mut self, floor: u32) -> Result<Option<Expect>, JsonError> {
         while self.depth > floor {
             self.space();
             let in_array = self.arrays & 1 == 1;
@@ -192,7 +192,7 @@ impl Scanner<'_> {
         Ok(None)
     }
 
-    fn open(&mut self, array: bool) -> Result<(), Fault> {
+    fn open(&mut self, array: bool) -> Result<(), JsonError> {
         if self.depth == DEPTH_MAX {
             return Err(self.fault("nested too deeply"));
         }
@@ -208,7 +208,7 @@ impl Scanner<'_> {
         self.take(1);
     }
 
-    fn name(&mut self) -> Result<(), Fault> {
+    fn name(&mut self) -> Result<(), JsonError> {
         if self.peek() != Some(b'"') {
             return Err(self.fault("expected a quoted object key"));
         }
@@ -221,15 +221,15 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<(), Fault> {
+    fn string(&mut self) -> Result<(), JsonError> {
         let mut end = self.at + 1;
         loop {
             match self.text.get(end) {
                 Some(b'"') => break,
                 Some(b'\\') => end = self.escape(end)?,
-                Some(0..0x20) => return Err(Fault::Invalid { at: end, what: "a control character in a string" }),
+                Some(0..0x20) => return Err(JsonError::Invalid { at: end, what: "a control character in a string" }),
                 Some(_) => end += 1,
-                None => return Err(Fault::Invalid { at: end, what: "unterminated string" }),
+                None => return Err(JsonError::Invalid { at: end, what: "unterminated string" }),
             }
         }
         self.take(end + 1 - self.at);
@@ -237,8 +237,8 @@ impl Scanner<'_> {
     }
 
     /// Where an escape that begins at `at` ends.
-    fn escape(&self, at: usize) -> Result<usize, Fault> {
-        let invalid = Err(Fault::Invalid { at, what: "invalid escape sequence" });
+    fn escape(&self, at: usize) -> Result<usize, JsonError> {
+        let invalid = Err(JsonError::Invalid { at, what: "invalid escape sequence" });
         match self.text.get(at + 1) {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => Ok(at + 2),
             Some(b'u') => match self.text.get(at + 2..at + 6) {
@@ -249,11 +249,11 @@ impl Scanner<'_> {
         }
     }
 
-    fn number(&mut self) -> Result<(), Fault> {
+    fn number(&mut self) -> Result<(), JsonError> {
         let mut end = self.at + usize::from(self.peek() == Some(b'-'));
         let whole = self.digits(end)?;
         if self.text[end] == b'0' && whole > end + 1 {
-            return Err(Fault::Invalid { at: end, what: "a number with a leading zero" });
+            return Err(JsonError::Invalid { at: end, what: "a number with a leading zero" });
         }
         end = whole;
         if self.text.get(end) == Some(&b'.') {
@@ -268,12 +268,12 @@ impl Scanner<'_> {
     }
 
     /// Where the digits that begin at `at` end; there is at least one.
-    fn digits(&self, at: usize) -> Result<usize, Fault> {
+    fn digits(&self, at: usize) -> Result<usize, JsonError> {
         let count = self.text[at.min(self.text.len())..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        if count == 0 { Err(Fault::Invalid { at, what: "a number without a digit" }) } else { Ok(at + count) }
+        if count == 0 { Err(JsonError::Invalid { at, what: "a number without a digit" }) } else { Ok(at + count) }
     }
 
-    fn literal(&mut self, word: &[u8]) -> Result<(), Fault> {
+    fn literal(&mut self, word: &[u8]) -> Result<(), JsonError> {
         if !self.text[self.at..].starts_with(word) {
             return Err(self.fault("expected a value"));
         }
@@ -281,7 +281,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn end(&mut self) -> Result<(), Fault> {
+    fn end(&mut self) -> Result<(), JsonError> {
         self.space();
         if self.at == self.text.len() { Ok(()) } else { Err(self.fault("unexpected data after the value")) }
     }
@@ -301,8 +301,8 @@ impl Scanner<'_> {
         self.at += count;
     }
 
-    fn fault(&self, what: &'static str) -> Fault {
-        Fault::Invalid { at: self.at, what }
+    fn fault(&self, what: &'static str) -> JsonError {
+        JsonError::Invalid { at: self.at, what }
     }
 }
 

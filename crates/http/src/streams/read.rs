@@ -16,7 +16,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use highwater_node::json::is_json;
+use highwater_node::api::json::is_json;
 use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, StreamRejection};
@@ -43,7 +43,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
         answer => answer?,
     };
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let reservation = app.answers.wait(bytes, client).await;
+    let reservation = app.response_budget.wait(bytes, client).await;
     let reservation =
         reservation.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let rest = ChunkedBody::remainder(app, request, client, &answer);

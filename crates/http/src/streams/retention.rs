@@ -17,7 +17,7 @@ pub(crate) async fn retain<S: Service>(
     path_offset: &str,
     head: &Parts,
 ) -> Result<Response, Error> {
-    if fields::names_producer(&head.headers) {
+    if fields::has_producer_headers(&head.headers) {
         return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed when setting retention"));
     }
     let offset = snapshot::offset(path_offset)?;

@@ -13,7 +13,7 @@ use crate::names;
 use crate::service::Service;
 use crate::streams::cursor;
 use crate::streams::fanout::buffer::Event;
-use crate::streams::fanout::encode::{Encoder, Form, encode};
+use crate::streams::fanout::encode::{Encoder, EventFormat, encode};
 use crate::streams::fanout::{Fanouts, Membership, Polled, Reader, reserved_bytes};
 use crate::streams::query::ReadQuery;
 use crate::streams::state::Streams;
@@ -62,14 +62,14 @@ pub(crate) async fn read<S: Service>(
     request.length_max = request.length_max.min(EVENT_BYTES_MAX);
     let reader = app.fanouts.enter(app.options.event_readers_max).ok_or(Unavailable::LiveReadsExhausted)?;
     let first = app.service.read_begun(request.clone(), u64::MAX, client).await??;
-    let form = Form::of(&first.content_type);
+    let form = EventFormat::of(&first.content_type);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     // A buffering proxy would delay live events.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     headers.insert(names::X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     crate::core::headers::set(&mut headers, names::STREAM_INCARNATION, first.incarnation);
-    if form == Form::Base64 {
+    if form == EventFormat::Base64 {
         headers.insert(names::STREAM_SSE_DATA_ENCODING, HeaderValue::from_static("base64"));
     }
     let (now_s, entropy) = (cursor::now_s(), cursor::entropy());
@@ -131,9 +131,9 @@ enum Step {
 impl<S: Service> Feed<S> {
     /// Reserves memory for a result's events.
     fn reserve(&self, answer: ReadAnswer) -> Step {
-        let (answers, bytes) = (self.app.answers.clone(), reserved_bytes(&answer));
+        let (budget, bytes) = (self.app.response_budget.clone(), reserved_bytes(&answer));
         let client = self.client;
-        Step::Reserving(answer, Box::pin(async move { answers.wait(bytes, client).await }))
+        Step::Reserving(answer, Box::pin(async move { budget.wait(bytes, client).await }))
     }
 
     /// Encodes a result, if there is anything to send.
@@ -172,7 +172,7 @@ impl<S: Service> Feed<S> {
     }
 
     /// Chooses the next step: the fan-out at the tail, or its own read if it is behind or uses another chunk size.
-    fn on(&self, answer: &ReadAnswer) -> Step {
+    fn next_step(&self, answer: &ReadAnswer) -> Step {
         match answer.closed {
             true => Step::End,
             false if answer.up_to_date && self.request.length_max == EVENT_BYTES_MAX => Step::Share,
@@ -198,7 +198,7 @@ impl<S: Service> Feed<S> {
     }
 
     /// Polls the fan-out.
-    fn share(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<Event>>> {
+    fn poll_fanout(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<Event>>> {
         // Check the lifetime even if events are always ready.
         if Instant::now() >= self.end {
             self.step = Step::End;
@@ -207,11 +207,11 @@ impl<S: Service> Feed<S> {
         if self.membership.is_none() {
             self.membership = Fanouts::join(&self.app.fanouts, &self.app, &self.request, self.next, &self.encoder);
         }
-        let heard = self
+        let polled = self
             .membership
             .as_mut()
             .map_or(Poll::Ready(Polled::Ended), |membership| membership.poll(self.next, &self.encoder, cx));
-        self.step = match heard {
+        self.step = match polled {
             Poll::Ready(Polled::Event(event)) => return Poll::Ready(Some(event)),
             Poll::Ready(Polled::Apart) => self.start_read(),
             // The client gets the error on reconnecting.
@@ -253,7 +253,7 @@ impl<S: Service> HttpBody for Feed<S> {
                         // Continue from this result's end, in the same incarnation.
                         this.next = answer.next;
                         this.request.incarnation = Some(answer.incarnation);
-                        this.step = this.on(&answer);
+                        this.step = this.next_step(&answer);
                         match this.encode(&answer) {
                             Some(events) => {
                                 return Poll::Ready(Some(Ok(Frame::data(held.around(events.into())))));
@@ -262,7 +262,7 @@ impl<S: Service> HttpBody for Feed<S> {
                         }
                     }
                 },
-                Step::Share => match this.share(cx) {
+                Step::Share => match this.poll_fanout(cx) {
                     Poll::Pending => return Poll::Pending,
                     Poll::Ready(event) => match event.and_then(|event| this.take(&event)) {
                         Some(bytes) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),

@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 #[derive(Debug, Clone)]
 pub(crate) struct Streams<S> {
     context: Context<S>,
-    /// A memory budget that charges shared SSE events in full to each client. `answers` counts the actual memory once.
+    /// A memory budget that charges shared SSE events in full to each client. `response_budget` counts the actual
+    /// memory once.
     pub(super) shared: ReadBudget,
     /// Events that SSE readers of one stream share.
     pub(super) fanouts: Arc<Fanouts>,

@@ -1,7 +1,7 @@
 //! Tests the HTTP backup routes against a real node.
 
 use crate::node::open;
-use crate::wire::{Answer, Server};
+use crate::wire::{RawResponse, Server};
 use highwater_base::Digest;
 use highwater_http::{HttpOptions, ListenerPolicy, Services};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use serde_json::Value;
 const BACKUPS: &str = "/v1/admin/backups";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-fn value(answer: &Answer) -> Value {
+fn value(answer: &RawResponse) -> Value {
     serde_json::from_slice(&answer.body).expect("JSON")
 }
 
@@ -102,11 +102,11 @@ fn backup_needs_an_admin_key_and_listener() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let id = begin(&server)["id"].as_str().expect("an id").to_owned();
-    let made = value(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
-    let admin = format!("Bearer {}", made["key"].as_str().expect("a key"));
+    let created = value(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
+    let admin = format!("Bearer {}", created["key"].as_str().expect("a key"));
     let all = br#"{"scopes":["read","append","create","snapshot","delete","metrics"]}"#;
-    let made = value(&server.request("POST", "/v1/keys", &[("authorization", &admin)], all));
-    let other = format!("Bearer {}", made["key"].as_str().expect("a key"));
+    let created = value(&server.request("POST", "/v1/keys", &[("authorization", &admin)], all));
+    let other = format!("Bearer {}", created["key"].as_str().expect("a key"));
     let requests = [
         ("POST", BACKUPS.to_owned()),
         ("GET", format!("{BACKUPS}/{id}/files/cluster")),
@@ -117,8 +117,8 @@ fn backup_needs_an_admin_key_and_listener() {
         assert_eq!(server.request(method, target, &[], b"").status, 401, "{method} {target}");
         assert_eq!(server.request(method, target, &[("authorization", &other)], b"").status, 403, "{method} {target}");
     }
-    let front = ListenerPolicy { services: Services { streams: true, ..Services::NONE }, ..ListenerPolicy::default() };
-    let mut public = Server::behind(node.handle(), HttpOptions::default(), front, None);
+    let policy = ListenerPolicy { services: Services { streams: true, ..Services::NONE }, ..ListenerPolicy::default() };
+    let mut public = Server::with_policy(node.handle(), HttpOptions::default(), policy, None);
     for (method, target) in &requests {
         let answer = public.request(method, target, &[("authorization", &admin)], b"");
         assert_eq!(answer.status_and_code(), (404, "NOT_FOUND".to_owned()), "{method} {target}");

@@ -3,7 +3,7 @@
 use crate::fake::{Fake, Stage};
 use crate::floods::{read_status, unread_response};
 use crate::real::eventually;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_http::HttpOptions;
 use highwater_node::Unavailable;
 use std::io::{Read, Write};
@@ -14,10 +14,10 @@ const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// Sends the whole body before reading the response, as simple clients do.
-fn push(stream: &mut TcpStream, headers: &[(&str, &str)], body: &[u8]) -> Result<Answer, String> {
+fn push(stream: &mut TcpStream, headers: &[(&str, &str)], body: &[u8]) -> Result<RawResponse, String> {
     let bytes = request("POST", PATH, headers, body);
     stream.write_all(&bytes).map_err(|error| format!("while sending: {error}"))?;
-    Answer::try_read(stream, "POST")
+    RawResponse::try_read(stream, "POST")
 }
 
 /// Regression: an early rejection reached such a client as a reset, which it treated as an unknown outcome and retried
@@ -67,7 +67,7 @@ fn chunked_body_is_limited_as_it_arrives() {
     for (chunks, status) in [(10, 204), (11, 413), (10, 204)] {
         let head = request("POST", PATH, &[TEXT, ("transfer-encoding", "chunked")], b"");
         stream.write_all(&[&head[..], &chunk.repeat(chunks), b"0\r\n\r\n"].concat()).expect("all is taken");
-        let answer = Answer::try_read(&mut stream, "POST").expect("an answer, not a reset");
+        let answer = RawResponse::try_read(&mut stream, "POST").expect("an answer, not a reset");
         assert_eq!(answer.status, status, "{chunks} chunks: {answer:?}");
     }
     assert_eq!(server.request("HEAD", PATH, &[], b"").next(), 200_000);
@@ -82,14 +82,14 @@ fn truncated_body_has_no_effect() {
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
     stream.shutdown(Shutdown::Write).expect("our side ends");
-    let answer = Answer::try_read(&mut stream, "POST");
+    let answer = RawResponse::try_read(&mut stream, "POST");
     assert!(answer.is_err() || answer.is_ok_and(|answer| answer.code() == "BODY_UNREADABLE"));
     assert!(!fake.seen().contains(&Stage::Write));
 
     let mut stream = server.connect();
     let head = request("POST", PATH, &[TEXT, ("transfer-encoding", "chunked")], b"");
     stream.write_all(&[&head[..], b"zz\r\nnot a chunk\r\n"].concat()).expect("it is taken");
-    let answer = Answer::read(&mut stream, "POST");
+    let answer = RawResponse::read(&mut stream, "POST");
     assert_eq!(answer.status_and_code(), (400, "BODY_UNREADABLE".to_owned()));
     assert!(!fake.seen().contains(&Stage::Write));
 }
@@ -103,7 +103,7 @@ fn stalled_body_times_out() {
     fake.seen();
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "10")], b"half")).expect("it is taken");
-    let answer = Answer::read(&mut stream, "POST");
+    let answer = RawResponse::read(&mut stream, "POST");
     assert_eq!(answer.status_and_code(), (408, "BODY_TOO_SLOW".to_owned()));
     assert_eq!(answer.header("connection"), Some("close"));
     assert_eq!(stream.read(&mut [0]).ok(), Some(0), "the connection ends");
@@ -118,7 +118,7 @@ fn draining_has_an_idle_timeout() {
     fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     stream.write_all(&request("POST", PATH, &[TEXT, ("content-length", "1000000")], b"little")).expect("it is taken");
-    assert_eq!(Answer::read(&mut stream, "POST").status, 503, "at once, without the body");
+    assert_eq!(RawResponse::read(&mut stream, "POST").status, 503, "at once, without the body");
     let start = Instant::now();
     assert_eq!(stream.read(&mut [0]).ok(), Some(0), "the connection ends");
     assert!(start.elapsed() < Duration::from_secs(3));
@@ -133,14 +133,14 @@ fn expect_continue_gets_100_or_the_final_response() {
 
     let mut stream = server.connect();
     stream.write_all(&head).expect("it is taken");
-    assert_eq!(Answer::read(&mut stream, "POST").status, 100);
+    assert_eq!(RawResponse::read(&mut stream, "POST").status, 100);
     stream.write_all(b"hello").expect("it is taken");
-    assert_eq!(Answer::read(&mut stream, "POST").status, 204);
+    assert_eq!(RawResponse::read(&mut stream, "POST").status, 204);
 
     fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     let mut stream = server.connect();
     stream.write_all(&head).expect("it is taken");
-    let rejection = Answer::read(&mut stream, "POST");
+    let rejection = RawResponse::read(&mut stream, "POST");
     assert_eq!(rejection.status, 503, "no 100 Continue for a body that will not be read");
     assert_eq!(rejection.header("connection"), Some("close"), "whether the body still comes is open");
 }
@@ -165,11 +165,11 @@ fn connections_beyond_the_limit_are_closed() {
     let server = Server::with(Fake::new(), options);
     let mut first = server.connect();
     first.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
-    assert_eq!(Answer::read(&mut first, "GET").status, 200);
+    assert_eq!(RawResponse::read(&mut first, "GET").status, 200);
     let mut second = server.connect();
     assert_eq!(std::io::Read::read(&mut second, &mut [0]).expect("closed, not left waiting"), 0);
     first.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
-    assert_eq!(Answer::read(&mut first, "GET").status, 200);
+    assert_eq!(RawResponse::read(&mut first, "GET").status, 200);
 }
 
 #[test]

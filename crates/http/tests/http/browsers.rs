@@ -3,7 +3,7 @@
 
 use crate::fake::{Fake, Stage};
 use crate::real::eventually;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use axum::body::Body;
 use axum::http::{Request, Version};
 use highwater_http::{HttpOptions, ListenerPolicy, ServeError, router, serve};
@@ -64,8 +64,8 @@ fn cross_site_page_can_neither_write_nor_read() {
 
 #[test]
 fn local_or_configured_origin_may_use_streams() {
-    let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
-    let server = Server::behind(Fake::new(), HttpOptions::default(), front, None);
+    let policy = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
+    let server = Server::with_policy(Fake::new(), HttpOptions::default(), policy, None);
     server.request("PUT", PATH, &[TEXT], b"");
     for origin in ["http://localhost:5173", "http://127.0.0.1:8080", "https://app.example.com"] {
         let page = ("origin", origin);
@@ -210,9 +210,9 @@ fn one_connection_carries_many_requests() {
     let put = request("PUT", PATH, &[TEXT], b"");
     let post = request("POST", PATH, &[TEXT], b"abc");
     stream.write_all(&[&put[..], &post, &post, &request("GET", PATH, &[], b"")].concat()).expect("all is taken");
-    let statuses: Vec<u16> = (0..3).map(|_| Answer::read(&mut stream, "POST").status).collect();
+    let statuses: Vec<u16> = (0..3).map(|_| RawResponse::read(&mut stream, "POST").status).collect();
     assert_eq!(statuses, [201, 204, 204]);
-    assert_eq!(Answer::read(&mut stream, "GET").text(), "abcabc");
+    assert_eq!(RawResponse::read(&mut stream, "GET").text(), "abcabc");
 }
 
 /// Regression: SIGTERM waited ten seconds for idle readers and then aborted them.
@@ -233,12 +233,12 @@ fn shutdown_ends_waits_and_finishes_writes() {
     let start = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let answer = Answer::read(&mut reader, "GET");
+            let answer = RawResponse::read(&mut reader, "GET");
             assert_eq!((answer.status, answer.next()), (204, 3));
             assert_eq!(reader.read(&mut [0]).ok(), Some(0), "the connection ends");
             assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
             writer.write_all(b"34").expect("what is being written is still taken");
-            assert_eq!(Answer::read(&mut writer, "POST").status, 204);
+            assert_eq!(RawResponse::read(&mut writer, "POST").status, 204);
         });
         server.stop();
     });

@@ -1,6 +1,6 @@
 //! A byte-exact SSE client for tests.
 
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ impl Event {
     }
 
     /// A control event's next offset, up-to-date flag and closed flag.
-    pub fn says(&self) -> (u64, bool, bool) {
+    pub fn control_fields(&self) -> (u64, bool, bool) {
         let control = self.control();
         let next = control["streamNextOffset"].as_str().and_then(|text| text.parse().ok()).expect("an offset");
         (next, control["upToDate"] == true, control["streamClosed"] == true)
@@ -30,7 +30,7 @@ impl Event {
 /// An open SSE response.
 pub struct Events {
     pub stream: TcpStream,
-    pub head: Answer,
+    pub head: RawResponse,
     /// Received bytes not yet de-chunked.
     chunked: Vec<u8>,
     /// De-chunked bytes not yet parsed.
@@ -43,7 +43,7 @@ impl Events {
     pub fn open(server: &Server, target: &str, headers: &[(&str, &str)]) -> Self {
         let mut stream = server.connect();
         stream.write_all(&request("GET", target, headers, b"")).expect("the request is taken");
-        let head = Answer::read(&mut stream, "HEAD");
+        let head = RawResponse::read(&mut stream, "HEAD");
         assert_eq!(head.status, 200, "{target}");
         Self { stream, head, chunked: Vec::new(), text: Vec::new(), ended: false }
     }

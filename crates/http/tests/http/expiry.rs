@@ -54,7 +54,7 @@ fn expired_stream_is_invisible() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let first = server.request("PUT", PATH, &[TEXT, ("stream-expires-at", "1970-01-01T00:01:00Z")], b"old");
-    fake.pass(120_000);
+    fake.advance_clock(120_000);
     for method in ["HEAD", "GET", "DELETE"] {
         assert_eq!(server.request(method, PATH, &[], b"").status, 404, "{method}");
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_control::View;
 use highwater_http::Service;
-use highwater_node::json;
+use highwater_node::api::json;
 use highwater_node::{
     ControlAnswer, Durability, GroupState, GroupStatus, HotStatus, Identity, PartsCommit, ReadAnswer, ReadRequest,
     SnapshotHasher, Status, Unavailable, WriteAnswer,
@@ -117,12 +117,12 @@ impl Fake {
     }
 
     /// Rejects the next request with an error that is hard to provoke from the machine.
-    pub fn refuse_next(&self, rejection: StreamRejection) {
+    pub fn reject_next(&self, rejection: StreamRejection) {
         self.state().rejection = Some(rejection);
     }
 
     /// Lets time pass.
-    pub fn pass(&self, milliseconds: u64) {
+    pub fn advance_clock(&self, milliseconds: u64) {
         let mut state = self.state();
         state.now = state.now.plus(milliseconds);
     }

@@ -1,7 +1,7 @@
 //! Abusive clients: header and HTTP/2 frame floods, conflicting lengths, and uploads that never arrive.
 
 use crate::fake::Fake;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_http::HttpOptions;
 use highwater_node::{Config, Node};
@@ -14,7 +14,7 @@ const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// Reads until the server closes the connection.
-fn rest(stream: &mut TcpStream) -> String {
+fn read_until_closed(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).ok();
     String::from_utf8_lossy(&bytes).into_owned()
@@ -32,8 +32,8 @@ fn header_flood_is_rejected() {
         // The server may end the connection while we still send.
         stream.write_all(head.as_bytes()).ok();
         stream.write_all(b"\r\n").ok();
-        let said = rest(&mut stream);
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 431 "), "{what}: {said}");
+        let received = read_until_closed(&mut stream);
+        assert!(received.is_empty() || received.starts_with("HTTP/1.1 431 "), "{what}: {received}");
     }
     assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200);
 }
@@ -61,8 +61,8 @@ fn conflicting_lengths_close_the_connection() {
     ] {
         let mut stream = server.connect();
         write!(stream, "{head}{lengths}\r\n0\r\n\r\n{hidden}").expect("it is taken");
-        let said = rest(&mut stream);
-        assert_eq!(said.matches("HTTP/1.1 ").count(), 1, "{lengths}: one answer and the end: {said}");
+        let received = read_until_closed(&mut stream);
+        assert_eq!(received.matches("HTTP/1.1 ").count(), 1, "{lengths}: one answer and the end: {received}");
         assert_eq!(server.request("HEAD", PATH, &[], b"").status, 200, "{lengths}: the hidden request was not done");
     }
 }
@@ -237,8 +237,8 @@ fn endless_frames_close_the_connection() {
                 .concat(),
         )
         .ok();
-    let said = kinds_until(&mut stream, &[GOAWAY]);
-    assert!(said.contains(&GOAWAY) || stream.read(&mut [0]).is_ok_and(|n| n == 0), "{said:?}");
+    let received = kinds_until(&mut stream, &[GOAWAY]);
+    assert!(received.contains(&GOAWAY) || stream.read(&mut [0]).is_ok_and(|n| n == 0), "{received:?}");
 }
 
 /// A slow reader holds its response in memory, against a budget that all readers share.
@@ -275,7 +275,7 @@ pub fn unread_response(options: HttpOptions) -> (Server, TcpStream) {
 pub fn read_status(server: &Server) -> u16 {
     let mut reader = server.connect();
     reader.write_all(&request("GET", PATH, &[], b"")).expect("it is taken");
-    Answer::read(&mut reader, "HEAD").status
+    RawResponse::read(&mut reader, "HEAD").status
 }
 
 /// Regression: one key's readers at the minimum rate used the whole response budget.
@@ -285,9 +285,9 @@ fn slow_readers_of_one_key_do_not_starve_another() {
     let server = Server::with(Fake::new(), options);
     let key = |bearer: &str| {
         let headers: &[(&str, &str)] = if bearer.is_empty() { &[] } else { &[("authorization", bearer)] };
-        let made = server.request("POST", "/v1/keys", headers, br#"{"scopes":["admin","read","create"]}"#);
-        let made: serde_json::Value = serde_json::from_slice(&made.body).expect("a key");
-        format!("Bearer {}", made["key"].as_str().expect("its secret"))
+        let created = server.request("POST", "/v1/keys", headers, br#"{"scopes":["admin","read","create"]}"#);
+        let created: serde_json::Value = serde_json::from_slice(&created.body).expect("a key");
+        format!("Bearer {}", created["key"].as_str().expect("its secret"))
     };
     let greedy = key("");
     let other = key(&greedy);

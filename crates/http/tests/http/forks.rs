@@ -2,7 +2,7 @@
 //! conformance suite checks.
 
 use crate::keys::{TEXT, value};
-use crate::real::{Real, eventually};
+use crate::real::{RealNode, eventually};
 use highwater_stream::fork::{ForkId, Step};
 use serde_json::json;
 
@@ -10,7 +10,7 @@ const FROM_A: (&str, &str) = ("stream-forked-from", "/v1/stream/a");
 
 #[test]
 fn a_fork_copies_nothing_and_outlives_retention_deletion_and_a_restart() {
-    let (real, data) = (Real::start(), String::from_iter((0..300_000).map(|n| format!("{n} "))));
+    let (real, data) = (RealNode::start(), String::from_iter((0..300_000).map(|n| format!("{n} "))));
     real.send("PUT", "a", &[TEXT], &data);
     assert_eq!(real.send("PUT", "b", &[FROM_A], "own").status, 201);
     assert_eq!(real.send("PUT", "a/snapshot/1000000", &[TEXT], "state").status, 204);
@@ -29,7 +29,7 @@ fn a_fork_copies_nothing_and_outlives_retention_deletion_and_a_restart() {
 
 #[test]
 fn json_forks_and_their_reads_begin_at_message_boundaries() {
-    let real = Real::start();
+    let real = RealNode::start();
     real.send("PUT", "a", &[("content-type", "application/json")], "[10,20,30]");
     assert_eq!(real.send("PUT", "b", &[FROM_A, ("stream-fork-offset", "4")], "").code(), "NOT_JSON_BOUNDARY");
     assert_eq!(real.send("PUT", "b", &[FROM_A], "{").code(), "INVALID_JSON");
@@ -42,7 +42,7 @@ fn json_forks_and_their_reads_begin_at_message_boundaries() {
 
 #[test]
 fn an_expired_fork_frees_its_deleted_source() {
-    let real = Real::start();
+    let real = RealNode::start();
     real.send("PUT", "a", &[TEXT], "data");
     assert_eq!(real.send("PUT", "b", &[FROM_A, ("stream-ttl", "1")], "").status, 201);
     real.send("DELETE", "a", &[], "");
@@ -53,7 +53,7 @@ fn an_expired_fork_frees_its_deleted_source() {
 /// was created and the fork afterwards.
 #[test]
 fn a_fork_without_its_hold_fails_instead_of_returning_other_bytes() {
-    let real = Real::start();
+    let real = RealNode::start();
     real.send("PUT", "a", &[TEXT], "data");
     let object = real.send("PUT", "b", &[FROM_A], "own").header("stream-incarnation").unwrap().parse().unwrap();
     real.server
@@ -64,7 +64,7 @@ fn a_fork_without_its_hold_fails_instead_of_returning_other_bytes() {
 
 #[test]
 fn forking_needs_read_permission_on_the_source() {
-    let mut real = Real::start();
+    let mut real = RealNode::start();
     real.send("PUT", "a", &[TEXT], "secret");
     real.token = real.key(json!({ "scopes": ["admin"] }));
     assert_eq!(real.send("PUT", "b", &[("stream-forked-from", "/v1/stream/__ds/subscriptions")], "").status, 400);

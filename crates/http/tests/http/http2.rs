@@ -18,7 +18,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// The head of an append that is rejected before its body is read.
-fn refused() -> Vec<u8> {
+fn rejected_head() -> Vec<u8> {
     let fields = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -31,14 +31,14 @@ fn refused() -> Vec<u8> {
 }
 
 /// Starts a rejected request, and returns the connection once the response has arrived.
-fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
+fn start_rejected_request(server: &Server) -> (TcpStream, Vec<u8>) {
     let mut stream = http2(server);
     kinds_until(&mut stream, &[SETTINGS]);
     stream.write_all(&frame(SETTINGS, 1, 0, &[])).expect("it is taken");
-    stream.write_all(&frame(HEADERS, END_HEADERS, 1, &refused())).expect("it is taken");
-    let said = kinds_until(&mut stream, &[DATA]);
-    assert!(said.contains(&HEADERS) && said.contains(&DATA), "the error response: {said:?}");
-    (stream, said)
+    stream.write_all(&frame(HEADERS, END_HEADERS, 1, &rejected_head())).expect("it is taken");
+    let received = kinds_until(&mut stream, &[DATA]);
+    assert!(received.contains(&HEADERS) && received.contains(&DATA), "the error response: {received:?}");
+    (stream, received)
 }
 
 /// Regression: resetting the stream during the upload hid the rejection. curl reported "stream error", and other
@@ -46,31 +46,31 @@ fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
 #[test]
 fn http2_rejection_is_not_reset_during_the_upload() {
     let server = Server::start(Fake::new());
-    let (mut stream, said) = refuse(&server);
-    assert!(!said.contains(&RST_STREAM), "{said:?}");
+    let (mut stream, received) = start_rejected_request(&server);
+    assert!(!received.contains(&RST_STREAM), "{received:?}");
     for _ in 0..3 {
         stream.write_all(&frame(DATA, 0, 1, &[b'x'; 16_000])).expect("it is taken");
     }
-    let said = kinds(&mut stream);
-    assert!(!said.contains(&RST_STREAM), "more of the body: {said:?}");
+    let received = kinds(&mut stream);
+    assert!(!received.contains(&RST_STREAM), "more of the body: {received:?}");
     stream.write_all(&frame(DATA, END_STREAM, 1, b"end")).expect("it is taken");
-    let said = kinds(&mut stream);
-    assert!(!said.contains(&RST_STREAM), "all of the body: {said:?}");
+    let received = kinds(&mut stream);
+    assert!(!received.contains(&RST_STREAM), "all of the body: {received:?}");
 }
 
 #[test]
 fn http2_drain_has_time_and_size_limits() {
     let idle = HttpOptions { drain_idle_ms_max: 50, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), idle);
-    let (mut stream, said) = refuse(&server);
-    let ended = said.contains(&RST_STREAM) || kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM);
+    let (mut stream, received) = start_rejected_request(&server);
+    let ended = received.contains(&RST_STREAM) || kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM);
     assert!(ended, "nothing comes");
     // Only the size limit can end this drain in time.
     let small = HttpOptions { request_bytes_max: 10_000, drain_idle_ms_max: 60_000, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), small);
-    let (mut stream, mut said) = refuse(&server);
-    said.extend(kinds(&mut stream));
-    assert!(!said.contains(&RST_STREAM), "{said:?}");
+    let (mut stream, mut received) = start_rejected_request(&server);
+    received.extend(kinds(&mut stream));
+    assert!(!received.contains(&RST_STREAM), "{received:?}");
     stream
         .write_all(&[frame(DATA, 0, 1, &[b'x'; 16_000]), frame(DATA, 0, 1, &[b'x'; 16_000])].concat())
         .expect("taken");
@@ -95,15 +95,15 @@ fn curl_sees_every_http2_rejection() {
             .expect("curl starts");
         // curl may exit before reading all input. Its output decides.
         curl.stdin.take().expect("a pipe").write_all(body).ok();
-        let said = curl.wait_with_output().expect("curl ends");
-        String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned()
+        let received = curl.wait_with_output().expect("curl ends");
+        String::from_utf8_lossy(&[received.stdout, received.stderr].concat()).into_owned()
     };
     let over = vec![b'x'; 5 << 20];
     for round in 0..10 {
-        let said = ask("Producer-Id: x", b"x");
-        assert!(said.contains("INVALID_PRODUCER") && said.ends_with(" 400"), "round {round}: {said}");
-        let said = ask("X-Nothing: x", &over);
-        assert!(said.contains("REQUEST_TOO_LARGE") && said.ends_with(" 413"), "round {round}: {said}");
+        let received = ask("Producer-Id: x", b"x");
+        assert!(received.contains("INVALID_PRODUCER") && received.ends_with(" 400"), "round {round}: {received}");
+        let received = ask("X-Nothing: x", &over);
+        assert!(received.contains("REQUEST_TOO_LARGE") && received.ends_with(" 413"), "round {round}: {received}");
     }
 }
 

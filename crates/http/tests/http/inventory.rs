@@ -1,10 +1,10 @@
 //! Triggers each documented response to a write, and checks it with the parsers of the `ursula-headers` crate.
 //!
-//! That crate publishes the *inventory*, a table with one row for each possible response. `FATES` lists each row as
+//! That crate publishes the *inventory*, a table with one row for each possible response. `COVERAGE` lists each row as
 //! tested, or says why this server never sends it. A missing row fails.
 
 use crate::fake::{Fake, Stage, digest, snapshot_digest};
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_node::Unavailable;
 use highwater_stream::machine::Options;
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use ursula_headers::write_outcome::inventory::{INVENTORY, ProducerShape, Row, Sh
 
 /// How a row is tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Coverage {
     /// Tested against every server.
     Driven,
     /// Tested against a fault-injecting node, since a healthy one never sends it.
@@ -29,60 +29,60 @@ enum Fate {
     Foreign(&'static str),
 }
 
-const GATEWAY: Fate = Fate::Foreign("a gateway's answer");
-const COLD: Fate = Fate::Foreign("there is no cold store on the write path");
-const OTHER: Fate = Fate::Foreign("the answer of a layer that is not a server of this contract");
+const GATEWAY: Coverage = Coverage::Foreign("a gateway's answer");
+const COLD: Coverage = Coverage::Foreign("there is no cold store on the write path");
+const OTHER: Coverage = Coverage::Foreign("the answer of a layer that is not a server of this contract");
 
-const FATES: &[(&str, Fate)] = &[
-    ("append-applied", Fate::Driven),
-    ("append-repeat", Fate::Driven),
-    ("append-receipt-evicted", Fate::Driven),
-    ("append-keyless", Fate::Driven),
-    ("close-keyless", Fate::Driven),
-    ("create-new", Fate::Driven),
-    ("create-matching", Fate::Driven),
-    ("snapshot-published", Fate::Driven),
-    ("part-staged", Fate::Driven),
-    ("parts-discarded", Fate::Driven),
-    ("retention-advanced", Fate::Driven),
-    ("stream-deleted", Fate::Driven),
-    ("bucket-created", Fate::Foreign("buckets appear on first use")),
-    ("parts-commit-published", Fate::Driven),
-    ("redirect", Fate::Played),
-    ("producer-epoch-closed", Fate::Driven),
-    ("producer-stale-epoch", Fate::Driven),
-    ("producer-key-conflict", Fate::Driven),
-    ("producer-expired", Fate::Played),
-    ("producer-seq-gap", Fate::Driven),
-    ("producer-epoch-not-claimed", Fate::Driven),
-    ("bad-request", Fate::Driven),
-    ("not-found", Fate::Driven),
-    ("stream-closed", Fate::Driven),
-    ("stream-seq-conflict", Fate::Driven),
-    ("snapshot-conflict", Fate::Driven),
-    ("conflict", Fate::Driven),
-    ("gone", Fate::Driven),
-    ("incarnation-mismatch", Fate::Driven),
-    ("too-large", Fate::Driven),
-    ("producer-limit", Fate::Played),
-    ("staged-parts-limit", Fate::Played),
+const COVERAGE: &[(&str, Coverage)] = &[
+    ("append-applied", Coverage::Driven),
+    ("append-repeat", Coverage::Driven),
+    ("append-receipt-evicted", Coverage::Driven),
+    ("append-keyless", Coverage::Driven),
+    ("close-keyless", Coverage::Driven),
+    ("create-new", Coverage::Driven),
+    ("create-matching", Coverage::Driven),
+    ("snapshot-published", Coverage::Driven),
+    ("part-staged", Coverage::Driven),
+    ("parts-discarded", Coverage::Driven),
+    ("retention-advanced", Coverage::Driven),
+    ("stream-deleted", Coverage::Driven),
+    ("bucket-created", Coverage::Foreign("buckets appear on first use")),
+    ("parts-commit-published", Coverage::Driven),
+    ("redirect", Coverage::Played),
+    ("producer-epoch-closed", Coverage::Driven),
+    ("producer-stale-epoch", Coverage::Driven),
+    ("producer-key-conflict", Coverage::Driven),
+    ("producer-expired", Coverage::Played),
+    ("producer-seq-gap", Coverage::Driven),
+    ("producer-epoch-not-claimed", Coverage::Driven),
+    ("bad-request", Coverage::Driven),
+    ("not-found", Coverage::Driven),
+    ("stream-closed", Coverage::Driven),
+    ("stream-seq-conflict", Coverage::Driven),
+    ("snapshot-conflict", Coverage::Driven),
+    ("conflict", Coverage::Driven),
+    ("gone", Coverage::Driven),
+    ("incarnation-mismatch", Coverage::Driven),
+    ("too-large", Coverage::Driven),
+    ("producer-limit", Coverage::Played),
+    ("staged-parts-limit", Coverage::Played),
     ("no-cold-store", COLD),
-    ("no-leader-before-body", Fate::Played),
-    ("no-leader-before-proposal", Fate::Played),
-    ("leadership-lost-after-proposal", Fate::Played),
-    ("outcome-unknown", Fate::Played),
-    ("wal-disk-pressure", Fate::Played),
-    ("raft-log-pressure", Fate::Played),
-    ("ingress-body-budget", Fate::Played),
-    ("cold-backpressure", Fate::Played),
-    ("raft-uncommitted-backpressure", Fate::Played),
-    ("history-pending", Fate::Played),
-    ("apply-stopped", Fate::Played),
-    ("group-restarting", Fate::Played),
-    ("json-boundary-unverified", Fate::Played),
-    ("snapshot-commits-busy", Fate::Played),
-    ("snapshot-commit-in-progress", Fate::Played),
-    ("internal", Fate::Played),
+    ("no-leader-before-body", Coverage::Played),
+    ("no-leader-before-proposal", Coverage::Played),
+    ("leadership-lost-after-proposal", Coverage::Played),
+    ("outcome-unknown", Coverage::Played),
+    ("wal-disk-pressure", Coverage::Played),
+    ("raft-log-pressure", Coverage::Played),
+    ("ingress-body-budget", Coverage::Played),
+    ("cold-backpressure", Coverage::Played),
+    ("raft-uncommitted-backpressure", Coverage::Played),
+    ("history-pending", Coverage::Played),
+    ("apply-stopped", Coverage::Played),
+    ("group-restarting", Coverage::Played),
+    ("json-boundary-unverified", Coverage::Played),
+    ("snapshot-commits-busy", Coverage::Played),
+    ("snapshot-commit-in-progress", Coverage::Played),
+    ("internal", Coverage::Played),
     ("cold-store-failed", COLD),
     ("gateway-invalid-credential", GATEWAY),
     ("gateway-forbidden", GATEWAY),
@@ -114,35 +114,35 @@ const FATES: &[(&str, Fate)] = &[
 
 #[test]
 fn every_inventory_row_is_listed() {
-    let known: BTreeSet<&str> = FATES.iter().map(|(id, _)| *id).collect();
+    let known: BTreeSet<&str> = COVERAGE.iter().map(|(id, _)| *id).collect();
     let published: BTreeSet<&str> = INVENTORY.iter().map(|row| row.id).collect();
-    assert_eq!(known.len(), FATES.len(), "a row is listed twice");
+    assert_eq!(known.len(), COVERAGE.len(), "a row is listed twice");
     assert_eq!(known, published);
-    for (id, fate) in FATES {
+    for (id, fate) in COVERAGE {
         let node = row(id).expect("a published row").source == Source::Node;
         match fate {
-            Fate::Foreign(why) => assert!(!why.is_empty()),
-            Fate::Driven | Fate::Played => assert!(node, "{id} is not a server's answer"),
+            Coverage::Foreign(why) => assert!(!why.is_empty()),
+            Coverage::Driven | Coverage::Played => assert!(node, "{id} is not a server's answer"),
         }
     }
 }
 
 #[test]
 fn responses_match_the_published_inventory() {
-    for (id, fate) in FATES {
-        if matches!(fate, Fate::Driven | Fate::Played) {
+    for (id, fate) in COVERAGE {
+        if matches!(fate, Coverage::Driven | Coverage::Played) {
             // One producer, so that a second one is too many; and as many parts as a commit needs.
             let staged_parts_max = if *id == "staged-parts-limit" { 1 } else { 2 };
             let fake = Fake::with(Options { producers_max: 1, staged_parts_max, ..Options::default() });
             let server = Server::start(fake.clone());
-            let answer = Driver { server: &server }.drive(id).unwrap_or_else(|| play(&server, &fake, id));
+            let answer = Driver { server: &server }.drive(id).unwrap_or_else(|| trigger_with_fake(&server, &fake, id));
             check(row(id).expect("a published row"), &answer);
         }
     }
 }
 
 /// Compares a response with its row, using the published parsers.
-pub fn check(row: &Row, answer: &Answer) {
+pub fn check(row: &Row, answer: &RawResponse) {
     let id = row.id;
     assert_eq!(answer.status, row.status, "{id}: {answer:?}");
     assert_eq!(
@@ -258,7 +258,7 @@ const TYPE: (&str, &str) = ("content-type", "application/vnd.ursula.sqlite-vfs.v
 impl Driver<'_> {
     /// The rows that [`Self::drive`] knows.
     pub fn rows() -> impl Iterator<Item = &'static str> {
-        FATES.iter().filter(|(_, fate)| *fate == Fate::Driven).map(|(id, _)| *id)
+        COVERAGE.iter().filter(|(_, fate)| *fate == Coverage::Driven).map(|(id, _)| *id)
     }
 
     /// Creates or finds the stream, and returns its incarnation ID.
@@ -268,12 +268,12 @@ impl Driver<'_> {
         answer.header("stream-incarnation").expect("a token").to_owned()
     }
 
-    fn post(&self, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    fn post(&self, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
         self.server.request("POST", PATH, &[&[TYPE], headers].concat(), body)
     }
 
     /// A conditional keyed append, as the SQLite replicator sends it.
-    pub fn keyed(&self, token: &str, epoch: u64, seq: u64, body: &[u8]) -> Answer {
+    pub fn keyed(&self, token: &str, epoch: u64, seq: u64, body: &[u8]) -> RawResponse {
         let (epoch, seq, digest) = (epoch.to_string(), seq.to_string(), digest(body));
         let key = [
             ("producer-id", "sqlite-ursula-vfs/2"),
@@ -286,7 +286,7 @@ impl Driver<'_> {
     }
 
     /// Appends `keys` in order, and returns the last response.
-    fn keys(&self, keys: &[(u64, u64)]) -> Answer {
+    fn keys(&self, keys: &[(u64, u64)]) -> RawResponse {
         let token = self.create();
         let mut answer = None;
         for (epoch, seq) in keys {
@@ -296,18 +296,18 @@ impl Driver<'_> {
     }
 
     /// Publishes a snapshot of a stream of three bytes.
-    fn published(&self, body: &[u8]) -> Answer {
+    fn published(&self, body: &[u8]) -> RawResponse {
         self.create();
         self.post(&[], b"abc");
         self.server.request("PUT", &format!("{PATH}/snapshot/3"), &[TYPE], body)
     }
 
-    fn stage(&self, body: &[u8]) -> Answer {
+    fn stage(&self, body: &[u8]) -> RawResponse {
         self.server.request("POST", &format!("{PATH}/snapshot/0/parts"), &[], body)
     }
 
     /// Publishes a snapshot of two staged parts.
-    fn commit(&self) -> Answer {
+    fn commit(&self) -> RawResponse {
         self.create();
         let id = |body| self.stage(body).header("stream-snapshot-part").unwrap_or("never-staged").to_owned();
         let list = format!("{}\n{}\n", id(b"one, "), id(b"two"));
@@ -317,7 +317,7 @@ impl Driver<'_> {
     }
 
     /// Triggers a row. Returns `None` if that needs a fault.
-    pub fn drive(&self, id: &str) -> Option<Answer> {
+    pub fn drive(&self, id: &str) -> Option<RawResponse> {
         Some(match id {
             "append-applied" => self.keys(&[(1, 0)]),
             "append-repeat" => self.keys(&[(1, 0), (1, 1), (1, 1)]),
@@ -399,7 +399,7 @@ impl Driver<'_> {
                 let mut stream = self.server.connect();
                 let head = request("POST", PATH, &[TYPE, ("content-length", "33554433")], b"");
                 stream.write_all(&head).expect("the head is taken");
-                Answer::read(&mut stream, "POST")
+                RawResponse::read(&mut stream, "POST")
             }
             _ => return None,
         })
@@ -407,14 +407,14 @@ impl Driver<'_> {
 }
 
 /// Triggers the rows that need a fault or a long wait.
-fn play(server: &Server, fake: &Fake, id: &str) -> Answer {
+fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
     let driver = Driver { server };
     let token = driver.create();
     let claimed = driver.keyed(&token, 5, 0, b"claim");
     assert_eq!(claimed.status, 200);
     let (stage, fault) = match id {
         "producer-expired" => {
-            fake.pass(8 * 24 * 3_600_000);
+            fake.advance_clock(8 * 24 * 3_600_000);
             return driver.keyed(&token, 5, 1, b"late");
         }
         "producer-limit" => {

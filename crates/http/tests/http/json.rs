@@ -3,17 +3,17 @@
 use crate::events::Events;
 use crate::fake::Fake;
 use crate::real::eventually;
-use crate::wire::{Answer, Server};
+use crate::wire::{RawResponse, Server};
 
 const PATH: &str = "/v1/stream/a";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const CLOSES: (&str, &str) = ("stream-closed", "true");
 
-fn get(server: &Server, query: &str) -> Answer {
+fn get(server: &Server, query: &str) -> RawResponse {
     server.request("GET", &format!("{PATH}?{query}"), &[], b"")
 }
 
-fn post(server: &Server, body: &str) -> Answer {
+fn post(server: &Server, body: &str) -> RawResponse {
     server.request("POST", PATH, &[JSON], body.as_bytes())
 }
 
@@ -169,14 +169,14 @@ fn events_hold_complete_arrays_and_never_an_empty_one() {
     server.request("PUT", PATH, &[JSON], b"[]");
     let mut events = Events::open(&server, &format!("{PATH}?live=sse&offset=-1"), &[]);
     assert_eq!(events.head.header("stream-sse-data-encoding"), None);
-    assert_eq!(events.next().expect("an event").says(), (0, true, false));
+    assert_eq!(events.next().expect("an event").control_fields(), (0, true, false));
     post(&server, "[1, {\"a\": \"line\\r\\nline\"}]");
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.says()), ("[1,{\"a\":\"line\\r\\nline\"}]", (23, true, false)));
+    assert_eq!((data.as_str(), control.control_fields()), ("[1,{\"a\":\"line\\r\\nline\"}]", (23, true, false)));
     assert_eq!(post(&server, "[]").status, 400);
     server.request("POST", PATH, &[JSON, CLOSES], b"null");
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.says()), ("[null]", (28, true, true)));
+    assert_eq!((data.as_str(), control.control_fields()), ("[null]", (28, true, true)));
     assert_eq!(events.next(), None);
 }
 

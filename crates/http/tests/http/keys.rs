@@ -2,7 +2,7 @@
 //! management routes.
 
 use crate::fake::Fake;
-use crate::wire::{Answer, Server};
+use crate::wire::{RawResponse, Server};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -10,49 +10,49 @@ pub const PATH: &str = "/v1/stream/app/db";
 pub const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// A server with an admin key.
-pub struct Keyed {
+pub struct KeyedServer {
     pub fake: Fake,
     pub server: Server,
     pub admin: String,
 }
 
-impl Keyed {
+impl KeyedServer {
     pub fn start() -> Self {
         let fake = Fake::new();
         let server = Server::start(fake.clone());
-        let made = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
-        let admin = secret(&made);
+        let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
+        let admin = secret(&created);
         Self { fake, server, admin }
     }
 
     /// Sends a request with a key.
-    pub fn request(&self, key: &str, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    pub fn request(&self, key: &str, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
         let bearer = format!("Bearer {key}");
         let headers: Vec<_> = headers.iter().copied().chain([("authorization", bearer.as_str())]).collect();
         self.server.request(method, target, &headers, body)
     }
 
     /// Sends a management request as the administrator.
-    pub fn manage(&self, method: &str, target: &str, body: &Value) -> Answer {
+    pub fn manage(&self, method: &str, target: &str, body: &Value) -> RawResponse {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         self.request(&self.admin, method, target, &[], body.as_bytes())
     }
 
     /// Creates a key, and returns its ID and full text.
     pub fn key(&self, settings: &Value) -> (String, String) {
-        let made = self.manage("POST", "/v1/keys", settings);
-        let key = secret(&made);
+        let created = self.manage("POST", "/v1/keys", settings);
+        let key = secret(&created);
         (key[3..15].to_owned(), key)
     }
 }
 
 /// Extracts the key from a creation response.
-pub fn secret(made: &Answer) -> String {
-    assert_eq!(made.status, 201, "{}", made.text());
-    value(made)["key"].as_str().expect("a key").to_owned()
+pub fn secret(created: &RawResponse) -> String {
+    assert_eq!(created.status, 201, "{}", created.text());
+    value(created)["key"].as_str().expect("a key").to_owned()
 }
 
-pub fn value(answer: &Answer) -> Value {
+pub fn value(answer: &RawResponse) -> Value {
     serde_json::from_slice(&answer.body).expect("JSON")
 }
 
@@ -70,8 +70,8 @@ fn the_first_key_closes_an_open_server_at_once() {
     let foreign = [("origin", "https://example.com")];
     assert_eq!(server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status, 403, "nor may a page");
 
-    let made = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"],"note":"mine"}"#);
-    let admin = format!("Bearer {}", secret(&made));
+    let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"],"note":"mine"}"#);
+    let admin = format!("Bearer {}", secret(&created));
     for target in [PATH, "/metrics", "/v1/admin/status", "/v1/keys", "/nothing"] {
         let refused = server.request("GET", target, &[], b"");
         assert_eq!(refused.status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()), "{target}");
@@ -90,9 +90,9 @@ fn the_first_key_closes_an_open_server_at_once() {
 
 #[test]
 fn server_reopens_only_when_the_last_key_is_revoked() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (id, _) = keyed.key(&json!({ "scopes": ["admin"], "expires_in_s": 10 }));
-    keyed.fake.pass(11_000);
+    keyed.fake.advance_clock(11_000);
     let target = format!("/v1/keys/{}", &keyed.admin[3..15]);
     assert_eq!(keyed.manage("DELETE", &target, &Value::Null).status_and_code(), (409, "ADMIN_KEY_LAST".to_owned()));
     assert_eq!(keyed.manage("DELETE", &format!("{target}?last=true"), &Value::Null).status, 200);
@@ -100,7 +100,7 @@ fn server_reopens_only_when_the_last_key_is_revoked() {
     let refused = keyed.server.request("GET", "/v1/keys", &[], b"");
     assert_eq!(refused.status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()), "{id} expired, and was not revoked");
 
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let target = format!("/v1/keys/{}", &keyed.admin[3..15]);
     assert_eq!(keyed.manage("DELETE", &target, &Value::Null).status_and_code(), (409, "ADMIN_KEY_LAST".to_owned()));
     assert_eq!(keyed.manage("DELETE", &format!("{target}?last=true"), &Value::Null).status, 200);
@@ -109,7 +109,7 @@ fn server_reopens_only_when_the_last_key_is_revoked() {
 
 #[test]
 fn key_is_limited_by_scopes_and_prefixes() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     assert_eq!(
         keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x").status,
         201,
@@ -158,7 +158,7 @@ fn key_is_limited_by_scopes_and_prefixes() {
 /// Percent-encoding must not bypass a prefix.
 #[test]
 fn prefix_is_checked_against_the_decoded_path() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "read"], "prefixes": ["app/a b"] }));
     let status = |target: &str| keyed.request(&key, "PUT", target, &[TEXT], b"x").status;
     assert_eq!(status("/v1/stream/app/a%20b/x"), 201);
@@ -172,7 +172,7 @@ fn prefix_is_checked_against_the_decoded_path() {
 
 #[test]
 fn forbidden_path_does_not_reveal_existence() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"secret");
     let (_, key) =
         keyed.key(&json!({ "scopes": ["read", "append", "create", "delete", "snapshot"], "prefixes": ["x"] }));
@@ -180,7 +180,7 @@ fn forbidden_path_does_not_reveal_existence() {
     for method in ["GET", "HEAD", "PUT", "POST", "DELETE"] {
         let there = keyed.request(&key, method, PATH, &[TEXT], b"");
         let missing = keyed.request(&key, method, "/v1/stream/app/no", &[TEXT], b"");
-        let known = |answer: &Answer| {
+        let known = |answer: &RawResponse| {
             let headers = answer.headers.iter().filter(|(name, _)| name != "date").cloned().collect::<Vec<_>>();
             (answer.status, headers, answer.body.clone())
         };
@@ -192,9 +192,9 @@ fn forbidden_path_does_not_reveal_existence() {
 
 #[test]
 fn head_identifies_the_server_only_to_authorized_keys() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["read"], "prefixes": ["app"] }));
-    let identity = |answer: &Answer| answer.header("ursula-cluster-id").is_some();
+    let identity = |answer: &RawResponse| answer.header("ursula-cluster-id").is_some();
     let missing = keyed.request(&key, "HEAD", PATH, &[], b"");
     assert!(
         missing.status == 404 && identity(&missing),
@@ -208,7 +208,7 @@ fn head_identifies_the_server_only_to_authorized_keys() {
 
 #[test]
 fn a_secret_is_shown_once() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (id, key) = keyed.key(&json!({ "scopes": ["read"], "prefixes": ["app"], "note": "the reader of app" }));
     let (listed, one) = (
         keyed.manage("GET", "/v1/keys", &Value::Null).text(),
@@ -225,7 +225,7 @@ fn a_secret_is_shown_once() {
 
 #[test]
 fn retried_request_creates_one_key() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let bearer = format!("Bearer {}", keyed.admin);
     let ask = |id: &str, body: &[u8]| {
         keyed.server.request("POST", "/v1/keys", &[("authorization", &bearer), ("request-id", id)], body)
@@ -239,7 +239,7 @@ fn retried_request_creates_one_key() {
     assert_eq!(ask("r-2", br#"{"scopes":["read"]}"#).status, 201);
     // Regression: each retry recomputed a relative expiry, and so asked for a different key.
     let first = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
-    keyed.fake.pass(30_000);
+    keyed.fake.advance_clock(30_000);
     let again = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
     assert_eq!((first.status, again.status), (201, 200));
     assert_eq!(value(&first)["expires_ms"], value(&again)["expires_ms"]);
@@ -250,7 +250,7 @@ fn retried_request_creates_one_key() {
 
 #[test]
 fn invalid_and_expired_credentials_are_distinguished() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (id, key) = keyed.key(&json!({ "scopes": ["read"], "expires_in_s": 5 }));
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 404);
     let other = if &key[40..41] == "0" { "1" } else { "0" };
@@ -261,7 +261,7 @@ fn invalid_and_expired_credentials_are_distinguished() {
         let challenge = refused.header("www-authenticate").unwrap_or_default();
         assert!(challenge.contains("invalid_token"), "{challenge}");
     }
-    keyed.fake.pass(5_000);
+    keyed.fake.advance_clock(5_000);
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status_and_code(), (401, "CREDENTIAL_EXPIRED".to_owned()));
     assert_eq!(keyed.request(&wrong, "GET", PATH, &[], b"").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     let later = keyed.manage("PATCH", &format!("/v1/keys/{id}"), &json!({ "expires_ms": null }));
@@ -276,7 +276,7 @@ fn invalid_and_expired_credentials_are_distinguished() {
 /// A server that does not know its keys is not open and accepts no key.
 #[test]
 fn all_requests_are_rejected_while_keys_are_unknown() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.fake.forget_keys();
     for key in [keyed.admin.as_str(), "none"] {
         let refused = keyed.request(key, "GET", PATH, &[], b"");
@@ -288,7 +288,7 @@ fn all_requests_are_rejected_while_keys_are_unknown() {
 
 #[test]
 fn account_keys_reach_its_buckets_until_revoked() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     assert_eq!(keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p" })).status, 404, "no plan yet");
     assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 201);
     assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 200, "the same again");
@@ -313,7 +313,7 @@ fn account_keys_reach_its_buckets_until_revoked() {
 
 #[test]
 fn storage_quota_blocks_writes_but_not_deletes() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "small", "storage_bytes_max": 1000 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "small", "buckets": ["app", "logs"] }));
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "append", "read", "delete"], "account": "a" }));
@@ -347,12 +347,12 @@ fn storage_quota_blocks_writes_but_not_deletes() {
 
 #[test]
 fn rate_limited_account_gets_retry_after() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "slow", "requests_per_second": 1, "requests_burst": 3 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "slow", "buckets": ["app"] }));
     let keys: Vec<_> = (0..2).map(|_| keyed.key(&json!({ "scopes": ["read"], "account": "a" })).1).collect();
-    let reported: Vec<Answer> = (0..8).map(|n| keyed.request(&keys[n % 2], "GET", PATH, &[], b"")).collect();
-    let refused: Vec<&Answer> = reported.iter().filter(|answer| answer.status == 429).collect();
+    let reported: Vec<RawResponse> = (0..8).map(|n| keyed.request(&keys[n % 2], "GET", PATH, &[], b"")).collect();
+    let refused: Vec<&RawResponse> = reported.iter().filter(|answer| answer.status == 429).collect();
     assert!(!refused.is_empty() && reported[0].status == 404, "all keys of an account share its rate");
     for answer in &refused {
         assert_eq!(answer.code(), "RATE_LIMITED");
@@ -364,7 +364,7 @@ fn rate_limited_account_gets_retry_after() {
 
 #[test]
 fn bytes_are_metered_as_they_are_read() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "thin", "append_bytes_per_second": 1000 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "thin", "buckets": ["app"] }));
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "append", "read"], "account": "a" }));
@@ -378,7 +378,7 @@ fn bytes_are_metered_as_they_are_read() {
 
 #[test]
 fn only_unused_accounts_and_plans_are_deleted() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
     let (id, _) = keyed.key(&json!({ "scopes": ["read"], "account": "team" }));
@@ -406,7 +406,7 @@ fn only_unused_accounts_and_plans_are_deleted() {
 /// If a whole key is passed as the ID by mistake, its secret must not appear in a response or the log.
 #[test]
 fn key_passed_as_id_is_not_echoed() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["read"] }));
     for method in ["GET", "DELETE"] {
         let answer = keyed.manage(method, &format!("/v1/keys/{key}"), &Value::Null);
@@ -418,7 +418,7 @@ fn key_passed_as_id_is_not_echoed() {
 /// Some clients retry every 403 immediately and forever.
 #[test]
 fn repeated_rejections_are_delayed_without_blocking_others() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     let start = Instant::now();
     for _ in 0..6 {
         assert_eq!(keyed.request("wrong", "POST", PATH, &[TEXT], b"x").status, 401);
@@ -437,7 +437,7 @@ fn repeated_rejections_are_delayed_without_blocking_others() {
 /// Closing with unread body bytes causes a reset, which looks like an unknown outcome.
 #[test]
 fn unauthorized_upload_is_drained() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     for (key, status) in [("wrong", 401), (keyed.key(&json!({ "scopes": ["read"] })).1.as_str(), 403)] {
         let answer = keyed.request(key, "POST", PATH, &[TEXT], &vec![b'x'; 8 << 20]);
         assert_eq!(answer.status, status);
@@ -447,7 +447,7 @@ fn unauthorized_upload_is_drained() {
 
 #[test]
 fn authenticated_responses_are_private() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let answer = keyed.request(&keyed.admin, "GET", &format!("{PATH}?offset=0"), &[], b"");
     let cache = answer.header("cache-control").unwrap_or_default();
@@ -457,7 +457,7 @@ fn authenticated_responses_are_private() {
 
 #[test]
 fn invalid_management_request_is_explained() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     for (target, body) in [
         ("/v1/keys", json!({ "scopes": ["write"] })),
         ("/v1/keys", json!({ "scopes": [] })),

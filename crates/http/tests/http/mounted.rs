@@ -62,19 +62,19 @@ fn routers(closing: Closing) -> Routers {
 }
 
 /// A server with the stub PDS. `broken` makes the PDS unavailable, and gives the reason.
-fn server(front: ListenerPolicy, broken: Option<&str>) -> Server {
+fn server(policy: ListenerPolicy, broken: Option<&str>) -> Server {
     let server = highwater_http::Server::new(Fake::new(), HttpOptions::default());
     let routers = broken.map_or_else(|| Ok(routers(server.closing())), |why| Err(why.to_owned()));
     let mounted = Mounted { routers, told: Arc::new(Page) };
-    Server::built(server.beside(mounted), front, None)
+    Server::from_server(server.beside(mounted), policy, None)
 }
 
 #[test]
 fn xrpc_needs_no_key_and_pds_management_does() {
     let server = server(ListenerPolicy::default(), None);
     assert_eq!(server.request("GET", "/v1/pds/accounts", &[], b"").text(), "accounts", "open, on loopback");
-    let made = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
-    let admin = format!("Bearer {}", secret(&made));
+    let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
+    let admin = format!("Bearer {}", secret(&created));
     let reader = server.request("POST", "/v1/keys", &[("authorization", &admin)], br#"{"scopes":["read"]}"#);
     let reader = format!("Bearer {}", secret(&reader));
     assert_eq!(server.request("GET", "/v1/pds/accounts", &[], b"").status, 401);
@@ -177,9 +177,9 @@ fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
     }
     assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
     socket.write_all(b"hello").expect("it is taken");
-    let mut said = [0; 5];
-    socket.read_exact(&mut said).expect("it is said back");
-    assert_eq!(&said, b"hello");
+    let mut received = [0; 5];
+    socket.read_exact(&mut received).expect("it is said back");
+    assert_eq!(&received, b"hello");
     let open = || {
         let text = server.request("GET", "/metrics", &[("connection", "close")], b"").text();
         let line = text.lines().find_map(|line| line.strip_prefix("highwater_connections ").map(str::to_owned));

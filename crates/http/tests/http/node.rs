@@ -248,7 +248,7 @@ fn readers_under_load_get_the_last_data_before_close() {
                     for events in readers.iter_mut().map(Events::rest) {
                         let data: usize = events.iter().filter(|e| e.kind == "data").map(|e| e.data.len()).sum();
                         assert_eq!(data, 5 + body.len(), "{path}");
-                        assert_eq!(events.last().map(|end| end.says().2), Some(true), "{path}");
+                        assert_eq!(events.last().map(|end| end.control_fields().2), Some(true), "{path}");
                     }
                 }
             });

@@ -5,7 +5,7 @@
 //! Each test makes one step and all later steps fail, and checks that the response comes from that step.
 
 use crate::fake::{Fake, Stage, digest};
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_node::Unavailable;
 use std::io::Write;
 
@@ -21,10 +21,10 @@ fn break_all(fake: &Fake) {
 }
 
 /// Sends only the head. These responses need no body.
-fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str)]) -> Answer {
+fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str)]) -> RawResponse {
     let mut stream = server.connect();
     stream.write_all(&request(method, target, headers, b"")).expect("the head is taken");
-    Answer::read(&mut stream, method)
+    RawResponse::read(&mut stream, method)
 }
 
 #[test]

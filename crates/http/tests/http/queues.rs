@@ -1,7 +1,7 @@
 //! Queue behavior that needs a raw connection, a small budget or a simulated disk.
 
 use crate::keys::value;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
 use highwater_http::HttpOptions;
 use highwater_node::{Config, Node};
@@ -44,8 +44,8 @@ fn begin(server: &Server, action: &str, body: Value) -> TcpStream {
     stream
 }
 
-fn post(server: &Server, action: &str, body: Value) -> Answer {
-    Answer::read(&mut begin(server, action, body), "POST")
+fn post(server: &Server, action: &str, body: Value) -> RawResponse {
+    RawResponse::read(&mut begin(server, action, body), "POST")
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_dead_long_poller_holds_no_message_and_a_live_one_gets_503_at_shutdown() {
     let mut live = begin(&server, "receive", json!({"waitSeconds": 20}));
     parked(1);
     server.stop();
-    let response = Answer::read(&mut live, "POST");
+    let response = RawResponse::read(&mut live, "POST");
     assert_eq!((response.status, &value(&response)["code"]), (503, &json!("draining")));
 }
 

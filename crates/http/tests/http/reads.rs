@@ -14,7 +14,7 @@ const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 const CACHEABLE: &str = "public, max-age=60, stale-while-revalidate=300";
 
-fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::Answer {
+fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::RawResponse {
     server.request("GET", &format!("{PATH}?{query}"), headers, b"")
 }
 
@@ -98,7 +98,7 @@ fn range_errors_precede_the_incarnation_check() {
     assert_eq!(other.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(other.header("stream-incarnation"), Some(token));
     let incarnation = Incarnation::parse(token).expect("a token");
-    fake.refuse_next(StreamRejection::Gone { retained: Offset(2), incarnation });
+    fake.reject_next(StreamRejection::Gone { retained: Offset(2), incarnation });
     let gone = get(&server, "offset=0", &[]);
     assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
     assert_eq!(gone.header("stream-incarnation"), Some(token));

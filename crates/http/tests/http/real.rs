@@ -1,7 +1,7 @@
 //! Test fixture: a real node and HTTP server on a simulated disk. Every webhook host name resolves to loopback.
 
 use crate::keys::secret;
-use crate::wire::{Answer, Server};
+use crate::wire::{RawResponse, Server};
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
 use highwater_http::outbound::Outbound;
 use highwater_http::{HttpOptions, ListenerPolicy, Network};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub struct Real {
+pub struct RealNode {
     pub server: Server,
     pub node: Node,
     disk: SimDisk,
@@ -18,7 +18,7 @@ pub struct Real {
     pub token: Option<String>,
 }
 
-impl Real {
+impl RealNode {
     pub fn start() -> Self {
         Self::open(SimDisk::new(1), &[])
     }
@@ -29,7 +29,7 @@ impl Real {
             .expect("opens");
         let webhooks = Outbound::with_resolver(allow.to_vec(), Arc::new(|_: &str| Ok(vec![[127, 0, 0, 1].into()])));
         let server = highwater_http::Server::new(node.handle(), HttpOptions::default()).with_webhooks(webhooks);
-        Self { server: Server::built(server, ListenerPolicy::default(), None), node, disk, token: None }
+        Self { server: Server::from_server(server, ListenerPolicy::default(), None), node, disk, token: None }
     }
 
     /// Restarts from checkpoints, with these networks allowed for webhooks.
@@ -43,7 +43,7 @@ impl Real {
     }
 
     /// `path` is relative to the stream root unless it begins with a slash.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl ToString) -> Answer {
+    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl ToString) -> RawResponse {
         let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
         let headers =
             Vec::from_iter(headers.iter().copied().chain(bearer.as_deref().map(|value| ("authorization", value))));
@@ -51,7 +51,7 @@ impl Real {
         self.server.request(method, &format!("{root}{path}"), &headers, body.to_string().as_bytes())
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> RawResponse {
         self.send("GET", path, &[], "")
     }
 

@@ -4,9 +4,9 @@
 //! without a key end when the server's first key is created.
 
 use crate::fake::{Fake, Stage};
-use crate::keys::{Keyed, PATH, TEXT, secret, value};
+use crate::keys::{KeyedServer, PATH, TEXT, secret, value};
 use crate::real::eventually;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use std::time::Duration;
 /// Guards against a bug seen in another product, where an SSE response continued after its key became invalid.
 #[test]
 fn a_live_read_ends_with_its_key() {
-    type End = fn(&Keyed, &str);
-    let ends: [(&str, End); 3] = [
+    type Revocation = fn(&KeyedServer, &str);
+    let ends: [(&str, Revocation); 3] = [
         ("revoked", |keyed, id| {
             let revoked = keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
             assert_eq!(revoked.status, 200);
         }),
         ("expired", |keyed, id| {
-            keyed.fake.pass(1_000);
+            keyed.fake.advance_clock(1_000);
             let ended = json!({ "expires_ms": 1 });
             assert_eq!(keyed.manage("PATCH", &format!("/v1/keys/{id}"), &ended).status, 200);
         }),
@@ -31,7 +31,7 @@ fn a_live_read_ends_with_its_key() {
     ];
     for (what, end) in ends {
         for live in ["sse", "long-poll&timeout_ms=50000"] {
-            let keyed = Keyed::start();
+            let keyed = KeyedServer::start();
             keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
             keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p", "buckets": ["app"] }));
             keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
@@ -54,7 +54,7 @@ fn a_live_read_ends_with_its_key() {
                 }
                 assert!(events.contains("event: control"), "{events}");
             } else {
-                let answer = Answer::read(&mut reader, "GET");
+                let answer = RawResponse::read(&mut reader, "GET");
                 assert!(matches!(answer.status, 401 | 403), "{what} {live}: {answer:?}");
             }
         }
@@ -62,7 +62,7 @@ fn a_live_read_ends_with_its_key() {
 }
 
 /// Sends a request except for the last byte of its body, which the caller sends.
-fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[u8]) -> std::net::TcpStream {
+fn send_partial_request(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[u8]) -> std::net::TcpStream {
     let bearer = key.map(|key| format!("Bearer {key}"));
     let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).chain([TEXT]).collect();
     let mut stream = server.connect();
@@ -74,7 +74,7 @@ fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[
 /// Regression: the holder of a leaked key kept a request half sent, and got a new admin key after the revocation.
 #[test]
 fn half_sent_request_fails_after_revocation() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let (id, key) = keyed.key(&json!({ "scopes": ["admin"] }));
     let snapshot = format!("{PATH}/snapshot/0");
@@ -87,12 +87,12 @@ fn half_sent_request_fails_after_revocation() {
         ("POST", &format!("{snapshot}/parts"), b"late"),
     ];
     let mut begun: Vec<_> =
-        requests.iter().map(|(method, target, body)| half(&keyed.server, Some(&key), method, target, body)).collect();
+        requests.iter().map(|(method, target, body)| send_partial_request(&keyed.server, Some(&key), method, target, body)).collect();
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
     for (stream, (method, target, body)) in begun.iter_mut().zip(requests) {
         stream.write_all(&body[body.len() - 1..]).expect("it is taken");
-        let answer = Answer::read(stream, method);
+        let answer = RawResponse::read(stream, method);
         assert_eq!(answer.status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()), "{method} {target}");
     }
     assert_eq!(value(&keyed.manage("GET", "/v1/keys", &Value::Null))["keys"].as_array().map(Vec::len), Some(2));
@@ -104,20 +104,20 @@ fn half_sent_request_fails_after_revocation() {
 fn half_sent_request_fails_once_a_key_exists() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let mut thief = half(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
-    let mut writer = half(&server, None, "PUT", PATH, b"late");
+    let mut thief = send_partial_request(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
+    let mut writer = send_partial_request(&server, None, "PUT", PATH, b"late");
     std::thread::sleep(Duration::from_millis(100));
     secret(&server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#));
     for (stream, last, method) in [(&mut thief, b"}", "POST"), (&mut writer, b"e", "PUT")] {
         stream.write_all(last).expect("it is taken");
-        assert_eq!(Answer::read(stream, method).status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
+        assert_eq!(RawResponse::read(stream, method).status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     }
 }
 
 /// Regression: an event stream showed the next owner's writes, and an upload landed in the next owner's stream.
 #[test]
 fn requests_end_when_the_bucket_changes_owner() {
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
@@ -128,7 +128,7 @@ fn requests_end_when_the_bucket_changes_owner() {
     live.write_all(&request("GET", &events, &[("authorization", &bearer)], b"")).expect("it is taken");
     eventually(|| keyed.fake.waiting() == 1);
     keyed.fake.seen();
-    let mut upload = half(&keyed.server, Some(&key), "POST", PATH, b"late");
+    let mut upload = send_partial_request(&keyed.server, Some(&key), "POST", PATH, b"late");
     eventually(|| keyed.fake.seen().contains(&Stage::Route));
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.request(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
@@ -141,7 +141,7 @@ fn requests_end_when_the_bucket_changes_owner() {
     }
     assert!(!reported.contains("owner"), "{reported}");
     upload.write_all(b"e").expect("it is taken");
-    assert_eq!(Answer::read(&mut upload, "POST").status_and_code(), (403, "FORBIDDEN".to_owned()));
+    assert_eq!(RawResponse::read(&mut upload, "POST").status_and_code(), (403, "FORBIDDEN".to_owned()));
     assert_eq!(keyed.request(&keyed.admin, "GET", PATH, &[], b"").text(), "xthe next owner's");
 }
 
@@ -150,7 +150,7 @@ fn requests_end_when_the_bucket_changes_owner() {
 fn long_response_is_aborted_on_revocation() {
     const BYTES: usize = 24 << 20;
     const SNAPSHOT: &str = "/v1/stream/app/db/snapshot/0";
-    let keyed = Keyed::start();
+    let keyed = KeyedServer::start();
     keyed.request(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
     assert_eq!(keyed.request(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
     let json = [("content-type", "application/json")];
@@ -189,5 +189,5 @@ fn a_live_read_of_an_open_server_ends_with_the_first_key() {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#).status, 201);
-    assert_eq!(Answer::read(&mut reader, "GET").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
+    assert_eq!(RawResponse::read(&mut reader, "GET").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
 }

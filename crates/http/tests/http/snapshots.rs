@@ -2,7 +2,7 @@
 //! immutable, cacheable URLs of chunks and snapshots.
 
 use crate::fake::{Fake, Stage, snapshot_digest};
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use highwater_node::Unavailable;
 use highwater_stream::machine::Options;
 use std::io::Write;
@@ -20,7 +20,7 @@ fn created(server: &Server, body: &[u8]) -> String {
     answer.header("stream-incarnation").expect("a token").to_owned()
 }
 
-fn publish(server: &Server, offset: u64, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+fn publish(server: &Server, offset: u64, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
     server.request("PUT", &format!("{PATH}/snapshot/{offset}"), &[&[TEXT], headers].concat(), body)
 }
 
@@ -30,14 +30,14 @@ fn stage(server: &Server, body: &[u8]) -> String {
     PartStaged::parse(answer.pairs()).expect("a part").part.to_string()
 }
 
-fn commit(server: &Server, offset: u64, ids: &[&str], body: &[u8]) -> Answer {
+fn commit(server: &Server, offset: u64, ids: &[&str], body: &[u8]) -> RawResponse {
     let list: String = ids.iter().map(|id| format!("{id}\n")).collect();
     let (count, digest) = (ids.len().to_string(), snapshot_digest("text/plain", body));
     let headers = [("stream-snapshot-parts", count.as_str()), ("stream-snapshot-digest", &digest)];
     publish(server, offset, &headers, list.as_bytes())
 }
 
-fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> Answer {
+fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> RawResponse {
     server.request("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
 }
 
@@ -48,7 +48,7 @@ fn oversized_snapshot_is_rejected_with_the_limit() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
     created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "the bound itself");
-    let too_large = |answer: Answer| {
+    let too_large = |answer: RawResponse| {
         assert_eq!(answer.status_and_code(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-snapshot-bytes"), Some("12"));
     };
@@ -153,7 +153,7 @@ fn conflicting_publishes_follow_the_protocol() {
     assert_eq!(typed.status, 204, "the normalised content type is part of the digest: {typed:?}");
 }
 
-fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
     let content_type = [("content-type", content_type)];
     server.request("PUT", &format!("{PATH}/snapshot/{offset}"), &[&content_type[..], headers].concat(), body)
 }
@@ -170,13 +170,13 @@ fn identical_publish_succeeds_before_its_body_is_read() {
     let headers = [TEXT, ("stream-snapshot-digest", &digest), ("content-length", "30000000")];
     let mut stream = server.connect();
     stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the head is taken");
-    assert_eq!(Answer::read(&mut stream, "PUT").status, 204);
+    assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     let headers = [&headers[..], &[("stream-snapshot-parts", "4096")]].concat();
     let headers: Vec<_> = headers.into_iter().filter(|(name, _)| *name != "content-length").collect();
     let mut stream = server.connect();
     let headers = [&headers[..], &[("content-length", "9999")]].concat();
     stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the head is taken");
-    assert_eq!(Answer::read(&mut stream, "PUT").status, 204);
+    assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     assert!(!fake.seen().contains(&Stage::Admit), "no memory was reserved");
 }
 
@@ -384,7 +384,7 @@ fn download_of_replaced_snapshot_is_aborted() {
     stream.write_all(&request("GET", &format!("{PATH}/snapshot/5"), &[], b"")).expect("taken");
     stream.peek(&mut [0]).expect("it has begun");
     assert_eq!(publish(&server, 6, &[], b"newer").status, 204);
-    let broken = Answer::try_read(&mut stream, "GET").expect_err("not whole");
+    let broken = RawResponse::try_read(&mut stream, "GET").expect_err("not whole");
     assert!(!broken.is_empty());
     assert_eq!(read(&server, 5, &[]).status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
     assert_eq!(read(&server, 6, &[]).text(), "newer");
@@ -400,7 +400,7 @@ fn download_is_aborted_on_a_read_error() {
     fake.fail(Stage::Part, Unavailable::Internal("the disk failed".to_owned()));
     let mut stream = server.connect();
     stream.write_all(&request("GET", &format!("{PATH}/snapshot/5"), &[], b"")).expect("taken");
-    let broken = Answer::try_read(&mut stream, "GET").expect_err("not whole");
+    let broken = RawResponse::try_read(&mut stream, "GET").expect_err("not whole");
     assert!(!broken.is_empty());
     fake.heal();
     assert_eq!(read(&server, 5, &[]).body.len(), 3 << 20);

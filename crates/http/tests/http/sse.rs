@@ -60,19 +60,19 @@ fn existing_and_new_data_are_delivered() {
     server.request("PUT", PATH, &[TEXT], b"line1");
     let mut events = open(&server, "offset=-1");
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.says()), ("line1", (5, true, false)));
+    assert_eq!((data.as_str(), control.control_fields()), ("line1", (5, true, false)));
     let cursor = |control: &crate::events::Event| control.control()["streamCursor"].as_str().map(str::to_owned);
     assert!(cursor(&control).is_some_and(|cursor| cursor.bytes().all(|byte| byte.is_ascii_digit())));
     for (body, next) in [("two\n", 9), (" three", 15)] {
         until(&fake, 1);
         server.request("POST", PATH, &[TEXT], body.as_bytes());
         let (data, control) = events.pair();
-        assert_eq!((data.as_str(), control.says()), (body, (next, true, false)));
+        assert_eq!((data.as_str(), control.control_fields()), (body, (next, true, false)));
     }
     until(&fake, 1);
     server.request("POST", PATH, &[CLOSES], b"");
     let last = events.rest();
-    assert_eq!(last.iter().map(crate::events::Event::says).collect::<Vec<_>>(), [(15, true, true)]);
+    assert_eq!(last.iter().map(crate::events::Event::control_fields).collect::<Vec<_>>(), [(15, true, true)]);
     assert_eq!(cursor(&last[0]), None, "no reconnect follows");
 }
 
@@ -83,17 +83,17 @@ fn empty_stream_sends_one_control_event() {
     server.request("PUT", PATH, &[TEXT], b"");
     for query in ["offset=-1", "offset=0", "offset=now"] {
         let mut events = open(&server, query);
-        assert_eq!(events.next().expect("an event").says(), (0, true, false), "{query}");
+        assert_eq!(events.next().expect("an event").control_fields(), (0, true, false), "{query}");
         until(&fake, 1);
         drop(events);
         until(&fake, 0);
     }
     server.request("POST", PATH, &[TEXT], b"abc");
-    assert_eq!(open(&server, "offset=now").next().expect("an event").says(), (3, true, false));
+    assert_eq!(open(&server, "offset=now").next().expect("an event").control_fields(), (3, true, false));
     server.request("POST", PATH, &[CLOSES], b"");
     for query in ["offset=now", "offset=3"] {
-        let says: Vec<_> = open(&server, query).rest().iter().map(crate::events::Event::says).collect();
-        assert_eq!(says, [(3, true, true)], "{query}");
+        let controls: Vec<_> = open(&server, query).rest().iter().map(crate::events::Event::control_fields).collect();
+        assert_eq!(controls, [(3, true, true)], "{query}");
     }
 }
 
@@ -104,7 +104,7 @@ fn connection_is_reusable_after_sse() {
     let mut events = open(&server, "offset=0");
     assert_eq!(events.rest().len(), 2);
     std::io::Write::write_all(&mut events.stream, &crate::wire::request("HEAD", PATH, &[], b"")).expect("taken");
-    assert_eq!(crate::wire::Answer::read(&mut events.stream, "HEAD").status, 200);
+    assert_eq!(crate::wire::RawResponse::read(&mut events.stream, "HEAD").status, 200);
 }
 
 /// On another server, data that arrived with the close was lost for readers.
@@ -120,8 +120,8 @@ fn last_data_always_precedes_the_close() {
         let all = events.rest();
         let data: String = all.iter().filter(|event| event.kind == "data").map(|event| event.data.as_str()).collect();
         assert_eq!(data, "firstlast", "after {delay_ms} ms");
-        assert_eq!(all.last().map(crate::events::Event::says), Some((9, true, true)));
-        let ends = all.iter().filter(|event| event.kind == "control" && event.says().2).count();
+        assert_eq!(all.last().map(crate::events::Event::control_fields), Some((9, true, true)));
+        let ends = all.iter().filter(|event| event.kind == "control" && event.control_fields().2).count();
         assert_eq!(ends, 1);
         server.request("DELETE", PATH, &[], b"");
     }
@@ -135,7 +135,7 @@ fn binary_data_is_base64_and_control_events_are_not() {
         let mut events = open(&server, "offset=0");
         assert_eq!(events.head.header("stream-sse-data-encoding"), Some("base64"), "{kind}");
         let (data, control) = events.pair();
-        assert_eq!((data.as_str(), control.says()), ("AAH//g==", (4, true, true)));
+        assert_eq!((data.as_str(), control.control_fields()), ("AAH//g==", (4, true, true)));
         server.request("DELETE", PATH, &[], b"");
     }
 }
@@ -161,7 +161,7 @@ fn long_stream_is_sent_in_chunks_with_offsets() {
     while next < 3_000_000 {
         let (data, control) = events.pair();
         read.push_str(&data);
-        let (offset, up_to_date, closed) = control.says();
+        let (offset, up_to_date, closed) = control.control_fields();
         assert_eq!(offset as usize, 7 + read.len());
         assert_eq!((up_to_date, closed), (offset == 3_000_000, offset == 3_000_000), "only the last says so");
         next = offset;
@@ -178,17 +178,17 @@ fn split_character_is_sent_once_complete() {
     let server = Server::start(fake.clone());
     server.request("PUT", PATH, &[TEXT], b"");
     let mut events = open(&server, "offset=0");
-    assert_eq!(events.next().expect("an event").says(), (0, true, false));
+    assert_eq!(events.next().expect("an event").control_fields(), (0, true, false));
     let euro = "\u{20ac}".as_bytes();
     server.request("POST", PATH, &[TEXT], &[b"a", &euro[..1]].concat());
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.says()), ("a", (1, true, false)), "the offset is in front of the character");
+    assert_eq!((data.as_str(), control.control_fields()), ("a", (1, true, false)), "the offset is in front of the character");
     until(&fake, 1);
     server.request("POST", PATH, &[TEXT], &euro[1..2]);
     until(&fake, 1);
     server.request("POST", PATH, &[TEXT], &[&euro[2..], b"b"].concat());
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.says()), ("\u{20ac}b", (5, true, false)));
+    assert_eq!((data.as_str(), control.control_fields()), ("\u{20ac}b", (5, true, false)));
     let (data, _) = open(&server, "offset=1").pair();
     assert_eq!(data, "\u{20ac}b", "resumed");
 }
@@ -238,7 +238,7 @@ fn slow_reader_blocks_no_one_and_loses_nothing() {
         assert_eq!(server.request("POST", PATH, &[TEXT], &chunk).next(), count * (512 << 10));
         let mut next = 0;
         while next < count * (512 << 10) {
-            next = quick.pair().1.says().0;
+            next = quick.pair().1.control_fields().0;
         }
     }
     // Only the quick reader waits for more. The slow one still has data to take.
@@ -256,7 +256,7 @@ fn readers_at_the_tail_share_one_read() {
     server.request("PUT", PATH, &[TEXT], b"");
     let mut readers: Vec<Events> = (0..20).map(|_| open(&server, "offset=0")).collect();
     for reader in &mut readers {
-        assert_eq!(reader.next().expect("an event").says(), (0, true, false));
+        assert_eq!(reader.next().expect("an event").control_fields(), (0, true, false));
     }
     until(&fake, 1);
     fake.seen();
@@ -264,7 +264,7 @@ fn readers_at_the_tail_share_one_read() {
         server.request("POST", PATH, &[TEXT], b"news\r\n");
         for reader in &mut readers {
             let (data, control) = reader.pair();
-            assert_eq!((data.as_str(), control.says()), ("news\n", (count * 6, true, false)));
+            assert_eq!((data.as_str(), control.control_fields()), ("news\n", (count * 6, true, false)));
         }
         until(&fake, 1);
     }
@@ -290,7 +290,7 @@ fn fanout_ends_with_its_last_reader_and_restarts() {
         until(&fake, 1);
         server.request("POST", PATH, &[TEXT], b"x");
         for mut reader in readers.drain(..) {
-            assert_eq!(reader.pair().1.says(), (4 + round, true, false));
+            assert_eq!(reader.pair().1.control_fields(), (4 + round, true, false));
         }
         until(&fake, 0);
     }
@@ -311,9 +311,9 @@ fn reader_with_future_cursor_shares_data_and_keeps_it() {
     until(&fake, 1);
     server.request("POST", PATH, &[TEXT], b"abc");
     let (data, control) = present.pair();
-    assert_eq!((data.as_str(), control.says(), cursor(&control) < now + 1_000), ("abc", (3, true, false), true));
+    assert_eq!((data.as_str(), control.control_fields(), cursor(&control) < now + 1_000), ("abc", (3, true, false), true));
     let (data, control) = future.pair();
-    assert_eq!((data.as_str(), control.says(), cursor(&control) > now + 1_000), ("abc", (3, true, false), true));
+    assert_eq!((data.as_str(), control.control_fields(), cursor(&control) > now + 1_000), ("abc", (3, true, false), true));
 }
 
 #[test]

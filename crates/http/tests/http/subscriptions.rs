@@ -2,9 +2,9 @@
 //! Durable Streams conformance suite checks. Webhooks point only at these tests' own listeners.
 
 use crate::keys::{TEXT, value};
-use crate::real::{Real, eventually};
+use crate::real::{RealNode, eventually};
 use crate::tenants::{send_as, set_plan, team, used};
-use crate::wire::Answer;
+use crate::wire::RawResponse;
 use base64::Engine as _;
 use highwater_http::Network;
 use ring::signature::{ED25519, UnparsedPublicKey};
@@ -29,12 +29,12 @@ impl Receiver {
     }
 
     /// The next notification, checked against the published keys.
-    fn take(&self, real: &Real, status: u16, response: &str) -> Value {
+    fn take(&self, real: &RealNode, status: u16, response: &str) -> Value {
         let mut accepted = None;
         eventually(|| self.0.accept().map(|(socket, _)| accepted = Some(socket)).is_ok());
         let mut socket = accepted.expect("accepted");
         // After a status line, a request parses as a response.
-        let request = Answer::try_read(&mut b"HTTP/1.1 200 ".chain(&socket), "POST").expect("a request");
+        let request = RawResponse::try_read(&mut b"HTTP/1.1 200 ".chain(&socket), "POST").expect("a request");
         write!(socket, "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{response}").expect("sent");
         let fields = Vec::from_iter(request.header("webhook-signature").expect("signed").split([',', '=']));
         let key = &value(&real.server.request("GET", "/v1/stream/__ds/jwks.json", &[], b""))["keys"][0];
@@ -48,13 +48,13 @@ impl Receiver {
     }
 }
 
-fn fails_with(real: &Real, words: &str) {
+fn fails_with(real: &RealNode, words: &str) {
     eventually(|| value(&real.get(SUBSCRIPTION))["last_error"].as_str().is_some_and(|error| error.contains(words)));
 }
 
 #[test]
 fn a_private_address_is_never_dialled_at_registration_or_delivery() {
-    let (mut real, receiver) = (Real::start(), Receiver::new());
+    let (mut real, receiver) = (RealNode::start(), Receiver::new());
     real.token = real.key(json!({ "scopes": ["admin"] }));
     for origin in ["https://hook.test", "http://hook.test", "http://127.0.0.1", "ftp://hook.test", "no url"] {
         assert_eq!(
@@ -72,7 +72,7 @@ fn a_private_address_is_never_dialled_at_registration_or_delivery() {
 
 #[test]
 fn a_failed_webhook_and_its_key_survive_compaction_and_a_restart() {
-    let (real, receiver) = (Real::start(), Receiver::new());
+    let (real, receiver) = (RealNode::start(), Receiver::new());
     real.send("PUT", "a/x", &[TEXT], "old");
     let mut settings = receiver.settings("http://hook.test", "a/*");
     settings["wake_stream"] = "unused".into();
@@ -100,7 +100,7 @@ fn a_failed_webhook_and_its_key_survive_compaction_and_a_restart() {
 
 #[test]
 fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_token() {
-    let (mut real, receiver) = (Real::start().restart(&Network::LOOPBACK), Receiver::new());
+    let (mut real, receiver) = (RealNode::start().restart(&Network::LOOPBACK), Receiver::new());
     let admin = real.key(json!({ "scopes": ["admin"] }));
     real.token = admin.clone();
     let [owner, other] =
@@ -124,7 +124,7 @@ fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_t
     real.token = admin.clone();
     assert_eq!(value(&real.send("POST", "__ds/keys", &[], ""))["keys"].as_array().unwrap().len(), 2);
     let ack = json!({ "wake_id": wake["wake_id"], "generation": 1, "acks": [{ "stream": "a/x", "offset": "4" }], "done": true });
-    let callback = |real: &Real| real.send("POST", &format!("{SUBSCRIPTION}/callback"), &[], &ack);
+    let callback = |real: &RealNode| real.send("POST", &format!("{SUBSCRIPTION}/callback"), &[], &ack);
     assert_eq!(callback(&real).code(), "TOKEN_INVALID");
     real.token = wake["callback_token"].as_str().map(str::to_owned);
     assert_eq!([real.get(SUBSCRIPTION).status, callback(&real).status, callback(&real).status], [401, 200, 409]);
@@ -140,7 +140,7 @@ fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_t
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Subscribes to `team/orders/**`, and appends two messages of 8 bytes each.
-fn subscribe(real: &Real) -> Value {
+fn subscribe(real: &RealNode) -> Value {
     real.send("PUT", "team/wakes", &[JSON], "[]");
     let settings = json!({ "type": "pull-wake", "pattern": "team/orders/**", "wake_stream": "team/wakes" });
     assert_eq!(real.send("PUT", SUBSCRIPTION, &[], &settings).status, 201);
@@ -148,11 +148,11 @@ fn subscribe(real: &Real) -> Value {
     settings
 }
 
-fn claim(real: &Real, key: &Option<String>) -> Value {
+fn claim(real: &RealNode, key: &Option<String>) -> Value {
     value(&send_as(real, key, "POST", &format!("/v1/stream/{SUBSCRIPTION}/claim"), json!({ "worker": "w" })))
 }
 
-fn ack(real: &Real, wake: &Value, offset: &str) -> Answer {
+fn ack(real: &RealNode, wake: &Value, offset: &str) -> RawResponse {
     let acks = json!([{ "stream": "team/orders", "offset": offset }]);
     let body = json!({ "wake_id": wake["wake_id"], "generation": wake["generation"], "acks": acks });
     send_as(real, &wake["token"].as_str().map(str::to_owned), "POST", &format!("/v1/stream/{SUBSCRIPTION}/ack"), body)

@@ -1,14 +1,14 @@
 //! Tests that an account (a tenant) cannot exceed the limits of its plan, on a real node.
 
 use crate::keys::{TEXT, value};
-use crate::real::{Real, eventually};
-use crate::wire::{Answer, request};
+use crate::real::{RealNode, eventually};
+use crate::wire::{RawResponse, request};
 use serde_json::{Value, json};
 use std::io::Write as _;
 
 /// A server with the account `team` on a plan with these limits. Returns it with the account's key, and an admin key.
-pub fn team(mut limits: Value) -> (Real, Option<String>) {
-    let mut real = Real::start();
+pub fn team(mut limits: Value) -> (RealNode, Option<String>) {
+    let mut real = RealNode::start();
     let admin = real.key(json!({ "scopes": ["admin"] }));
     real.token = admin.clone();
     limits["name"] = "small".into();
@@ -20,23 +20,23 @@ pub fn team(mut limits: Value) -> (Real, Option<String>) {
     (real, admin)
 }
 
-pub fn send_as(real: &Real, token: &Option<String>, method: &str, path: &str, body: Value) -> Answer {
+pub fn send_as(real: &RealNode, token: &Option<String>, method: &str, path: &str, body: Value) -> RawResponse {
     let bearer = format!("Bearer {}", token.as_deref().expect("a token"));
     real.server.request(method, path, &[("authorization", &bearer)], body.to_string().as_bytes())
 }
 
-pub fn set_plan(real: &Real, admin: &Option<String>, limits: Value) -> Value {
+pub fn set_plan(real: &RealNode, admin: &Option<String>, limits: Value) -> Value {
     value(&send_as(real, admin, "PATCH", "/v1/plans/small", limits))
 }
 
-pub fn used(real: &Real, name: &str) -> Value {
+pub fn used(real: &RealNode, name: &str) -> Value {
     let usage = value(&real.get("/v1/usage"));
     usage["resources"].as_array().expect("a list").iter().find(|found| found["name"] == name).expect(name)["used"]
         .clone()
 }
 
 /// Sends 12 requests before reading any response. Returns how many got 201; the others must get `refused`.
-fn created_at_once(real: &Real, method: &str, refused: u16, nth: impl Fn(usize) -> (String, Value)) -> usize {
+fn created_at_once(real: &RealNode, method: &str, refused: u16, nth: impl Fn(usize) -> (String, Value)) -> usize {
     let bearer = format!("Bearer {}", real.token.as_deref().expect("a key"));
     let mut connections = Vec::new();
     for (path, body) in (0..12).map(nth) {
@@ -45,7 +45,7 @@ fn created_at_once(real: &Real, method: &str, refused: u16, nth: impl Fn(usize) 
         connection.write_all(&sent).expect("sent");
         connections.push(connection);
     }
-    let statuses = Vec::from_iter(connections.iter_mut().map(|connection| Answer::read(connection, method).status));
+    let statuses = Vec::from_iter(connections.iter_mut().map(|connection| RawResponse::read(connection, method).status));
     assert!(statuses.iter().all(|status| [201, refused].contains(status)), "{statuses:?}");
     statuses.iter().filter(|status| **status == 201).count()
 }
@@ -128,7 +128,7 @@ fn a_reader_counts_as_an_open_request_until_it_leaves() {
 fn the_secret_of_an_sqs_credential_is_shown_once_and_survives_a_restart() {
     let (mut real, admin) = team(json!({}));
     let key = format!("/v1/keys/{}", &real.token.as_deref().expect("a key")[3..15]);
-    let create = |real: &Real| real.send("POST", &format!("{key}/sqs"), &[], "");
+    let create = |real: &RealNode| real.send("POST", &format!("{key}/sqs"), &[], "");
     assert_eq!(create(&real).status, 403);
     real.token = admin;
     let (first, second) = (value(&create(&real)), value(&create(&real)));

@@ -1,7 +1,7 @@
 //! TLS and certificate reloading.
 
 use crate::fake::Fake;
-use crate::wire::{Answer, Server, request};
+use crate::wire::{RawResponse, Server, request};
 use axum::body::Body;
 use axum::http::Request;
 use highwater_base::Millis;
@@ -26,11 +26,11 @@ const NOW: Millis = Millis(1_790_000_000_000);
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 /// A directory with a regenerable certificate and key for `localhost`.
-struct Pair {
+struct CertificateFiles {
     folder: tempfile::TempDir,
 }
 
-impl Pair {
+impl CertificateFiles {
     fn new() -> Self {
         let pair = Self { folder: tempfile::tempdir().expect("a folder") };
         pair.renew();
@@ -47,10 +47,10 @@ impl Pair {
 
     /// Writes another pair, and gives the certificate in PEM form.
     fn renew(&self) -> String {
-        let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
-        fs::write(self.certificate(), made.cert.pem()).expect("written");
-        fs::write(self.key(), made.signing_key.serialize_pem()).expect("written");
-        made.cert.pem()
+        let created = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
+        fs::write(self.certificate(), created.cert.pem()).expect("written");
+        fs::write(self.key(), created.signing_key.serialize_pem()).expect("written");
+        created.cert.pem()
     }
 
     /// Like [`Self::renew`], with a validity period given as dates.
@@ -59,10 +59,10 @@ impl Pair {
         parameters.not_before = rcgen::date_time_ymd(from.0, from.1, from.2);
         parameters.not_after = rcgen::date_time_ymd(until.0, until.1, until.2);
         let key = rcgen::KeyPair::generate().expect("a key");
-        let made = parameters.self_signed(&key).expect("a certificate");
-        fs::write(self.certificate(), made.pem()).expect("written");
+        let created = parameters.self_signed(&key).expect("a certificate");
+        fs::write(self.certificate(), created.pem()).expect("written");
         fs::write(self.key(), key.serialize_pem()).expect("written");
-        made.pem()
+        created.pem()
     }
 
     fn pem(&self) -> String {
@@ -74,9 +74,9 @@ impl Pair {
     }
 }
 
-fn start(pair: &Pair, options: HttpOptions) -> (Server, Tls) {
+fn start(pair: &CertificateFiles, options: HttpOptions) -> (Server, Tls) {
     let tls = pair.load();
-    (Server::behind(Fake::new(), options, ListenerPolicy::default(), Some(tls.clone())), tls)
+    (Server::with_policy(Fake::new(), options, ListenerPolicy::default(), Some(tls.clone())), tls)
 }
 
 /// A client configuration that trusts only `pem`.
@@ -92,16 +92,16 @@ fn client(pem: &str, versions: &[&'static rustls::SupportedProtocolVersion], alp
 
 /// The metrics of a server with TLS.
 pub fn metrics() -> String {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions::default());
     let mut stream = trusting(&server, &pair.pem()).expect("a handshake");
     stream.write_all(&request("GET", "/metrics", &[], b"")).expect("it is taken");
-    Answer::try_read(&mut stream, "GET").expect("an answer").text()
+    RawResponse::try_read(&mut stream, "GET").expect("an answer").text()
 }
 
-type Secure = StreamOwned<ClientConnection, TcpStream>;
+type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-fn connect(server: &Server, config: Arc<ClientConfig>) -> Result<Secure, String> {
+fn connect(server: &Server, config: Arc<ClientConfig>) -> Result<TlsStream, String> {
     let name = ServerName::try_from("localhost").expect("a name");
     let connection = ClientConnection::new(config, name).map_err(|error| error.to_string())?;
     let mut stream = StreamOwned::new(connection, server.connect());
@@ -109,18 +109,18 @@ fn connect(server: &Server, config: Arc<ClientConfig>) -> Result<Secure, String>
     Ok(stream)
 }
 
-fn trusting(server: &Server, pem: &str) -> Result<Secure, String> {
+fn trusting(server: &Server, pem: &str) -> Result<TlsStream, String> {
     connect(server, client(pem, rustls::ALL_VERSIONS, &[]))
 }
 
-fn exchange(stream: &mut Secure, method: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+fn exchange(stream: &mut TlsStream, method: &str, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
     stream.write_all(&request(method, PATH, headers, body)).expect("it is taken");
-    Answer::try_read(stream, method).expect("a whole answer")
+    RawResponse::try_read(stream, method).expect("a whole answer")
 }
 
 #[test]
 fn http1_over_tls_works_and_uses_https_urls() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions::default());
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
         let mut stream = connect(&server, client(&pair.pem(), &[version], &[b"http/1.1"])).expect("a handshake");
@@ -135,7 +135,7 @@ fn http1_over_tls_works_and_uses_https_urls() {
 
 #[test]
 fn http2_is_negotiated_by_alpn() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions::default());
     let config = client(&pair.pem(), rustls::ALL_VERSIONS, &[b"h2", b"http/1.1"]);
     server.runtime.block_on(async {
@@ -161,7 +161,7 @@ fn http2_is_negotiated_by_alpn() {
 /// A restart would end every long poll and SSE response.
 #[test]
 fn certificate_reload_drops_no_connection() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, tls) = start(&pair, HttpOptions::default());
     let old = pair.pem();
     let mut before = trusting(&server, &old).expect("the first certificate");
@@ -178,14 +178,14 @@ fn certificate_reload_drops_no_connection() {
 
 #[test]
 fn unusable_pair_is_ignored_and_reported_once() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, tls) = start(&pair, HttpOptions::default());
     let old = pair.pem();
     let key = fs::read(pair.key()).expect("readable");
     let certificate = fs::read(pair.certificate()).expect("readable");
-    let other = Pair::new();
-    type Spoil<'a> = (&'a str, Box<dyn Fn() + 'a>, fn(&TlsError) -> bool);
-    let spoils: [Spoil<'_>; 5] = [
+    let other = CertificateFiles::new();
+    type FaultCase<'a> = (&'a str, Box<dyn Fn() + 'a>, fn(&TlsError) -> bool);
+    let fault_cases: [FaultCase<'_>; 5] = [
         ("half of a renewal", Box::new(|| drop(fs::copy(other.certificate(), pair.certificate()))), |error| {
             matches!(error, TlsError::Unusable { .. })
         }),
@@ -204,8 +204,8 @@ fn unusable_pair_is_ignored_and_reported_once() {
             matches!(error, TlsError::Unreadable { .. })
         }),
     ];
-    for (what, spoil, expected) in spoils {
-        spoil();
+    for (what, inject_fault, expected) in fault_cases {
+        inject_fault();
         let reloaded = tls.reload(NOW);
         assert!(matches!(&reloaded, Reloaded::Refused(error) if expected(error)), "{what}: {reloaded:?}");
         assert!(matches!(tls.reload(NOW), Reloaded::RefusedBefore), "{what}: reported once");
@@ -219,7 +219,7 @@ fn unusable_pair_is_ignored_and_reported_once() {
 /// Regression: a faulty or misdated renewal replaced a valid certificate.
 #[test]
 fn invalid_renewal_does_not_replace_a_valid_certificate() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     pair.renew_for((2026, 1, 1), (2027, 1, 1));
     let tls = pair.load();
     let now = |year: i32, month: u64| Millis((u64::try_from(year - 1970).expect("later") * 12 + month) * 2_629_800_000);
@@ -240,7 +240,7 @@ fn invalid_renewal_does_not_replace_a_valid_certificate() {
 /// Reading a pipe would block forever and prevent shutdown.
 #[test]
 fn only_regular_files_are_read_as_certificates() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let tls = pair.load();
     fs::remove_file(pair.certificate()).expect("removed");
     fs::create_dir(pair.certificate()).expect("made");
@@ -254,14 +254,14 @@ fn only_regular_files_are_read_as_certificates() {
 /// Operators who do not read the log must still see when the certificate expires.
 #[test]
 fn certificate_expiry_is_in_status_and_metrics() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     // The client checks the validity period against the real date.
     let pem = pair.renew_for((2020, 1, 1), (2200, 1, 1));
     let (server, _) = start(&pair, HttpOptions::default());
     let get = |target: &str| {
         let mut stream = trusting(&server, &pem).expect("a handshake");
         stream.write_all(&request("GET", target, &[], b"")).expect("it is taken");
-        Answer::try_read(&mut stream, "GET").expect("an answer").text()
+        RawResponse::try_read(&mut stream, "GET").expect("an answer").text()
     };
     let metrics = get("/metrics");
     let file = pair.certificate().display().to_string();
@@ -278,7 +278,7 @@ fn certificate_expiry_is_in_status_and_metrics() {
 
 #[test]
 fn changed_files_are_reloaded_without_a_signal() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions { tls_watch_ms: 20, ..HttpOptions::default() });
     let new = pair.renew();
     let start = Instant::now();
@@ -290,7 +290,7 @@ fn changed_files_are_reloaded_without_a_signal() {
 
 #[test]
 fn stalled_handshake_times_out() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions { handshake_ms_max: 100, ..HttpOptions::default() });
     for opening in [&b""[..], &[22, 3, 1, 2]] {
         let mut stream = server.connect();
@@ -306,7 +306,7 @@ fn stalled_handshake_times_out() {
 /// A client downgraded to plain HTTP would send its key unencrypted.
 #[test]
 fn tls_listener_rejects_plaintext_and_old_versions() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (server, _) = start(&pair, HttpOptions::default());
     let mut plain = server.connect();
     plain.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
@@ -329,7 +329,7 @@ fn tls_listener_rejects_plaintext_and_old_versions() {
 
 #[test]
 fn shutdown_ends_tls_handshakes_and_connections() {
-    let pair = Pair::new();
+    let pair = CertificateFiles::new();
     let (mut server, _) = start(&pair, HttpOptions::default());
     let _shaking = server.connect();
     let mut idle = trusting(&server, &pair.pem()).expect("a handshake");

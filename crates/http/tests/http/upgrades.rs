@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 const SENT_BYTES: usize = 32 << 20;
 
 /// Upgrades the connection and sends bytes.
-async fn leave(mut request: Request) -> Response<Body> {
+async fn upgrade_and_send(mut request: Request) -> Response<Body> {
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let mut io = TokioIo::new(upgrade.await.expect("the connection is handed over"));
@@ -43,7 +43,7 @@ fn upgraded_connection_may_stall_longer_than_http() {
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
     let address = listener.local_addr().expect("an address");
     let options = HttpOptions { write_idle_ms_max: 20, ..HttpOptions::default() };
-    let router = axum::Router::new().route("/bytes", get(leave));
+    let router = axum::Router::new().route("/bytes", get(upgrade_and_send));
     runtime.spawn(highwater_http::serve(listener, router, options, std::future::pending()));
 
     let mut stream = exchange(address, "connection: upgrade\r\nupgrade: bytes\r\n");

@@ -23,22 +23,22 @@ impl Server {
     }
 
     pub fn with<S: Service>(service: S, options: HttpOptions) -> Self {
-        Self::behind(service, options, ListenerPolicy::default(), None)
+        Self::with_policy(service, options, ListenerPolicy::default(), None)
     }
 
     /// A server with this listener policy, and optionally TLS.
-    pub fn behind<S: Service>(service: S, options: HttpOptions, front: ListenerPolicy, tls: Option<Tls>) -> Self {
-        Self::built(highwater_http::Server::new(service, options), front, tls)
+    pub fn with_policy<S: Service>(service: S, options: HttpOptions, policy: ListenerPolicy, tls: Option<Tls>) -> Self {
+        Self::from_server(highwater_http::Server::new(service, options), policy, tls)
     }
 
     /// Runs a prebuilt server.
-    pub fn built<S: Service>(server: highwater_http::Server<S>, front: ListenerPolicy, tls: Option<Tls>) -> Self {
+    pub fn from_server<S: Service>(server: highwater_http::Server<S>, policy: ListenerPolicy, tls: Option<Tls>) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
         let address = listener.local_addr().expect("an address");
         let (stop, stopped) = oneshot::channel::<()>();
-        let listener = Listener { socket: listener, tls, front };
+        let listener = Listener { socket: listener, tls, front: policy };
         let serving = runtime.spawn(async move {
             let until = async {
                 stopped.await.ok();
@@ -58,10 +58,10 @@ impl Server {
     }
 
     /// Sends one request with `Host` and any `Content-Length`, and reads the response.
-    pub fn request(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    pub fn request(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
         let mut stream = self.connect();
         stream.write_all(&request(method, target, headers, body)).expect("the request is taken");
-        Answer::read(&mut stream, method)
+        RawResponse::read(&mut stream, method)
     }
 
     /// Stops the server and waits until every connection has ended.
@@ -93,13 +93,13 @@ pub fn request(method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]
 
 /// A raw HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct RawResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl RawResponse {
     /// Reads one response, and panics if the connection ends first.
     pub fn read(stream: &mut TcpStream, method: &str) -> Self {
         Self::try_read(stream, method).expect("a whole answer")

@@ -1,7 +1,7 @@
 //! The responses to writes, and their effects.
 
 use crate::fake::{Fake, digest};
-use crate::wire::{Answer, Server};
+use crate::wire::{RawResponse, Server};
 use std::collections::BTreeSet;
 
 const PATH: &str = "/v1/stream/a/b/c";
@@ -93,7 +93,7 @@ fn sub_resources_have_their_own_methods_and_are_not_streams() {
     }
 }
 
-fn claim(server: &Server, epoch: &str, seq: &str, more: &[(&str, &str)], body: &[u8]) -> Answer {
+fn claim(server: &Server, epoch: &str, seq: &str, more: &[(&str, &str)], body: &[u8]) -> RawResponse {
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", epoch), ("producer-seq", seq)];
     server.request("POST", PATH, &[&key[..], more].concat(), body)
 }

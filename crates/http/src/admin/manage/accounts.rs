@@ -1,7 +1,7 @@
 //! The `/v1/accounts` handlers. An account is a tenant: it has a plan, and owns queues and buckets (first segments of
 //! stream paths). It is unrelated to a PDS account.
 
-use super::{by, change as ordered, internal, json_response, read, write_response};
+use super::{caller_label, change as ordered, internal, json_response, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -9,8 +9,8 @@ use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_control::{Account, CreateAccount, Operation, Outcome, PatchAccount};
-use highwater_node::cluster::SpoolChange;
-use highwater_node::queues::DEFAULT_SPOOL;
+use highwater_node::handle::cluster::SpoolChange;
+use highwater_node::handle::queues::DEFAULT_SPOOL;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let (head, body) = request.into_parts();
     let New { name, plan, buckets } = read(&app, &head, body).await?;
     let operation = Operation::CreateAccount(CreateAccount { number: app.service.draw(), name, plan, buckets });
-    settle(&app, operation, by(&head)).await
+    commit_and_respond(&app, operation, caller_label(&head)).await
 }
 
 /// PATCH `/v1/accounts/{name}`: changes only the given fields.
@@ -62,7 +62,7 @@ pub(crate) async fn change<S: Service>(
 ) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let Changes { plan, buckets, revoked } = read(&app, &head, body).await?;
-    settle(&app, Operation::PatchAccount(PatchAccount { name, plan, buckets, revoked }), by(&head)).await
+    commit_and_respond(&app, Operation::PatchAccount(PatchAccount { name, plan, buckets, revoked }), caller_label(&head)).await
 }
 
 /// DELETE `/v1/accounts/{name}`: removes an unused account.
@@ -86,13 +86,13 @@ pub(crate) async fn remove<S: Service>(
             }
         }
     }
-    tracing::info!(event = "account_deleted", account = account.name, by = by(&head), "account deleted");
+    tracing::info!(event = "account_deleted", account = account.name, by = caller_label(&head), "account deleted");
     let mut was = describe(&app, &account);
     was["state"] = "deleted".into();
     Ok(write_response(StatusCode::OK, &was, durability))
 }
 
-async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
+async fn commit_and_respond<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
     let (Outcome::Account { account, created }, durability) = ordered(app, operation).await? else {
         return Err(internal());
     };

@@ -1,6 +1,6 @@
 //! The `/v1/keys` handlers: create, list, expire and revoke API keys, and issue their SQS credentials.
 
-use super::{by, change as ordered, internal, invalid, json_response, present, read, write_response};
+use super::{caller_label, change as ordered, internal, invalid, json_response, present, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -69,12 +69,12 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let new: New = read(&app, &head, body).await?;
     let service = &app.service;
     let credential = Credential::new(KeyId::new(service.draw()), std::array::from_fn(|_| service.draw()));
-    let made = request.as_ref().and_then(|request| created_by(&app, request));
+    let created_key = request.as_ref().and_then(|request| created_by(&app, request));
     let expires = match (new.expires_ms, new.expires_in_s) {
         (Some(_), Some(_)) => return Err(invalid("send either expires_ms or expires_in_s, not both".to_owned())),
         (Some(at), None) => Some(Millis(at)),
         (None, Some(seconds)) => {
-            let earlier_expiry = made.and_then(|key| requested_expiry(&key, seconds));
+            let earlier_expiry = created_key.and_then(|key| requested_expiry(&key, seconds));
             Some(earlier_expiry.unwrap_or_else(|| after(service.wall(), seconds)))
         }
         (None, None) => None,
@@ -93,7 +93,8 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let now = service.wall();
     match outcome {
         Outcome::Key(key) => {
-            tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by = by(&head), "API key created");
+            let by = caller_label(&head);
+            tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by, "API key created");
             let mut value = describe(&key, now);
             value["key"] = credential.with_id(key.id).reveal().into();
             Ok(write_response(StatusCode::CREATED, &value, durability))
@@ -116,7 +117,7 @@ pub(crate) async fn create_sqs<S: Service>(
     let credential = SqsCredential::new(std::array::from_fn(draw), std::array::from_fn(draw));
     let operation = Operation::SetSqsCredential { id: parse_id(&id)?, credential: credential.clone() };
     let (Outcome::Key(key), durability) = ordered(&app, operation).await? else { return Err(internal()) };
-    tracing::info!(event = "key_sqs_created", key = %key.id, by = by(&head), "SQS credential created");
+    tracing::info!(event = "key_sqs_created", key = %key.id, by = caller_label(&head), "SQS credential created");
     let mut value = describe(&key, app.service.wall());
     value["sqs_secret_access_key"] = credential.secret().into();
     Ok(write_response(StatusCode::CREATED, &value, durability))
@@ -136,7 +137,7 @@ pub(crate) async fn change<S: Service>(
         _ => return Err(invalid("send exactly one of expires_ms (which may be null) and expires_in_s".to_owned())),
     };
     let operation = Operation::ExpireKey { id: parse_id(&id)?, expires };
-    settle(&app, operation, "key_expiry_changed", by(&head)).await
+    commit_and_respond(&app, operation, "key_expiry_changed", caller_label(&head)).await
 }
 
 /// DELETE `/v1/keys/{id}`: permanently revokes a key.
@@ -148,10 +149,10 @@ pub(crate) async fn revoke<S: Service>(
 ) -> Result<Response, Error> {
     let (head, _) = request.into_parts();
     let operation = Operation::RevokeKey { id: parse_id(&id)?, last: query.last };
-    settle(&app, operation, "key_revoked", by(&head)).await
+    commit_and_respond(&app, operation, "key_revoked", caller_label(&head)).await
 }
 
-async fn settle<S: Service>(
+async fn commit_and_respond<S: Service>(
     app: &Admin<S>,
     operation: Operation,
     event: &'static str,

@@ -33,29 +33,29 @@ const BODY_BYTES_MAX: u64 = 512 << 10;
 /// The routes.
 pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
     Router::new()
-        .route("/v1/keys", only("GET, POST", get(keys::list::<S>).post(keys::create::<S>)))
+        .route("/v1/keys", with_allowed_methods("GET, POST", get(keys::list::<S>).post(keys::create::<S>)))
         .route(
             "/v1/keys/{id}",
-            only("GET, PATCH, DELETE", get(keys::one::<S>).patch(keys::change::<S>).delete(keys::revoke::<S>)),
+            with_allowed_methods("GET, PATCH, DELETE", get(keys::one::<S>).patch(keys::change::<S>).delete(keys::revoke::<S>)),
         )
-        .route("/v1/keys/{id}/sqs", only("POST", post(keys::create_sqs::<S>)))
-        .route("/v1/accounts", only("GET, POST", get(accounts::list::<S>).post(accounts::create::<S>)))
+        .route("/v1/keys/{id}/sqs", with_allowed_methods("POST", post(keys::create_sqs::<S>)))
+        .route("/v1/accounts", with_allowed_methods("GET, POST", get(accounts::list::<S>).post(accounts::create::<S>)))
         .route(
             "/v1/accounts/{name}",
-            only(
+            with_allowed_methods(
                 "GET, PATCH, DELETE",
                 get(accounts::one::<S>).patch(accounts::change::<S>).delete(accounts::remove::<S>),
             ),
         )
-        .route("/v1/plans", only("GET, POST", get(plans::list::<S>).post(plans::create::<S>)))
+        .route("/v1/plans", with_allowed_methods("GET, POST", get(plans::list::<S>).post(plans::create::<S>)))
         .route(
             "/v1/plans/{name}",
-            only("GET, PATCH, DELETE", get(plans::one::<S>).patch(plans::change::<S>).delete(plans::remove::<S>)),
+            with_allowed_methods("GET, PATCH, DELETE", get(plans::one::<S>).patch(plans::change::<S>).delete(plans::remove::<S>)),
         )
 }
 
 /// Adds a 405 response that lists the allowed methods.
-pub(super) fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
+pub(super) fn with_allowed_methods<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || Error::method_not_allowed(allow))
 }
 
@@ -83,7 +83,7 @@ async fn change<S: Service>(app: &Admin<S>, operation: Operation) -> Result<(Out
 }
 
 /// Identifies the caller for the log.
-pub(super) fn by(head: &Parts) -> String {
+pub(super) fn caller_label(head: &Parts) -> String {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
 }

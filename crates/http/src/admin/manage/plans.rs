@@ -1,6 +1,6 @@
 //! The `/v1/plans` handlers. A plan is a named set of quotas and rate limits, which apply to each account on it.
 
-use super::{by, change as ordered, internal, invalid, json_response, read, write_response};
+use super::{caller_label, change as ordered, internal, invalid, json_response, read, write_response};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -62,7 +62,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
         return Err(invalid("invalid request body: the field `name` must be a string".to_owned()));
     };
     let operation = Operation::CreatePlan { number: app.service.draw(), name, limits: changes(fields)? };
-    settle(&app, operation, by(&head)).await
+    commit_and_respond(&app, operation, caller_label(&head)).await
 }
 
 /// PATCH `/v1/plans/{name}`: changes the given limits, immediately and for every account on the plan.
@@ -73,7 +73,7 @@ pub(crate) async fn change<S: Service>(
 ) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let limits = changes(read(&app, &head, body).await?)?;
-    settle(&app, Operation::PatchPlan { name, limits }, by(&head)).await
+    commit_and_respond(&app, Operation::PatchPlan { name, limits }, caller_label(&head)).await
 }
 
 /// DELETE `/v1/plans/{name}`: removes a plan that no account has.
@@ -85,11 +85,11 @@ pub(crate) async fn remove<S: Service>(
     let (head, _) = request.into_parts();
     let (outcome, durability) = ordered(&app, Operation::DeletePlan { name }).await?;
     let Outcome::PlanDeleted(plan) = outcome else { return Err(internal()) };
-    tracing::info!(event = "plan_deleted", plan = plan.name, by = by(&head), "plan deleted");
+    tracing::info!(event = "plan_deleted", plan = plan.name, by = caller_label(&head), "plan deleted");
     Ok(write_response(StatusCode::OK, &describe(&plan), durability))
 }
 
-async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
+async fn commit_and_respond<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
     let (Outcome::Plan { plan, created }, durability) = ordered(app, operation).await? else { return Err(internal()) };
     tracing::info!(event = "plan_set", plan = plan.name, created, by, "plan created or updated");
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };

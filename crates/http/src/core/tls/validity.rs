@@ -121,9 +121,9 @@ mod tests {
         let mut read = 0;
         for at in 0..200 {
             for with in [0, 0x30, 0x7f, 0x80, 0x84, 0xff] {
-                let mut bent = der.clone();
-                bent[at] = with;
-                read += usize::from(Validity::of(&bent).is_some());
+                let mut corrupted = der.clone();
+                corrupted[at] = with;
+                read += usize::from(Validity::of(&corrupted).is_some());
             }
         }
         assert!((1..1_200).contains(&read), "{read}: a bent byte is an answer, and no panic");

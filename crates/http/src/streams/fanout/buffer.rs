@@ -61,7 +61,7 @@ pub(crate) enum Position {
 
 /// The result of taking the next event.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum NextEvent {
     /// The event. The reader has moved past it.
     Event(Arc<Event>),
     /// Nothing yet.
@@ -103,7 +103,7 @@ impl EventBuffer {
     }
 
     /// Whether any reader is waiting for new events.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn has_waiting_readers(&self) -> bool {
         self.at_end + self.ahead > 0
     }
 
@@ -153,11 +153,11 @@ impl EventBuffer {
     }
 
     /// Takes the event with this number for a reader positioned before it.
-    pub(crate) fn take(&mut self, number: u64) -> Found {
+    pub(crate) fn take(&mut self, number: u64) -> NextEvent {
         let Some(at) = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok()) else {
-            return Found::Lost;
+            return NextEvent::Lost;
         };
-        let Some(entry) = self.events.get_mut(at) else { return Found::Nothing };
+        let Some(entry) = self.events.get_mut(at) else { return NextEvent::Nothing };
         entry.readers -= 1;
         let event = Arc::clone(&entry.event);
         match self.events.get_mut(at + 1) {
@@ -165,7 +165,7 @@ impl EventBuffer {
             None => self.at_end += 1,
         }
         self.trim();
-        Found::Event(event)
+        NextEvent::Event(event)
     }
 
     /// Appends an event and returns the wakers to call.

@@ -7,14 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use highwater_base::Offset;
 use highwater_node::ReadAnswer;
-use highwater_node::json::is_json;
+use highwater_node::api::json::is_json;
 
 /// The size allowance for a control event and the framing of a data event.
-pub(crate) const AROUND_BYTES: usize = 256;
+pub(crate) const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// The encoding of data events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Form {
+pub(crate) enum EventFormat {
     /// As text, a `data` line for each of its lines.
     Text,
     /// As one complete JSON array.
@@ -23,7 +23,7 @@ pub(crate) enum Form {
     Base64,
 }
 
-impl Form {
+impl EventFormat {
     /// The form that a normalised content type asks for.
     pub(crate) fn of(content_type: &str) -> Self {
         if is_json(content_type) {
@@ -45,14 +45,14 @@ const HELD_BYTES_MAX: usize = 3;
 /// split CRLF counts as one line end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Encoder {
-    form: Form,
+    form: EventFormat,
     /// The start of a character that ends in the next chunk.
     held: Vec<u8>,
     after_return: bool,
 }
 
 impl Encoder {
-    pub(crate) fn new(form: Form) -> Self {
+    pub(crate) fn new(form: EventFormat) -> Self {
         Self { form, held: Vec::new(), after_return: false }
     }
 
@@ -65,11 +65,11 @@ impl Encoder {
     /// emitted too.
     pub(crate) fn data(&mut self, chunk: &[u8], last: bool, out: &mut Vec<u8>) {
         match self.form {
-            Form::Text => self.text(chunk, last, out),
-            Form::Json if chunk.is_empty() => {}
-            Form::Json => event(out, &json::array(chunk)),
-            Form::Base64 if chunk.is_empty() => {}
-            Form::Base64 => {
+            EventFormat::Text => self.text(chunk, last, out),
+            EventFormat::Json if chunk.is_empty() => {}
+            EventFormat::Json => event(out, &json::array(chunk)),
+            EventFormat::Base64 if chunk.is_empty() => {}
+            EventFormat::Base64 => {
                 out.extend_from_slice(b"event: data\ndata:");
                 base64(chunk, out);
                 out.extend_from_slice(b"\n\n");
@@ -105,7 +105,7 @@ impl Encoder {
 /// Encodes a read result, and returns the events with the data event's length. Returns `None` if there is nothing to
 /// send, unless this is the `first` result.
 pub(crate) fn encode(encoder: &mut Encoder, answer: &ReadAnswer, cursor: u64, first: bool) -> Option<(Vec<u8>, usize)> {
-    let mut events = Vec::with_capacity(answer.body.len() + AROUND_BYTES);
+    let mut events = Vec::with_capacity(answer.body.len() + EVENT_OVERHEAD_BYTES);
     encoder.data(&answer.body, answer.closed, &mut events);
     // Send nothing for an empty wait or an incomplete character.
     if events.is_empty() && !first && !answer.closed {

@@ -10,8 +10,8 @@ pub(crate) mod encode;
 use crate::context;
 use crate::service::Service;
 use crate::streams::cursor;
-use buffer::{Event, EventBuffer, Found, Position};
-use encode::{AROUND_BYTES, Encoder, encode};
+use buffer::{Event, EventBuffer, NextEvent, Position};
+use encode::{EVENT_OVERHEAD_BYTES, Encoder, encode};
 use highwater_base::limits::LONG_POLL_MS_MAX;
 use highwater_base::{Incarnation, Offset};
 use highwater_node::read_budget::ClientId;
@@ -159,7 +159,7 @@ impl Fanout {
         loop {
             // The one permit that `Notify` keeps is enough: only the fan-out's task waits.
             let notified = self.wanted.notified();
-            if self.buffer().is_wanted() {
+            if self.buffer().has_waiting_readers() {
                 return;
             }
             notified.await;
@@ -199,7 +199,7 @@ impl<S: Service> FanoutTask<S> {
                 continue;
             }
             // Reserve memory once for all readers, before encoding.
-            let Some(reservation) = self.app.answers.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else {
+            let Some(reservation) = self.app.response_budget.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else {
                 return;
             };
             let before = self.encoder.clone();
@@ -252,12 +252,12 @@ impl Membership {
         loop {
             match self.position {
                 None => {
-                    let was_wanted = buffer.is_wanted();
+                    let was_wanted = buffer.has_waiting_readers();
                     self.position = buffer.register(next, encoder);
                     if self.position.is_none() {
                         return Poll::Ready(Polled::Apart);
                     }
-                    if !was_wanted && buffer.is_wanted() {
+                    if !was_wanted && buffer.has_waiting_readers() {
                         self.fanout.wanted.notify_one();
                     }
                 }
@@ -267,17 +267,17 @@ impl Membership {
                 }
                 Some(Position::Ahead) => break,
                 Some(Position::Before(number)) => {
-                    let was_wanted = buffer.is_wanted();
+                    let was_wanted = buffer.has_waiting_readers();
                     match buffer.take(number) {
-                        Found::Event(event) => {
+                        NextEvent::Event(event) => {
                             self.position = Some(Position::Before(number + 1));
-                            if !was_wanted && buffer.is_wanted() {
+                            if !was_wanted && buffer.has_waiting_readers() {
                                 self.fanout.wanted.notify_one();
                             }
                             return Poll::Ready(Polled::Event(event));
                         }
-                        Found::Lost => self.position = None,
-                        Found::Nothing => break,
+                        NextEvent::Lost => self.position = None,
+                        NextEvent::Nothing => break,
                     }
                 }
             }
@@ -305,5 +305,5 @@ impl Drop for Membership {
 /// The memory to reserve for a read result's events.
 pub(crate) fn reserved_bytes(answer: &ReadAnswer) -> u64 {
     // Base64 adds a third. Text with many short lines briefly needs more.
-    answer.body.len() as u64 * 4 / 3 + AROUND_BYTES as u64
+    answer.body.len() as u64 * 4 / 3 + EVENT_OVERHEAD_BYTES as u64
 }

@@ -8,7 +8,7 @@ fn stored(body: &str) -> String {
     String::from_utf8(split(body.as_bytes()).expect(body)).expect("text")
 }
 
-fn refused(body: &[u8]) -> Fault {
+fn refused(body: &[u8]) -> JsonError {
     split(body).expect_err(&String::from_utf8_lossy(body))
 }
 
@@ -52,7 +52,7 @@ fn significant_bytes_are_preserved() {
 #[test]
 fn empty_array_differs_from_invalid_json() {
     for body in ["[]", " [ \n] "] {
-        assert_eq!(refused(body.as_bytes()), Fault::Empty);
+        assert_eq!(refused(body.as_bytes()), JsonError::Empty);
     }
     for body in [
         "",
@@ -106,17 +106,17 @@ fn empty_array_differs_from_invalid_json() {
         "1,2",
         "\u{a0}1",
     ] {
-        assert!(matches!(refused(body.as_bytes()), Fault::Invalid { .. }), "{body:?}");
+        assert!(matches!(refused(body.as_bytes()), JsonError::Invalid { .. }), "{body:?}");
     }
     for body in [&b"\"\xff\""[..], b"\"\xed\xa0\x80\"", b"\xff", b"1\0", b"\0"] {
-        assert!(matches!(refused(body), Fault::Invalid { .. }), "{body:?}");
+        assert!(matches!(refused(body), JsonError::Invalid { .. }), "{body:?}");
     }
 }
 
 #[test]
 fn error_reports_its_offset() {
-    assert_eq!(refused(b"[1, 2, x]"), Fault::Invalid { at: 7, what: "expected a value" });
-    assert_eq!(refused(b"{\"a\": 01}"), Fault::Invalid { at: 6, what: "a number with a leading zero" });
+    assert_eq!(refused(b"[1, 2, x]"), JsonError::Invalid { at: 7, what: "expected a value" });
+    assert_eq!(refused(b"{\"a\": 01}"), JsonError::Invalid { at: 6, what: "a number with a leading zero" });
 }
 
 /// A stored message must not produce a response that common parsers reject.
@@ -177,7 +177,7 @@ proptest! {
     #[test]
     fn validity_matches_another_parser(text in "[\\[\\]{}:,\"\\\\0-9eE+. ntrufalse\\-a-]{0,24}") {
         let theirs = serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok();
-        let ours = !matches!(split(text.as_bytes()), Err(Fault::Invalid { .. }));
+        let ours = !matches!(split(text.as_bytes()), Err(JsonError::Invalid { .. }));
         prop_assert_eq!(ours, theirs, "{:?}", text);
     }
 

@@ -54,7 +54,7 @@ pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, bo
     match (&head.method, id) {
         (&Method::GET | &Method::HEAD, None) => {
             let ids = app.service.chunk_ids(&path, incarnation).await??;
-            let reservation = app.answers.wait(size_of_val(&ids[..]) as u64, auth::client_id(head)).await;
+            let reservation = app.response_budget.wait(size_of_val(&ids[..]) as u64, auth::client_id(head)).await;
             Ok(binary(reservation.ok_or_else(out_of_memory)?.around(ids.concat().into())))
         }
         (&Method::GET | &Method::HEAD, Some(id)) => read(app, (&path, incarnation), id, head).await,
@@ -85,7 +85,7 @@ async fn read(
 ) -> Result<Response, Error> {
     let missing = || Error::new(Code::SnapshotNotFound, "the stream has no chunk with this ID");
     let (holder, part) = app.service.find_chunk(path, incarnation, id).await??.ok_or_else(missing)?;
-    let reservation = app.answers.wait(part.length, auth::client_id(head)).await.ok_or_else(out_of_memory)?;
+    let reservation = app.response_budget.wait(part.length, auth::client_id(head)).await.ok_or_else(out_of_memory)?;
     let bytes = app.service.read_whole_part(&holder, part).await?.ok_or_else(missing)?;
     if head.method == Method::HEAD && id_of(&bytes).await? != id {
         return Err(Error::new(Code::StoredBytesDamaged, "the chunk does not match its ID"));

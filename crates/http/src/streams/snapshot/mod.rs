@@ -43,7 +43,7 @@ pub(crate) async fn check_boundary<S: Service>(
     offset: Offset,
 ) -> Result<(), Error> {
     let Ok(head) = app.service.head(path).await? else { return Ok(()) };
-    if !highwater_node::json::is_json(&head.content_type) {
+    if !highwater_node::api::json::is_json(&head.content_type) {
         return Ok(());
     }
     let (path, from) = (path.to_owned(), ReadFrom::At(offset));

@@ -52,7 +52,7 @@ impl PublishHead {
 
 /// Rejects producer headers. A snapshot is identified by its offset and digest.
 fn no_producer(headers: &HeaderMap) -> Result<(), Error> {
-    if fields::names_producer(headers) {
+    if fields::has_producer_headers(headers) {
         return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed on snapshot requests"));
     }
     Ok(())

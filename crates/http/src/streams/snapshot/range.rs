@@ -5,7 +5,7 @@ use std::ops::Range;
 
 /// A resolved range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Ranged {
+pub(crate) enum ResolvedRange {
     /// The entire body, with status 200.
     Whole,
     /// A non-empty byte range, with status 206.
@@ -18,17 +18,17 @@ pub(crate) enum Ranged {
 /// all give the whole snapshot.
 ///
 /// Source: RFC 9110 section 14.
-pub(crate) fn resolve(headers: &HeaderMap, total: u64) -> Ranged {
+pub(crate) fn resolve(headers: &HeaderMap, total: u64) -> ResolvedRange {
     let mut fields = headers.get_all(header::RANGE).iter();
-    let (Some(field), None) = (fields.next(), fields.next()) else { return Ranged::Whole };
+    let (Some(field), None) = (fields.next(), fields.next()) else { return ResolvedRange::Whole };
     if headers.contains_key(header::IF_RANGE) {
-        return Ranged::Whole;
+        return ResolvedRange::Whole;
     }
-    field.to_str().ok().and_then(|value| parse(value, total)).unwrap_or(Ranged::Whole)
+    field.to_str().ok().and_then(|value| parse(value, total)).unwrap_or(ResolvedRange::Whole)
 }
 
 /// Returns `None` if `value` is not such a range.
-fn parse(value: &str, total: u64) -> Option<Ranged> {
+fn parse(value: &str, total: u64) -> Option<ResolvedRange> {
     let (unit, range) = value.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return None;
@@ -39,7 +39,7 @@ fn parse(value: &str, total: u64) -> Option<Ranged> {
             let count = position(last)?;
             // A 206 cannot describe an empty range.
             if total == 0 && count > 0 {
-                return Some(Ranged::Whole);
+                return Some(ResolvedRange::Whole);
             }
             total - count.min(total)..total
         }
@@ -52,7 +52,7 @@ fn parse(value: &str, total: u64) -> Option<Ranged> {
             first..total.min(last.saturating_add(1))
         }
     };
-    Some(if range.is_empty() { Ranged::Unsatisfiable } else { Ranged::Part(range) })
+    Some(if range.is_empty() { ResolvedRange::Unsatisfiable } else { ResolvedRange::Part(range) })
 }
 
 fn position(text: &str) -> Option<u64> {
@@ -67,15 +67,15 @@ mod tests {
     use proptest::prelude::*;
     use ursula_headers::range::{ByteRange, ContentRange};
 
-    fn published(value: &str, total: u64) -> Ranged {
+    fn published(value: &str, total: u64) -> ResolvedRange {
         match ByteRange::parse([("range", value.as_bytes())]).and_then(|range| range.resolve(total)) {
-            None => Ranged::Whole,
-            Some(ContentRange::Unsatisfied { .. }) => Ranged::Unsatisfiable,
-            Some(ContentRange::Partial(span)) => Ranged::Part(span.first()..span.last() + 1),
+            None => ResolvedRange::Whole,
+            Some(ContentRange::Unsatisfied { .. }) => ResolvedRange::Unsatisfiable,
+            Some(ContentRange::Partial(span)) => ResolvedRange::Part(span.first()..span.last() + 1),
         }
     }
 
-    fn ours(value: &str, total: u64) -> Ranged {
+    fn ours(value: &str, total: u64) -> ResolvedRange {
         let mut headers = HeaderMap::new();
         headers.insert(header::RANGE, HeaderValue::try_from(value).expect("visible"));
         resolve(&headers, total)
@@ -113,10 +113,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-1"));
         headers.insert(header::IF_RANGE, HeaderValue::from_static("\"x\""));
-        assert_eq!(resolve(&headers, 10), Ranged::Whole);
+        assert_eq!(resolve(&headers, 10), ResolvedRange::Whole);
         headers.remove(header::IF_RANGE);
         headers.append(header::RANGE, HeaderValue::from_static("bytes=0-1"));
-        assert_eq!(resolve(&headers, 10), Ranged::Whole, "two fields are several ranges");
+        assert_eq!(resolve(&headers, 10), ResolvedRange::Whole, "two fields are several ranges");
     }
 
     proptest! {

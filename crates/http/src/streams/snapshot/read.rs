@@ -1,7 +1,7 @@
 //! GET and HEAD of a snapshot.
 
 use super::offset;
-use super::range::{Ranged, resolve};
+use super::range::{ResolvedRange, resolve};
 use super::transfer::Transfer;
 use crate::auth;
 use crate::core::headers::set;
@@ -59,12 +59,12 @@ pub(crate) async fn answer<S: Service>(
     }
     let total = scope.length;
     let (status, range) = match resolve(&head.headers, total) {
-        Ranged::Whole => (StatusCode::OK, 0..total),
-        Ranged::Part(range) => {
+        ResolvedRange::Whole => (StatusCode::OK, 0..total),
+        ResolvedRange::Part(range) => {
             set(&mut headers, header::CONTENT_RANGE, format_args!("bytes {}-{}/{total}", range.start, range.end - 1));
             (StatusCode::PARTIAL_CONTENT, range)
         }
-        Ranged::Unsatisfiable => {
+        ResolvedRange::Unsatisfiable => {
             return Err(Error::new(
                 Code::RangeNotSatisfiable,
                 format!("the range is outside the snapshot, which has {total} bytes"),

@@ -73,7 +73,7 @@ impl<S: Service> Transfer<S> {
         let (app, path, client) = (self.app.clone(), self.path.clone(), self.client);
         Box::pin(async move {
             let bytes = range.end - range.start;
-            let reservation = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
+            let reservation = app.response_budget.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
             match app.service.read_part(&path, object, range).await {
                 Ok(Some(bytes)) if !bytes.is_empty() => Ok(reservation.around(bytes)),
                 Ok(_) => Err(Aborted::Replaced),
@@ -85,7 +85,7 @@ impl<S: Service> Transfer<S> {
         })
     }
 
-    fn took(&mut self, bytes: u64) {
+    fn advance(&mut self, bytes: u64) {
         self.left -= bytes;
         if let Some((_, range)) = self.parts.last_mut() {
             range.start += bytes;
@@ -119,7 +119,7 @@ impl<S: Service> HttpBody for Transfer<S> {
                 Poll::Pending
             }
             Poll::Ready(Ok(bytes)) => {
-                this.took(bytes.len() as u64);
+                this.advance(bytes.len() as u64);
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
             Poll::Ready(Err(cut)) => {

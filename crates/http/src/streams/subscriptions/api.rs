@@ -22,7 +22,7 @@ use axum::response::{IntoResponse, Response};
 use highwater_base::Offset;
 use highwater_control::Scope;
 use highwater_node::ReadRequest;
-use highwater_node::json::is_json;
+use highwater_node::api::json::is_json;
 use highwater_stream::subscription::{Action, Command, Owner, Rejection, Reply, Subscription, Target};
 use highwater_stream::tail::{Change, Position};
 use highwater_stream::{ReadFrom, StreamRejection};
@@ -105,7 +105,7 @@ impl Call<'_> {
     }
 
     /// Proposes an action if `check` accepts the subscription.
-    async fn act(
+    async fn propose_checked(
         &self,
         action: Action,
         check: impl FnOnce(&Subscription) -> Result<(), Error>,
@@ -205,7 +205,7 @@ impl Call<'_> {
             |error: Error| Error::new(Code::OutcomeUnknown, format!("repeat the request: {}", error.message()));
         app.observe_all().await.map_err(unfinished)?;
         if created && app.with(self.id, |found| Ok(found.overflowed))? {
-            self.act(Action::Delete, |found| self.permit(&[Scope::Create], found)).await?;
+            self.propose_checked(Action::Delete, |found| self.permit(&[Scope::Create], found)).await?;
             let message =
                 "the pattern matches more streams than one subscription, the account or the server can still link";
             return Err(Error::new(Code::LimitReached, message));
@@ -245,7 +245,7 @@ impl Call<'_> {
     }
 
     async fn delete(&self) -> Result<Response, Error> {
-        match self.act(Action::Delete, |found| self.permit(&[Scope::Delete], found)).await {
+        match self.propose_checked(Action::Delete, |found| self.permit(&[Scope::Delete], found)).await {
             Err(error) if error.code() != Code::SubscriptionNotFound => Err(error),
             _ => Ok(StatusCode::NO_CONTENT.into_response()),
         }
@@ -262,13 +262,13 @@ impl Call<'_> {
         self.app.observe_all().await?;
         let owner = self.owner()?;
         self.app.update_limits(owner.account.as_deref()).await?;
-        self.act(Action::Link(owner, streams), check).await?;
+        self.propose_checked(Action::Link(owner, streams), check).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
     async fn unlink(&self, encoded: &str) -> Result<Response, Error> {
         let path = wire::stream_path(&path::decode(encoded).unwrap_or_default())?;
-        self.act(Action::Unlink(path), |found| self.permit(&[Scope::Create], found)).await?;
+        self.propose_checked(Action::Unlink(path), |found| self.permit(&[Scope::Create], found)).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
@@ -283,7 +283,7 @@ impl Call<'_> {
         };
         let (lease_ms, claim) = (self.app.with(self.id, check)?, Action::Claim(wire::text("worker", request.worker)?));
         let (observed, at) = (self.observe().await, self.app.context.service.wall());
-        let claimed = self.act(claim, |found| check(found).and_then(|_| Ok(found.check_claim(at)?))).await;
+        let claimed = self.propose_checked(claim, |found| check(found).and_then(|_| Ok(found.check_claim(at)?))).await;
         let Reply::Wake { wake, generation, streams } = unless_stale(claimed, observed)? else {
             return Err(Rejection::NoPendingWork.into());
         };
@@ -368,7 +368,7 @@ impl Call<'_> {
             self.authority_of(holder, found)?;
             self.app.check_owner(found)
         };
-        let next_wake = unless_stale(self.act(action, check).await, observed)? == Reply::Acked(true);
+        let next_wake = unless_stale(self.propose_checked(action, check).await, observed)? == Reply::Acked(true);
         Ok(if release {
             StatusCode::NO_CONTENT.into_response()
         } else {

@@ -4,7 +4,7 @@
 use crate::error::{Code, Error};
 use bytes::Bytes;
 use highwater_base::Offset;
-use highwater_node::json::BOUNDARY;
+use highwater_node::api::json::BOUNDARY;
 use highwater_node::{Handle, ReadRequest, SnapshotHasher, Unavailable};
 use highwater_stream::subscription::{Command, Entry, Registry, Rejection, Reply};
 use highwater_stream::{

@@ -1,11 +1,11 @@
 //! Tests of the shared SSE event buffer.
 
-use super::super::encode::Form;
+use super::super::encode::EventFormat;
 use super::*;
 use proptest::prelude::*;
 
 fn clean() -> Encoder {
-    Encoder::new(Form::Text)
+    Encoder::new(EventFormat::Text)
 }
 
 /// An encoder that holds the beginning of a character.
@@ -36,12 +36,12 @@ fn buffer() -> EventBuffer {
 fn next(buffer: &mut EventBuffer, position: &mut Option<Position>) -> Option<u64> {
     let Some(Position::Before(number)) = *position else { panic!("{position:?}") };
     match buffer.take(number) {
-        Found::Event(event) => {
+        NextEvent::Event(event) => {
             *position = Some(Position::Before(number + 1));
             Some(event.next.0)
         }
-        Found::Nothing => None,
-        Found::Lost => {
+        NextEvent::Nothing => None,
+        NextEvent::Lost => {
             *position = None;
             None
         }
@@ -82,19 +82,19 @@ fn reader_at_another_position_reads_alone() {
 #[test]
 fn buffer_is_wanted_while_a_reader_waits() {
     let mut buffer = buffer();
-    assert!(!buffer.is_wanted());
+    assert!(!buffer.has_waiting_readers());
     let mut one = buffer.register(Offset(0), &clean());
-    assert!(buffer.is_wanted());
+    assert!(buffer.has_waiting_readers());
     buffer.push(event(0, 5, 10));
-    assert!(!buffer.is_wanted(), "it has yet to take what is there");
+    assert!(!buffer.has_waiting_readers(), "it has yet to take what is there");
     assert_eq!(next(&mut buffer, &mut one), Some(5));
-    assert!(buffer.is_wanted());
+    assert!(buffer.has_waiting_readers());
     buffer.leave(one.expect("registered"));
-    assert!(!buffer.is_wanted());
+    assert!(!buffer.has_waiting_readers());
     let ahead = buffer.register(Offset(6), &clean()).expect("registered");
-    assert!(buffer.is_wanted());
+    assert!(buffer.has_waiting_readers());
     buffer.leave(ahead);
-    assert!(!buffer.is_wanted());
+    assert!(!buffer.has_waiting_readers());
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn only_the_lagging_reader_is_dropped() {
         assert_eq!(slow, None, "its position is no longer buffered");
         // The bytes kept for that reader are dropped with the next event that all take.
         let back = buffer.register(Offset(200), &clean()).expect("it has caught up");
-        assert!(buffer.is_wanted());
+        assert!(buffer.has_waiting_readers());
         buffer.leave(back);
     }
 }
@@ -151,12 +151,12 @@ proptest! {
                     readers[who] = None;
                 }
                 (_, Some((Position::Before(number), position))) => match buffer.take(number) {
-                    Found::Event(event) => {
+                    NextEvent::Event(event) => {
                         prop_assert_eq!(event.start.0, position);
                         readers[who] = Some((Position::Before(number + 1), event.next.0));
                     }
-                    Found::Nothing => prop_assert_eq!(position, buffer.end.0),
-                    Found::Lost => readers[who] = None,
+                    NextEvent::Nothing => prop_assert_eq!(position, buffer.end.0),
+                    NextEvent::Lost => readers[who] = None,
                 },
                 _ => {}
             }

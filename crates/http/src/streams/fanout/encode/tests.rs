@@ -36,7 +36,7 @@ fn parse(stream: &[u8]) -> Vec<(String, Vec<u8>)> {
     events
 }
 
-fn encode(form: Form, chunks: &[&[u8]], closes: bool) -> Vec<Vec<u8>> {
+fn encode(form: EventFormat, chunks: &[&[u8]], closes: bool) -> Vec<Vec<u8>> {
     let mut encoder = Encoder::new(form);
     chunks
         .iter()
@@ -49,7 +49,7 @@ fn encode(form: Form, chunks: &[&[u8]], closes: bool) -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn data(form: Form, chunks: &[&[u8]], closes: bool) -> Vec<u8> {
+fn data(form: EventFormat, chunks: &[&[u8]], closes: bool) -> Vec<u8> {
     let events = parse(&encode(form, chunks, closes).concat());
     assert!(events.iter().all(|(kind, data)| kind == "data" && !data.is_empty()), "{events:?}");
     events.into_iter().flat_map(|(_, data)| data).collect()
@@ -62,15 +62,15 @@ fn unified(text: &[u8]) -> Vec<u8> {
 #[test]
 fn forms_follow_content_types() {
     for (content_type, form) in [
-        ("text/plain", Form::Text),
-        ("text/html; charset=utf-8", Form::Text),
-        ("application/json; charset=utf-8", Form::Json),
-        ("application/jsonl", Form::Base64),
-        ("application/octet-stream", Form::Base64),
-        ("image/svg+xml", Form::Base64),
-        ("textual", Form::Base64),
+        ("text/plain", EventFormat::Text),
+        ("text/html; charset=utf-8", EventFormat::Text),
+        ("application/json; charset=utf-8", EventFormat::Json),
+        ("application/jsonl", EventFormat::Base64),
+        ("application/octet-stream", EventFormat::Base64),
+        ("image/svg+xml", EventFormat::Base64),
+        ("textual", EventFormat::Base64),
     ] {
-        assert_eq!(Form::of(content_type), form, "{content_type}");
+        assert_eq!(EventFormat::of(content_type), form, "{content_type}");
     }
 }
 
@@ -84,13 +84,13 @@ fn text_is_sent_as_lines_without_extra_spaces() {
         (" a\n  b", "event: data\ndata:  a\ndata:   b\n\n"),
         ("a\n\nevent: control\ndata:{}", "event: data\ndata:a\ndata:\ndata:event: control\ndata:data:{}\n\n"),
     ] {
-        assert_eq!(String::from_utf8_lossy(&encode(Form::Text, &[text.as_bytes()], false)[0]), event, "{text:?}");
+        assert_eq!(String::from_utf8_lossy(&encode(EventFormat::Text, &[text.as_bytes()], false)[0]), event, "{text:?}");
     }
 }
 
 #[test]
 fn empty_chunk_gives_no_event() {
-    for form in [Form::Text, Form::Json, Form::Base64] {
+    for form in [EventFormat::Text, EventFormat::Json, EventFormat::Base64] {
         assert_eq!(encode(form, &[b""], false)[0], b"", "{form:?}");
         assert_eq!(encode(form, &[b""], true)[0], b"", "{form:?}");
     }
@@ -98,7 +98,7 @@ fn empty_chunk_gives_no_event() {
 
 #[test]
 fn json_is_sent_as_complete_arrays() {
-    let events = encode(Form::Json, &[b"1\n{\"a\":\" \\r\\n\"}\n"], false);
+    let events = encode(EventFormat::Json, &[b"1\n{\"a\":\" \\r\\n\"}\n"], false);
     assert_eq!(String::from_utf8_lossy(&events[0]), "event: data\ndata:[1,{\"a\":\" \\r\\n\"}]\n\n");
 }
 
@@ -113,7 +113,7 @@ fn binary_is_sent_as_padded_base64() {
         (&[0xfb, 0xff, 0xfe], "+//+"),
         (&[0], "AA=="),
     ] {
-        let events = encode(Form::Base64, &[bytes], false);
+        let events = encode(EventFormat::Base64, &[bytes], false);
         assert_eq!(String::from_utf8_lossy(&events[0]), format!("event: data\ndata:{text}\n\n"));
     }
 }
@@ -123,12 +123,12 @@ fn characters_are_not_split_between_events() {
     let text = "a\u{e9}\u{20ac}\u{1f600}z";
     for at in 0..=text.len() {
         let (first, second) = text.as_bytes().split_at(at);
-        for event in encode(Form::Text, &[first, second], false) {
+        for event in encode(EventFormat::Text, &[first, second], false) {
             assert!(String::from_utf8(event).is_ok(), "cut at {at}");
         }
-        assert_eq!(data(Form::Text, &[first, second], false), text.as_bytes(), "cut at {at}");
+        assert_eq!(data(EventFormat::Text, &[first, second], false), text.as_bytes(), "cut at {at}");
     }
-    let mut encoder = Encoder::new(Form::Text);
+    let mut encoder = Encoder::new(EventFormat::Text);
     let mut out = Vec::new();
     encoder.data("a\u{20ac}".as_bytes().split_last().expect("bytes").1, false, &mut out);
     assert_eq!((out.as_slice(), encoder.held()), (&b"event: data\ndata:a\n\n"[..], 2));
@@ -137,10 +137,10 @@ fn characters_are_not_split_between_events() {
 #[test]
 fn invalid_utf8_is_not_held_back() {
     for bytes in [&b"a\xff"[..], b"a\x80\x80\x80\x80", b"a\xc3(", b"a\xf8", b"\xe2\x28"] {
-        assert_eq!(data(Form::Text, &[bytes], false), bytes);
+        assert_eq!(data(EventFormat::Text, &[bytes], false), bytes);
     }
-    assert_eq!(data(Form::Text, &[b"a\xe2\x82"], true), b"a\xe2\x82", "no byte will follow");
-    assert_eq!(data(Form::Text, &[b"a\xe2", b"", b"\x82"], true), b"a\xe2\x82");
+    assert_eq!(data(EventFormat::Text, &[b"a\xe2\x82"], true), b"a\xe2\x82", "no byte will follow");
+    assert_eq!(data(EventFormat::Text, &[b"a\xe2", b"", b"\x82"], true), b"a\xe2\x82");
 }
 
 /// Guards against a failure seen in another server, which turned a CRLF into two line endings.
@@ -149,7 +149,7 @@ fn all_line_endings_are_preserved_as_lines() {
     let alphabet: [&[u8]; 4] = [b"\r", b"\n", b"x", b" "];
     for code in 0..4usize.pow(6) {
         let text: Vec<u8> = (0..6).flat_map(|index| alphabet[code / 4usize.pow(index) % 4]).copied().collect();
-        assert_eq!(data(Form::Text, &[&text], false), unified(&text), "{:?}", String::from_utf8_lossy(&text));
+        assert_eq!(data(EventFormat::Text, &[&text], false), unified(&text), "{:?}", String::from_utf8_lossy(&text));
     }
 }
 
@@ -178,13 +178,13 @@ proptest! {
         cuts.push(text.len());
         cuts.sort_unstable();
         let chunks: Vec<&[u8]> = cuts.windows(2).map(|pair| &text.as_bytes()[pair[0]..pair[1]]).collect();
-        prop_assert_eq!(data(Form::Text, &chunks, true), unified(text.as_bytes()));
+        prop_assert_eq!(data(EventFormat::Text, &chunks, true), unified(text.as_bytes()));
     }
 
     #[test]
     fn any_bytes_as_text_keep_their_bytes(bytes in prop::collection::vec(any::<u8>(), 0..60), at in 0..60usize) {
         let (first, second) = bytes.split_at(at.min(bytes.len()));
-        let lines: Vec<u8> = data(Form::Text, &[first, second], true);
+        let lines: Vec<u8> = data(EventFormat::Text, &[first, second], true);
         let wanted: Vec<u8> = {
             let mut wanted = Vec::new();
             for (index, byte) in bytes.iter().enumerate() {

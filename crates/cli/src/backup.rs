@@ -14,7 +14,7 @@ use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
 use highwater_host::snapshot::Snapshot;
 use highwater_host::{Host, Secrets};
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Local, Source, Verified};
-use highwater_node::cluster_file::ClusterFile;
+use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::{ColdOptions, Config, Handle, Node, OpenError};
 use serde_json::json;
 use std::collections::BTreeSet;

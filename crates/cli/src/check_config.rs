@@ -4,35 +4,35 @@ use crate::arguments::ServeArguments;
 use crate::config::PdsSettings;
 use crate::exit;
 use crate::output;
-use crate::serve::{self, Planned};
+use crate::serve::{self, PlannedListener};
 use anyhow::{Context as _, Result};
 use highwater_base::Clock as _;
 use highwater_disk::{OsDisk, SystemClock};
 use highwater_http::Tls;
 use highwater_node::ColdOptions;
-use highwater_node::cold::probe;
+use highwater_node::offload::probe;
 use highwater_pds::names::Zone;
 use serde::Serialize;
 use std::path::Path;
 
 /// The report.
 #[derive(Serialize)]
-struct Found {
+struct Report {
     data: String,
     data_exists: bool,
     /// Warnings, and conditions that would prevent a start right now.
     notes: Vec<String>,
-    listeners: Vec<FoundListener>,
+    listeners: Vec<ListenerReport>,
     /// Where the object store is, if one is set.
     object_store: Option<String>,
     /// The cluster that it belongs to; absent until a server used it.
     object_store_cluster: Option<String>,
     /// The PDS, if it is configured.
-    pds: Option<FoundPds>,
+    pds: Option<PdsReport>,
 }
 
 #[derive(Serialize)]
-struct FoundPds {
+struct PdsReport {
     /// `None` if no zone is set and there is no local-only listener.
     zone: Option<String>,
     url: Option<String>,
@@ -40,7 +40,7 @@ struct FoundPds {
 }
 
 #[derive(Serialize)]
-struct FoundListener {
+struct ListenerReport {
     address: String,
     tls: bool,
     streams: bool,
@@ -48,11 +48,11 @@ struct FoundListener {
     xrpc: bool,
     keys_required: bool,
     proxies: Vec<String>,
-    certificate: Option<FoundCertificate>,
+    certificate: Option<CertificateReport>,
 }
 
 #[derive(Serialize)]
-struct FoundCertificate {
+struct CertificateReport {
     file: String,
     /// `None`, like the times, if the certificate cannot be parsed.
     state: Option<&'static str>,
@@ -93,23 +93,23 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     if !data_exists {
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
-    let found = Found {
+    let report = Report {
         data: config.data.display().to_string(),
         data_exists,
         notes,
-        listeners: planned.iter().map(found_listener).collect(),
+        listeners: planned.iter().map(listener_report).collect(),
         object_store: config.cold.as_ref().map(|cold| cold.store.0.place()),
         object_store_cluster: cluster,
-        pds: pds.map(|pds| found_pds(&pds, &planned)),
+        pds: pds.map(|pds| pds_report(&pds, &planned)),
     };
-    warn(&found);
-    if json { output::json(&found) } else { print(&found) }
+    warn(&report);
+    if json { output::json(&report) } else { print(&report) }
 }
 
 /// Prints warnings. An invalid certificate does not stop the server, so otherwise only clients would notice.
-fn warn(found: &Found) {
-    found.notes.iter().for_each(|note| eprintln!("highwater: {note}"));
-    for FoundCertificate { file, state, until, .. } in found.listeners.iter().filter_map(|l| l.certificate.as_ref()) {
+fn warn(report: &Report) {
+    report.notes.iter().for_each(|note| eprintln!("highwater: {note}"));
+    for CertificateReport { file, state, until, .. } in report.listeners.iter().filter_map(|l| l.certificate.as_ref()) {
         let until = until.as_deref().unwrap_or_default();
         match *state {
             Some("expired") => {
@@ -124,9 +124,9 @@ fn warn(found: &Found) {
     }
 }
 
-fn found_certificate(tls: &Tls) -> FoundCertificate {
+fn certificate_report(tls: &Tls) -> CertificateReport {
     let (validity, now) = (tls.validity(), SystemClock::new().wall());
-    FoundCertificate {
+    CertificateReport {
         file: tls.certificate().display().to_string(),
         state: validity.map(|validity| validity.at(now).name()),
         from_ms: validity.map(|validity| validity.from.0),
@@ -140,17 +140,17 @@ fn owner_of(cold: &ColdOptions, data: &Path) -> Result<Option<String>> {
     probe(cold, &OsDisk::new(), data).map_err(anyhow::Error::msg)
 }
 
-fn found_pds(pds: &PdsSettings, planned: &[Planned]) -> FoundPds {
+fn pds_report(pds: &PdsSettings, planned: &[PlannedListener]) -> PdsReport {
     let zone = pds.zone_at(serve::local(planned));
-    FoundPds {
+    PdsReport {
         url: pds.url_public.clone().or_else(|| zone.as_ref().map(Zone::endpoint)),
         zone: zone.map(|zone| zone.to_string()),
         relays: pds.relays.clone(),
     }
 }
 
-fn found_listener(planned: &Planned) -> FoundListener {
-    FoundListener {
+fn listener_report(planned: &PlannedListener) -> ListenerReport {
+    ListenerReport {
         address: planned.address.to_string(),
         tls: planned.tls.is_some(),
         streams: planned.settings.services.streams,
@@ -158,19 +158,19 @@ fn found_listener(planned: &Planned) -> FoundListener {
         xrpc: planned.settings.services.xrpc,
         keys_required: !planned.is_open(),
         proxies: planned.settings.proxies.iter().map(ToString::to_string).collect(),
-        certificate: planned.tls.as_ref().map(found_certificate),
+        certificate: planned.tls.as_ref().map(certificate_report),
     }
 }
 
-fn print(found: &Found) -> Result<()> {
-    let there = if found.data_exists { "exists" } else { "created at the first start" };
-    let mut rows = vec![("data", format!("{} ({there})", found.data))];
-    for listener in &found.listeners {
+fn print(report: &Report) -> Result<()> {
+    let there = if report.data_exists { "exists" } else { "created at the first start" };
+    let mut rows = vec![("data", format!("{} ({there})", report.data))];
+    for listener in &report.listeners {
         let services = [("streams", listener.streams), ("admin", listener.admin), ("xrpc", listener.xrpc)];
         let services: Vec<_> = services.into_iter().filter(|(_, served)| *served).map(|(name, _)| name).collect();
         let scheme = if listener.tls { "https" } else { "http" };
         // The directory is not opened, so whether it holds keys is not known.
-        let keys = match (listener.keys_required, found.data_exists) {
+        let keys = match (listener.keys_required, report.data_exists) {
             (true, _) => "API key required",
             (false, false) => "local only; open until the first API key is created",
             (false, true) => "local only; API key required if any exist (not checked)",
@@ -179,19 +179,19 @@ fn print(found: &Found) -> Result<()> {
         if !listener.proxies.is_empty() {
             rows.push(("proxies", listener.proxies.join(", ")));
         }
-        if let Some(FoundCertificate { file, until: Some(until), .. }) = &listener.certificate {
+        if let Some(CertificateReport { file, until: Some(until), .. }) = &listener.certificate {
             rows.push(("certificate", format!("{file}, until {until}")));
         }
     }
-    if let Some(FoundPds { zone, url, relays }) = &found.pds {
+    if let Some(PdsReport { zone, url, relays }) = &report.pds {
         let named = zone.as_deref().zip(url.as_deref()).map(|(zone, url)| format!("{zone}  at {url}"));
         rows.push(("zone", named.unwrap_or_else(|| "none: pds.zone is not set, so no accounts are served".to_owned())));
         if !relays.is_empty() {
             rows.push(("relays", relays.join(", ")));
         }
     }
-    if let Some(location) = &found.object_store {
-        let whose = found.object_store_cluster.as_deref().unwrap_or("no cluster yet");
+    if let Some(location) = &report.object_store {
+        let whose = report.object_store_cluster.as_deref().unwrap_or("no cluster yet");
         rows.push(("object store", format!("{location}  of {whose}")));
     }
     output::table(&rows)

@@ -5,7 +5,7 @@ mod listeners;
 mod pds;
 
 pub use listeners::{ListenerSettings, TlsFiles};
-pub use pds::{PdsSettings, sealer};
+pub use pds::{PdsSettings, load_cipher};
 
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};
@@ -385,19 +385,19 @@ fn read_file(table: &toml::Table) -> Result<FileContent> {
             let inside = value.as_table().context("pds must be a table: write [pds], followed by its settings")?;
             for (name, value) in inside {
                 let name = format!("{TABLE_PDS}{name}");
-                values.insert(known(&name)?.name, value_text(&name, value)?);
+                values.insert(find_key(&name)?.name, value_text(&name, value)?);
             }
             continue;
         }
         if name == "listener" {
             bail!("the configuration file has [listener]: write [[listener]], with double brackets");
         }
-        values.insert(known(name)?.name, value_text(name, value)?);
+        values.insert(find_key(name)?.name, value_text(name, value)?);
     }
     Ok((values, tables))
 }
 
-fn known(name: &str) -> Result<&'static Key> {
+fn find_key(name: &str) -> Result<&'static Key> {
     keys().find(|key| key.name == name).with_context(|| {
         let known = keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
         format!("unknown setting {name} in the configuration file; the settings are {known}, and [[listener]]")

@@ -8,7 +8,7 @@ use crate::serve;
 use anyhow::Result;
 use highwater_disk::{OsDisk, SystemRandom};
 use highwater_host::layout::Paths;
-use highwater_node::restored::{self, Marked, RestoredError};
+use highwater_node::data_dir::restore_marker::{self, Marked, RestoredError};
 use serde::Serialize;
 
 /// What `--json` prints.
@@ -36,10 +36,10 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         pds: None,
     };
     let mut report = if arguments.moved {
-        let cluster = restored::moved(&disk, data).map_err(of)?;
+        let cluster = restore_marker::moved(&disk, data).map_err(of)?;
         report(cluster.cluster_id, cluster.groups, false, false)
     } else {
-        let Marked { cluster_id, groups, again } = restored::mark(&disk, data, &mut SystemRandom).map_err(of)?;
+        let Marked { cluster_id, groups, again } = restore_marker::mark(&disk, data, &mut SystemRandom).map_err(of)?;
         report(cluster_id, groups, !serve::data::is_member(data), again)
     };
     let accounts = data.join(serve::pds::DIRECTORY);

@@ -6,7 +6,7 @@ use crate::manage::Server;
 use crate::manage::arguments::Target;
 use anyhow::Result;
 use highwater_client::Verb;
-use highwater_node::cluster::{ClusterStatus, NodeState};
+use highwater_node::handle::cluster::{ClusterStatus, NodeState};
 use serde_json::json;
 use std::time::Duration;
 

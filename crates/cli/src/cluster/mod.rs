@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 use arguments::{Addresses, ClusterCommand, NewNode};
 use highwater_client::{Nodes, Verb};
 use highwater_disk::OsDisk;
-use highwater_node::member::Invitation;
+use highwater_node::data_dir::member::Invitation;
 use highwater_node::open;
 use serde::Serialize;
 use serde_json::json;

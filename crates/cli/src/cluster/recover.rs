@@ -8,7 +8,7 @@ use crate::output::{self, Progress};
 use crate::serve;
 use anyhow::{Context as _, Result};
 use highwater_disk::{Disk, OsDisk, SystemRandom};
-use highwater_node::cluster::recover::{Plan, Relisted, Skipped, Source};
+use highwater_node::disaster_recovery::{Plan, Relisted, Skipped, Source};
 use highwater_node::divergent;
 use serde_json::json;
 use std::path::Path;

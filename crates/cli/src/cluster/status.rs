@@ -5,7 +5,7 @@ use crate::manage::{Server, columns, text};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_http::problems::cluster::{logs, members, problem, spool_name, warnings};
-use highwater_node::cluster::{ClusterStatus, NodeStatus};
+use highwater_node::handle::cluster::{ClusterStatus, NodeStatus};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(file: &str, words: &[&str]) {
+    fn assert_rejected(file: &str, words: &[&str]) {
         let error = format!("{:#}", listeners(file).expect_err(file));
         assert!(words.iter().all(|word| error.contains(word)), "{file}: {error}");
     }
@@ -200,19 +200,19 @@ mod tests {
 
     #[test]
     fn listener_error_names_the_listener() {
-        refused("tls_key = \"k\"", &["without tls_certificate"]);
-        refused("tls_certificate = \"k\"", &["without tls_key"]);
-        refused("behind_proxy = \"proxy.example.com\"", &["behind_proxy", "proxy.example.com", "10.0.0.0/8"]);
-        refused("behind_proxy = \"0.0.0.0/0\"", &["behind_proxy", "every address", "the proxy's address"]);
-        refused("behind_proxy = [\"10.0.0.1\", \"::/0\"]", &["behind_proxy", "::/0"]);
-        refused("public_url = \"streams.example.com\"", &["public_url", "https://"]);
-        refused("cors_origins = \"*\"", &["cors_origins", "wildcard"]);
-        refused("cors_origins = \"https://a.example.com/path\"", &["no path"]);
-        refused("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
-        refused("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);
-        refused("[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]", &["console", "streams, admin and xrpc"]);
-        refused("[[listener]]\naddress = \"a:1\"\nservices = []", &["services is empty"]);
-        refused(
+        assert_rejected("tls_key = \"k\"", &["without tls_certificate"]);
+        assert_rejected("tls_certificate = \"k\"", &["without tls_key"]);
+        assert_rejected("behind_proxy = \"proxy.example.com\"", &["behind_proxy", "proxy.example.com", "10.0.0.0/8"]);
+        assert_rejected("behind_proxy = \"0.0.0.0/0\"", &["behind_proxy", "every address", "the proxy's address"]);
+        assert_rejected("behind_proxy = [\"10.0.0.1\", \"::/0\"]", &["behind_proxy", "::/0"]);
+        assert_rejected("public_url = \"streams.example.com\"", &["public_url", "https://"]);
+        assert_rejected("cors_origins = \"*\"", &["cors_origins", "wildcard"]);
+        assert_rejected("cors_origins = \"https://a.example.com/path\"", &["no path"]);
+        assert_rejected("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
+        assert_rejected("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);
+        assert_rejected("[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]", &["console", "streams, admin and xrpc"]);
+        assert_rejected("[[listener]]\naddress = \"a:1\"\nservices = []", &["services is empty"]);
+        assert_rejected(
             "listen = \"127.0.0.1:1\"\n[[listener]]\naddress = \"a:1\"",
             &["listen is set by the file", "[[listener]]"],
         );

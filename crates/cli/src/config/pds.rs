@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Reads the key that encrypts the signing keys, from the file that `pds.encryption_file` names.
-pub fn sealer(path: &Path) -> Result<Arc<dyn SecretCipher>> {
+pub fn load_cipher(path: &Path) -> Result<Arc<dyn SecretCipher>> {
     let key = KeyFile::read(&OsDisk::new(), path).context("pds.encryption_file")?;
     Ok(Arc::new(key))
 }
@@ -224,7 +224,7 @@ impl PdsSettings {
             }
         }
         if let Some(path) = &self.encryption_file {
-            sealer(path)?;
+            load_cipher(path)?;
         }
         let folder = |path: &Path| path.parent().filter(|parent| !parent.as_os_str().is_empty()).map(Path::to_path_buf);
         if let Some(path) = &self.witness_path
@@ -313,12 +313,12 @@ impl Settings {
             witness_path: path("pds.witness_path"),
             services: self.pds_services()?,
             relays: self.pds_relays()?,
-            check_on_boot: self.truth("pds.check_on_boot")?,
+            check_on_boot: self.boolean("pds.check_on_boot")?,
             account_limit: match self.number("pds.account_limit")? {
                 0 => bail!("pds.account_limit = 0: it must be at least 1; relays allow 100 by default"),
                 limit => limit,
             },
-            rates: if self.truth("pds.rate_limits")? {
+            rates: if self.boolean("pds.rate_limits")? {
                 const RATES: [&str; 4] =
                     ["pds.requests_per_5_min", "pds.points_per_hour", "pds.points_per_day", "pds.sessions_per_5_min"];
                 let mut rates = [0; 4];
@@ -337,10 +337,10 @@ impl Settings {
         if let Some(url) = settings.url_public.as_ref().filter(|url| url.starts_with("http://") && !local) {
             bail!("pds.public_url = {url:?} must use https:// unless the zone is localhost");
         }
-        Ok(self.truth("pds.enabled")?.then_some(settings))
+        Ok(self.boolean("pds.enabled")?.then_some(settings))
     }
 
-    fn truth(&self, name: &str) -> Result<bool> {
+    fn boolean(&self, name: &str) -> Result<bool> {
         let text = self.text(name);
         text.parse().ok().with_context(|| format!("{name} = {text:?} is neither true nor false"))
     }
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(file: &str, words: &[&str]) {
+    fn assert_rejected(file: &str, words: &[&str]) {
         let error = format!("{:#}", pds(file).expect_err(file));
         assert!(words.iter().all(|word| error.contains(word)), "{file}: {error}");
     }
@@ -516,16 +516,16 @@ mod tests {
         for zone in
             ["pds", "pds.example.com:443", "https://pds.example.com", "127.0.0.1", "pds_.example.com", "localhost"]
         {
-            refused(&format!("[pds]\nzone = {zone:?}"), &["pds.zone", zone, "two labels"]);
+            assert_rejected(&format!("[pds]\nzone = {zone:?}"), &["pds.zone", zone, "two labels"]);
         }
-        refused("[pds]\npublic_url = \"pds.example.com\"", &["pds.public_url", "https://"]);
-        refused(
+        assert_rejected("[pds]\npublic_url = \"pds.example.com\"", &["pds.public_url", "https://"]);
+        assert_rejected(
             "[pds]\nzone = \"a.example\"\npublic_url = \"http://a.example\"",
             &["pds.public_url", "must use https://"],
         );
-        refused("[pds]\nrelays = \"bsky.network\"", &["pds.relays", "https://bsky.network"]);
-        refused("[pds]\nrelays = \"https://a.example/xrpc\"", &["pds.relays"]);
-        refused("[pds]\nannounce = \"never\"", &["pds.announce", "on-first-write"]);
+        assert_rejected("[pds]\nrelays = \"bsky.network\"", &["pds.relays", "https://bsky.network"]);
+        assert_rejected("[pds]\nrelays = \"https://a.example/xrpc\"", &["pds.relays"]);
+        assert_rejected("[pds]\nannounce = \"never\"", &["pds.announce", "on-first-write"]);
         for name in [
             "appview_url",
             "appview_did",
@@ -536,23 +536,23 @@ mod tests {
             "proxy_bytes_max",
             "lexicons",
         ] {
-            refused(&format!("[pds]\n{name} = \"0\""), &[name]);
+            assert_rejected(&format!("[pds]\n{name} = \"0\""), &[name]);
         }
-        refused("[pds]\nevents_hours = 0", &["pds.events_hours"]);
-        refused("[pds]\nevents_bytes_max = 1", &["pds.events_bytes_max", "64 MiB"]);
-        refused("[pds]\nblob_bytes_max = 2000000000", &["pds.blob_bytes_max", "1 GiB"]);
-        refused("[pds]\naccount_limit = -1", &["pds.account_limit", "whole number"]);
-        refused("[pds]\naccount_limit = 0", &["pds.account_limit", "at least 1"]);
+        assert_rejected("[pds]\nevents_hours = 0", &["pds.events_hours"]);
+        assert_rejected("[pds]\nevents_bytes_max = 1", &["pds.events_bytes_max", "64 MiB"]);
+        assert_rejected("[pds]\nblob_bytes_max = 2000000000", &["pds.blob_bytes_max", "1 GiB"]);
+        assert_rejected("[pds]\naccount_limit = -1", &["pds.account_limit", "whole number"]);
+        assert_rejected("[pds]\naccount_limit = 0", &["pds.account_limit", "at least 1"]);
         for contact in ["hello", "@example.com", "a@", "a b@example.com"] {
-            refused(&format!("[pds]\ncontact = {contact:?}"), &["pds.contact", "mail address"]);
+            assert_rejected(&format!("[pds]\ncontact = {contact:?}"), &["pds.contact", "mail address"]);
         }
         for rate in ["requests_per_5_min", "points_per_hour", "points_per_day", "sessions_per_5_min"] {
-            refused(&format!("[pds]\n{rate} = 0"), &[rate, "pds.rate_limits = false"]);
+            assert_rejected(&format!("[pds]\n{rate} = 0"), &[rate, "pds.rate_limits = false"]);
             assert!(pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(), "{rate} does not hold");
         }
-        refused("[pds]\nenabled = \"maybe\"", &["pds.enabled", "neither true nor false"]);
-        refused("[pds]\nzones = \"a.b\"", &["pds.zones", "pds.zone"]);
-        refused("pds = 1", &["[pds]"]);
+        assert_rejected("[pds]\nenabled = \"maybe\"", &["pds.enabled", "neither true nor false"]);
+        assert_rejected("[pds]\nzones = \"a.b\"", &["pds.zones", "pds.zone"]);
+        assert_rejected("pds = 1", &["[pds]"]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The text before the table.
-const ABOVE: &str = "\
+const PREAMBLE: &str = "\
 # Settings
 
 `highwater serve` takes each setting from the first of: a flag, an environment variable, the TOML file given with
@@ -17,7 +17,7 @@ Sizes and durations may have [units](cli.md#values).
 ";
 
 /// The text after the table.
-const BELOW: &str = "
+const POSTAMBLE: &str = "
 A configuration file:
 
 ```toml
@@ -89,13 +89,13 @@ fn path() -> PathBuf {
 
 #[test]
 fn the_page_of_settings_has_every_key_of_the_table() {
-    let mut page = format!("{ABOVE}| key | flag | variable | default | meaning |\n| --- | --- | --- | --- | --- |\n");
+    let mut page = format!("{PREAMBLE}| key | flag | variable | default | meaning |\n| --- | --- | --- | --- | --- |\n");
     for key in keys() {
         let (name, flag, variable, default, help) = (key.name, key.flag(), key.variable(), key.default, key.help);
         let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
         page.push_str(&format!("| `{name}` | `--{flag}` | `{variable}` | {default} | {help} |\n"));
     }
-    page.push_str(BELOW);
+    page.push_str(POSTAMBLE);
     if std::env::var_os("HIGHWATER_WRITE_DOCS").is_some() {
         fs::write(path(), &page).expect("the page can be written");
     }
@@ -106,7 +106,7 @@ fn the_page_of_settings_has_every_key_of_the_table() {
 /// The server must accept the example.
 #[test]
 fn the_example_on_the_page_has_no_unknown_keys() {
-    let examples = BELOW.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let examples = POSTAMBLE.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let resolve = |example: &str| {
         let table: toml::Table = example.parse().expect("TOML");
         super::Settings::resolve(&Default::default(), |_| None, Some(&table)).expect("known keys")

@@ -16,7 +16,7 @@ use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, bail, ensure};
 use arguments::{Action, LabArguments, LabCommand, Up};
 use control::State;
-use highwater_node::cluster::ClusterStatus;
+use highwater_node::handle::cluster::ClusterStatus;
 use layout::Node;
 use std::fs::{self, File};
 use std::path::Path;
@@ -79,13 +79,13 @@ fn form_cluster(dir: &Path) -> Result<()> {
     let (present, absent): (Vec<_>, Vec<_>) =
         states.iter().partition(|(node, state)| node.id == first.id || *state != State::Wiped);
     present.iter().try_for_each(|(node, _)| launch(dir, node.id))?;
-    if !first.data(dir).join(highwater_node::member::NAME).exists() {
+    if !first.data(dir).join(highwater_node::data_dir::member::NAME).exists() {
         ensure!(first.id == 1, "node {} is no longer a member of this lab. Use `highwater serve` for it", first.id);
         cluster::init(&status::server(first)?, &first.addresses(), None)?;
     }
     absent.iter().try_for_each(|(node, _)| start(dir, node.id))?;
     // Once a fault is injected, the cluster may never settle. That must not end the lab.
-    if let Err(error) = states.iter().try_for_each(|(node, _)| settle(node)) {
+    if let Err(error) = states.iter().try_for_each(|(node, _)| wait_until_stable(node)) {
         eprintln!("cannot confirm that the cluster is healthy: {error:#}");
     }
     println!("lab is ready: {}", Vec::from_iter(states.iter().map(|(node, _)| node.url())).join(","));
@@ -94,7 +94,7 @@ fn form_cluster(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn settle(node: &Node) -> Result<()> {
+fn wait_until_stable(node: &Node) -> Result<()> {
     wait(&format!("node {} to be ready", node.id), || Ok(status::readiness(node).filter(|ready| *ready)))?;
     let pending = |status: &ClusterStatus| {
         let moving = status.groups.iter().any(|group| group.leader.as_ref() != group.placement.first());

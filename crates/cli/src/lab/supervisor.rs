@@ -150,7 +150,7 @@ impl Supervisor {
             Some(process) if process.paused => State::Paused,
             Some(_) if self.network.cuts().iter().any(|(cut, _)| *cut == node.id) => State::Cut,
             Some(_) => State::Running,
-            None if node.data(&self.dir).join(highwater_node::cluster_file::NAME).exists() => State::Stopped,
+            None if node.data(&self.dir).join(highwater_node::data_dir::cluster_file::NAME).exists() => State::Stopped,
             None => State::Wiped,
         };
         self.nodes.iter().map(|node| (*node, state(node))).collect()

@@ -90,8 +90,8 @@ impl NewKey {
         let names = self.scopes.join(",");
         let scopes = Scopes::parse(&names).with_context(|| format!("--scopes {names} includes an unknown scope"))?;
         let mut random = SystemRandom;
-        let drawn = std::array::from_fn(|_| random.next_u64());
-        let credential = Credential::new(KeyId::new(random.next_u64()), drawn);
+        let secret_words = std::array::from_fn(|_| random.next_u64());
+        let credential = Credential::new(KeyId::new(random.next_u64()), secret_words);
         let request = CreateKey {
             id: credential.id,
             secret: credential.hash(),

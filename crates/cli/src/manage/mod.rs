@@ -20,7 +20,7 @@ pub use key::run as key;
 pub use plan::run as plan;
 
 /// How long to retry refused connections, so that a command can run right after the server is started.
-const STARTING_FOR: Duration = Duration::from_secs(10);
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
 /// Between two attempts to connect.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -62,7 +62,7 @@ impl Server {
             let answer = self.client.manage(verb, &url, request_id, text.as_deref().map(str::as_bytes));
             // Nothing was sent, so a retry is safe.
             let waits = matches!(&answer, Err(Unanswered { why: Why::Refused, .. }));
-            if !waits || begun.elapsed() > STARTING_FOR {
+            if !waits || begun.elapsed() > STARTUP_GRACE {
                 break answer;
             }
             std::thread::sleep(PAUSE);
@@ -107,7 +107,7 @@ fn no_response_error(verb: Verb, url: &str, Unanswered { why, said }: &Unanswere
             exit::with(Status::Wrong, format!("HIGHWATER_TOKEN_FILE = {file}: {said}; nothing was sent"))
         }
         Why::Refused => {
-            let waited_s = STARTING_FOR.as_secs();
+            let waited_s = STARTUP_GRACE.as_secs();
             let words =
                 format!("{url}: no response for {waited_s} s ({said}); nothing was sent; is the server running?");
             exit::with(Status::Later, words)

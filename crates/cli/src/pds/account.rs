@@ -1,6 +1,6 @@
 //! `highwater pds account`: administers the AT Protocol accounts of a running PDS.
 
-use super::arguments::{One, PdsAccountCommand};
+use super::arguments::{AccountArguments, PdsAccountCommand};
 use super::{identity, import};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
@@ -109,7 +109,7 @@ fn list(target: &Target) -> Result<()> {
     columns(&["HANDLE", "DID", "STATE", "POSITION", "ANNOUNCED", "REV"], &rows)
 }
 
-fn show(one: &One) -> Result<()> {
+fn show(one: &AccountArguments) -> Result<()> {
     let account = Server::new(&one.target)?.get(&account_path(&one.account))?;
     if one.target.json {
         return output::json(&account);
@@ -143,7 +143,7 @@ pub fn path(account: &str, what: &str) -> String {
     format!("{}/{what}", account_path(account))
 }
 
-fn change(one: &One, what: &str) -> Result<()> {
+fn change(one: &AccountArguments, what: &str) -> Result<()> {
     let account = Server::new(&one.target)?.change(Verb::Post, &path(&one.account, what), &json!({}))?;
     print_result(&account, &one.target)
 }
@@ -166,7 +166,7 @@ fn print_result(account: &Value, target: &Target) -> Result<()> {
     Ok(())
 }
 
-fn decommission(one: &One, yes: bool) -> Result<()> {
+fn decommission(one: &AccountArguments, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
     let account = server.get(&account_path(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));
@@ -178,7 +178,7 @@ fn decommission(one: &One, yes: bool) -> Result<()> {
     print_result(&retired, &one.target)
 }
 
-fn erase(one: &One, yes: bool) -> Result<()> {
+fn erase(one: &AccountArguments, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
     let account = server.get(&account_path(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));

@@ -183,28 +183,28 @@ pub enum PdsAccountCommand {
     SetHandle {
         /// Which account.
         #[command(flatten)]
-        one: One,
+        one: AccountArguments,
         /// The new handle, or its first label
         handle: String,
     },
     /// Give a did:plc account a new signing key, and publish it
-    RotateKey(One),
+    RotateKey(AccountArguments),
     /// Print a token that the account's owner would otherwise get by email; it lasts 15 minutes
     Token {
         /// Which account.
         #[command(flatten)]
-        one: One,
+        one: AccountArguments,
         /// What the token permits
         #[arg(value_parser = ["confirm-email", "update-email", "reset-password", "delete-account", "plc-operation"])]
         purpose: String,
     },
     /// List an account's OAuth and password sessions
-    Sessions(One),
+    Sessions(AccountArguments),
     /// End one of an account's sessions
     Revoke {
         /// Which account.
         #[command(flatten)]
-        one: One,
+        one: AccountArguments,
         /// The session's ID, from `sessions`
         session: String,
     },
@@ -215,22 +215,22 @@ pub enum PdsAccountCommand {
         target: Target,
     },
     /// Show an account's current and last announced status, and its latest commit
-    Show(One),
+    Show(AccountArguments),
     /// Activate a new account and announce it to relays
-    Activate(One),
+    Activate(AccountArguments),
     /// Block an account's reads and writes immediately, including existing sessions
-    Lock(One),
+    Lock(AccountArguments),
     /// Unlock an account
-    Lift(One),
+    Lift(AccountArguments),
     /// Take an account down for moderation
-    Takedown(One),
+    Takedown(AccountArguments),
     /// Reverse a takedown
-    Untakedown(One),
+    Untakedown(AccountArguments),
     /// Permanently stop serving an account
     Decommission {
         /// Which account.
         #[command(flatten)]
-        one: One,
+        one: AccountArguments,
         /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
@@ -239,7 +239,7 @@ pub enum PdsAccountCommand {
     Erase {
         /// Which account.
         #[command(flatten)]
-        one: One,
+        one: AccountArguments,
         /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
@@ -248,7 +248,7 @@ pub enum PdsAccountCommand {
 
 /// One account.
 #[derive(Debug, Args)]
-pub struct One {
+pub struct AccountArguments {
     /// DID, handle, or first label of the handle
     pub account: String,
     /// Which server.

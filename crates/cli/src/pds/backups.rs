@@ -62,7 +62,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
             aside.display()
         );
     }
-    let copied = copied(&disk, backup, &directory);
+    let copied = copy_all(&disk, backup, &directory);
     let (files, bytes) = copied
         .with_context(|| format!("{} was not restored; you can delete the partial files", directory.display()))?;
     let (id, _) = restored::mark(&directory, lost)?;
@@ -105,20 +105,20 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
 }
 
 /// Copies all files, the layout file last. Returns the number of files and bytes.
-fn copied(disk: &OsDisk, backup: &Path, directory: &Path) -> std::io::Result<(u64, u64)> {
+fn copy_all(disk: &OsDisk, backup: &Path, directory: &Path) -> std::io::Result<(u64, u64)> {
     let mut done = (0, 0);
-    copy_below(disk, backup, directory, &mut done)?;
+    copy_recursively(disk, backup, directory, &mut done)?;
     done.1 += copy(disk, &Paths::new(backup).layout(), &Paths::new(directory).layout())?;
     disk.sync_directory(directory)?;
     Ok((done.0 + 1, done.1))
 }
 
-fn copy_below(disk: &OsDisk, from: &Path, to: &Path, done: &mut (u64, u64)) -> std::io::Result<()> {
+fn copy_recursively(disk: &OsDisk, from: &Path, to: &Path, done: &mut (u64, u64)) -> std::io::Result<()> {
     create_directory_durably(disk, to)?;
     for name in disk.list(from)? {
         let (source, target) = (from.join(&name), to.join(&name));
         if source.is_dir() {
-            copy_below(disk, &source, &target, done)?;
+            copy_recursively(disk, &source, &target, done)?;
         } else if source != Paths::new(from).layout() {
             done.1 += copy(disk, &source, &target)?;
             done.0 += 1;
@@ -142,7 +142,7 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
 
 /// Verifies a directory without changing it.
 pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
-    let sealer = encryption_file.map(crate::config::sealer).transpose()?;
+    let sealer = encryption_file.map(crate::config::load_cipher).transpose()?;
     // Verification does not depend on the zone (the PDS's domain), so any value will do.
     let options = highwater_host::Options::new(directory, "localhost:1");
     let dependencies = Dependencies {

@@ -21,10 +21,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The silence after which a ping is sent, and again after which the connection is dropped. Without a ping, an idle
 /// stream looks like a dead one.
-const QUIET: Duration = Duration::from_secs(45);
+const PING_AFTER: Duration = Duration::from_secs(45);
 
 /// A connection that ends sooner without a message counts as a failed attempt.
-const SETTLED: Duration = Duration::from_secs(5);
+const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(5);
 
 /// The limit on unverified accounts named in the error.
 const NAMED_MAX: usize = 10;
@@ -47,7 +47,7 @@ pub fn run(arguments: &FollowArguments) -> Result<()> {
         unreachable: None,
     };
     let ended = following.follow();
-    following.settle()?;
+    following.retry_unverified()?;
     following.final_result(ended)
 }
 
@@ -82,7 +82,7 @@ impl Session<'_> {
         loop {
             let (begun, before) = (Instant::now(), self.counts.messages);
             let ended = self.connect().and_then(|connection| self.read(connection));
-            if self.counts.messages > before || begun.elapsed() >= SETTLED {
+            if self.counts.messages > before || begun.elapsed() >= STABLE_CONNECTION_MIN {
                 self.unreachable = None;
             }
             match ended {
@@ -137,7 +137,7 @@ impl Session<'_> {
     fn read(&mut self, mut connection: WebSocket) -> Result<(), Disconnect> {
         let mut requested = false;
         loop {
-            let read = connection.read(QUIET)?;
+            let read = connection.read(PING_AFTER)?;
             requested &= read.is_none();
             match read {
                 Some(Message::Binary(bytes)) => self.message(bytes)?,
@@ -146,7 +146,7 @@ impl Session<'_> {
                 }
                 Some(_) => {}
                 None if requested => {
-                    return Err(anyhow!("the server sent nothing for {} s", 2 * QUIET.as_secs()).into());
+                    return Err(anyhow!("the server sent nothing for {} s", 2 * PING_AFTER.as_secs()).into());
                 }
                 None => {
                     connection.ping()?;
@@ -189,7 +189,7 @@ impl Session<'_> {
     }
 
     /// Retries the keys and repositories that could not be fetched.
-    fn settle(&mut self) -> Result<()> {
+    fn retry_unverified(&mut self) -> Result<()> {
         self.source.forget();
         let open: Vec<_> = self.follower.unverified().map(|(did, found)| (did.clone(), found.lacks)).collect();
         for (did, lacks) in open {
@@ -213,7 +213,7 @@ impl Session<'_> {
         let accounts: Vec<String> = self
             .follower
             .unverified()
-            .map(|(did, found)| format!("{}: {}", did.as_str(), output::lacks(found.lacks)))
+            .map(|(did, found)| format!("{}: {}", did.as_str(), output::describe_missing(found.lacks)))
             .collect();
         let left = accounts.len().saturating_sub(NAMED_MAX);
         let more = if left > 0 { format!("; and {left} more") } else { String::new() };

@@ -1,7 +1,7 @@
 //! The `highwater pds` commands for invite codes, tokens, handles, keys and sessions.
 
 use super::account::{account_path, path};
-use super::arguments::One;
+use super::arguments::AccountArguments;
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
 use crate::output;
@@ -23,23 +23,23 @@ pub fn invite(uses: u64, target: &Target) -> Result<()> {
     post(target, "/v1/pds/invites", &json!({ "uses": uses }), "code")
 }
 
-pub fn token(one: &One, purpose: &str) -> Result<()> {
+pub fn token(one: &AccountArguments, purpose: &str) -> Result<()> {
     post(&one.target, &path(&one.account, "token"), &json!({ "purpose": purpose }), "token")
 }
 
-pub fn set_handle(one: &One, handle: &str) -> Result<()> {
+pub fn set_handle(one: &AccountArguments, handle: &str) -> Result<()> {
     post(&one.target, &path(&one.account, "handle"), &json!({ "handle": handle }), "handle")
 }
 
-pub fn rotate_key(one: &One) -> Result<()> {
+pub fn rotate_key(one: &AccountArguments) -> Result<()> {
     post(&one.target, &path(&one.account, "rotate-key"), &json!({}), "key")
 }
 
-pub fn revoke(one: &One, session: &str) -> Result<()> {
+pub fn revoke(one: &AccountArguments, session: &str) -> Result<()> {
     post(&one.target, &path(&one.account, "revoke"), &json!({ "session": session }), "revoked")
 }
 
-pub fn sessions(one: &One) -> Result<()> {
+pub fn sessions(one: &AccountArguments) -> Result<()> {
     let response = Server::new(&one.target)?.get(&format!("{}/sessions", account_path(&one.account)))?;
     if one.target.json {
         return output::json(&response);

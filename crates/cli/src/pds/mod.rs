@@ -96,7 +96,7 @@ fn status(target: &Target) -> Result<()> {
         ("ceiling", text(&stream["ceiling"])),
         ("gaps", if gaps.is_empty() { "none".to_owned() } else { gaps.join(", ") }),
         ("events kept", format!("{} in {}", stream["events"], count(&stream["bytes"]))),
-        ("events this hour", budget_of(&status["relay_budget"])),
+        ("events this hour", describe_budget(&status["relay_budget"])),
         ("log", count(&status["log"]["bytes"])),
         ("store", format!("{}, {} of it dead", count(&store["bytes"]), count(&store["dead_bytes"]))),
         (
@@ -105,8 +105,8 @@ fn status(target: &Target) -> Result<()> {
         ),
         ("scrub faults", text(&status["scrub"]["faults"])),
         ("account memory", count(&status["memory_bytes"])),
-        ("restore", restore_of(&status["restore"])),
-        ("witness", witness_of(&status["witness"])),
+        ("restore", describe_restore(&status["restore"])),
+        ("witness", describe_witness(&status["witness"])),
         ("crawl request pending", crawl_advice(&status).to_owned()),
     ])?;
     if let Some(failure) = status["failed"].as_str() {
@@ -115,7 +115,7 @@ fn status(target: &Target) -> Result<()> {
     for warning in status["warnings"].as_array().into_iter().flatten() {
         eprintln!("highwater: {}", text(warning));
     }
-    lists(&status)
+    print_status_lists(&status)
 }
 
 /// Describes whether and how a crawl must be requested.
@@ -128,7 +128,7 @@ fn crawl_advice(status: &Value) -> &'static str {
 }
 
 /// Prints the relays, unannounced accounts and subscribers below the status table.
-fn lists(status: &Value) -> Result<()> {
+fn print_status_lists(status: &Value) -> Result<()> {
     let list = |value: &Value, heads: &[&str], row: &dyn Fn(&Value) -> Vec<String>| -> Result<()> {
         let Some(values) = value.as_array().filter(|values| !values.is_empty()) else { return Ok(()) };
         println!();
@@ -154,12 +154,12 @@ fn lists(status: &Value) -> Result<()> {
     })
 }
 
-fn budget_of(budget: &Value) -> String {
+fn describe_budget(budget: &Value) -> String {
     let share = budget["busiest_handle"].as_str().map(|handle| format!(", {} by {handle}", budget["busiest_events"]));
     format!("{}{}; relay limit {}", text(&budget["events"]), share.unwrap_or_default(), text(&budget["limit"]))
 }
 
-fn restore_of(restore: &Value) -> String {
+fn describe_restore(restore: &Value) -> String {
     if restore.is_null() {
         return "never".to_owned();
     }
@@ -169,7 +169,7 @@ fn restore_of(restore: &Value) -> String {
 
 /// Describes the witness file, which records the highest sequence number issued. It is kept outside the data volume, so
 /// that a restore of the volume does not reuse numbers.
-fn witness_of(witness: &Value) -> String {
+fn describe_witness(witness: &Value) -> String {
     match (witness["error"].as_str(), witness["path"].as_str()) {
         (Some(error), _) => format!("NOT WRITTEN, so a restore could reuse sequence numbers: {error}"),
         (None, Some(path)) => path.to_owned(),

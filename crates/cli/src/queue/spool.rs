@@ -6,7 +6,7 @@ use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_client::queue::{Body, Method, NewMessage, Queues, segment};
 use highwater_disk::OsDisk;
-use highwater_node::queues::DivergedCopy;
+use highwater_node::handle::queues::DivergedCopy;
 use highwater_queue::Content;
 use serde_json::{Value, json};
 use std::path::Path;

@@ -17,7 +17,7 @@ pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
     let id = segment(task["id"].as_str().unwrap_or_default());
     eprintln!("The task continues if you interrupt this command. To cancel it: highwater queue task {id} --cancel");
     let mut reported = Instant::now();
-    let mut heard = Instant::now();
+    let mut last_response = Instant::now();
     while task["state"] != "done" {
         if task["state"] == "cancelled" {
             bail!("the task was cancelled{}", reason(&task, ": "));
@@ -26,9 +26,9 @@ pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
         match queues.get(&format!("/v1/tasks/{id}")) {
             Ok(latest) => {
                 task = latest;
-                heard = Instant::now();
+                last_response = Instant::now();
             }
-            Err(error) if is_outage(&error) && heard.elapsed() < OUTAGE_MAX => {}
+            Err(error) if is_outage(&error) && last_response.elapsed() < OUTAGE_MAX => {}
             Err(error) => return Err(error.into()),
         }
         if reported.elapsed() >= PROGRESS_INTERVAL {

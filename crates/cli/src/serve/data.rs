@@ -3,8 +3,8 @@
 use crate::exit::{self, Status};
 use highwater_disk::{Disk as _, OpenMode, OsDisk};
 use highwater_node::OpenError;
-use highwater_node::cluster_file::ClusterFile;
-use highwater_node::member::{self, Member};
+use highwater_node::data_dir::cluster_file::ClusterFile;
+use highwater_node::data_dir::member::{self, Member};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -86,7 +86,7 @@ pub fn in_use(data: &Path) -> anyhow::Result<bool> {
 }
 
 /// The error for a directory that did not open, with advice where the cause gives none.
-pub fn refused(data: &Path, error: OpenError) -> anyhow::Error {
+pub fn open_error(data: &Path, error: OpenError) -> anyhow::Error {
     let shown = data.display();
     match &error {
         OpenError::InUse(_) => exit::with(Status::Later, format!("cannot open {shown}: {error}")),

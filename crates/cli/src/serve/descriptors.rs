@@ -24,7 +24,7 @@ const CONNECTIONS_MIN: usize = 16;
 const SPOOLS_MIN: u64 = 4;
 
 /// Raises the soft limit to the hard limit, and lowers the limits on spools and connections to fit.
-pub fn fit(mut options: HttpOptions, config: &mut Config) -> HttpOptions {
+pub fn fit_to_file_limit(mut options: HttpOptions, config: &mut Config) -> HttpOptions {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         tracing::warn!(event = "open_files_not_raised", %error, "cannot raise the limit on open files");
@@ -64,7 +64,7 @@ struct Budget {
 impl Budget {
     fn new(config: &Config, limit: u64) -> Self {
         // An existing directory keeps the number of groups that it was created with.
-        let existing = highwater_node::cluster_file::ClusterFile::read(&highwater_disk::OsDisk::new(), &config.data);
+        let existing = highwater_node::data_dir::cluster_file::ClusterFile::read(&highwater_disk::OsDisk::new(), &config.data);
         let groups = existing.ok().flatten().map_or(config.groups, |cluster| cluster.groups);
         let handles = config.store.handles_max as u64;
         // The control group and the PDS have a store each.

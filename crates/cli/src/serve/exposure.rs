@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
 /// A validated listener.
-pub struct Planned {
+pub struct PlannedListener {
     /// Its settings.
     pub settings: ListenerSettings,
     /// Where it listens.
@@ -20,7 +20,7 @@ pub struct Planned {
     pds_is_public: bool,
 }
 
-impl Planned {
+impl PlannedListener {
     /// Resolves a listener's address and loads its certificate.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Planned {
                 format!(
                     "{} can be reached from other machines without TLS, which would expose API keys. Set \
                      tls_certificate and tls_key, or set behind_proxy to a TLS proxy's address, and create a key \
-                     with {HOW_KEY}. {ALONE}",
+                     with {CREATE_KEY_HINT}. {LOCAL_ONLY_HINT}",
                     planned.settings.name
                 ),
             ));
@@ -74,18 +74,18 @@ impl Planned {
         if self.is_direct() {
             bail!(
                 "pds.zone or pds.public_url is set, but there are no API keys to protect administration ({name}). \
-                 Create one with {HOW_KEY} and restart. For local testing, remove pds.zone and pds.public_url"
+                 Create one with {CREATE_KEY_HINT} and restart. For local testing, remove pds.zone and pds.public_url"
             );
         }
         if self.is_local() {
             bail!(
                 "{name} is public (behind_proxy or public_url is set), but there are no API keys. Create one with \
-                 {HOW_KEY} and restart. For local use only, remove behind_proxy and public_url"
+                 {CREATE_KEY_HINT} and restart. For local use only, remove behind_proxy and public_url"
             );
         }
         bail!(
-            "{name} can be reached from other machines, but there are no API keys. Create one with {HOW_KEY} and \
-             restart. {ALONE}"
+            "{name} can be reached from other machines, but there are no API keys. Create one with {CREATE_KEY_HINT} \
+             and restart. {LOCAL_ONLY_HINT}"
         )
     }
 
@@ -111,7 +111,7 @@ impl Planned {
     }
 }
 
-impl Planned {
+impl PlannedListener {
     /// Tests whether the socket can be bound. Returns a warning if the port is in use or not permitted.
     ///
     /// # Errors
@@ -154,10 +154,10 @@ async fn resolve(host_and_port: &str) -> Result<SocketAddr> {
 }
 
 /// How to create the first key before the server runs.
-const HOW_KEY: &str = "`highwater key create --data DIR --scopes admin` (DIR is the server's data directory)";
+const CREATE_KEY_HINT: &str = "`highwater key create --data DIR --scopes admin` (DIR is the server's data directory)";
 
 /// Advice for a server that is meant to be local.
-const ALONE: &str = "For local use only, listen on 127.0.0.1 or [::1]";
+const LOCAL_ONLY_HINT: &str = "For local use only, listen on 127.0.0.1 or [::1]";
 
 #[cfg(test)]
 mod tests {
@@ -168,7 +168,7 @@ mod tests {
     async fn check_exposure(file: &str, keys: bool) -> Result<bool> {
         let settings = Settings::resolve(&Default::default(), |_| None, Some(&file.parse()?))?;
         let pds_is_public = settings.pds()?.is_some_and(|pds| pds.is_public());
-        let planned = Planned::new(settings.listeners()?.remove(0), pds_is_public).await?;
+        let planned = PlannedListener::new(settings.listeners()?.remove(0), pds_is_public).await?;
         planned.check_keys(keys)?;
         Ok(planned.is_open())
     }
@@ -221,7 +221,7 @@ mod tests {
         let planned = async |address: &str| {
             let file = format!("listen = \"{address}\"\nbehind_proxy = \"10.0.0.1\"");
             let settings = Settings::resolve(&Default::default(), |_| None, Some(&file.parse().unwrap())).unwrap();
-            Planned::new(settings.listeners().unwrap().remove(0), false).await.unwrap()
+            PlannedListener::new(settings.listeners().unwrap().remove(0), false).await.unwrap()
         };
         for (a, b, collide) in [
             ("127.0.0.1:9", "127.0.0.1:9", true),

@@ -8,7 +8,7 @@ pub mod log;
 pub mod pds;
 mod supervisor;
 
-pub use exposure::Planned;
+pub use exposure::PlannedListener;
 
 use crate::arguments::ServeArguments;
 use crate::config::Settings;
@@ -32,7 +32,7 @@ pub fn run(arguments: &ServeArguments) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let served = runtime.block_on(serve(&settings));
     // Abandon tasks that still block, such as a certificate read on a hung mount.
-    runtime.shutdown_timeout(LEFTOVERS_WITHIN);
+    runtime.shutdown_timeout(BACKGROUND_SHUTDOWN_TIMEOUT);
     served
 }
 
@@ -57,12 +57,12 @@ pub fn config(settings: &Settings) -> Result<Config> {
 }
 
 /// The listeners, validated as far as possible before the data directory is opened.
-pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
+pub async fn plan(settings: &Settings) -> Result<Vec<PlannedListener>> {
     let pds_is_public = settings.pds().map_err(exit::usage_error)?.is_some_and(|pds| pds.is_public());
     let mut planned = Vec::new();
     for listener in settings.listeners().map_err(exit::usage_error)? {
-        let listener = Planned::new(listener, pds_is_public).await.map_err(exit::usage_error)?;
-        if let Some(other) = planned.iter().find(|other: &&Planned| other.collides(&listener)) {
+        let listener = PlannedListener::new(listener, pds_is_public).await.map_err(exit::usage_error)?;
+        if let Some(other) = planned.iter().find(|other: &&PlannedListener| other.collides(&listener)) {
             let (one, two) = (&other.settings.name, &listener.settings.name);
             return Err(exit::with(
                 Status::Wrong,
@@ -82,7 +82,7 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
 }
 
 /// The first local, unproxied PDS listener. If `pds.zone` is not set, its port is part of the accounts' names.
-pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
+pub fn local(planned: &[PlannedListener]) -> Option<std::net::SocketAddr> {
     let mut local = planned.iter().filter(|listener| listener.settings.services.xrpc && listener.is_direct());
     local.next().map(|listener| listener.address)
 }
@@ -93,7 +93,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let mut config = config(settings).map_err(exit::usage_error)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::usage_error)?, ..HttpOptions::default() };
-    let options = descriptors::fit(options, &mut config);
+    let options = descriptors::fit_to_file_limit(options, &mut config);
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::usage_error)?);
     let planned = plan(settings).await?;
     if let Some(pds) = settings.pds().map_err(exit::usage_error)? {
@@ -130,7 +130,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     // Open the PDS before the first request, so that its startup events are durable when relays connect.
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
-    let host = accounts.as_ref().map(pds::Accounts::host);
+    let host = accounts.as_ref().map(pds::PdsService::host);
     crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
     // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -154,7 +154,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     if let Some(accounts) = &mut accounts {
         accounts.begin();
     }
-    let failure = until_ended(signals, &handle, &certificates).await;
+    let failure = wait_for_shutdown(signals, &handle, &certificates).await;
     supervisor::stopping();
     tracing::info!(
         event = "stopping",
@@ -163,7 +163,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     );
     let _receiver_gone = stop_now.send(());
     if let Some(accounts) = &accounts {
-        accounts.part().await;
+        accounts.disconnect_subscribers().await;
     }
     server.await??;
     let parted = match accounts {
@@ -183,7 +183,7 @@ async fn serve(settings: &Settings) -> Result<()> {
 pub async fn open(config: Config, data: &Path) -> Result<Node> {
     let disk = Arc::new(OsDisk::private_in(data));
     let open = move || Node::open(config, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom));
-    tokio::task::spawn_blocking(open).await?.map_err(|error| data::refused(data, error))
+    tokio::task::spawn_blocking(open).await?.map_err(|error| data::open_error(data, error))
 }
 
 /// Closes a data directory.
@@ -195,7 +195,7 @@ pub async fn stop(node: Node) -> Result<()> {
 /// by mistake.
 async fn keys_configured(handle: &Handle) -> bool {
     let mut view = handle.control_view();
-    let known = tokio::time::timeout(KEYS_KNOWN_WITHIN, view.wait_for(Option::is_some)).await;
+    let known = tokio::time::timeout(KEYS_TIMEOUT, view.wait_for(Option::is_some)).await;
     match known {
         Ok(Ok(view)) => view.as_ref().is_none_or(|view| view.is_keyed()),
         Ok(Err(_)) | Err(_) => {
@@ -209,10 +209,10 @@ async fn keys_configured(handle: &Handle) -> bool {
 }
 
 /// How long background tasks may run after the server has stopped.
-const LEFTOVERS_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
+const BACKGROUND_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// How long to wait for the control group's keys.
-const KEYS_KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+const KEYS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Says that the server is ready: to the log, to the terminal, and to the service manager.
 fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &Handle, json: bool) -> Result<()> {
@@ -238,7 +238,7 @@ fn announce_ready(listeners: &[highwater_http::Listener], data: &Path, handle: &
 }
 
 /// Every certificate that is served.
-fn certificates(planned: &[Planned]) -> Vec<Tls> {
+fn certificates(planned: &[PlannedListener]) -> Vec<Tls> {
     planned.iter().filter_map(|listener| listener.tls.clone()).collect()
 }
 
@@ -250,7 +250,7 @@ struct Signals {
 }
 
 /// Waits for a signal to stop, or returns why the WAL failed. SIGHUP reloads the certificates.
-async fn until_ended(signals: Signals, handle: &Handle, certificates: &[Tls]) -> Option<String> {
+async fn wait_for_shutdown(signals: Signals, handle: &Handle, certificates: &[Tls]) -> Option<String> {
     let Signals { mut terminate, mut interrupt, mut hang_up } = signals;
     let watch = supervisor::watch(handle.clone());
     tokio::pin!(watch);

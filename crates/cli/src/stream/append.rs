@@ -2,7 +2,7 @@
 
 use super::batches::{Batches, PIPE_LINGER};
 use super::producer::{self, PROBE};
-use super::{done, fetch_head, is_json, is_transient};
+use super::{into_result, fetch_head, is_json, is_transient};
 use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_base::Incarnation;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an append with an unknown outcome is retried. Its producer key makes retries idempotent.
-const REPEAT_FOR: Duration = Duration::from_secs(30);
+const RETRY_FOR: Duration = Duration::from_secs(30);
 
 /// Appends everything that the input holds.
 pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, close: bool, json: bool) -> Result<()> {
@@ -71,7 +71,7 @@ impl<'a> Appender<'a> {
     pub fn append(&mut self, body: &[u8], close: bool, stream_seq: Option<&str>) -> Result<()> {
         let incarnation = Some(self.incarnation);
         let append = Append { body, content_type: &self.content_type, incarnation, key: None, close };
-        let written = repeat(self.stream, &append, stream_seq, &mut self.key, &mut self.sent)
+        let written = append_with_retry(self.stream, &append, stream_seq, &mut self.key, &mut self.sent)
             .with_context(|| self.sent.report())?;
         if let Written::Receipt(receipt) = written
             && let Some((start, end)) = receipt.range
@@ -113,7 +113,7 @@ impl Sent {
 }
 
 /// Retries one append until its outcome is known.
-fn repeat(
+fn append_with_retry(
     stream: &Stream,
     append: &Append<'_>,
     stream_seq: Option<&str>,
@@ -127,7 +127,7 @@ fn repeat(
         let body = if probing { b"0" } else { append.body };
         let (_, answer) = stream.append_in_order(&Append { body, key: Some(key.clone()), ..*append }, stream_seq);
         if sent.unknown == 0
-            && begun.elapsed() <= REPEAT_FOR
+            && begun.elapsed() <= RETRY_FOR
             && let Some((epoch, seq)) = producer::correction(key, &answer.outcome)
         {
             key.epoch = epoch;
@@ -138,8 +138,8 @@ fn repeat(
         if matches!(answer.outcome, Outcome::Unknown) && !probing {
             sent.unknown = sent.size(append.body);
         }
-        if !is_transient(&answer) || begun.elapsed() > REPEAT_FOR {
-            return done(stream, answer);
+        if !is_transient(&answer) || begun.elapsed() > RETRY_FOR {
+            return into_result(stream, answer);
         }
         std::thread::sleep(wait);
         wait = (wait * 2).min(Duration::from_secs(5));

@@ -1,7 +1,7 @@
 //! `highwater stream copy`: copies a stream's bytes or messages unchanged, also between servers.
 
 use super::append::Appender;
-use super::{done, fetch_head, is_json, is_transient};
+use super::{into_result, fetch_head, is_json, is_transient};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result, ensure};
@@ -77,7 +77,7 @@ pub fn run(source: &Stream, destination: &Stream, base: Option<Offset>, json: bo
 
 fn create(stream: &Stream, like: &Head) -> Result<Head> {
     let create = Create { content_type: &like.content_type, expiry: like.expiry.clone(), close: false, body: None };
-    done(stream, stream.create_with(&create).1)?;
+    into_result(stream, stream.create_with(&create).1)?;
     fetch_head(stream)
 }
 
@@ -89,7 +89,7 @@ fn read(stream: &Stream, head: &Head, at: Offset) -> Result<ReadResponse> {
     loop {
         let (_, answer) = stream.read(&request);
         if !is_transient(&answer) || started.elapsed() > RETRY_FOR {
-            let chunk = done(stream, answer)?;
+            let chunk = into_result(stream, answer)?;
             ensure!(chunk.next > at, "{}: no data at offset {}", stream.url(), at.0);
             return Ok(chunk);
         }

@@ -1,6 +1,6 @@
 //! Finds where the last messages or lines of a stream start, reading little more than those.
 
-use super::{done, fetch_head, is_json};
+use super::{into_result, fetch_head, is_json};
 use anyhow::{Context as _, Result};
 use highwater_client::{From, Head, Offset, Outcome, Read, Stream};
 use serde_json::value::RawValue;
@@ -41,7 +41,7 @@ fn last_starts(stream: &Stream, head: &Head, mut from: Offset, count: usize) -> 
             from = next;
             continue;
         }
-        let chunk = done(stream, answer)?;
+        let chunk = into_result(stream, answer)?;
         let lengths: Vec<usize> = if is_json(&head.content_type) {
             let messages: Vec<&RawValue> = serde_json::from_slice(&chunk.body).context("the response is not JSON")?;
             // A stored message ends with one more byte.

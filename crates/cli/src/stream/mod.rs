@@ -61,7 +61,7 @@ pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
 }
 
 /// The successful result, or an error with the cause and advice.
-fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
+fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     let mut message = answer.describe();
     let url = stream.url();
     if let Outcome::Refused(rejection) = &answer.outcome {
@@ -124,7 +124,7 @@ fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
         && let Ok(head) = fetch_head(stream)
     {
         let differences = differences(&head, create).join("; ");
-        return done(stream, answer).map(drop).with_context(|| format!("the existing stream {differences}"));
+        return into_result(stream, answer).map(drop).with_context(|| format!("the existing stream {differences}"));
     }
     report_created(stream, answer, json)
 }
@@ -156,14 +156,14 @@ fn describe_expiry(expiry: Option<&Expiry>) -> String {
 }
 
 fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<()> {
-    let made = answer.status == 201;
-    done(stream, answer)?;
+    let created = answer.status == 201;
+    into_result(stream, answer)?;
     if json {
         let mut value = describe(&fetch_head(stream)?);
-        value["created"] = made.into();
+        value["created"] = created.into();
         return output::json(&value);
     }
-    let what = if made { "created" } else { "already exists with these settings" };
+    let what = if created { "created" } else { "already exists with these settings" };
     println!("{} {what}", stream.url());
     Ok(())
 }
@@ -171,12 +171,12 @@ fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<(
 fn fetch_head(stream: &Stream) -> Result<Head> {
     let (_, head) = stream.head();
     if head.answer.status != 503 {
-        return done(stream, head.answer);
+        return into_result(stream, head.answer);
     }
     // The reason is in the body, which the response to a HEAD lacks.
     let read = Read { from: From::Now, bytes_max: None, leader: true, incarnation: None, wait_ms: None };
-    done(stream, stream.read(&read).1)?;
-    done(stream, stream.head().1.answer)
+    into_result(stream, stream.read(&read).1)?;
+    into_result(stream, stream.head().1.answer)
 }
 
 /// Whether a stream of this content type holds JSON messages.
@@ -221,7 +221,7 @@ fn close(stream: &Stream, json: bool) -> Result<()> {
     let content_type = fetch_head(stream)?.content_type;
     let append = Append { body: &[], content_type: &content_type, incarnation: None, key: None, close: true };
     let (_, answer) = stream.append(&append);
-    done(stream, answer)?;
+    into_result(stream, answer)?;
     if json {
         return output::json(&describe(&fetch_head(stream)?));
     }
@@ -235,7 +235,7 @@ fn delete(stream: &Stream, nodes: &Nodes, yes: bool) -> Result<()> {
         confirm_deletion(stream, &head)?;
     }
     let (_, answer) = stream.delete(Some(head.incarnation));
-    done(stream, answer)?;
+    into_result(stream, answer)?;
     eprintln!("{} is deleted", stream.url());
     fork::report_remaining(stream, nodes);
     Ok(())

@@ -1,6 +1,6 @@
 //! Reading a stream to its end, or following it.
 
-use super::{done, is_json, is_transient};
+use super::{into_result, is_json, is_transient};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_client::{Answer, From, Offset, Outcome, Read, ReadResponse, Stream};
@@ -54,7 +54,7 @@ pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
 
 /// Prints a response and moves `read` past it. An error after the first response says how far the output is complete.
 fn advance(stream: &Stream, read: &mut Read, answer: Answer<ReadResponse>, json: bool) -> Result<ReadResponse> {
-    let printed = done(stream, answer).and_then(|chunk| print(&chunk, json).map(|()| chunk));
+    let printed = into_result(stream, answer).and_then(|chunk| print(&chunk, json).map(|()| chunk));
     let chunk = match (read.from, read.incarnation) {
         (From::At(at), Some(_)) => printed.with_context(|| format!("the output is complete up to offset {}", at.0))?,
         _ => printed?,

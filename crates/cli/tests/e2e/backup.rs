@@ -155,7 +155,7 @@ fn data_backup_and_restore_are_private_under_any_umask() {
     let run = |words: &str| {
         let mut shell = crate::fixture::program("/bin/sh");
         shell.args(["-c", &format!("umask 000; {binary} {words}")]);
-        crate::fixture::Ran::of(&mut shell, b"").ok()
+        crate::fixture::ProcessOutput::of(&mut shell, b"").ok()
     };
     run(&format!("key create --data {} --scopes admin", text(&data)));
     run(&format!("backup --data {} {}", text(&data), text(&backup)));

@@ -2,7 +2,7 @@
 //! source and shares the source's snapshot chunks instead of copying them.
 
 use crate::chunks::{filled, listed, restored, rewrite, snapshot, summary};
-use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use crate::session::{Session, bound};
 use highwater_disk::OsDisk;
@@ -157,7 +157,7 @@ fn key_lists_and_branches_only_what_it_may_read() {
     }
     highwater(["db", "branch", &server.url("mine/app"), "theirs/secret"]).ok();
     let with = |key: &str, arguments: &[&str]| {
-        Ran::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key.trim()).args(arguments), b"")
+        ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key.trim()).args(arguments), b"")
     };
     let admin = &with("", &["key", "create", "--scopes", "admin", "--url", base]).ok();
     with(admin, &["plan", "create", "p", "--url", base]).ok();
@@ -244,5 +244,5 @@ fn chunks_and_branches_survive_the_loss_of_their_leader() {
     let (nodes, _) = url.split_once("/v1/").expect("a stream URL");
     let mut list = program(env!("CARGO_BIN_EXE_highwater"));
     list.env("HIGHWATER_NODES", nodes).args(["db", "list", &lab.stream(leader, "apps/app")]);
-    assert!(Ran::of(&mut list, b"").ok().contains("apps/app"));
+    assert!(ProcessOutput::of(&mut list, b"").ok().contains("apps/app"));
 }

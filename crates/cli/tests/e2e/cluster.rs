@@ -1,6 +1,6 @@
 //! Tests that single-node features work on a cluster, and the runbooks for lost disks.
 
-use crate::fixture::{Ran, Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -8,7 +8,7 @@ use std::path::Path;
 use ureq::http::{Request, Response};
 
 pub fn send(method: &str, url: &str, key: &str, body: &str) -> Response<ureq::Body> {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(crate::fixture::SOON));
+    let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(crate::fixture::WAIT_TIMEOUT));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "text/plain");
     if !key.is_empty() {
         request = request.header("authorization", format!("Bearer {key}"));
@@ -23,7 +23,7 @@ pub fn get(url: &str) -> String {
 /// One stream path in the bucket `a` for each of the test cluster's four Raft groups.
 fn paths() -> [String; 4] {
     let in_group =
-        |group| (0..99).map(|n| format!("a/{n}")).find(|path| highwater_node::route::group_of(path, 4).0 == group);
+        |group| (0..99).map(|n| format!("a/{n}")).find(|path| highwater_node::api::route::group_of(path, 4).0 == group);
     [0, 1, 2, 3].map(|group| in_group(group).expect("a path"))
 }
 
@@ -139,7 +139,7 @@ fn wiped_or_copied_member_needs_operator_confirmation() {
     let folder = folder();
     let (lab, copy) = (Lab::start(folder.path()), folder.path().join("copy"));
     let (data, status) = (lab.data(1), lab.run(1, &["cluster", "status", "--json"]).json());
-    let serve = |id| Ran::of(Server::command(&data, free_port()).args(["--cluster-id", id]), b"");
+    let serve = |id| ProcessOutput::of(Server::command(&data, free_port()).args(["--cluster-id", id]), b"");
     let (id, peer) = (status["cluster_id"].as_str().expect("an ID"), format!("127.0.0.1:{}", free_port()));
     lab.run(2, &["cluster", "join", "--peer-address", &peer, "--data", text(&data)]).fails(2, &["not empty"]);
     lab.run(2, &["cluster", "replace", "1", "--peer-address", &peer, "--data", text(&copy)]).fails(1, &["is running"]);

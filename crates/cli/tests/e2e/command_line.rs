@@ -1,16 +1,16 @@
 //! Tests behaviour that the client commands share: stream paths in place of URLs, confirmation prompts, and errors that
 //! name the mistake. Also tests `stream tail`, `stream copy` and `stream forks`.
 
-use crate::fixture::{Ran, Server, folder, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text};
 use crate::pds::base;
 use crate::session::PYTHON;
 use std::process::Stdio;
 
 /// Runs `highwater` with `--url` after the words.
-fn at(server: &Server, words: &str, input: &str) -> Ran {
+fn at(server: &Server, words: &str, input: &str) -> ProcessOutput {
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(shlex::split(words).expect("shell words")).args(["--url", &base(server)]);
-    Ran::of(command.current_dir(server.data.parent().expect("a folder")), input.as_bytes())
+    ProcessOutput::of(command.current_dir(server.data.parent().expect("a folder")), input.as_bytes())
 }
 
 #[test]
@@ -77,7 +77,7 @@ sys.exit(subprocess.run(sys.argv[2:], stdin=terminal, stderr=terminal, timeout=3
     let purges = |answer: &str, flags: &[&str]| {
         at(&server, "queue send jobs work", "").ok();
         let purge = [env!("CARGO_BIN_EXE_highwater"), "queue", "purge", "jobs", "--url", &base(&server)];
-        let status = Ran::of(program(PYTHON).args(["-c", AT_TERMINAL, answer]).args(purge).args(flags), b"").status;
+        let status = ProcessOutput::of(program(PYTHON).args(["-c", AT_TERMINAL, answer]).args(purge).args(flags), b"").status;
         let is_empty = at(&server, "queue show jobs --json", "").json()["stats"]["ready"] == 0;
         assert_eq!(status == 0, is_empty);
         is_empty

@@ -12,9 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// A seeded generator of the delays before kills.
-struct Draw(u64);
+struct Rng(u64);
 
-impl Draw {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
@@ -41,7 +41,7 @@ impl Writer {
         thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
         let mut writer = Self { process, output_text, found: 0 };
         let first =
-            writer.output_text.recv_timeout(crate::fixture::SOON).expect("the writer opens the database and checks it");
+            writer.output_text.recv_timeout(crate::fixture::WAIT_TIMEOUT).expect("the writer opens the database and checks it");
         writer.found = number(&first, "found");
         writer
     }
@@ -72,15 +72,15 @@ fn assert_kept(round: u64, reported: u64, found: u64) {
 
 /// Kills the writer in every round, and the server in every second round. Returns the number of reported commits.
 fn rounds(file: &Path, server: &mut Server, synchronous: &str, count: u64, kill_server: bool) -> u64 {
-    let mut draw = Draw(count.wrapping_mul(synchronous.len() as u64 + 7));
+    let mut rng = Rng(count.wrapping_mul(synchronous.len() as u64 + 7));
     let mut reported = 0;
     for round in 0..count {
         let writer = Writer::start(file, synchronous, round);
         assert_kept(round, reported, writer.found);
-        thread::sleep(Duration::from_millis(30 + draw.below(600)));
+        thread::sleep(Duration::from_millis(30 + rng.below(600)));
         if kill_server && round % 2 == 0 {
             server.kill();
-            thread::sleep(Duration::from_millis(draw.below(200)));
+            thread::sleep(Duration::from_millis(rng.below(200)));
             reported = writer.kill();
             server.restart();
         } else {

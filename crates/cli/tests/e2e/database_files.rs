@@ -64,7 +64,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
     engine.sync_log().expect("synced");
     let replication =
         highwater_sqlite::replicator::Replication::start(engine.clone(), highwater_client::Options::default());
-    replication.expect("starts").synced(Some(crate::fixture::SOON)).expect("sent");
+    replication.expect("starts").synced(Some(crate::fixture::WAIT_TIMEOUT)).expect("sent");
     restore("--json").fails(1, &["last good commit is 4", &format!("db restore --commit 4 {url}")]);
     assert_eq!(rows("--commit=4"), "3,4\n");
 }

@@ -16,7 +16,7 @@ fn append(lab: &Lab, node: u64, body: &str) {
 }
 
 /// The replica in `divergent/` whose name begins with `prefix`.
-fn kept(data: &Path, prefix: &str) -> Option<PathBuf> {
+fn divergent_replica(data: &Path, prefix: &str) -> Option<PathBuf> {
     let mut entries = fs::read_dir(data.join("divergent")).ok()?.map_while(Result::ok);
     entries.find(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())
 }
@@ -38,7 +38,7 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
     lab.act("start", 1);
 
     wait_for("the report", || {
-        (lab.run(3, &["status"]).status == 5 && kept(&lab.data(1), "g0-").is_some()).then_some(())
+        (lab.run(3, &["status"]).status == 5 && divergent_replica(&lab.data(1), "g0-").is_some()).then_some(())
     });
     lab.healthy();
     assert_eq!(get(&lab.stream(1, "a/s")), "old new");
@@ -46,7 +46,7 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
     lab.run(3, &["status"]).fails(5, &["node 1", "divergent/"]);
     assert!(fs::read_to_string(lab.data(1).with_extension("log")).expect("a log").contains("replica_diverged"));
 
-    let (copy, mut export) = (kept(&lab.data(1), "g0-").expect("kept"), Server::new(folder.path()));
+    let (copy, mut export) = (divergent_replica(&lab.data(1), "g0-").expect("kept"), Server::new(folder.path()));
     highwater(["cluster", "export-lost", text(&lab.data(1)), "--to", text(&export.data)])
         .fails(1, &["not a kept group"]);
     highwater(["cluster", "export-lost", text(&copy), "--to", text(&export.data)]).ok();
@@ -81,7 +81,7 @@ fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
     drop(lab);
     let recovered = recover(&data, &["--from", text(&from)]);
     assert_eq!(get(&recovered.url("a/s")), "precious");
-    assert!(corrupt(&kept(&data, "g0-").expect("the further replica is kept"), b" tail") > 0);
+    assert!(corrupt(&divergent_replica(&data, "g0-").expect("the further replica is kept"), b" tail") > 0);
 }
 
 #[test]
@@ -99,6 +99,6 @@ fn the_only_copy_of_a_spool_on_a_restored_member_is_kept_for_export() {
         (lab.run(node, &["spool", "promote", "one", "--accept-loss"]).status == 0).then_some(())
     });
     lab.healthy();
-    let copy = kept(&lab.data(node), "s").expect("the copy is kept");
+    let copy = divergent_replica(&lab.data(node), "s").expect("the copy is kept");
     assert!(highwater(["spool", "export-lost", text(&copy)]).ok().contains("precious"));
 }

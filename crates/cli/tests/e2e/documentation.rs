@@ -1,6 +1,6 @@
 //! Runs the shell snippets of the README and the docs, page by page, as a reader would.
 
-use crate::fixture::{Ran, free_port, program};
+use crate::fixture::{ProcessOutput, free_port, program};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -29,7 +29,7 @@ fn run_page(page: &str) {
     let programs = tempfile::tempdir().expect("a temporary folder");
     let slow = format!("#!/bin/sh\n[ \"$1\" = serve ] && sleep 0.3\nexec '{}' \"$@\"\n", binary.display());
     // If this process wrote the script, another test's fork could keep it open for writing, and it would not run.
-    Ran::of(program("sh").args(["-c", "cat > highwater"]).current_dir(programs.path()), slow.as_bytes()).ok();
+    ProcessOutput::of(program("sh").args(["-c", "cat > highwater"]).current_dir(programs.path()), slow.as_bytes()).ok();
     fs::set_permissions(programs.path().join("highwater"), fs::Permissions::from_mode(0o755)).expect("permitted");
     std::os::unix::fs::symlink(crate::session::PYTHON, programs.path().join("python3")).expect("linked");
     let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap_or_default());

@@ -1,7 +1,7 @@
 //! Tests TLS, multiple listeners, logging and shutdown of the server.
 
 use crate::cluster::get;
-use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
@@ -10,42 +10,42 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Writes a certificate for `localhost` and its key, and a copy of the certificate for clients to trust.
-fn certify(folder: &Path, trusted: &Path) {
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
-    fs::write(folder.join("tls.pem"), made.cert.pem()).expect("written");
-    fs::write(folder.join("tls.key"), made.signing_key.serialize_pem()).expect("written");
-    fs::write(trusted, made.cert.pem()).expect("written");
+fn write_certificate(folder: &Path, trusted: &Path) {
+    let created = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
+    fs::write(folder.join("tls.pem"), created.cert.pem()).expect("written");
+    fs::write(folder.join("tls.key"), created.signing_key.serialize_pem()).expect("written");
+    fs::write(trusted, created.cert.pem()).expect("written");
 }
 
 /// Whether a client that trusts this certificate alone reaches the server.
-fn reached(url: &str, trusted: &Path) -> bool {
+fn can_connect(url: &str, trusted: &Path) -> bool {
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(["stream", "create", url]).env("HIGHWATER_CA_FILE", trusted);
-    Ran::of(&mut command, b"").status == 0
+    ProcessOutput::of(&mut command, b"").status == 0
 }
 
 #[test]
 fn certificate_reloads_and_an_invalid_one_is_rejected() {
     let folder = folder();
     let (first, second) = (folder.path().join("first.pem"), folder.path().join("second.pem"));
-    certify(folder.path(), &first);
+    write_certificate(folder.path(), &first);
     let mut server = Server::new(folder.path());
     let (certificate, key) = (folder.path().join("tls.pem"), folder.path().join("tls.key"));
     let tls = ["--tls-certificate", text(&certificate), "--tls-key", text(&key), "--log-format", "json"];
     server.options = tls.map(str::to_owned).to_vec();
     server.launch();
     let url = format!("https://localhost:{}/v1/stream/over/tls", server.port);
-    wait_for("the server to answer over TLS", || reached(&url, &first).then_some(()));
+    wait_for("the server to answer over TLS", || can_connect(&url, &first).then_some(()));
 
     fs::write(&key, "half of a renewal").expect("written");
     server.hang_up();
     wait_for("the rejection in the log", || server.log().contains("\"tls_refused\"").then_some(()));
-    assert!(reached(&url, &first), "the old certificate stays");
+    assert!(can_connect(&url, &first), "the old certificate stays");
 
-    certify(folder.path(), &second);
+    write_certificate(folder.path(), &second);
     server.hang_up();
-    wait_for("the new certificate", || reached(&url, &second).then_some(()));
-    assert!(!reached(&url, &first), "the old one is gone");
+    wait_for("the new certificate", || can_connect(&url, &second).then_some(()));
+    assert!(!can_connect(&url, &first), "the old one is gone");
     assert!(server.terminate().success(), "{}", server.log());
     let log = server.log();
     let events: Vec<String> = log.lines().map(|line| event(line, &log)).collect();
@@ -119,25 +119,25 @@ fn sigterm_ends_a_long_poll_immediately() {
 fn exposed_server_starts_with_tls_and_requires_a_key() {
     let folder = folder();
     let trusted = folder.path().join("trusted.pem");
-    certify(folder.path(), &trusted);
+    write_certificate(folder.path(), &trusted);
     let mut server = Server::start(folder.path());
-    let made = ureq::post(&format!("http://127.0.0.1:{}/v1/keys", server.port)).send(r#"{"scopes":["admin"]}"#);
-    let made = made.expect("the first key").into_body().read_to_string().expect("readable");
-    let made: Value = serde_json::from_str(&made).expect("JSON");
-    let key = made["key"].as_str().expect("a key").to_owned();
+    let created = ureq::post(&format!("http://127.0.0.1:{}/v1/keys", server.port)).send(r#"{"scopes":["admin"]}"#);
+    let created = created.expect("the first key").into_body().read_to_string().expect("readable");
+    let created: Value = serde_json::from_str(&created).expect("JSON");
+    let key = created["key"].as_str().expect("a key").to_owned();
     assert!(server.terminate().success(), "{}", server.log());
     let (certificate, secret) = (folder.path().join("tls.pem"), folder.path().join("tls.key"));
     let listen = format!("0.0.0.0:{}", server.port);
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(["serve", "--data", text(&server.data), "--listen", &listen]);
-    Ran::of(&mut command, b"").fails(2, &["without TLS"]);
+    ProcessOutput::of(&mut command, b"").fails(2, &["without TLS"]);
     command.args(["--tls-certificate", text(&certificate), "--tls-key", text(&secret)]);
     let mut process = command.spawn().expect("highwater can be run");
     let url = format!("https://localhost:{}/v1/stream/far/away", server.port);
     let create = |token: &str| {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.args(["stream", "create", &url]).env("HIGHWATER_CA_FILE", &trusted).env("HIGHWATER_TOKEN", token);
-        Ran::of(&mut command, b"")
+        ProcessOutput::of(&mut command, b"")
     };
     wait_for("the server to answer one with a key", || (create(&key).status == 0).then_some(()));
     assert!(create("").status != 0 && create("hw_nobody_knows").status != 0, "other callers are rejected");

@@ -1,7 +1,7 @@
 //! Tests failover to additional node addresses. One server that moves to another port simulates two nodes of a cluster.
 
 use crate::content::stock;
-use crate::fixture::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use crate::pds::base;
 use crate::session::{Session, bound, uri};
 use std::fs::{self, File};
@@ -35,7 +35,7 @@ fn commands_fail_over_and_tail_continues() {
     assert!(tail.wait().expect("it ends").success());
     highwater(["plan", "create", "small", "--url", &first, "--nodes", &nodes]).ok();
     highwater(["stream", "head", url, "--nodes", "second"]).fails(2, &["\"second\" is not a node address"]);
-    Ran::of(command.env("HIGHWATER_NODES", "second"), b"").fails(2, &["HIGHWATER_NODES"]);
+    ProcessOutput::of(command.env("HIGHWATER_NODES", "second"), b"").fails(2, &["HIGHWATER_NODES"]);
 }
 
 #[test]

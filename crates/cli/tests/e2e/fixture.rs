@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 /// The timeout for anything that must happen, long enough for a busy machine.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Variables that would change what the programs under test do.
 const VARIABLES: [&str; 23] = [
@@ -73,14 +73,14 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Polls until `found` returns a value. Panics with `what` after [`SOON`].
+/// Polls until `found` returns a value. Panics with `what` after [`WAIT_TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = found() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {SOON:?} in vain for {what}");
+        assert!(Instant::now() < deadline, "waited {WAIT_TIMEOUT:?} in vain for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -266,14 +266,14 @@ impl Drop for Server {
 }
 
 /// A finished program's exit status and output.
-pub struct Ran {
+pub struct ProcessOutput {
     pub status: i32,
     pub stdout: Vec<u8>,
     pub stderr: String,
     line: String,
 }
 
-impl Ran {
+impl ProcessOutput {
     /// Runs a program to its end with `input` as its standard input.
     pub fn of(command: &mut Command, input: &[u8]) -> Self {
         let line = format!("{command:?}");
@@ -323,13 +323,13 @@ impl Ran {
 }
 
 /// Runs the `highwater` program.
-pub fn highwater<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Ran {
+pub fn highwater<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> ProcessOutput {
     highwater_with(arguments, b"")
 }
 
 /// Runs the `highwater` program with an input.
-pub fn highwater_with<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>, input: &[u8]) -> Ran {
-    Ran::of(program(env!("CARGO_BIN_EXE_highwater")).args(arguments), input)
+pub fn highwater_with<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>, input: &[u8]) -> ProcessOutput {
+    ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).args(arguments), input)
 }
 
 /// A path as text, for a command line.

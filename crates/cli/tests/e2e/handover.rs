@@ -5,7 +5,7 @@
 //! takes over and fences (locks out) the previous owner.
 
 use crate::content::{SHELL, assert_same, stock};
-use crate::fixture::{Ran, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -34,7 +34,7 @@ impl Site {
         (Self { folder, server, url, old, new }, owner)
     }
 
-    fn exec(&self, file: &Path, options: &[&str], command: &[&str]) -> Ran {
+    fn exec(&self, file: &Path, options: &[&str], command: &[&str]) -> ProcessOutput {
         highwater([&["db", "exec", &self.url, text(file)], options, &["--"], command].concat())
     }
 

@@ -1,13 +1,13 @@
 //! Tests what a server does and reports when its clock is wrong, it runs short of file descriptors, or its peers fail.
 
-use crate::fixture::{SOON, Server, folder, highwater, text, wait_for};
+use crate::fixture::{WAIT_TIMEOUT, Server, folder, highwater, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::{self, Injected};
 use serde_json::{Value, json};
 use ureq::http::{Request, Response};
 
 fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(SOON));
+    let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(WAIT_TIMEOUT));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "application/json");
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -51,7 +51,7 @@ fn a_single_node_deletes_nothing_by_a_clock_that_jumped_until_it_is_accepted() {
     let metrics = get(&format!("{base}/metrics"));
     assert!(metrics.body().contains("highwater_clock_confirmed 0"));
     let date = httpdate::parse_http_date(metrics.headers()["date"].to_str().expect("text")).expect("a date");
-    assert!(date < std::time::SystemTime::now() + SOON, "the Date header follows the wrong clock");
+    assert!(date < std::time::SystemTime::now() + WAIT_TIMEOUT, "the Date header follows the wrong clock");
     assert_eq!(kept(), (true, true));
 
     assert!(highwater(["clock", "accept", "--url", &base]).ok().contains("5days ahead"));

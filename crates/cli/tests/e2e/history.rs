@@ -3,7 +3,7 @@
 //! The *window* is the retention period, within which every commit can be restored.
 
 use crate::content::{SHELL, stock};
-use crate::fixture::{Ran, Server, folder, highwater, program, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, signal, text, wait_for};
 use crate::session::{Session, bound, published};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -223,7 +223,7 @@ fn replica_shows_complete_commits_through_kills_outages_and_retention() {
     highwater(["db", "follow", url, text(file)]).fails(1, &["exists"]);
     let replica = &folder.path().join("replica.db");
     let follow = || Background::start(&["db", "follow", url, text(replica)]);
-    let shell = |sql: &str| Ran::of(program(SHELL).args(["-cmd", ".timeout 30000", text(replica), sql]), b"");
+    let shell = |sql: &str| ProcessOutput::of(program(SHELL).args(["-cmd", ".timeout 30000", text(replica), sql]), b"");
     let read = || {
         shell("SELECT n FROM t, pragma_integrity_check WHERE integrity_check = 'ok'")
             .ok()

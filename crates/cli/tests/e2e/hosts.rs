@@ -1,8 +1,8 @@
 //! Runs the same database life cycle in each host, a program that loads Highwater's SQLite extension: Python's
 //! `sqlite3`, `apsw` and the SQLite shell.
 
-use crate::content::{SHELL, assert_same, assert_sound, stock};
-use crate::fixture::{Ran, Server, extension, folder, highwater, program, text};
+use crate::content::{SHELL, assert_same, assert_integrity, stock};
+use crate::fixture::{ProcessOutput, Server, extension, folder, highwater, program, text};
 use crate::session::{PYTHON, Session, bound, uri};
 use std::path::{Path, PathBuf};
 
@@ -97,12 +97,12 @@ fn apsw() -> PathBuf {
     let package = std::env::var("HIGHWATER_TEST_APSW").unwrap_or_else(|_| "apsw==3.55.0.0".to_owned());
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("apsw");
     let python = environment.join("bin/python");
-    let probe = Ran::try_of(program(&python).args(["-m", "pip", "--version"]));
+    let probe = ProcessOutput::try_of(program(&python).args(["-m", "pip", "--version"]));
     if probe.is_none_or(|probe| probe.status != 0) {
-        Ran::of(program(PYTHON).args(["-m", "venv", "--clear", text(&environment)]), b"").ok();
+        ProcessOutput::of(program(PYTHON).args(["-m", "venv", "--clear", text(&environment)]), b"").ok();
     }
     let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", &package];
-    let installed = Ran::of(program(&python).args(pip), b"");
+    let installed = ProcessOutput::of(program(&python).args(pip), b"");
     assert_eq!(installed.status, 0, "{package} must be installable from PyPI:\n{}", installed.stderr);
     python
 }
@@ -110,7 +110,7 @@ fn apsw() -> PathBuf {
 /// Runs lines in Debian's shell, as a person types them.
 fn shell(lines: &str) -> String {
     let load = format!(".bail on\n.load {}\n", extension().display());
-    Ran::of(program(SHELL).arg(":memory:"), format!("{load}{lines}").as_bytes()).ok()
+    ProcessOutput::of(program(SHELL).arg(":memory:"), format!("{load}{lines}").as_bytes()).ok()
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn the_shells_import_dump_and_backup_work_on_a_bound_database() {
     ));
     assert_eq!(output_text.trim().replace('\r', ""), "3000\n1");
     highwater(["db", "verify", text(file), url]).ok();
-    assert_sound(&backup);
+    assert_integrity(&backup);
     assert_same(&backup, &vacuumed);
     assert_same(file, &vacuumed);
 }

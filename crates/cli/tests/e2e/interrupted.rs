@@ -1,6 +1,6 @@
 //! Tests commands that are interrupted part way, and a server that runs out of file descriptors.
 
-use crate::fixture::{SOON, Server, folder, highwater, highwater_with, program, wait_for};
+use crate::fixture::{WAIT_TIMEOUT, Server, folder, highwater, highwater_with, program, wait_for};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
@@ -67,7 +67,7 @@ fn connections_beyond_the_descriptor_limit_are_rejected_and_storage_keeps_workin
     let mut flood = Vec::new();
     for _ in 0..550 {
         let mut reader = TcpStream::connect(("127.0.0.1", server.port)).expect("connects");
-        reader.set_read_timeout(Some(SOON)).expect("a timeout");
+        reader.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         let sent = reader.write_all(b"GET /v1/stream/flood/a?offset=now&live=sse HTTP/1.1\r\nhost: localhost\r\n\r\n");
         match sent.and_then(|()| reader.read_exact(&mut [0])) {
             Ok(()) => flood.push(reader),

@@ -1,14 +1,14 @@
 //! Tests the command line and database replication against a server that requires API keys.
 
-use crate::fixture::{Ran, Server, folder, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, program, text, wait_for};
 use crate::session::{PYTHON, Session, uri};
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
 
 /// Runs the `highwater` program with a key in its environment.
-fn with<S: AsRef<OsStr>>(key: &str, arguments: impl IntoIterator<Item = S>) -> Ran {
-    Ran::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key).args(arguments), b"")
+fn run_with_key<S: AsRef<OsStr>>(key: &str, arguments: impl IntoIterator<Item = S>) -> ProcessOutput {
+    ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key).args(arguments), b"")
 }
 
 /// The database's replication condition and its error code.
@@ -22,13 +22,13 @@ fn replication_resumes_after_key_and_account_errors() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     // Create the first key before the server's first start.
-    let made = with("", ["key", "create", "--data", text(&server.data), "--scopes", "admin"]);
-    let admin = made.ok().trim().to_owned();
+    let created = run_with_key("", ["key", "create", "--data", text(&server.data), "--scopes", "admin"]);
+    let admin = created.ok().trim().to_owned();
     server.restart();
     let base = format!("http://127.0.0.1:{}", server.port);
-    let manage = |words: &[&str]| with(&admin, words.iter().copied().chain(["--url", &base]));
+    let manage = |words: &[&str]| run_with_key(&admin, words.iter().copied().chain(["--url", &base]));
     let url = &server.url("apps/keyed");
-    with("", ["stream", "create", url]).fails(1, &["INVALID_CREDENTIAL"]);
+    run_with_key("", ["stream", "create", url]).fails(1, &["INVALID_CREDENTIAL"]);
 
     manage(&["plan", "create", "p"]).ok();
     manage(&["account", "create", "a", "--plan", "p", "--bucket", "apps"]).ok();
@@ -37,7 +37,7 @@ fn replication_resumes_after_key_and_account_errors() {
     let first = new("create,append,read,snapshot");
     fs::write(&token, &first).expect("written");
     let file = folder.path().join("app.db");
-    with(&first, ["db", "bind", text(&file), url]).ok();
+    run_with_key(&first, ["db", "bind", text(&file), url]).ok();
     let mut session = Session::start(PYTHON, "sqlite3", &[("HIGHWATER_TOKEN_FILE", text(&token))]);
     session.open("main", &uri(&file)).expect("the database opens");
     session.all(&["CREATE TABLE t (n INTEGER)"]);
@@ -79,16 +79,16 @@ fn replication_resumes_after_key_and_account_errors() {
     assert_eq!(session.value("SELECT count(*) FROM t"), 5);
     manage(&["plan", "set", "p", "--requests-per-second", "none"]).ok();
     session.finish();
-    with(&admin, ["db", "verify", text(&file), url]).ok();
+    run_with_key(&admin, ["db", "verify", text(&file), url]).ok();
 
     // Keys and accounts survive a crash.
     server.kill();
     server.restart();
-    with("", ["stream", "head", url]).fails(1, &["401"]);
+    run_with_key("", ["stream", "head", url]).fails(1, &["401"]);
     let listed = manage(&["key", "list", "--json"]).json();
     assert_eq!(listed["keys"].as_array().map(Vec::len), Some(5), "{listed}");
     assert!(manage(&["account", "list"]).ok().contains("apps"));
     manage(&["key", "revoke", &admin[3..15]]).fails(1, &["ADMIN_KEY_LAST"]);
-    let used = with("", ["key", "create", "--data", text(&server.data), "--scopes", "admin"]);
+    let used = run_with_key("", ["key", "create", "--data", text(&server.data), "--scopes", "admin"]);
     used.fails(5, &["in use"]);
 }

@@ -1,7 +1,7 @@
 //! Tests of `highwater lab`, which runs a local cluster and injects faults, and the `Lab` fixture that wraps it for
 //! other tests.
 
-use crate::fixture::{Ran, folder, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{ProcessOutput, folder, highwater, highwater_with, program, text, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -66,10 +66,10 @@ impl Lab {
     }
 
     /// Runs `highwater` with a node's URL and the key in its environment.
-    pub fn run(&self, node: u64, arguments: &[&str]) -> Ran {
+    pub fn run(&self, node: u64, arguments: &[&str]) -> ProcessOutput {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.env("HIGHWATER_URL", self.url(node)).envs(self.key.iter().map(|key| ("HIGHWATER_TOKEN", key)));
-        Ran::of(command.args(arguments), b"")
+        ProcessOutput::of(command.args(arguments), b"")
     }
 
     /// Runs `lab kill`, `lab cut` or the like.
@@ -96,7 +96,7 @@ impl Lab {
         wait_for("a leader", || {
             let status = self.status();
             let groups = status["groups"].as_array().filter(|groups| !groups.is_empty())?;
-            groups[highwater_node::route::group_of(path, groups.len() as u32).0 as usize]["leader"].as_u64()
+            groups[highwater_node::api::route::group_of(path, groups.len() as u32).0 as usize]["leader"].as_u64()
         })
     }
 }

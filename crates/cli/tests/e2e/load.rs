@@ -36,7 +36,7 @@ pub struct Acknowledged {
 
 /// The responses that the writers received.
 #[derive(Default)]
-pub struct Book {
+pub struct WriteHistory {
     pub acknowledged: Vec<Acknowledged>,
     /// Each producer's newest receipt.
     receipts: BTreeMap<String, (Key, Receipt)>,
@@ -50,7 +50,7 @@ pub struct Book {
 
 pub struct Load {
     base: String,
-    book: Mutex<Book>,
+    book: Mutex<WriteHistory>,
     /// While set, no new write starts. Writes in flight continue.
     paused: AtomicBool,
     ended: AtomicBool,
@@ -73,7 +73,7 @@ impl Load {
         })
     }
 
-    pub fn book(&self) -> MutexGuard<'_, Book> {
+    pub fn book(&self) -> MutexGuard<'_, WriteHistory> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,7 +82,7 @@ impl Load {
     }
 
     /// Waits while the load is paused, and then counts a write as in flight. Returns `false` when the load should stop.
-    fn turn(&self) -> bool {
+    fn begin_write(&self) -> bool {
         loop {
             if self.ended.load(Ordering::SeqCst) {
                 return false;
@@ -96,7 +96,7 @@ impl Load {
         }
     }
 
-    fn turn_over(&self, answered: bool) {
+    fn end_write(&self, answered: bool) {
         self.in_flight.fetch_sub(1, Ordering::SeqCst);
         if !answered {
             thread::sleep(Duration::from_millis(5));
@@ -117,18 +117,18 @@ impl Load {
     fn keyed(&self, name: &str, producer: &str) {
         let stream = self.stream(name);
         let mut number = 0;
-        while self.turn() {
+        while self.begin_write() {
             let key = Key { id: producer.to_owned(), epoch: 0, seq: number };
             self.book().pending.insert(producer.to_owned(), number);
             let answer = append(&stream, &body(producer, number), Some(key.clone()));
             let receipt = match answer.outcome {
                 Outcome::Done(Written::Receipt(receipt)) => receipt,
                 Outcome::Unknown => {
-                    self.turn_over(false);
+                    self.end_write(false);
                     continue;
                 }
                 Outcome::Refused(rejection) if rejection.status == 503 => {
-                    self.turn_over(false);
+                    self.end_write(false);
                     continue;
                 }
                 other => panic!("{producer} {number}: {other:?}"),
@@ -142,7 +142,7 @@ impl Load {
             book.pending.remove(producer);
             drop(book);
             number += 1;
-            self.turn_over(true);
+            self.end_write(true);
         }
     }
 
@@ -150,7 +150,7 @@ impl Load {
     fn keyless(&self, name: &str, writer: &str) {
         let stream = self.stream(name);
         let mut number = 0;
-        while self.turn() {
+        while self.begin_write() {
             let bytes = body(writer, number);
             let answer = append(&stream, &bytes, None);
             let mut book = self.book();
@@ -170,14 +170,14 @@ impl Load {
             };
             drop(book);
             number += 1;
-            self.turn_over(answered);
+            self.end_write(answered);
         }
     }
 
     /// Creates streams, writes to them and deletes them.
     fn deleter(&self) {
         let mut number = 0;
-        while self.turn() {
+        while self.begin_write() {
             let name = format!("short-lived-{number}");
             let stream = self.stream(&name);
             let created = matches!(stream.create(CONTENT_TYPE, Some(b"gone soon"), false).1.outcome, Outcome::Done(_));
@@ -185,7 +185,7 @@ impl Load {
                 self.book().deleted.push(name);
             }
             number += 1;
-            self.turn_over(created);
+            self.end_write(created);
         }
     }
 
@@ -257,7 +257,7 @@ fn append(stream: &Stream, body: &[u8], key: Option<Key>) -> highwater_client::A
 }
 
 /// Checks that the stream consists of complete writes, and that each writer's appear at most once and in order.
-fn assert_each_once(name: &str, bytes: &[u8], book: &Book) {
+fn assert_each_once(name: &str, bytes: &[u8], book: &WriteHistory) {
     let mut last: BTreeMap<String, u64> = BTreeMap::new();
     let mut at = 0;
     while at < bytes.len() {

@@ -1,6 +1,6 @@
 //! Checks the systemd unit, the container file and their settings against the program.
 
-use crate::fixture::{Ran, folder, highwater, program, text};
+use crate::fixture::{ProcessOutput, folder, highwater, program, text};
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -82,7 +82,7 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
 }
 
 /// What systemd says of the unit with its drop-in.
-fn verified(unit: &str, drop_in: &str) -> Ran {
+fn verified(unit: &str, drop_in: &str) -> ProcessOutput {
     let folder = folder();
     let file = folder.path().join("highwater.service");
     // systemd verifies that the executable exists.
@@ -93,7 +93,7 @@ fn verified(unit: &str, drop_in: &str) -> Ran {
     fs::write(more.join("tls.conf"), drop_in).expect("written");
     let mut command = Command::new("/usr/bin/systemd-analyze");
     command.args(["verify", "--man=no", text(&file)]);
-    Ran::try_of(&mut command).expect("this test needs systemd-analyze; install the systemd package")
+    ProcessOutput::try_of(&mut command).expect("this test needs systemd-analyze; install the systemd package")
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     // Runs the same command against a closed port, to check that it exists and reports a result.
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(&health[1..]).arg("http://127.0.0.1:9");
-    Ran::of(&mut command, b"").fails(5, &["is not ready"]);
+    ProcessOutput::of(&mut command, b"").fails(5, &["is not ready"]);
 }
 
 /// A socket plays the service manager. It must receive readiness, watchdog pings and, at SIGTERM, the stop notice.
@@ -141,7 +141,7 @@ fn service_manager_gets_ready_watchdog_and_stop_notices() {
 fn notifies(variable: &str, address: &SocketAddr) {
     let folder = folder();
     let socket = UnixDatagram::bind_addr(address).expect("a socket");
-    socket.set_read_timeout(Some(crate::fixture::SOON)).expect("a timeout");
+    socket.set_read_timeout(Some(crate::fixture::WAIT_TIMEOUT)).expect("a timeout");
     let mut command = crate::fixture::Server::command(&folder.path().join("data"), crate::fixture::free_port());
     let mut process = command.env("NOTIFY_SOCKET", variable).env("WATCHDOG_USEC", "400000").spawn().expect("it runs");
     let wait_for = |wanted: &str| loop {

@@ -2,12 +2,12 @@
 //! were made without the SQLite extension.
 
 use crate::content::{assert_same, stock, stock_write};
-use crate::fixture::{Ran, Server, extension, folder, free_port, highwater, program, script, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, extension, folder, free_port, highwater, program, script, text, wait_for};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use std::path::Path;
 
 fn scenario(name: &str, file: &Path) -> String {
-    Ran::of(program(PYTHON).arg(script("processes.py")).arg(name).arg(extension()).arg(file), b"").ok()
+    ProcessOutput::of(program(PYTHON).arg(script("processes.py")).arg(name).arg(extension()).arg(file), b"").ok()
 }
 
 fn assert_replicated(file: &Path, url: &str) {

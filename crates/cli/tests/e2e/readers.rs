@@ -2,7 +2,7 @@
 //! retention window, also with wrong clocks. Provides proxies and a clock shim for other tests.
 
 use crate::content::stock;
-use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use crate::history::{Background, hide_chunks};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use serde_json::Value;
@@ -78,7 +78,7 @@ fn snapshot_requests(port: u16) -> (String, Receiver<()>, Sender<()>) {
 }
 
 /// Restores a stream, and calls `meanwhile` between the requests that download its snapshot.
-pub fn slow_restore(port: u16, stream: &str, copy: &Path, mut meanwhile: impl FnMut()) -> Ran {
+pub fn slow_restore(port: u16, stream: &str, copy: &Path, mut meanwhile: impl FnMut()) -> ProcessOutput {
     let (slow, arrivals, release) = snapshot_requests(port);
     let (url, copy) = (format!("{slow}/v1/stream/{stream}"), copy.to_owned());
     let restore = std::thread::spawn(move || highwater(["db", "restore", "--detached", &url, text(&copy)]));
@@ -239,7 +239,7 @@ pub fn clock_shim(folder: &Path) -> PathBuf {
             return result;
         }";
     let library = folder.join("clock.so");
-    Ran::of(program("cc").args(["-shared", "-fPIC", "-xc", "-", "-o"]).arg(&library), SOURCE.as_bytes()).ok();
+    ProcessOutput::of(program("cc").args(["-shared", "-fPIC", "-xc", "-", "-o"]).arg(&library), SOURCE.as_bytes()).ok();
     library
 }
 
@@ -250,7 +250,7 @@ fn wrong_application_clock_deletes_no_history() {
     let shim = clock_shim(folder.path());
     let run = |seconds: &str, arguments: &[&str]| {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
-        Ran::of(command.args(arguments).env("LD_PRELOAD", &shim).env("SHIFT_SECONDS", seconds), b"").ok()
+        ProcessOutput::of(command.args(arguments).env("LD_PRELOAD", &shim).env("SHIFT_SECONDS", seconds), b"").ok()
     };
     // Five days behind while it writes, or five days ahead while it applies retention.
     for (name, writing, trimming) in [("behind", "-432000", "0"), ("ahead", "0", "432000")] {

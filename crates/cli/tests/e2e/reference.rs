@@ -1,7 +1,7 @@
 //! Checks that the reference pages match the program's flags and JSON fields.
 
 use crate::content::stock_write;
-use crate::fixture::{Ran, Server, folder, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, program, text, wait_for};
 use crate::session::{Session, published};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,7 +112,7 @@ struct Check {
 
 impl Check {
     #[track_caller]
-    fn holds(&mut self, command: &str, value: &Value) {
+    fn assert_documented(&mut self, command: &str, value: &Value) {
         let expected = self.documented.get(command).unwrap_or_else(|| panic!("the page lacks `{command} --json`"));
         let mut found = BTreeMap::new();
         flatten(value, "", &mut found);
@@ -129,13 +129,13 @@ impl Check {
 
     /// Runs a command with `--json`, and compares its output with the page.
     #[track_caller]
-    fn run(&mut self, command: &str, rest: &[&str], input: &[u8]) -> Ran {
+    fn run(&mut self, command: &str, rest: &[&str], input: &[u8]) -> ProcessOutput {
         let arguments: Vec<&str> = command.split(' ').chain(rest.iter().copied()).chain(["--json"]).collect();
         let ran = highwater_with(arguments, input);
         let printed = String::from_utf8_lossy(&ran.stdout).into_owned();
         assert!(!printed.is_empty(), "{command} printed nothing: {}", ran.stderr);
         for line in printed.lines() {
-            self.holds(command, &serde_json::from_str(line).expect("each line is JSON"));
+            self.assert_documented(command, &serde_json::from_str(line).expect("each line is JSON"));
         }
         ran
     }
@@ -182,8 +182,8 @@ fn json_output_matches_the_reference_page() {
 fn accounts(check: &mut Check, folder: &Path, server: &Server) {
     let url = format!("http://127.0.0.1:{}", server.port);
     let url_flags = ["--url", &url];
-    let made = check.run("pds account create", &url_flags, b"").json();
-    let did = made["did"].as_str().expect("a DID");
+    let created = check.run("pds account create", &url_flags, b"").json();
+    let did = created["did"].as_str().expect("a DID");
     check.run("pds account list", &url_flags, b"").ok();
     check.run("pds account show", &[did, "--url", &url], b"").ok();
     check.run("pds account lock", &[did, "--url", &url], b"").ok();
@@ -222,9 +222,9 @@ fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
         let mut page = wait_for(what, || published(file).filter(|page| wanted(page)));
         let snapshot = page["snapshot"].take();
         if !snapshot.is_null() {
-            check.holds("db snapshot", &snapshot);
+            check.assert_documented("db snapshot", &snapshot);
         }
-        check.holds("db status", &page);
+        check.assert_documented("db status", &page);
     };
     first.all(&["INSERT INTO t VALUES (1)"]);
     first.synced(old);
@@ -256,7 +256,7 @@ fn printed_settings_round_trip() {
     let data = folder.path().join("data");
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(["serve", "--print-config", "--groups", "4", "--data"]).arg(&data).env("HIGHWATER_LOG", "warn");
-    let printed = Ran::of(&mut command, b"").ok();
+    let printed = ProcessOutput::of(&mut command, b"").ok();
     let file = folder.path().join("highwater.toml");
     fs::write(&file, &printed).expect("it can be written");
     let again = highwater(["serve", "--print-config", "--config", text(&file)]).ok();

@@ -1,6 +1,6 @@
 //! Regression tests for failures reported against comparable servers, run on a real server.
 
-use crate::fixture::{SOON, Server, folder, wait_for};
+use crate::fixture::{WAIT_TIMEOUT, Server, folder, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
 use highwater_client::{Append, From, Offset, Outcome, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
         assert_eq!(chunk.next.0, (bytes.len() + chunk.body.len()) as u64, "an answer that leaves something out");
         bytes.extend_from_slice(&chunk.body);
         if ending && chunk.up_to_date && chunk.body.is_empty() {
-            assert!(waited_ms_max < SOON.as_millis(), "a wait of 300 ms took {waited_ms_max} ms");
+            assert!(waited_ms_max < WAIT_TIMEOUT.as_millis(), "a wait of 300 ms took {waited_ms_max} ms");
             return bytes;
         }
     }
@@ -115,7 +115,7 @@ fn stream_outgrows_the_wal_without_an_object_store() {
         // A briefly full WAL returns an error, and the write is retried. One that stays full fails the test.
         while let Outcome::Refused(rejection) = stream.append(&append).1.outcome {
             assert_eq!(rejection.status, 503, "{rejection:?}");
-            assert!(begun.elapsed() < SOON, "chunk {number} of {chunks}: {rejection:?}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "chunk {number} of {chunks}: {rejection:?}");
             thread::sleep(Duration::from_millis(50));
         }
     }

@@ -27,7 +27,7 @@ fn status(server: &Server) -> Value {
 }
 
 /// A server with a database that has sent one row, stopped, and a copy of its data directory.
-fn copied(folder: &Path) -> (Server, PathBuf, Session, PathBuf) {
+fn server_with_copy(folder: &Path) -> (Server, PathBuf, Session, PathBuf) {
     let mut server = Server::start(folder);
     let file = bound(folder, &server.url(DATABASE));
     let mut owner = Session::on(&file);
@@ -40,7 +40,7 @@ fn copied(folder: &Path) -> (Server, PathBuf, Session, PathBuf) {
 }
 
 /// Inserts `n` until the owner has stopped, and returns its status.
-fn stops(owner: &mut Session, file: &Path, n: u32) -> Value {
+fn insert_until_stopped(owner: &mut Session, file: &Path, n: u32) -> Value {
     wait_for("the owner to stop", || {
         // Waits for a rejection.
         owner.run(&format!("INSERT INTO t VALUES ({n})")).ok();
@@ -54,7 +54,7 @@ fn stops(owner: &mut Session, file: &Path, n: u32) -> Value {
 #[test]
 fn owner_stops_after_a_marked_restore() {
     let folder = folder();
-    let (mut server, file, mut owner, copy) = copied(folder.path());
+    let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
     let url = server.url(DATABASE);
     server.restart();
     owner.all(&["INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (3)"]);
@@ -65,7 +65,7 @@ fn owner_stops_after_a_marked_restore() {
     assert!(marked.contains("marked as restored"), "{marked}");
     server.restart();
 
-    assert_eq!(stops(&mut owner, &file, 4)["ownership"]["reason"], "history");
+    assert_eq!(insert_until_stopped(&mut owner, &file, 4)["ownership"]["reason"], "history");
     owner.finish();
     // The stream lacks the owner's later commits, so a restore gives the copy's state.
     let restored = folder.path().join("restored.db");
@@ -93,11 +93,11 @@ fn owner_stops_after_a_marked_restore() {
 #[test]
 fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
     let folder = folder();
-    let (mut server, file, mut owner, copy) = copied(folder.path());
+    let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
     restore_directory(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
-    assert_eq!(stops(&mut owner, &file, 2)["ownership"]["reason"], "history");
+    assert_eq!(insert_until_stopped(&mut owner, &file, 2)["ownership"]["reason"], "history");
     owner.finish();
     let kept: String = stock(&file, "SELECT group_concat(n) FROM t");
     assert!(kept.starts_with("1,2"), "{kept}");

@@ -1,6 +1,6 @@
 //! Tests server startup, and kills, shutdowns and restarts while several writers append.
 
-use crate::fixture::{Ran, Server, folder, free_port, program, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, program, signal, text, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader};
@@ -100,7 +100,7 @@ fn second_server_on_a_directory_is_rejected() {
     let folder = folder();
     let server = Server::start(folder.path());
     let mut second = Server::command(&server.data, free_port());
-    Ran::of(&mut second, b"").fails(5, &[text(&server.data), "in use"]);
+    ProcessOutput::of(&mut second, b"").fails(5, &[text(&server.data), "in use"]);
     let (_, answer) = stream(&server.url("still/here")).create(CONTENT_TYPE, None, false);
     assert_eq!(answer.status, 201, "{}", answer.describe());
 }
@@ -110,7 +110,7 @@ fn a_port_that_is_taken_is_named() {
     let folder = folder();
     let server = Server::start(folder.path());
     let mut second = Server::command(&folder.path().join("other"), server.port);
-    Ran::of(&mut second, b"").fails(5, &[&format!("127.0.0.1:{}", server.port), "another program"]);
+    ProcessOutput::of(&mut second, b"").fails(5, &[&format!("127.0.0.1:{}", server.port), "another program"]);
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn open_mode_refuses_a_public_address() {
     let folder = folder();
     let mut server = program(env!("CARGO_BIN_EXE_highwater"));
     server.args(["serve", "--listen", "0.0.0.0:0", "--data"]).arg(folder.path().join("data"));
-    Ran::of(&mut server, b"").fails(2, &["without TLS", "highwater key create", "127.0.0.1"]);
+    ProcessOutput::of(&mut server, b"").fails(2, &["without TLS", "highwater key create", "127.0.0.1"]);
     server.args(["--behind-proxy", "192.0.2.7"]);
-    Ran::of(&mut server, b"").fails(2, &["no API keys", "reached from other machines", "highwater key create"]);
+    ProcessOutput::of(&mut server, b"").fails(2, &["no API keys", "reached from other machines", "highwater key create"]);
     assert!(!folder.path().join("data").exists(), "nothing was made");
 }

@@ -1,13 +1,13 @@
 //! Gives a real server a wrong clock or a hung disk, through the library in `shim.c`.
 
-use crate::fixture::{Ran, program};
+use crate::fixture::{ProcessOutput, program};
 use std::path::{Path, PathBuf};
 
 /// Compiles the library into `folder`, and returns the value for `LD_PRELOAD`.
 pub fn build(folder: &Path) -> PathBuf {
     let (library, mut compiler) = (folder.join("shim.so"), program("cc"));
     compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).args(["-xc", "-", "-ldl"]);
-    Ran::of(&mut compiler, include_bytes!("shim.c")).ok();
+    ProcessOutput::of(&mut compiler, include_bytes!("shim.c")).ok();
     library
 }
 

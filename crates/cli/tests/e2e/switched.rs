@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// Waits until the status shows why the database stopped, or a replication condition other than `retrying`, and returns
 /// it.
-fn shown(session: &mut Session, file: &Path) -> String {
+fn wait_for_problem(session: &mut Session, file: &Path) -> String {
     wait_for("the status to say what is wrong", || {
         let page = session.status(file);
         let text = |pointer: &str| page.pointer(pointer).and_then(|value| value.as_str()).map(str::to_owned);
@@ -30,7 +30,7 @@ fn replaced_server_is_reported_and_switching_back_loses_nothing() {
     let own = std::mem::replace(&mut server.data, folder.path().join("another"));
     server.restart();
     session.all(&["INSERT INTO t VALUES (2)"]);
-    assert_eq!(shown(&mut session, file), "wrong_cluster");
+    assert_eq!(wait_for_problem(&mut session, file), "wrong_cluster");
     session.all(&["INSERT INTO t VALUES (3)"]);
     highwater(["stream", "head", url]).fails(3, &["404"]);
     highwater(["db", "restore", url, text(&folder.path().join("none.db"))]).fails(3, &["not_found"]);
@@ -59,7 +59,7 @@ fn recreated_stream_stops_the_database_and_keeps_its_commits() {
     highwater(["stream", "delete", url, "--yes"]).ok();
     highwater(["stream", "create", url, "--content-type", "application/vnd.ursula.sqlite-vfs.v2"]).ok();
     session.all(&["INSERT INTO t VALUES (2)"]);
-    assert_eq!(shown(&mut session, file), "recreated");
+    assert_eq!(wait_for_problem(&mut session, file), "recreated");
     assert!(session.run("INSERT INTO t VALUES (3)").is_err(), "a stopped database must not be written");
     session.finish();
     assert_eq!(stock(file, "SELECT group_concat(n) FROM t"), "1,2\n", "nothing is deleted");
@@ -89,7 +89,7 @@ fn rolled_back_server_is_rejected_and_local_files_are_kept() {
     server.restart();
 
     session.all(&["INSERT INTO t VALUES (3)"]);
-    assert_eq!(shown(&mut session, file), "rejected");
+    assert_eq!(wait_for_problem(&mut session, file), "rejected");
     let page = session.status(file);
     let last_error = page["replication"]["last_error"].as_str().unwrap_or_default();
     assert!(last_error.starts_with("server_lost_data") && last_error.contains("the local files are kept"), "{page}");

@@ -96,14 +96,14 @@ fn silent_server_times_out_while_commits_continue() {
     let url = &server.url("apps/mute");
     let file = &bound(folder.path(), url);
     server.kill();
-    let mute = Mute::on(server.port);
+    let silent = SilentServer::on(server.port);
     let mut session = use_database(file);
     assert_eq!(pending(&mut session, file).1, "", "one attempt is on its way and not given up yet");
     wait_for("the attempt to be given up", || (pending(&mut session, file).1 == "retrying").then_some(()));
-    let waited = mute.first_waited();
+    let waited = silent.first_connection_duration();
     assert!(waited >= Duration::from_secs(8), "given up after {waited:?} already");
     session.all(&["INSERT INTO t VALUES (100)"]);
-    drop(mute);
+    drop(silent);
     server.restart();
     wait_for("the backlog to drain", || (pending(&mut session, file) == (0, String::new())).then_some(()));
     session.synced(file);
@@ -114,14 +114,14 @@ fn silent_server_times_out_while_commits_continue() {
 }
 
 /// A server that accepts connections and reads requests, but never responds.
-struct Mute {
+struct SilentServer {
     ended: Arc<AtomicBool>,
     /// How long the first connection was kept by its client, in milliseconds.
     first_ms: Arc<AtomicU64>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-impl Mute {
+impl SilentServer {
     fn on(port: u16) -> Self {
         let listener = wait_for("the port", || TcpListener::bind(("127.0.0.1", port)).ok());
         listener.set_nonblocking(true).expect("it can be set");
@@ -147,13 +147,13 @@ impl Mute {
         Self { ended, first_ms, thread: Some(thread) }
     }
 
-    fn first_waited(&self) -> Duration {
+    fn first_connection_duration(&self) -> Duration {
         let ms = wait_for("the client to hang up", || Some(self.first_ms.load(Ordering::SeqCst)).filter(|ms| *ms > 0));
         Duration::from_millis(ms)
     }
 }
 
-impl Drop for Mute {
+impl Drop for SilentServer {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {

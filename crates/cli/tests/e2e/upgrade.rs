@@ -1,7 +1,7 @@
 //! Tests that data written by a released version opens intact. `fixtures/write.sh` created the archive.
 
 use crate::content::{assert_same, stock};
-use crate::fixture::{Ran, Server, folder, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text};
 use crate::pds::{Account, NOTES, answer, base, get};
 use crate::session::Session;
 use serde_json::json;
@@ -22,7 +22,7 @@ impl Fixture {
     fn unpack() -> Self {
         let folder = folder();
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/dafe6c1.tar.gz");
-        Ran::of(program("tar").args(["-xzf", archive, "-C", text(folder.path())]), b"").ok();
+        ProcessOutput::of(program("tar").args(["-xzf", archive, "-C", text(folder.path())]), b"").ok();
         let lock = fs::File::create(std::env::temp_dir().join(format!("highwater-port-{PORT}.lock"))).expect("created");
         lock.lock().expect("locked");
         let mut server = Server::new(folder.path());
@@ -38,10 +38,10 @@ impl Fixture {
         fs::read_to_string(self.path(&format!("{name}.key"))).expect("the key is in the fixture").trim().to_owned()
     }
 
-    fn run(&self, key: &str, words: &[&str]) -> Ran {
+    fn run(&self, key: &str, words: &[&str]) -> ProcessOutput {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.env("HIGHWATER_URL", base(&self.server)).env("HIGHWATER_TOKEN", self.key(key));
-        Ran::of(command.args(words), b"")
+        ProcessOutput::of(command.args(words), b"")
     }
 
     /// `rounds` are the rounds of writes that the data must hold.

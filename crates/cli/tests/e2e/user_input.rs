@@ -1,7 +1,7 @@
 //! Tests the command line with everyday input: pipes, repeated calls, units, unescaped paths, and files with byte order
 //! marks.
 
-use crate::fixture::{Ran, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, highwater_with, program, text, wait_for};
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -14,8 +14,8 @@ fn command(server: &Server, line: &str) -> Command {
     command
 }
 
-fn run(server: &Server, line: &str, input: &str) -> Ran {
-    Ran::of(&mut command(server, line), input.as_bytes())
+fn run(server: &Server, line: &str, input: &str) -> ProcessOutput {
+    ProcessOutput::of(&mut command(server, line), input.as_bytes())
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn files_may_have_byte_order_marks_and_the_system_names_trusted_roots() {
     fs::create_dir(&roots).and_then(|()| fs::write(roots.join("00000000.0"), pair.cert.pem())).expect("written");
     let read = || command(&server, &format!("stream read https://127.0.0.1:{secure}/v1/stream/j"));
     run(&server, &format!("status :{secure}"), "").fails(5, &["use an https:// URL"]);
-    Ran::of(&mut read(), b"").fails(5, &["not trusted"]);
+    ProcessOutput::of(&mut read(), b"").fails(5, &["not trusted"]);
     for trust in [("SSL_CERT_FILE", &certificate), ("SSL_CERT_DIR", &roots), ("HIGHWATER_CA_FILE", &certificate)] {
-        assert_eq!(Ran::of(read().envs([trust, ("HIGHWATER_TOKEN_FILE", &token)]), b"").ok(), "\"é\"\n");
+        assert_eq!(ProcessOutput::of(read().envs([trust, ("HIGHWATER_TOKEN_FILE", &token)]), b"").ok(), "\"é\"\n");
     }
 }

@@ -37,16 +37,16 @@ fn print(event: &Value, json: bool) -> Result<()> {
 /// # Errors
 /// Writing to standard output failed.
 pub fn print_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json: bool) -> Result<()> {
-    let mut event = nothing();
+    let mut event = empty_event();
     event["event"] = "unverified".into();
     event["sequence"] = sequence.into();
     event["did"] = did.as_str().into();
-    event["reason"] = format!("{}; events waiting: {}", lacks(found.lacks), found.events).into();
+    event["reason"] = format!("{}; events waiting: {}", describe_missing(found.lacks), found.events).into();
     print(&event, json)
 }
 
 /// Describes what is missing.
-pub fn lacks(lacks: Lacks) -> &'static str {
+pub fn describe_missing(lacks: Lacks) -> &'static str {
     match lacks {
         Lacks::Key => "cannot fetch its signing key",
         Lacks::Repository => "cannot fetch its repository",
@@ -58,7 +58,7 @@ pub fn lacks(lacks: Lacks) -> &'static str {
 /// # Errors
 /// Writing to standard output failed.
 pub fn print_summary(counts: &Counts, unverified: u64) -> Result<()> {
-    let mut event = nothing();
+    let mut event = empty_event();
     event["event"] = "end".into();
     event["sequence"] = counts.sequence.into();
     event["messages"] = counts.messages.into();
@@ -79,7 +79,7 @@ pub struct Counts {
 }
 
 /// An event object with every field null.
-fn nothing() -> Value {
+fn empty_event() -> Value {
     json!({
         "event": null, "sequence": null, "did": null, "rev": null, "active": null, "status": null, "handle": null,
         "reason": null, "operations": null, "messages": null, "violations": null, "unverified": null,
@@ -88,7 +88,7 @@ fn nothing() -> Value {
 
 /// Converts a finding to JSON. Every field is present, and `null` if it does not apply.
 fn describe(found: &Output) -> Value {
-    let mut event = nothing();
+    let mut event = empty_event();
     let mut set = |name: &str, value: Value| event[name] = value;
     match found {
         Output::Account { sequence, did, position } => {

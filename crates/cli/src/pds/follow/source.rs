@@ -18,7 +18,7 @@ const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 
 /// How long a failed fetch is not retried, so that a busy account with an unreachable document does not stall the
 /// stream at every event.
-const AGAIN: Duration = Duration::from_secs(30);
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// An HTTP client for the followed server.
 pub struct Server {
@@ -54,7 +54,7 @@ impl Server {
     /// Runs a fetch for an account, unless it failed recently.
     fn of<T>(&mut self, did: &Did, what: &str, get: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
         let name = format!("{what} {}", did.as_str());
-        let waits = self.failed_at.get(&name).is_some_and(|at| at.elapsed() < AGAIN);
+        let waits = self.failed_at.get(&name).is_some_and(|at| at.elapsed() < FETCH_RETRY_DELAY);
         let got = if waits { None } else { get(self) };
         match got {
             Some(_) => drop(self.failed_at.remove(&name)),

@@ -10,7 +10,7 @@
 mod relays;
 mod status;
 
-use crate::config::{PdsSettings, Settings, sealer};
+use crate::config::{PdsSettings, Settings, load_cipher};
 use crate::exit;
 use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
@@ -38,24 +38,24 @@ pub const DIRECTORY: &str = "pds";
 const HIGH_WATER_MARK_FILE: &str = "pds.known";
 
 /// The overall timeout for closing firehose sockets. Each socket also has its own.
-const CLOSING_WITHIN: Duration = Duration::from_secs(8);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How often the node's role is checked.
 const POLL: Duration = Duration::from_millis(20);
 /// The interval of a leader's periodic work.
-const UPKEEP: Duration = Duration::from_millis(500);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of attempts after a member has failed to serve.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often a follower writes its witness files.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The PDS of this node.
-pub struct Accounts {
+pub struct PdsService {
     /// What the listeners serve.
     pub mounted: Mounted,
     node: Arc<PdsNode>,
     /// The session that began before the listeners opened.
-    first: Option<Open>,
+    first: Option<LeaderSession>,
     stopping: watch::Sender<bool>,
     supervisor: Option<JoinHandle<Result<()>>>,
 }
@@ -71,7 +71,7 @@ struct PdsNode {
 }
 
 /// A session in which this node leads.
-struct Open {
+struct LeaderSession {
     context: Arc<Context>,
     running: Running,
     relays: Arc<Relays>,
@@ -124,7 +124,7 @@ pub async fn open(
     config: &Config,
     local: Option<SocketAddr>,
     handle: &Handle,
-) -> Result<Option<Accounts>> {
+) -> Result<Option<PdsService>> {
     let Some(pds) = settings.pds().map_err(exit::usage_error)? else { return Ok(None) };
     pds.check_files().map_err(exit::usage_error)?;
     for note in pds.notes(&config.data) {
@@ -143,7 +143,7 @@ pub async fn open(
     let first = node.try_to_lead().await?;
     let told = Arc::new(status::Source { gateway: Arc::clone(&node.gateway), page: node.page.subscribe() });
     let mounted = Mounted { routers: Ok(node.gateway.routers()), told };
-    Ok(Some(Accounts { mounted, node, first, stopping: watch::Sender::new(false), supervisor: None }))
+    Ok(Some(PdsService { mounted, node, first, stopping: watch::Sender::new(false), supervisor: None }))
 }
 
 impl PdsNode {
@@ -167,12 +167,12 @@ impl PdsNode {
     }
 
     /// Begins a session if this node leads, and otherwise records whether it could.
-    async fn try_to_lead(self: &Arc<Self>) -> Result<Option<Open>> {
+    async fn try_to_lead(self: &Arc<Self>) -> Result<Option<LeaderSession>> {
         let node = Arc::clone(self);
         Ok(tokio::task::spawn_blocking(move || node.lead_or_follow()).await?)
     }
 
-    fn lead_or_follow(&self) -> Option<Open> {
+    fn lead_or_follow(&self) -> Option<LeaderSession> {
         let started = self.zone().and_then(|zone| {
             // Before the startup work, during which the replica must not hand over.
             self.link.set_hosting(self.gateway.problem().is_none());
@@ -211,9 +211,9 @@ impl PdsNode {
     }
 
     /// Runs the startup sequence of a session, if this node leads. This blocks.
-    fn start(&self, zone: &Zone) -> Result<Option<Open>> {
+    fn start(&self, zone: &Zone) -> Result<Option<LeaderSession>> {
         let settings = &self.settings;
-        let sealer = settings.encryption_file.as_deref().map(sealer).transpose()?;
+        let sealer = settings.encryption_file.as_deref().map(load_cipher).transpose()?;
         let dependencies = Dependencies {
             disk: Arc::new(OsDisk::private_in(&self.config.data.join(DIRECTORY))),
             clock: Arc::new(SystemClock::new()),
@@ -251,11 +251,11 @@ impl PdsNode {
         };
         self.page.send_replace(Some(Arc::new(status::Page(host, context.clone(), relays.clone()))));
         self.gateway.lead(context.clone(), routers);
-        Ok(Some(Open { context, running, relays, boot }))
+        Ok(Some(LeaderSession { context, running, relays, boot }))
     }
 
     /// Serves whenever this node leads, until `stopping` is set.
-    async fn supervise(self: Arc<Self>, mut open: Option<Open>, stopping: watch::Receiver<bool>) -> Result<()> {
+    async fn supervise(self: Arc<Self>, mut open: Option<LeaderSession>, stopping: watch::Receiver<bool>) -> Result<()> {
         let mut attempted = Instant::now();
         let mut witnessed = Instant::now();
         let mut was_replicated = false;
@@ -279,7 +279,7 @@ impl PdsNode {
                 Some(_) if self.link.membership().is_none() => false,
                 // Also retry as soon as replication begins or ends, because the failure may no longer apply.
                 Some(_) => attempted.elapsed() >= RETRY || self.link.is_replicated() != was_replicated,
-                None => self.link.phase() == Phase::Leading || attempted.elapsed() >= UPKEEP,
+                None => self.link.phase() == Phase::Leading || attempted.elapsed() >= MAINTENANCE_INTERVAL,
             };
             if is_due {
                 was_replicated = self.link.is_replicated();
@@ -290,8 +290,8 @@ impl PdsNode {
     }
 
     /// Runs one session's background work until it ends or the server stops.
-    async fn serve(&self, open: Open, stopping: &watch::Receiver<bool>) -> Result<()> {
-        let Open { context, running, relays, boot } = open;
+    async fn serve(&self, open: LeaderSession, stopping: &watch::Receiver<bool>) -> Result<()> {
+        let LeaderSession { context, running, relays, boot } = open;
         tokio::spawn(highwater_xrpc::upkeep(context.clone()));
         if !relays.check_on_boot && boot.relay_poke_pending {
             tracing::warn!(
@@ -308,7 +308,7 @@ impl PdsNode {
                 if let Err(why) = tokio::task::spawn_blocking(move || host.replicate()).await? {
                     tracing::warn!(event = "pds_not_replicated", why, "cannot begin to replicate the PDS; retrying");
                 }
-                upkeep_at = Instant::now() + UPKEEP;
+                upkeep_at = Instant::now() + MAINTENANCE_INTERVAL;
             }
             tokio::time::sleep(POLL).await;
         }
@@ -331,7 +331,7 @@ fn read_password(path: &Path) -> Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-impl Accounts {
+impl PdsService {
     /// Starts the background work, and follows the leadership from now on. Call this once the listeners are open.
     pub fn begin(&mut self) {
         let supervisor = Arc::clone(&self.node).supervise(self.first.take(), self.stopping.subscribe());
@@ -345,10 +345,10 @@ impl Accounts {
     }
 
     /// Disconnects the firehose subscribers. Writes continue.
-    pub async fn part(&self) {
+    pub async fn disconnect_subscribers(&self) {
         self.node.gateway.close();
         let Some(page) = self.node.page.borrow().clone() else { return };
-        if tokio::time::timeout(CLOSING_WITHIN, page.1.close()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, page.1.close()).await.is_err() {
             tracing::warn!(event = "sockets_cut", "firehose subscribers were disconnected at shutdown");
         }
     }

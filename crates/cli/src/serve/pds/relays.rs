@@ -24,7 +24,7 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(7);
 const TEXT_CHARS_MAX: usize = 200;
 
 #[derive(Default)]
-struct Known {
+struct RelayState {
     monitor: Monitor,
     report: Report,
     checked_ms: Option<u64>,
@@ -36,12 +36,12 @@ struct Known {
 
 struct Relay {
     url: String,
-    known: Mutex<Known>,
+    state: Mutex<RelayState>,
 }
 
 impl Relay {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, RelayState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -66,7 +66,7 @@ impl Relays {
             host.state(|state| Monitor::new(state.sequence.ceiling(), settings.check_on_boot, state.poke_pending));
         let relay = |url: &String| Relay {
             url: url.clone(),
-            known: Known { monitor: monitor.clone(), ..Known::default() }.into(),
+            state: RelayState { monitor: monitor.clone(), ..RelayState::default() }.into(),
         };
         let options = Options { token: TokenSource::none(), patience: RELAY_TIMEOUT, ..Options::from_environment() };
         Self {
@@ -87,7 +87,7 @@ impl Relays {
                 let relay = &this.relays[index];
                 while this.host.ended().is_none() {
                     let local = this.local(context.subscribers() > 0);
-                    if relay.known().monitor.tick(local) && this.check(relay, local) {
+                    if relay.lock_state().monitor.tick(local) && this.check(relay, local) {
                         this.request_crawl(relay, local);
                     }
                     std::thread::sleep(TICK);
@@ -125,19 +125,19 @@ impl Relays {
             _ if is_transient(status) => Err(format!("status {status}")),
             _ => Ok(Report::default()),
         });
-        let mut known = relay.known();
+        let mut state = relay.lock_state();
         match &report {
-            Ok(report) => self.log_changes(&relay.url, &known.report, report),
+            Ok(report) => self.log_changes(&relay.url, &state.report, report),
             Err(why) => {
                 tracing::warn!(event = "relay_unreachable", relay = relay.url, why, "relay did not respond; retrying")
             }
         }
-        let crawl = known.monitor.checked(local, report.as_ref().ok());
-        known.unreachable = report.clone().err();
-        known.checked_ms = Some(self.clock.wall().0);
-        known.report = report.unwrap_or_default();
-        if !crawl && local.subscribed && known.report.status.as_deref() == Some("active") {
-            known.outcome.take_if(|last| last.outcome != "asked");
+        let crawl = state.monitor.checked(local, report.as_ref().ok());
+        state.unreachable = report.clone().err();
+        state.checked_ms = Some(self.clock.wall().0);
+        state.report = report.unwrap_or_default();
+        if !crawl && local.subscribed && state.report.status.as_deref() == Some("active") {
+            state.outcome.take_if(|last| last.outcome != "asked");
         }
         crawl
     }
@@ -179,15 +179,15 @@ impl Relays {
         };
         tracing::info!(event = "relay_asked", relay = relay.url, outcome, message);
         let crawl_outcome = CrawlOutcome { url: relay.url.clone(), outcome, message };
-        let mut known = relay.known();
-        known.monitor.crawled(Local { now: self.clock.monotonic(), ..local }, result);
-        known.outcome = Some(crawl_outcome.clone());
-        known.unreachable = None;
+        let mut state = relay.lock_state();
+        state.monitor.crawled(Local { now: self.clock.monotonic(), ..local }, result);
+        state.outcome = Some(crawl_outcome.clone());
+        state.unreachable = None;
         if result == Crawl::Accepted {
-            known.accepted_ms = Some(self.clock.wall().0);
+            state.accepted_ms = Some(self.clock.wall().0);
         }
-        drop(known);
-        if self.relays.iter().all(|relay| relay.known().accepted_ms.is_some())
+        drop(state);
+        if self.relays.iter().all(|relay| relay.lock_state().accepted_ms.is_some())
             && self.host.state(|state| state.poke_pending)
             && let Err(error) = self.host.note(Fact::PokePending(false)).wait()
         {
@@ -198,10 +198,10 @@ impl Relays {
 
     /// Relays whose last request failed, or that have banned this server.
     pub fn failing(&self) -> u64 {
-        let failing = self.relays.iter().map(Relay::known).filter(|known| {
-            known.unreachable.is_some()
-                || known.report.status.as_deref() == Some("banned")
-                || known.outcome.as_ref().is_some_and(|last| last.outcome != "asked")
+        let failing = self.relays.iter().map(Relay::lock_state).filter(|state| {
+            state.unreachable.is_some()
+                || state.report.status.as_deref() == Some("banned")
+                || state.outcome.as_ref().is_some_and(|last| last.outcome != "asked")
         });
         failing.count() as u64
     }
@@ -210,7 +210,7 @@ impl Relays {
 impl Announcer for Relays {
     fn announce(&self, host: &Host, force: bool) -> Vec<CrawlOutcome> {
         let announce = |relay: &Relay| {
-            let ago = relay.known().accepted_ms.map(|at| self.clock.wall().0.saturating_sub(at));
+            let ago = relay.lock_state().accepted_ms.map(|at| self.clock.wall().0.saturating_sub(at));
             let Some(ago) = ago.filter(|ago| *ago < CRAWL_MS && !force) else {
                 return self.request_crawl(relay, self.local(!host.status().subscribers.is_empty()));
             };
@@ -227,17 +227,17 @@ impl Announcer for Relays {
     fn relays(&self) -> Value {
         let describe = |relay: &Relay| {
             let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
-            let known = relay.known();
-            let failure = known.outcome.as_ref().and_then(|last| last.message.clone());
+            let state = relay.lock_state();
+            let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
             json!({
                 "url": relay.url,
-                "status": known.report.status,
-                "accounts": known.report.accounts,
-                "seq": known.report.seq,
-                "checked_ms": known.checked_ms,
-                "asked_ms": known.accepted_ms,
-                "outcome": known.outcome.as_ref().map(|last| last.outcome),
-                "message": failure.or(known.unreachable.clone()).or(absent),
+                "status": state.report.status,
+                "accounts": state.report.accounts,
+                "seq": state.report.seq,
+                "checked_ms": state.checked_ms,
+                "asked_ms": state.accepted_ms,
+                "outcome": state.outcome.as_ref().map(|last| last.outcome),
+                "message": failure.or(state.unreachable.clone()).or(absent),
             })
         };
         self.relays.iter().map(describe).collect()

@@ -6,7 +6,7 @@
 
 use super::clients::{Clients, below};
 use crate::content::stock;
-use crate::fixture::{Ran, program, text, wait_for};
+use crate::fixture::{ProcessOutput, program, text, wait_for};
 use crate::readers::{clock_shim, slow_restore};
 use crate::session::{PYTHON, Session, uri};
 use std::collections::BTreeSet;
@@ -76,10 +76,10 @@ impl Machine {
         [("LD_PRELOAD", text(&self.shim)), ("SHIFT_SECONDS", self.clock_error), ("HIGHWATER_NODES", &self.nodes)]
     }
 
-    fn run(&self, arguments: &[&str]) -> Ran {
+    fn run(&self, arguments: &[&str]) -> ProcessOutput {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.args(arguments).envs(self.environment());
-        wait_for(&arguments.join(" "), || Some(Ran::of(&mut command, b"")).filter(|ran| ran.status != UNAVAILABLE))
+        wait_for(&arguments.join(" "), || Some(ProcessOutput::of(&mut command, b"")).filter(|ran| ran.status != UNAVAILABLE))
     }
 
     /// Binds, restores or catches up the file, and opens it.

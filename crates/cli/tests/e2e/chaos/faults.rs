@@ -2,7 +2,7 @@
 
 use super::clients::{Clients, TEXT, below};
 use super::disk::Disk;
-use crate::fixture::{Ran, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::Injected;
 use std::io::Write as _;
@@ -94,7 +94,7 @@ impl<'a> Injector<'a> {
         if !data.is_symlink() {
             let Some(disk) = Disk::mount() else { return self.limit_file_size(node, duration) };
             lab.act("kill", node);
-            Ran::of(program("mv").arg(&data).arg(disk.path.join("data")), b"").ok();
+            ProcessOutput::of(program("mv").arg(&data).arg(disk.path.join("data")), b"").ok();
             std::os::unix::fs::symlink(disk.path.join("data"), &data).expect("a link");
             highwater(["mark-restored", "--moved", "--data", text(&data)]).ok();
             self.disks[client] = Some(disk);
@@ -106,14 +106,14 @@ impl<'a> Injector<'a> {
         let reports =
             || std::fs::read_to_string(data.with_extension("log")).expect("a log").matches("disk is full").count();
         let before = reports();
-        clients.insist(client, "PUT", filler, &[TEXT], "");
+        clients.send_until_ok(client, "PUT", filler, &[TEXT], "");
         disk.fill(100 << 20);
         wait_for_handover(clients, &[node]);
         disk.fill(0);
         // Uses up both preallocated WAL segments. The other nodes must keep accepting writes.
         let leader = lab.leader("chaos/filler");
         for _ in 0..(128 << 20) / chunk.len() {
-            clients.insist(leader as usize - 1, "POST", filler, &[TEXT], &chunk);
+            clients.send_until_ok(leader as usize - 1, "POST", filler, &[TEXT], &chunk);
         }
         wait_for("the node to report its full disk", || (reports() > before).then_some(()));
         sleep(duration);
@@ -130,7 +130,7 @@ impl<'a> Injector<'a> {
             "chaos: `unshare --map-root-user --mount` failed; testing a file size limit instead of a full disk";
         writeln!(std::io::stderr(), "{warning}").expect("written");
         let pid = std::fs::read_to_string(self.lab.data(node).with_extension("pid")).expect("the node runs");
-        Ran::of(program("prlimit").args(["--core=0", "--fsize=0", "--pid", pid.trim()]), b"").ok();
+        ProcessOutput::of(program("prlimit").args(["--core=0", "--fsize=0", "--pid", pid.trim()]), b"").ok();
         sleep(duration);
         self.lab.act("kill", node);
         self.lab.act("start", node);

@@ -69,11 +69,11 @@ fn now() -> Millis {
 }
 
 fn newest_seq(clients: &Clients) -> u64 {
-    clients.insist(0, "GET", "/v1/pds/status", &[], "").json()["stream"]["newest"].as_u64().expect("a number")
+    clients.send_until_ok(0, "GET", "/v1/pds/status", &[], "").json()["stream"]["newest"].as_u64().expect("a number")
 }
 
 pub fn create(clients: &Clients) -> Accounts {
-    let create = |client| Account::of(&clients.insist(client, "POST", "/v1/pds/accounts", &[JSON], "{}").json());
+    let create = |client| Account::of(&clients.send_until_ok(client, "POST", "/v1/pds/accounts", &[JSON], "{}").json());
     let all = Vec::from_iter((0..3).map(create));
     for account in &all {
         // So that the verifier resolves its key now.
@@ -118,7 +118,7 @@ pub fn run(clients: &Clients, accounts: &Accounts) -> History {
         for (key, record) in &records {
             let Some(cid) = record["file"]["ref"]["$link"].as_str() else { continue };
             let path = format!("/xrpc/com.atproto.sync.getBlob?did={}&cid={cid}", account.query());
-            if clients.insist(below(3), "GET", &path, &[], "").body != blob(key) {
+            if clients.send_until_ok(below(3), "GET", &path, &[], "").body != blob(key) {
                 history.broken_blobs.push(key.clone());
             }
         }
@@ -233,7 +233,7 @@ fn list_records(clients: &Clients, account: &Account) -> BTreeMap<String, Value>
     let mut records = BTreeMap::new();
     let mut next_page = Some(first_page.clone());
     while let Some(path) = next_page {
-        let page = clients.insist(0, "GET", &path, &[], "").json();
+        let page = clients.send_until_ok(0, "GET", &path, &[], "").json();
         for record in page["records"].as_array().expect("records") {
             records.insert(last_segment(record["uri"].as_str().expect("a URI")), record["value"].clone());
         }

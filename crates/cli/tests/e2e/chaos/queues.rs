@@ -36,12 +36,12 @@ pub struct History(BTreeMap<String, Message>);
 
 pub fn create(clients: &Clients) {
     let spool = json!({ "name": "chaos", "numReplicas": 3, "numSync": 1 });
-    clients.insist(0, "POST", "/v1/spools", &[JSON], &spool.to_string());
+    clients.send_until_ok(0, "POST", "/v1/spools", &[JSON], &spool.to_string());
     let queue =
         json!({ "spool": "chaos", "leaseSeconds": LEASE_MS / 1000, "dedupWindowSeconds": 3600, "maxAttempts": 100 });
-    clients.insist(0, "PUT", QUEUE, &[JSON], &queue.to_string());
-    clients.insist(0, "PUT", IDLE_QUEUE, &[JSON], r#"{"spool":"chaos"}"#);
-    clients.insist(0, "POST", &format!("{IDLE_QUEUE}/messages"), &[JSON], r#"{"body":"kept"}"#);
+    clients.send_until_ok(0, "PUT", QUEUE, &[JSON], &queue.to_string());
+    clients.send_until_ok(0, "PUT", IDLE_QUEUE, &[JSON], r#"{"spool":"chaos"}"#);
+    clients.send_until_ok(0, "POST", &format!("{IDLE_QUEUE}/messages"), &[JSON], r#"{"body":"kept"}"#);
 }
 
 fn post(clients: &Clients, client: usize, operation: &str, body: &Value) -> Response {
@@ -62,10 +62,10 @@ pub fn run(clients: &Clients) -> History {
     });
     wait_for("the queue to drain", || {
         work(clients, 0, false, &shared);
-        let stats = clients.insist(0, "GET", &format!("{QUEUE}/stats"), &[], "").json();
+        let stats = clients.send_until_ok(0, "GET", &format!("{QUEUE}/stats"), &[], "").json();
         ["ready", "leased", "delayed"].iter().all(|state| stats[state] == 0).then_some(())
     });
-    let idle = clients.insist(0, "GET", &format!("{IDLE_QUEUE}/stats"), &[], "").json();
+    let idle = clients.send_until_ok(0, "GET", &format!("{IDLE_QUEUE}/stats"), &[], "").json();
     assert_ne!(idle["ready"], 0, "a message expired early");
     shared.into_inner().expect("not poisoned")
 }

@@ -38,7 +38,7 @@ fn path(stream: usize) -> String {
 pub fn create(clients: &Clients) {
     // Only a wrong clock can make them expire.
     let headers = [TEXT, ("Stream-TTL", "86400")];
-    (0..STREAMS).for_each(|stream| drop(clients.insist(0, "PUT", &path(stream), &headers, "")));
+    (0..STREAMS).for_each(|stream| drop(clients.send_until_ok(0, "PUT", &path(stream), &headers, "")));
 }
 
 pub fn run(clients: &Clients) -> History {
@@ -85,10 +85,10 @@ fn read(clients: &Clients, client: usize, history: &Mutex<History>) {
 }
 
 fn content(clients: &Clients, client: usize, stream: usize) -> String {
-    let (mut content, end) = (String::new(), clients.insist(client, "HEAD", &path(stream), &[], "").next_offset);
+    let (mut content, end) = (String::new(), clients.send_until_ok(client, "HEAD", &path(stream), &[], "").next_offset);
     crate::fixture::wait_for("the end of the stream", || {
         content +=
-            &clients.insist(client, "GET", &format!("{}?offset={:020}", path(stream), content.len()), &[], "").body;
+            &clients.send_until_ok(client, "GET", &format!("{}?offset={:020}", path(stream), content.len()), &[], "").body;
         (content.len() >= end).then_some(())
     });
     content

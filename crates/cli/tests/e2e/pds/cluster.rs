@@ -2,7 +2,7 @@
 
 use super::consumer::Consumer;
 use super::{Account, base, create, newest, operate};
-use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use highwater_consumer::follower::Output;
 use serde_json::json;
@@ -82,7 +82,7 @@ fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
     // The consumer still uses the socket that it opened before the failover.
     let last = newest(&entry);
     consumer.read_to(last);
-    let held = consumer.holds(&account.did).0;
+    let held = consumer.account_state(&account.did).0;
     assert!(acknowledged.iter().all(|number| held.contains_key(&format!("{}/k{number}", super::NOTES))));
     assert_eq!(held.len() as u64 - 1, last - seq_before, "each event is one new record");
     let is_reset = |found: &Output| matches!(found, Output::Desynchronized { .. } | Output::Outdated);
@@ -207,7 +207,7 @@ fn a_backup_of_another_zone_does_not_replace_the_pds() {
     for words in [["account", "create"], ["backup", text(&backup)]] {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.env("HIGHWATER_TOKEN", key.trim()).env("HIGHWATER_URL", base(&other));
-        Ran::of(command.arg("pds").args(words), b"").ok();
+        ProcessOutput::of(command.arg("pds").args(words), b"").ok();
     }
 
     lab.act("stop", outsider);

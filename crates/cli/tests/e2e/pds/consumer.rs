@@ -1,7 +1,7 @@
 //! A verifying firehose consumer that keeps its state across connections.
 
 use super::base;
-use crate::fixture::{SOON, Server};
+use crate::fixture::{WAIT_TIMEOUT, Server};
 use bytes::Bytes;
 use highwater_base::Millis;
 use highwater_client::websocket::{Message, WebSocket, WebSocketOptions};
@@ -91,7 +91,7 @@ impl Consumer {
     /// Reads up to this sequence number, and until all requested repositories are fetched.
     #[track_caller]
     pub fn read_to(&mut self, sequence: u64) {
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.cursor() < sequence {
             assert!(Instant::now() < deadline, "event {sequence} did not come; the last was {}", self.cursor());
             self.step(Duration::from_millis(200));
@@ -112,7 +112,7 @@ impl Consumer {
     }
 
     /// An account's records and revision.
-    pub fn holds(&self, did: &str) -> (BTreeMap<String, Bytes>, Option<Tid>) {
+    pub fn account_state(&self, did: &str) -> (BTreeMap<String, Bytes>, Option<Tid>) {
         let account = self.follower.account(&did.parse().expect("a DID")).expect("the account is known");
         let records = account.records().into_iter().flatten();
         let records = records.map(|(key, record)| (key.clone(), record.bytes.clone().unwrap_or_default()));

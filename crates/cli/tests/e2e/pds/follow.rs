@@ -2,7 +2,7 @@
 //! server.
 
 use super::{Account, base};
-use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text};
 use serde_json::Value;
 
 /// Regression: commits whose DID documents were unavailable were skipped, and the exit status was 0.
@@ -17,7 +17,7 @@ fn follow_exits_6_if_a_key_is_unavailable() {
     let url = base(&server);
     let mut create = program(env!("CARGO_BIN_EXE_highwater"));
     create.env("HIGHWATER_TOKEN", key).args(["pds", "account", "create", "--json", "--url", &url]);
-    let account = Account::of(&Ran::of(&mut create, b"").json());
+    let account = Account::of(&ProcessOutput::of(&mut create, b"").json());
     account.write(&server, "one", "one");
     let ran = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4", "--json"]);
     ran.fails(6, &["2 events of 1 accounts were not verified", &account.did, "cannot fetch its signing key"]);

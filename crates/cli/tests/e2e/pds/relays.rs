@@ -2,7 +2,7 @@
 //! results. Also tests the warning about the relay budget, the number of events that a relay reads per hour.
 
 use super::{create, operate};
-use crate::fixture::{Ran, Server, folder, highwater, program, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -193,7 +193,7 @@ fn announce_exit_status_reflects_every_relay() {
     server.restart();
     let mut requests = program(env!("CARGO_BIN_EXE_highwater"));
     requests.env("HIGHWATER_TOKEN", key).args(["pds", "announce", "--url", &url]);
-    Ran::of(&mut requests, b"").fails(2, &["pds.relays", "no crawl was requested"]);
+    ProcessOutput::of(&mut requests, b"").fails(2, &["pds.relays", "no crawl was requested"]);
 }
 
 #[test]

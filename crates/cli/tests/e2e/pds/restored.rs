@@ -15,7 +15,7 @@ use std::fs;
 use std::sync::Arc;
 
 /// A server that kept running after a backup, and a consumer that saw all of it.
-struct Lost {
+struct RestoreScenario {
     server: Server,
     consumer: Consumer,
     accounts: Vec<Account>,
@@ -26,7 +26,7 @@ struct Lost {
     cursor: u64,
 }
 
-fn lost(folder: &std::path::Path) -> Lost {
+fn restore_scenario(folder: &std::path::Path) -> RestoreScenario {
     let mut server = Server::start(folder);
     let accounts: Vec<Account> = (0..3).map(|_| create(&server, &[])).collect();
     for (number, account) in accounts.iter().enumerate() {
@@ -37,7 +37,7 @@ fn lost(folder: &std::path::Path) -> Lost {
     let mut consumer = Consumer::new(&server);
     consumer.connect();
     consumer.read_to(newest(&server));
-    let kept = accounts.iter().map(|account| consumer.holds(&account.did).0).collect();
+    let kept = accounts.iter().map(|account| consumer.account_state(&account.did).0).collect();
     server.terminate();
     let copy = folder.join("copy");
     copy_folder(&server.data, &copy);
@@ -50,20 +50,20 @@ fn lost(folder: &std::path::Path) -> Lost {
     consumer.connect();
     consumer.read_to(newest(&server));
     let cursor = consumer.cursor();
-    let held = consumer.holds(&accounts[0].did).0;
+    let held = consumer.account_state(&accounts[0].did).0;
     assert!(held.keys().any(|key| key.ends_with("/lost")) && held.len() == 2, "{held:?}");
     server.kill();
     fs::remove_dir_all(&server.data).expect("it is lost");
     copy_folder(&copy, &server.data);
-    Lost { server, consumer, accounts, copy, kept, cursor }
+    RestoreScenario { server, consumer, accounts, copy, kept, cursor }
 }
 
 /// Restores a backup under a live consumer, which must converge. With `again`, the server restarts before the consumer
 /// reads the restore's events.
-fn drill(again: bool) {
+fn check_restore_converges(again: bool) {
     let folder = folder();
-    let Lost { mut server, mut consumer, accounts, copy, kept, cursor } = lost(folder.path());
-    let before: Vec<_> = accounts.iter().map(|account| consumer.holds(&account.did).1).collect();
+    let RestoreScenario { mut server, mut consumer, accounts, copy, kept, cursor } = restore_scenario(folder.path());
+    let before: Vec<_> = accounts.iter().map(|account| consumer.account_state(&account.did).1).collect();
     let marked = highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     assert!(marked.contains("marked as restored") && marked.contains("highwater pds announce"), "{marked}");
     server.restart();
@@ -89,7 +89,7 @@ fn drill(again: bool) {
     consumer.read_to(newest(&server));
     assert_eq!(consumer.found[events_before], Output::Outdated, "never FutureCursor");
     for ((account, kept), before) in accounts.iter().zip(&kept).zip(&before) {
-        let (held, rev) = consumer.holds(&account.did);
+        let (held, rev) = consumer.account_state(&account.did);
         if account.did != accounts[2].did {
             assert_eq!(held, *kept, "the restored records");
             assert!(rev > *before, "a newer revision");
@@ -106,8 +106,8 @@ fn drill(again: bool) {
         .iter()
         .find(|found| matches!(found, Output::Desynchronized { did, .. } if did.as_str() == accounts[0].did));
     assert!(torn.is_none(), "{torn:?}");
-    assert!(consumer.holds(&accounts[0].did).0.contains_key(&format!("{}/after", super::NOTES)));
-    assert!(consumer.holds(&accounts[2].did).0.contains_key(&format!("{}/after", super::NOTES)));
+    assert!(consumer.account_state(&accounts[0].did).0.contains_key(&format!("{}/after", super::NOTES)));
+    assert!(consumer.account_state(&accounts[2].did).0.contains_key(&format!("{}/after", super::NOTES)));
     assert_eq!(accounts[0].note(&server, "lost"), None);
     assert_eq!(accounts[0].note(&server, "kept").as_deref(), Some("kept 0"));
     highwater(["pds", "verify", text(&copy)]).ok();
@@ -115,13 +115,13 @@ fn drill(again: bool) {
 
 #[test]
 fn consumer_converges_at_newer_revisions_after_restore() {
-    drill(false);
+    check_restore_converges(false);
 }
 
 /// Regression: a second startup before any consumer connected lost the restore's events.
 #[test]
 fn restore_events_survive_a_second_startup() {
-    drill(true);
+    check_restore_converges(true);
 }
 
 /// Without the restore marker, a cursor from the lost run is in the future. It is rejected, and the log says what to
@@ -129,7 +129,7 @@ fn restore_events_survive_a_second_startup() {
 #[test]
 fn unmarked_restore_logs_advice_on_a_future_cursor() {
     let folder = folder();
-    let Lost { mut server, consumer, .. } = lost(folder.path());
+    let RestoreScenario { mut server, consumer, .. } = restore_scenario(folder.path());
     server.restart();
     let url = format!("{}/xrpc/com.atproto.sync.subscribeRepos?cursor={}", base(&server), consumer.cursor());
     let refused = highwater(["pds", "follow", &base(&server), "--cursor", &consumer.cursor().to_string()]);
@@ -141,14 +141,14 @@ fn unmarked_restore_logs_advice_on_a_future_cursor() {
 #[test]
 fn marking_the_data_directory_marks_the_pds() {
     let folder = folder();
-    let Lost { mut server, mut consumer, accounts, .. } = lost(folder.path());
+    let RestoreScenario { mut server, mut consumer, accounts, .. } = restore_scenario(folder.path());
     let marked = highwater(["mark-restored", "--data", text(&server.data), "--json"]).json();
     assert!(marked["pds"].is_string(), "{marked}");
     server.restart();
     consumer.connect();
     consumer.read_to(newest(&server));
     assert_eq!(accounts[1].note(&server, "lost"), None);
-    assert!(!consumer.holds(&accounts[1].did).0.keys().any(|key| key.ends_with("/lost")));
+    assert!(!consumer.account_state(&accounts[1].did).0.keys().any(|key| key.ends_with("/lost")));
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).fails(5, &["in use"]);
     highwater(["pds", "mark-restored", "--data", text(&folder.path().join("none"))]).fails(3, &["no PDS data"]);
     highwater(["pds", "mark-restored", "--data", text(&server.data), "--min-rev", "x"]).fails(2, &["--min-rev"]);

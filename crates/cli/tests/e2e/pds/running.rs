@@ -57,7 +57,7 @@ fn lock_is_immediate_and_lift_resynchronizes() {
     account.write(&server, "two", "two");
     consumer.read_to(newest(&server));
     assert_eq!(consumer.position(&account.did), (true, None));
-    assert_eq!(consumer.holds(&account.did).0.len(), 2);
+    assert_eq!(consumer.account_state(&account.did).0.len(), 2);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn kill_loses_no_acknowledged_or_published_write() {
     consumer.connect();
     account.write(&server, "last", "last");
     consumer.read_to(newest(&server));
-    assert_eq!(consumer.holds(&account.did).0.len(), written + 1);
+    assert_eq!(consumer.account_state(&account.did).0.len(), written + 1);
     let torn = consumer.found.iter().any(|found| matches!(found, Output::Desynchronized { .. }));
     assert!(!torn, "no crash broke a chain");
 }

@@ -2,7 +2,7 @@
 //! and confirmation.
 
 use super::{base, create, operate};
-use crate::fixture::{Ran, Server, folder, free_port, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, program, text};
 use std::fs;
 use std::process::Stdio;
 
@@ -73,13 +73,13 @@ fn command_waits_for_a_starting_server() {
     let done = waiting.wait_with_output().expect("it ends");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     assert_eq!(operate(&server, &["account", "list"])["accounts"].as_array().map(Vec::len), Some(1));
-    let ran = Ran::of(&mut command(&format!("http://127.0.0.1:{}", free_port())), b"");
+    let ran = ProcessOutput::of(&mut command(&format!("http://127.0.0.1:{}", free_port())), b"");
     ran.fails(5, &["nothing was sent", "is the server running?"]);
     assert!(!ran.stderr.contains("outcome is unknown"), "{}", ran.stderr);
-    Ran::of(&mut command(&base(&server).replace("http:", "ftp:")), b"").fails(2, &["must start with http://"]);
+    ProcessOutput::of(&mut command(&base(&server).replace("http:", "ftp:")), b"").fails(2, &["must start with http://"]);
     let file = text(&folder.path().join("none")).to_owned();
     let mut without = command(&base(&server));
-    Ran::of(without.env("HIGHWATER_TOKEN_FILE", &file), b"")
+    ProcessOutput::of(without.env("HIGHWATER_TOKEN_FILE", &file), b"")
         .fails(2, &["HIGHWATER_TOKEN_FILE", &file, "nothing was sent"]);
 }
 
@@ -92,7 +92,7 @@ fn decommission_needs_the_account_name_typed() {
     let run = |input: &[u8]| {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.args(["pds", "account", "decommission", "first", "--url", &base(&server)]);
-        Ran::of(&mut command, input)
+        ProcessOutput::of(&mut command, input)
     };
     run(b"").fails(1, &["first.localhost", "nothing was changed"]);
     assert_eq!(operate(&server, &["account", "show", "first"])["state"], "active");
@@ -110,5 +110,5 @@ fn health_behind_a_proxy_reports_the_missing_zone() {
     let printed = highwater(["health", &base(&server)]).ok().to_owned();
     assert!(printed.contains("Set pds.zone") && !printed.contains("loopback"), "{printed}");
     let mut status = program(env!("CARGO_BIN_EXE_highwater"));
-    Ran::of(status.env("HIGHWATER_TOKEN", key).args(["status", "--url", &base(&server)]), b"").ok();
+    ProcessOutput::of(status.env("HIGHWATER_TOKEN", key).args(["status", "--url", &base(&server)]), b"").ok();
 }

@@ -2,7 +2,7 @@
 
 use super::consumer::Consumer;
 use super::{base, create, newest, operate};
-use crate::fixture::{Ran, Server, folder, free_port, highwater, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, free_port, highwater, text, wait_for};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -161,7 +161,7 @@ fn create_prints_the_public_login_url() {
     fs::write(&file, listeners).expect("written");
     server.config = Some(file);
     server.restart();
-    let ran: Ran = highwater(["pds", "account", "create", "--url", &base(&server)]);
+    let ran: ProcessOutput = highwater(["pds", "account", "create", "--url", &base(&server)]);
     ran.ok();
     assert!(ran.stderr.contains(&format!("http://localhost:{clients}")), "{}", ran.stderr);
     let created: Value = operate(&server, &["account", "create"]);

@@ -1,7 +1,7 @@
 //! Tests the `highwater queue` commands, and runs the queue tutorial.
 
 use super::{Api, column, string};
-use crate::fixture::{Ran, Server, folder, program, signal, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, program, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::process::Command;
@@ -20,7 +20,7 @@ pub fn queue(server: &Server, words: &str) -> Command {
 fn commands_send_lines_page_through_them_and_report_errors() {
     let folder = folder();
     let server = Server::start(folder.path());
-    let run = |words: &str, input: &[u8]| Ran::of(&mut queue(&server, words), input);
+    let run = |words: &str, input: &[u8]| ProcessOutput::of(&mut queue(&server, words), input);
     run("send q x", b"").fails(3, &["queue_not_found"]);
     run("create q --lease-seconds 0", b"").fails(2, &["leaseSeconds"]);
     run("create q --retry-delay 1,9 --max-bytes 5", b"").ok();
@@ -43,12 +43,12 @@ fn a_worker_extends_acks_nacks_and_stops_cleanly() {
     let server = Server::start(folder.path());
     let (api, file) = (Api::of(&server), |name| folder.path().join(name));
     api.call("PUT queues/q", json!({"leaseSeconds": 2, "retryDelay": {"min": 0, "max": 0}})).is(201);
-    Ran::of(&mut queue(&server, "send q"), b"\xff\0").ok();
-    let table = Ran::of(&mut queue(&server, "browse q"), b"").ok();
+    ProcessOutput::of(&mut queue(&server, "send q"), b"\xff\0").ok();
+    let table = ProcessOutput::of(&mut queue(&server, "browse q"), b"").ok();
     assert!(table.split_whitespace().rev().take(2).eq(["/wA=", "base64"]), "{table}");
-    Ran::of(&mut queue(&server, "work q -- ./missing"), b"").fails(1, &["cannot run"]);
+    ProcessOutput::of(&mut queue(&server, "work q -- ./missing"), b"").fails(1, &["cannot run"]);
     let script = "cat >> seen; test $HIGHWATER_ATTEMPTS = 2";
-    Ran::of(queue(&server, "work q --until-empty -- sh -c").arg(script), b"").ok();
+    ProcessOutput::of(queue(&server, "work q --until-empty -- sh -c").arg(script), b"").ok();
     assert_eq!(std::fs::read(file("seen")).expect("written"), b"\xff\0\xff\0");
 
     ["first", "second"].iter().for_each(|body| drop(api.send("q", body).is(201)));
@@ -79,6 +79,6 @@ fn the_tutorial_runs_against_a_lab() {
     let script = script.replace("highwater lab", "highwater lab --dir lab").replace("highwater ", "\"$0\" ");
     let arguments = ["90", "bash", "-euxo", "pipefail", "-c", &script, env!("CARGO_BIN_EXE_highwater")];
     assert!(
-        Ran::of(program("timeout").args(arguments).current_dir(folder.path()), b"").ok().contains("\"duplicate\":true")
+        ProcessOutput::of(program("timeout").args(arguments).current_dir(folder.path()), b"").ok().contains("\"duplicate\":true")
     );
 }

@@ -7,7 +7,7 @@ mod outbox;
 mod replication;
 mod work;
 
-use crate::fixture::{SOON, Server, wait_for};
+use crate::fixture::{WAIT_TIMEOUT, Server, wait_for};
 use serde_json::{Value, json};
 use ureq::http::{HeaderMap, Request};
 
@@ -49,7 +49,7 @@ impl Api {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let request = Request::builder().method(method).uri(format!("{}/v1/{path}", self.url));
         let request = self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-        let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(SOON * 3));
+        let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(WAIT_TIMEOUT * 3));
         let response = config.build().new_agent().run(request.body(body.to_string()).expect("a request"));
         let (head, mut body) = response.expect(line).into_parts();
         // `read_json` would read one byte at a time.

@@ -220,7 +220,7 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
     api.retried("POST plans", json!({"name": "p"}));
     let mut client = Queues::new(Client::new(Options::default()).expect("a client"), lab.url(3));
     // The retries must outlast a slow restart.
-    client.retry_for = 2 * crate::fixture::SOON;
+    client.retry_for = 2 * crate::fixture::WAIT_TIMEOUT;
     let keyed = NewMessage { key: Some("k".to_owned()), ..NewMessage::new("keyed") };
     thread::scope(|scope| {
         scope.spawn(|| client.send(&safe.name, &[keyed]).expect("a retry succeeds"));

@@ -2,7 +2,7 @@
 
 use super::Api;
 use super::commands::queue;
-use crate::fixture::{Ran, Server, folder, signal, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
@@ -30,12 +30,12 @@ fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
     for _ in 0..6 {
         api.call("POST queues/q/nack", json!({"lease": api.receive("q")["lease"]})).is(204);
     }
-    Ran::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
+    ProcessOutput::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
     assert_eq!(api.get("queues/q/stats")["delayed"], 1);
 
     api.call("PATCH queues/q", json!({"retryDelay": {"min": 0, "max": 0}})).is(200);
     api.send("q", "job").is(201);
-    Ran::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
+    ProcessOutput::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
     assert_eq!(api.get("queues/q/stats")["dead"], 1);
 }
 
@@ -46,9 +46,9 @@ fn a_timeout_fails_the_job_even_if_the_command_then_exits_with_zero() {
     let api = Api::of(&server);
     api.call("PUT queues/q", json!({"maxAttempts": 1})).is(201);
     api.send("q", "job").is(201);
-    Ran::of(&mut queue(&server, "work q --timeout-seconds 0 -- true"), b"").fails(2, &["at least 1"]);
+    ProcessOutput::of(&mut queue(&server, "work q --timeout-seconds 0 -- true"), b"").fails(2, &["at least 1"]);
     let script = format!("trap 'exit 0' TERM; {DAEMON}; sleep 60 & wait");
-    Ran::of(queue(&server, "work q --until-empty --timeout-seconds 2s -- sh -c").arg(script), b"").ok();
+    ProcessOutput::of(queue(&server, "work q --until-empty --timeout-seconds 2s -- sh -c").arg(script), b"").ok();
     assert!(all_ended(&pids(folder.path())));
     assert_eq!(api.get("queues/q/messages?state=dead")["messages"][0]["reason"], "timed out after 2 s");
 }

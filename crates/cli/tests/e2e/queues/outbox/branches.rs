@@ -2,7 +2,7 @@
 
 use super::{Shop, drained, jobs, order};
 use crate::content::stock_write;
-use crate::fixture::{Ran, highwater, text};
+use crate::fixture::{ProcessOutput, highwater, text};
 use crate::session::Session;
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ fn order_on(shop: &Shop, path: &str, name: &str) {
     session.finish();
 }
 
-fn warnings(ran: &Ran) -> &str {
+fn warnings(ran: &ProcessOutput) -> &str {
     ran.ok();
     &ran.stderr
 }

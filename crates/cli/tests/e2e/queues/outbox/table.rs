@@ -3,8 +3,8 @@
 
 use super::proxy::Link;
 use super::{Shop, column, drained, held, jobs, messages, order, order_many, outbox_until};
-use crate::content::{SHELL, assert_sound, stock};
-use crate::fixture::{Ran, SOON, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
+use crate::content::{SHELL, assert_integrity, stock};
+use crate::fixture::{ProcessOutput, WAIT_TIMEOUT, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
 use crate::queues::Api;
 use crate::session::{PYTHON, Session, bound, uri};
 use serde_json::json;
@@ -26,9 +26,9 @@ fn a_job_follows_its_transaction_and_its_savepoint() {
     session.finish();
     assert_eq!(jobs(&shop.api, "jobs"), ["kept", "also kept"], "the exit waits for the relay");
     shop.assert_matches("jobs", &["kept", "also kept"]);
-    assert_sound(&shop.file);
+    assert_integrity(&shop.file);
     let stock_insert = ["INSERT INTO highwater_outbox (queue, body) VALUES ('jobs', 'x')"];
-    let ran = Ran::of(program(SHELL).arg(&shop.file).args(stock_insert), b"");
+    let ran = ProcessOutput::of(program(SHELL).arg(&shop.file).args(stock_insert), b"");
     assert!(ran.status != 0 && ran.stderr.contains("highwater_"), "{}", ran.stderr);
 }
 
@@ -176,7 +176,7 @@ fn a_row_above_max_bytes_is_delivered_in_its_turn() {
 fn order_until_pruned(shop: &Shop, session: &mut Session, condition: &str) {
     let started = Instant::now();
     while session.value(&format!("SELECT count(*) FROM highwater_outbox WHERE {condition}")) != 0 {
-        assert!(started.elapsed() < 4 * SOON, "rows with {condition} are left");
+        assert!(started.elapsed() < 4 * WAIT_TIMEOUT, "rows with {condition} are left");
         order(session, "jobs", "later");
         session.synced(&shop.file);
         std::thread::sleep(Duration::from_millis(100));
@@ -223,7 +223,7 @@ fn a_key_without_the_send_scope_holds_the_rows_until_it_is_replaced() {
     let (token, file) = (folder.path().join("token"), folder.path().join("app.db"));
     std::fs::write(&token, without_send).expect("written");
     let mut bind = program(env!("CARGO_BIN_EXE_highwater"));
-    Ran::of(bind.env("HIGHWATER_TOKEN", &admin).args(["db", "bind", text(&file), &server.url("shops/one")]), b"").ok();
+    ProcessOutput::of(bind.env("HIGHWATER_TOKEN", &admin).args(["db", "bind", text(&file), &server.url("shops/one")]), b"").ok();
     let mut session = Session::start(PYTHON, "sqlite3", &[("HIGHWATER_TOKEN_FILE", text(&token))]);
     session.open("main", &uri(&file)).expect("it opens");
     super::create_tables(&mut session);
@@ -282,7 +282,7 @@ fn a_database_that_never_enqueues_has_no_relay_and_no_table() {
     let api = Api::of(&server);
     api.retried("PUT queues/late", "{}").is(201);
     let load = format!(".load {}", text(&extension()));
-    Ran::of(program(SHELL).args([":memory:", &load, &format!(".open {}", uri(&file))]), b"").ok();
+    ProcessOutput::of(program(SHELL).args([":memory:", &load, &format!(".open {}", uri(&file))]), b"").ok();
     assert_eq!(jobs(&api, "late"), ["x"], "opening the database is enough");
 }
 

@@ -196,7 +196,7 @@ pub enum Settle {
 }
 
 /// Whether a request may be repeated after an unknown outcome.
-enum Repeat<'a> {
+enum RetryPolicy<'a> {
     Never,
     Always,
     /// Within this queue's dedup window.
@@ -246,7 +246,7 @@ impl Queues {
     /// # Errors
     /// After `Unconfirmed`, sending again can create duplicates.
     pub fn send(&self, queue: &str, messages: &[NewMessage]) -> Result<Vec<Sent>, QueueError> {
-        let repeat = if messages.iter().all(|one| one.key.is_some()) { Repeat::Keyed(queue) } else { Repeat::Never };
+        let repeat = if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
         let sent =
             self.retry(&Method::POST, &path(queue, "/messages/batch"), &json!({"messages": messages}), &repeat)?;
         let (ids, duplicates): (Vec<_>, Vec<_>) = (decode(&sent["ids"])?, decode(&sent["duplicates"])?);
@@ -262,7 +262,7 @@ impl Queues {
         loop {
             let wait = left.min(self.wait_seconds()).min(20);
             (body["waitSeconds"], left) = (wait.into(), left - wait);
-            let received = self.retry(&Method::POST, &path(queue, "/receive"), &body, &Repeat::Always)?;
+            let received = self.retry(&Method::POST, &path(queue, "/receive"), &body, &RetryPolicy::Always)?;
             let messages: Vec<Message> = decode(&received["messages"])?;
             if left == 0 || !messages.is_empty() {
                 return Ok(messages);
@@ -278,7 +278,7 @@ impl Queues {
         operations.iter_mut().zip(leases).for_each(|(operation, lease)| operation["lease"] = lease.as_ref().into());
         let body = json!({"operations": operations});
         let results: Vec<Value> =
-            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &Repeat::Always)?["results"])?;
+            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &RetryPolicy::Always)?["results"])?;
         Ok(results.iter().map(|result| result["status"] == 204).collect())
     }
 
@@ -293,7 +293,7 @@ impl Queues {
     /// # Errors
     /// [`QueueError`].
     pub fn request(&self, method: Method, path: &str, body: &Value) -> Result<Value, QueueError> {
-        let repeat = if matches!(method, Method::GET | Method::PUT) { Repeat::Always } else { Repeat::Never };
+        let repeat = if matches!(method, Method::GET | Method::PUT) { RetryPolicy::Always } else { RetryPolicy::Never };
         self.retry(&method, path, body, &repeat)
     }
 
@@ -302,13 +302,13 @@ impl Queues {
         (self.client.timeout().as_secs() / 2).max(1)
     }
 
-    fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &Repeat<'_>) -> Result<Value, QueueError> {
+    fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &RetryPolicy<'_>) -> Result<Value, QueueError> {
         let (begun, mut unconfirmed) = (Instant::now(), None);
         let encoded = (!body.is_null()).then(|| body.to_string());
         let may_repeat = || match repeat {
-            Repeat::Never => false,
-            Repeat::Always => true,
-            Repeat::Keyed(queue) => {
+            RetryPolicy::Never => false,
+            RetryPolicy::Always => true,
+            RetryPolicy::Keyed(queue) => {
                 let window = self.get(&path(queue, "")).ok().and_then(|queue| queue["dedupWindowSeconds"].as_u64());
                 window > Some(begun.elapsed().as_secs() + self.wait_seconds() + 1)
             }

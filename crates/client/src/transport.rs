@@ -40,13 +40,13 @@ thread_local! {
 
 /// Runs `requests`. Those that it sends from this thread give up at `deadline`, with an unknown outcome.
 pub fn with_deadline<T>(deadline: Instant, requests: impl FnOnce() -> T) -> T {
-    struct Restore(Option<Instant>);
-    impl Drop for Restore {
+    struct DeadlineGuard(Option<Instant>);
+    impl Drop for DeadlineGuard {
         fn drop(&mut self) {
             DEADLINE.set(self.0);
         }
     }
-    let _restore = Restore(DEADLINE.replace(Some(deadline)));
+    let _restore = DeadlineGuard(DEADLINE.replace(Some(deadline)));
     requests()
 }
 

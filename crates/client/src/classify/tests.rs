@@ -6,7 +6,7 @@
 use super::*;
 use proptest::prelude::*;
 use ursula_headers::write_outcome::inventory::{INVENTORY, Sample, Write};
-use ursula_headers::write_outcome::{WriteKind as TheirKind, WriteOutcome};
+use ursula_headers::write_outcome::{WriteKind as ReferenceKind, WriteOutcome};
 
 fn kind(write: Write) -> WriteKind {
     match write {
@@ -22,22 +22,22 @@ fn kind(write: Write) -> WriteKind {
     }
 }
 
-fn their_kind(kind: WriteKind) -> TheirKind {
+fn reference_kind(kind: WriteKind) -> ReferenceKind {
     match kind {
-        WriteKind::Keyed => TheirKind::Producer,
-        WriteKind::Keyless => TheirKind::Append,
-        WriteKind::Create => TheirKind::Create,
-        WriteKind::SnapshotPublish => TheirKind::Publish,
-        WriteKind::PartStage => TheirKind::PartStage,
-        WriteKind::PartsDiscard => TheirKind::PartsDiscard,
-        WriteKind::Retention => TheirKind::Retention,
-        WriteKind::Delete => TheirKind::DeleteStream,
-        WriteKind::BucketCreate => TheirKind::CreateBucket,
+        WriteKind::Keyed => ReferenceKind::Producer,
+        WriteKind::Keyless => ReferenceKind::Append,
+        WriteKind::Create => ReferenceKind::Create,
+        WriteKind::SnapshotPublish => ReferenceKind::Publish,
+        WriteKind::PartStage => ReferenceKind::PartStage,
+        WriteKind::PartsDiscard => ReferenceKind::PartsDiscard,
+        WriteKind::Retention => ReferenceKind::Retention,
+        WriteKind::Delete => ReferenceKind::DeleteStream,
+        WriteKind::BucketCreate => ReferenceKind::CreateBucket,
     }
 }
 
 /// Converts our classification to a form that can be compared with the reference classifier's.
-fn reading(answer: &Answer<Written>) -> (&'static str, String) {
+fn summarize(answer: &Answer<Written>) -> (&'static str, String) {
     match &answer.outcome {
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat => ("repeat", String::new()),
         Outcome::Done(_) => ("applied", String::new()),
@@ -47,7 +47,7 @@ fn reading(answer: &Answer<Written>) -> (&'static str, String) {
     }
 }
 
-fn their_reading(outcome: &WriteOutcome) -> (&'static str, String) {
+fn summarize_reference(outcome: &WriteOutcome) -> (&'static str, String) {
     match outcome {
         WriteOutcome::Applied => ("applied", String::new()),
         WriteOutcome::Repeat => ("repeat", String::new()),
@@ -70,7 +70,7 @@ fn published_responses_are_classified_as_specified() {
             Some(sample) => classify_sample(kind(row.write), &sample),
             None => Answer::none("no answer".to_owned()),
         };
-        assert_eq!(reading(&answer), their_reading(&row.outcome), "{}", row.id);
+        assert_eq!(summarize(&answer), summarize_reference(&row.outcome), "{}", row.id);
         rows += 1;
     }
     assert_eq!(rows, 76, "the inventory has another size than the contract was read with");
@@ -83,7 +83,7 @@ fn rejection_code_counts_only_at_its_own_status() {
         for status in [408, 500, 501, 502, 503, 504, 599] {
             let moved = Sample { status, ..sample.clone() };
             let answer = classify_sample(kind(row.write), &moved);
-            assert_eq!(reading(&answer), their_reading(&moved.classify()), "{} at {status}", row.id);
+            assert_eq!(summarize(&answer), summarize_reference(&moved.classify()), "{} at {status}", row.id);
         }
     }
 }
@@ -92,7 +92,7 @@ fn rejection_code_counts_only_at_its_own_status() {
 fn fencing_requires_producer_headers() {
     let body = br#"{"error":{"code":"PRODUCER_EPOCH_CLOSED","message":"m"}}"#;
     let answer = classify(WriteKind::Keyed, 403, &Headers::default(), body);
-    assert_eq!(reading(&answer), ("refused", "INVALID_REQUEST".to_owned()));
+    assert_eq!(summarize(&answer), ("refused", "INVALID_REQUEST".to_owned()));
     assert!(matches!(answer.outcome, Outcome::Refused(Rejection { producer: None, .. })));
 }
 
@@ -141,8 +141,8 @@ proptest! {
             sample.headers.remove(dropped);
         }
         let kind = kind(row.write);
-        prop_assert_eq!(their_kind(kind), sample.kind);
-        prop_assert_eq!(reading(&classify_sample(kind, &sample)), their_reading(&sample.classify()));
+        prop_assert_eq!(reference_kind(kind), sample.kind);
+        prop_assert_eq!(summarize(&classify_sample(kind, &sample)), summarize_reference(&sample.classify()));
     }
 
     #[test]

@@ -56,7 +56,7 @@ struct PreallocatedFile {
 }
 
 impl PreallocatedFile {
-    fn make(path: &Path) -> Result<Self> {
+    fn create(path: &Path) -> Result<Self> {
         let file = OsDisk::new().open(path, OpenMode::Create)?;
         file.write_at(&vec![0; FILE_BYTES], 0)?;
         file.sync_all()?;
@@ -72,7 +72,7 @@ impl PreallocatedFile {
 
 fn sync(directory: &Path, duration: Duration) -> Result<Quantiles> {
     let path = directory.join("calibration");
-    let zeroed = PreallocatedFile::make(&path)?;
+    let zeroed = PreallocatedFile::create(&path)?;
     let mut quantiles = Quantiles::recorder();
     let start = Instant::now();
     while start.elapsed() < duration {
@@ -88,7 +88,7 @@ fn sync(directory: &Path, duration: Duration) -> Result<Quantiles> {
 /// the sum of a round trip and a sync, because CPUs go idle during the sync.
 pub fn round_trip_synced(directory: &Path, duration: Duration) -> Result<Quantiles> {
     let path = directory.join("calibration");
-    let zeroed = Arc::new(PreallocatedFile::make(&path)?);
+    let zeroed = Arc::new(PreallocatedFile::create(&path)?);
     let answer = async move |_: axum::body::Bytes| match zeroed.write_and_sync() {
         Ok(()) => StatusCode::NO_CONTENT,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -50,7 +50,7 @@ fn single(setup: Setup, writers: usize) -> Result<Report> {
 /// The node that leads each of the first streams.
 fn leaders(nodes: &Nodes, count: usize) -> Result<Vec<usize>> {
     let groups = nodes.settle()?.groups;
-    let group = |number| highwater_node::route::group_of(&format!("bench/s{number}"), groups.len() as u32).0;
+    let group = |number| highwater_node::api::route::group_of(&format!("bench/s{number}"), groups.len() as u32).0;
     (0..count).map(|number| Ok(groups[group(number) as usize].leader.context("no leader")? as usize - 1)).collect()
 }
 

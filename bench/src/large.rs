@@ -18,14 +18,14 @@ const RESTORES_MAX: usize = 3;
 const MEMORY_MIB_MAX: f64 = 128.0;
 
 /// A finished command.
-struct Ran {
+struct CommandResult {
     seconds: f64,
     peak_mib: f64,
     stdout: Vec<u8>,
 }
 
 /// Runs a command that prints little, and samples its peak memory until it ends.
-fn run(program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<Ran> {
+fn run(program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<CommandResult> {
     let begun = Instant::now();
     let mut child = Command::new(&program).args(arguments).stdout(Stdio::piped()).spawn()?;
     let mut peak = 0.0;
@@ -36,7 +36,7 @@ fn run(program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<Ran> {
     let seconds = begun.elapsed().as_secs_f64();
     let output = child.wait_with_output()?;
     ensure!(output.status.success(), "{} {arguments:?} ended with {}", program.as_ref().display(), output.status);
-    Ok(Ran { seconds, peak_mib: peak, stdout: output.stdout })
+    Ok(CommandResult { seconds, peak_mib: peak, stdout: output.stdout })
 }
 
 fn create(path: &str, rows: u64) -> Result<()> {
@@ -74,7 +74,7 @@ struct Restores<'a> {
 impl Restores<'_> {
     /// The restore with the median time, or the first if that outlasts the duration. Each starts without dirty pages,
     /// and its file is removed afterwards.
-    fn median(&self, program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<Ran> {
+    fn median(&self, program: impl AsRef<OsStr>, arguments: &[&str]) -> Result<CommandResult> {
         let mut runs = Vec::new();
         while runs.len() < RESTORES_MAX {
             run("sync", &[])?;
@@ -91,7 +91,7 @@ impl Restores<'_> {
 }
 
 /// Litestream at its defaults, with a file replica on the same disk.
-fn litestream(directory: &str, path: &str, restores: &Restores<'_>) -> Result<Ran> {
+fn litestream(directory: &str, path: &str, restores: &Restores<'_>) -> Result<CommandResult> {
     let replica = format!("{directory}/replica");
     let url = format!("file://{replica}");
     run("litestream", &["replicate", "-once", "-log-level", "error", path, &url]).context("is it on PATH?")?;

@@ -7,7 +7,7 @@ use crate::load::{self, Client, Until};
 use crate::subject::{Dialect, Subject, request};
 use crate::wire::Wire;
 use anyhow::{Result, ensure};
-use highwater_node::cluster::ClusterStatus;
+use highwater_node::handle::cluster::ClusterStatus;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;

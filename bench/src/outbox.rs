@@ -38,18 +38,18 @@ pub const TABLE: [Workload; 5] = [
 ];
 
 /// One node, and a database with an outbox.
-struct Shop<'a> {
+struct Fixture<'a> {
     connection: Connection,
     path: PathBuf,
     queues: Queues,
     _nodes: Nodes<'a>,
 }
 
-impl<'a> Shop<'a> {
+impl<'a> Fixture<'a> {
     fn start(setup: Setup<'a>, synchronous: &str) -> Result<Self> {
-        let shop = Self::without_outbox(setup, synchronous)?;
-        shop.connection.query_row("SELECT highwater_create_outbox()", [], |_| Ok(()))?;
-        Ok(shop)
+        let fixture = Self::without_outbox(setup, synchronous)?;
+        fixture.connection.query_row("SELECT highwater_create_outbox()", [], |_| Ok(()))?;
+        Ok(fixture)
     }
 
     fn without_outbox(setup: Setup<'a>, synchronous: &str) -> Result<Self> {
@@ -130,7 +130,7 @@ fn relay_threads() -> Result<usize> {
 /// Measures a database that does not use the outbox. The feature cannot be compiled out, so the commit rate is compared
 /// with stock SQLite's, against the target for all commits.
 fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
-    let shop = Shop::without_outbox(setup, "normal")?;
+    let fixture = Fixture::without_outbox(setup, "normal")?;
     let stock = Connection::open_with_flags_and_vfs(setup.directory.join("stock.db"), OpenFlags::default(), c"unix")?;
     stock.execute_batch(&format!("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {TABLES}"))?;
     let mut stock_commits = 0;
@@ -138,12 +138,12 @@ fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
     let mut threads = 0;
     for _ in 0..ROUNDS {
         stock_commits += run_round(setup, &stock, PLAIN_ROW)?;
-        commits += run_round(setup, &shop.connection, PLAIN_ROW)?;
-        shop.synced()?;
+        commits += run_round(setup, &fixture.connection, PLAIN_ROW)?;
+        fixture.synced()?;
         threads = relay_threads()?.max(threads);
     }
     let added = "SELECT count(*) FROM sqlite_schema WHERE name NOT IN ('orders', 'receipts')";
-    let added: i64 = shop.connection.query_row(added, [], |row| row.get(0))?;
+    let added: i64 = fixture.connection.query_row(added, [], |row| row.get(0))?;
     Ok(vec![
         Row::at_most("relay threads", threads as f64, 0.0, "0"),
         Row::at_most("added tables and triggers", added as f64, 0.0, "0"),
@@ -155,20 +155,20 @@ fn never_enqueues(setup: Setup) -> Result<Vec<Row>> {
 /// Compares commits that add a job with commits that add a plain row. The relay sends the jobs meanwhile, on the same
 /// cores.
 fn commits(setup: Setup, synchronous: &str) -> Result<Vec<Row>> {
-    let shop = Shop::start(setup, synchronous)?;
-    shop.create_queue()?;
+    let fixture = Fixture::start(setup, synchronous)?;
+    fixture.create_queue()?;
     let run = |second_insert: &str| {
-        let count = run_round(setup, &shop.connection, second_insert)?;
-        shop.synced().map(|()| count)
+        let count = run_round(setup, &fixture.connection, second_insert)?;
+        fixture.synced().map(|()| count)
     };
     let mut plain = 0;
     let mut with_job = 0;
     for _ in 0..ROUNDS {
         plain += run(PLAIN_ROW)?;
         with_job += run(JOB)?;
-        shop.await_stored(with_job, || Ok(()))?;
+        fixture.await_stored(with_job, || Ok(()))?;
     }
-    let rows: i64 = shop.connection.query_row("SELECT count(*) FROM highwater_outbox", [], |row| row.get(0))?;
+    let rows: i64 = fixture.connection.query_row("SELECT count(*) FROM highwater_outbox", [], |row| row.get(0))?;
     let seconds = setup.duration.as_secs_f64();
     Ok(vec![
         Row::measured("with a second plain insert", plain as f64 / seconds, "/s"),
@@ -180,23 +180,23 @@ fn commits(setup: Setup, synchronous: &str) -> Result<Vec<Row>> {
 
 /// Compares the outbox with what an application would do by hand: commit, wait for replication, and send.
 fn delivery(setup: Setup) -> Result<Vec<Row>> {
-    let shop = Shop::start(setup, "normal")?;
-    shop.create_queue()?;
+    let fixture = Fixture::start(setup, "normal")?;
+    fixture.create_queue()?;
     let body = "x".repeat(BODY_BYTES);
     let mut by_hand = Quantiles::recorder();
     let mut outbox = Quantiles::recorder();
     let started = Instant::now();
     while started.elapsed() < setup.duration {
         let begun = Instant::now();
-        shop.commit(PLAIN_ROW, &body)?;
-        shop.synced()?;
-        shop.queues.send(QUEUE, &[NewMessage::new(body.as_str())])?;
+        fixture.commit(PLAIN_ROW, &body)?;
+        fixture.synced()?;
+        fixture.queues.send(QUEUE, &[NewMessage::new(body.as_str())])?;
         by_hand.record(begun.elapsed());
-        shop.receive_and_ack()?;
+        fixture.receive_and_ack()?;
 
         let begun = Instant::now();
-        shop.commit(JOB, &body)?;
-        outbox.record(shop.receive_and_ack()? - begun);
+        fixture.commit(JOB, &body)?;
+        outbox.record(fixture.receive_and_ack()? - begun);
     }
     let by_hand = by_hand.finish();
     let outbox = outbox.finish();
@@ -211,23 +211,23 @@ fn delivery(setup: Setup) -> Result<Vec<Row>> {
 /// Builds a backlog of jobs while their queue does not exist, then creates the queue. Measures from reopening the
 /// database until the queue has them all.
 fn drain(setup: Setup) -> Result<Vec<Row>> {
-    let mut shop = Shop::start(setup, "normal")?;
+    let mut fixture = Fixture::start(setup, "normal")?;
     let jobs = setup.scaled(BACKLOG_JOBS);
     let body = "x".repeat(BODY_BYTES);
     for _ in 0..jobs {
-        shop.commit(JOB, &body)?;
+        fixture.commit(JOB, &body)?;
     }
-    shop.synced()?;
-    shop.connection = Connection::open_in_memory()?;
-    let path = shop.path.to_string_lossy();
-    let detached: bool = shop.connection.query_row("SELECT highwater_detach(?1)", [path], |row| row.get(0))?;
+    fixture.synced()?;
+    fixture.connection = Connection::open_in_memory()?;
+    let path = fixture.path.to_string_lossy();
+    let detached: bool = fixture.connection.query_row("SELECT highwater_detach(?1)", [path], |row| row.get(0))?;
     ensure!(detached, "the database is still open");
-    shop.create_queue()?;
+    fixture.create_queue()?;
 
     let started = Instant::now();
-    shop.connection = Connection::open_with_flags_and_vfs(&shop.path, OpenFlags::default(), c"highwater")?;
+    fixture.connection = Connection::open_with_flags_and_vfs(&fixture.path, OpenFlags::default(), c"highwater")?;
     let mut peak_bytes = 0;
-    shop.await_stored(jobs as u64, || {
+    fixture.await_stored(jobs as u64, || {
         peak_bytes = Usage::of(std::process::id())?.memory_bytes.max(peak_bytes);
         Ok(())
     })?;

@@ -214,7 +214,7 @@ async fn follow(wire: &mut Wire, epoch: Instant, events: u64) -> Result<Recorder
     const MARK_BYTES: usize = 18;
     let (mut latencies, mut seen, mut rest) = (Quantiles::recorder(), 0, Vec::new());
     while seen < events {
-        rest.extend_from_slice(wire.some().await?);
+        rest.extend_from_slice(wire.next_chunk().await?);
         let now = epoch.elapsed();
         while let Some(at) = rest.windows(2).position(|window| window == b"t=") {
             let Some(digits) = rest.get(at + 2..at + MARK_BYTES) else { break };

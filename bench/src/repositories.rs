@@ -28,11 +28,11 @@ const SINGLE_WRITE_OVERHEAD_US: f64 = 400.0;
 type Measure = fn(&Subject, Option<&Calibration>, Duration) -> Result<Vec<Row>>;
 
 /// A benchmark that creates many accounts in its own directory.
-type Many = fn(&Path, &Calibration, Duration) -> Result<Vec<Row>>;
+type ManyAccountsBenchmark = fn(&Path, &Calibration, Duration) -> Result<Vec<Row>>;
 
 /// The benchmarks that run against any PDS.
 const MEASURES: [(&str, Measure); 7] = [
-    ("createRecord, 1 client", lone),
+    ("createRecord, 1 client", single_writer),
     ("createRecord, 64 clients", fan_out),
     ("applyWrites of 200", batches),
     ("request to frame", to_frame),
@@ -51,13 +51,13 @@ pub fn cells() -> Vec<Cell> {
             run(&host.subject()?, Some(limits), duration)
         }),
     };
-    let of_many = |(name, run): (&str, Many)| Cell {
+    let of_many = |(name, run): (&str, ManyAccountsBenchmark)| Cell {
         name: format!("repositories, {name}"),
         durability: SYNCED,
         run: Box::new(run),
     };
     let ours: [(&str, Measure); 1] = [("idle", idle)];
-    let many: [(&str, Many); 3] = [
+    let many: [(&str, ManyAccountsBenchmark); 3] = [
         ("start with a million records", accounts::start),
         ("restore of 1,000 accounts", accounts::restore),
         ("memory of accounts", accounts::memory),
@@ -120,7 +120,7 @@ fn idle(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Resul
     ])
 }
 
-fn used(before: Option<Usage>, subject: &Subject, count: u64) -> Vec<Row> {
+fn usage_rows(before: Option<Usage>, subject: &Subject, count: u64) -> Vec<Row> {
     let Some((before, after)) = before.zip(subject.usage()) else { return Vec::new() };
     let each = (after.cpu_us - before.cpu_us) as f64 / count.max(1) as f64;
     vec![
@@ -129,7 +129,7 @@ fn used(before: Option<Usage>, subject: &Subject, count: u64) -> Vec<Row> {
     ]
 }
 
-fn lone(subject: &Subject, limits: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
+fn single_writer(subject: &Subject, limits: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
     let before = subject.usage();
     let report = writes::create(subject, 1, duration)?;
     let mut rows = vec![
@@ -142,7 +142,7 @@ fn lone(subject: &Subject, limits: Option<&Calibration>, duration: Duration) -> 
         let row = Row::at_most("p50 beyond R1 + F", extra, SINGLE_WRITE_OVERHEAD_US, "≤ 400 µs");
         rows.push(Row { unit: "µs", ..row });
     }
-    rows.extend(used(before, subject, report.latency_us.count));
+    rows.extend(usage_rows(before, subject, report.latency_us.count));
     Ok(rows)
 }
 
@@ -153,7 +153,7 @@ fn fan_out(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Re
     let tail = Row::at_most("p99", report.latency_us.p99, 60_000.0, "≤ 60 ms");
     let mut rows =
         vec![Row { unit: "/s", ..rate }, Row::measured("p50", report.latency_us.p50, "µs"), Row { unit: "µs", ..tail }];
-    rows.extend(used(before, subject, report.latency_us.count));
+    rows.extend(usage_rows(before, subject, report.latency_us.count));
     Ok(rows)
 }
 
@@ -167,7 +167,7 @@ fn batches(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Re
         Row::measured("p50 of a batch", report.latency_us.p50, "µs"),
         Row::measured("p99 of a batch", report.latency_us.p99, "µs"),
     ];
-    rows.extend(used(before, subject, report.latency_us.count * writes::BATCH as u64));
+    rows.extend(usage_rows(before, subject, report.latency_us.count * writes::BATCH as u64));
     Ok(rows)
 }
 
@@ -218,6 +218,6 @@ fn many_followers(subject: &Subject, _: Option<&Calibration>, duration: Duration
         Row::measured("request to the last follower's frame, p99", fan_out.latency_us.p99, "µs"),
     ];
     rows.extend(fan_out.idle_bytes.map(|bytes| Row::measured("memory for each idle follower", bytes / 1e3, "kB")));
-    rows.extend(used(before, subject, fan_out.written));
+    rows.extend(usage_rows(before, subject, fan_out.written));
     Ok(rows)
 }

@@ -15,7 +15,7 @@ pub struct Head {
     /// The status code.
     pub status: u16,
     /// `Stream-Next-Offset`, verbatim.
-    pub next_offset: Option<Next>,
+    pub next_offset: Option<NextOffset>,
     /// Whether the read reached the stream's end.
     pub up_to_date: bool,
     length: Option<usize>,
@@ -24,12 +24,12 @@ pub struct Head {
 
 /// An offset, as the server's opaque text.
 #[derive(Debug, Clone, Copy)]
-pub struct Next {
+pub struct NextOffset {
     text: [u8; 64],
     length: usize,
 }
 
-impl Next {
+impl NextOffset {
     fn of(value: &[u8]) -> Option<Self> {
         let mut text = [0; 64];
         text.get_mut(..value.len())?.copy_from_slice(value);
@@ -123,7 +123,7 @@ impl Wire {
     }
 
     /// Receives the next chunk of a streaming response.
-    pub async fn some(&mut self) -> Result<&[u8]> {
+    pub async fn next_chunk(&mut self) -> Result<&[u8]> {
         if self.start == self.end {
             self.fill().await?;
         }
@@ -207,7 +207,7 @@ fn parse(head: &[u8]) -> Result<Head> {
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             parsed.chunked = value.eq_ignore_ascii_case(b"chunked");
         } else if name.eq_ignore_ascii_case(b"stream-next-offset") {
-            parsed.next_offset = Next::of(value);
+            parsed.next_offset = NextOffset::of(value);
         } else if name.eq_ignore_ascii_case(b"stream-up-to-date") {
             parsed.up_to_date = true;
         }

@@ -109,8 +109,8 @@ pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Ve
     let address = free_address()?;
     let embedded = EmbeddedPds::open(&directory.join("server/pds"), &format!("localhost:{}", address.port()))?;
     let begun = Instant::now();
-    let made = embedded.accounts(accounts)?;
-    embedded.write(&made, &vec![BATCH; commits])?;
+    let created = embedded.accounts(accounts)?;
+    embedded.write(&created, &vec![BATCH; commits])?;
     let built = begun.elapsed();
     embedded.stop()?;
     let begun = Instant::now();
@@ -135,8 +135,8 @@ pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<
     let address = free_address()?;
     let pds = directory.join("server/pds");
     let embedded = EmbeddedPds::open(&pds, &format!("localhost:{}", address.port()))?;
-    let made = embedded.accounts(accounts)?;
-    embedded.write(&made, &[10])?;
+    let created = embedded.accounts(accounts)?;
+    embedded.write(&created, &[10])?;
     embedded.stop()?;
     let start = || -> Result<f64> {
         let begun = Instant::now();

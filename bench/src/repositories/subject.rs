@@ -27,10 +27,10 @@ impl Account {
     pub fn create(address: SocketAddr) -> Result<Self> {
         let url = format!("http://{address}");
         let words = ["pds", "account", "create", "--json", "--url", &url];
-        let made = Command::new(program()?).args(words).output()?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let made: Value = serde_json::from_slice(&made.stdout)?;
-        let text = |name: &str| made[name].as_str().with_context(|| format!("{name} of an account"));
+        let created = Command::new(program()?).args(words).output()?;
+        ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+        let created: Value = serde_json::from_slice(&created.stdout)?;
+        let text = |name: &str| created[name].as_str().with_context(|| format!("{name} of an account"));
         Self::log_in(address, text("did")?, text("password")?)
     }
 

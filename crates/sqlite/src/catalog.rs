@@ -83,7 +83,7 @@ pub struct BranchStart {
 
 /// Keeps the last commit that a reader passes, and its record's header.
 #[derive(Default)]
-struct Last {
+struct LastCommitSink {
     header: Vec<u8>,
     commit: Option<Commit>,
     database_bytes: Option<u64>,
@@ -91,7 +91,7 @@ struct Last {
     expanded_bytes: u64,
 }
 
-impl Last {
+impl LastCommitSink {
     fn read(&mut self, reader: &mut StreamReader, bytes: &[u8]) -> io::Result<()> {
         self.stored_bytes += bytes.len() as u64;
         reader.push(bytes, self).map_err(invalid)
@@ -116,7 +116,7 @@ impl Stored<'_> {
         };
         if self.retained == Offset(0) {
             let mut reader = StreamReader::resume(Boundary::default(), Until { lsn: 1, time: Millis(0) });
-            self.replay(&mut reader, &mut Last::default())?;
+            self.replay(&mut reader, &mut LastCommitSink::default())?;
             description.oldest = Some((1, reader.stopped_at()));
             if latest.is_none() {
                 description.retention_ms = reader.retention_ms().unwrap_or(manifest.retention_ms);
@@ -142,7 +142,7 @@ impl Stored<'_> {
         }
         let start = self.images_up_to(until)?.first().map_or_else(Boundary::default, |image| image.boundary);
         let mut reader = StreamReader::resume(start, until);
-        let mut last = Last::default();
+        let mut last = LastCommitSink::default();
         self.replay(&mut reader, &mut last)?;
         let end = reader.boundary();
         if let Some(fault) = time_fault(&reader).filter(|_| until.time != Until::END.time) {
@@ -203,7 +203,7 @@ impl Stored<'_> {
             let first = if from == start.offset { Some(start) } else { first_boundary(from, &tail) };
             let Some(first) = first else { continue };
             let mut reader = StreamReader::resume(first, Until::END);
-            let mut last = Last::default();
+            let mut last = LastCommitSink::default();
             last.read(&mut reader, &tail[first.offset.since(from) as usize..])?;
             if let Some(commit) = last.commit {
                 description.last = Some((commit.lsn, commit.time));
@@ -295,7 +295,7 @@ impl Stored<'_> {
         }
     }
 
-    fn replay(&self, reader: &mut StreamReader, sink: &mut Last) -> io::Result<()> {
+    fn replay(&self, reader: &mut StreamReader, sink: &mut LastCommitSink) -> io::Result<()> {
         let mut length = FIRST_READ_BYTES;
         while !reader.is_done() && reader.next() < self.next {
             let end = self.next.min(Offset(reader.next().0 + length));
@@ -387,7 +387,7 @@ fn not_found(text: String) -> io::Error {
     io::Error::new(ErrorKind::NotFound, text)
 }
 
-impl Sink for Last {
+impl Sink for LastCommitSink {
     fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.expanded_bytes += bytes.len() as u64;
         if self.expanded_bytes > EXPANDED_BYTES_MIN.max(EXPANSION_MAX * self.stored_bytes) {

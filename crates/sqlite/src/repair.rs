@@ -3,7 +3,7 @@
 //!
 //! A reset is a permanent stop of a database, for example after another owner fenced it.
 
-use crate::bind::existing::Shape;
+use crate::bind::existing::FileGeometry;
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
 use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_exists};
@@ -90,7 +90,7 @@ pub fn adopt(
         Ok(_) if maybe_hidden => {}
         other => return Ok(other.map(|_| None)?),
     }
-    let shape = Shape::of(&*file, &layout)?;
+    let shape = FileGeometry::of(&*file, &layout)?;
     let last = scanned.index.last_lsn();
     if shape.page_size != meta.binding.page_size {
         return Err(RepairError::Refused(
@@ -112,7 +112,7 @@ pub fn adopt(
     if let Some(earlier) = earlier_cookie {
         raise_schema_cookie(&*file, u32::from_be_bytes(earlier))?;
     }
-    let shape = Shape::of(&*file, &layout)?;
+    let shape = FileGeometry::of(&*file, &layout)?;
     meta_file.save(&meta, true)?;
     let log = Log::open(disk.clone(), &layout, meta.binding.lineage, scanned)?;
     let mut record = log.begin()?;
@@ -211,7 +211,7 @@ fn copy_database(
     progress: BindProgress<'_>,
 ) -> Result<(), BindError> {
     let file = disk.open(&source.database, OpenMode::Read)?;
-    let shape = Shape::of(&*file, source)?;
+    let shape = FileGeometry::of(&*file, source)?;
     let mut copy = Restoring::begin(disk, output)?;
     if let Err(error) = shape.encode(&*file, (1, None), &mut |bytes| copy.push(bytes), progress) {
         drop(copy.abandon());

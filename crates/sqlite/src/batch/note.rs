@@ -53,7 +53,7 @@ impl ClaimNote {
 
 impl Claim {
     /// A claim with a new nonce.
-    pub(crate) fn draw(
+    pub(crate) fn with_random_nonce(
         epoch: u64,
         lineage: [u8; NONCE_BYTES],
         base_lsn: u64,

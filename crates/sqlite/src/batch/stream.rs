@@ -257,14 +257,14 @@ impl StreamReader {
             return Err(StreamFault::Rule(text));
         }
         let at = (self.last.lsn + 1, self.decoder.partial_bytes());
-        let mut given = std::mem::take(&mut self.skip).min(payload.len());
-        if given == 0 && (header.lsn, header.offset) != at {
+        let mut consumed = std::mem::take(&mut self.skip).min(payload.len());
+        if consumed == 0 && (header.lsn, header.offset) != at {
             return Err(StreamFault::Rule(format!(
                 "commit {} continues at byte {} of its record, but the stream is at byte {} of commit {}",
                 header.lsn, header.offset, at.1, at.0
             )));
         }
-        let mut rest = &payload[given..];
+        let mut rest = &payload[consumed..];
         while !self.is_done() {
             let event = self.decoder.next(&mut rest).map_err(StreamFault::Record)?;
             let commit = match event {
@@ -284,10 +284,10 @@ impl StreamReader {
                 None => None,
             };
             let taken = payload.len() - rest.len();
-            if taken > given {
-                sink.record_bytes(&payload[given..taken])?;
+            if taken > consumed {
+                sink.record_bytes(&payload[consumed..taken])?;
             }
-            given = taken;
+            consumed = taken;
             let Some(commit) = commit else { break };
             let (back, skip) = if rest.is_empty() { (0, 0) } else { (header.batch_bytes() as u64, taken as u32) };
             let offset = Offset(self.splitter.offset() - back);

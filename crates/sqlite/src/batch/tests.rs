@@ -137,13 +137,13 @@ mod reading {
     }
 
     #[derive(Default)]
-    struct Seen {
+    struct RecordingSink {
         partial: Vec<u8>,
         commits: Vec<(u64, Vec<u8>)>,
         voids: usize,
     }
 
-    impl Sink for Seen {
+    impl Sink for RecordingSink {
         fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
             self.partial.extend_from_slice(bytes);
             Ok(())
@@ -160,8 +160,8 @@ mod reading {
         }
     }
 
-    fn read(stream: &[u8], chunk: usize) -> Result<(StreamReader, Seen), (u64, String)> {
-        let (mut reader, mut seen) = (StreamReader::new(), Seen::default());
+    fn read(stream: &[u8], chunk: usize) -> Result<(StreamReader, RecordingSink), (u64, String)> {
+        let (mut reader, mut seen) = (StreamReader::new(), RecordingSink::default());
         for chunk in stream.chunks(chunk) {
             reader.push(chunk, &mut seen).map_err(|fault| (reader.offset().0, fault.to_string()))?;
         }
@@ -173,7 +173,7 @@ mod reading {
     }
 
     /// A claim, a multipart record interrupted by a second claim, and the same record sent again.
-    fn broken_run() -> Vec<u8> {
+    fn interrupted_record() -> Vec<u8> {
         let one = record(1, 4);
         let mut stream = claim_of(1, 0);
         stream.extend(data(1, 1, 0, &one[..700]));
@@ -252,7 +252,7 @@ mod reading {
 
     #[test]
     fn stream_without_a_leading_claim_is_foreign() {
-        let (mut reader, mut seen) = (StreamReader::new(), Seen::default());
+        let (mut reader, mut seen) = (StreamReader::new(), RecordingSink::default());
         let stream = data(1, 1, 0, &record(1, 1));
         assert!(matches!(reader.push(&stream, &mut seen), Err(StreamFault::Foreign(_))));
         let mut reader = StreamReader::new();
@@ -262,10 +262,10 @@ mod reading {
     proptest! {
         #[test]
         fn corrupt_stream_never_yields_a_wrong_commit(at in any::<prop::sample::Index>(), bit in 0u8..8) {
-            let mut stream = broken_run();
+            let mut stream = interrupted_record();
             let at = at.index(stream.len());
             stream[at] ^= 1 << bit;
-            let (mut reader, mut seen) = (StreamReader::new(), Seen::default());
+            let (mut reader, mut seen) = (StreamReader::new(), RecordingSink::default());
             prop_assert!(reader.push(&stream, &mut seen).is_err());
             prop_assert!(seen.commits.is_empty() || seen.commits == [(1, record(1, 4))]);
         }

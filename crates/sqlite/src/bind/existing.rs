@@ -16,7 +16,7 @@ const PROGRESS_PAGES: u32 = 1024;
 
 /// The page size, page count and journal mode of a database file, read from its header.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct FileGeometry {
     pub page_size: u32,
     pub pages: u32,
     /// The first 100 bytes, converted to WAL mode.
@@ -45,7 +45,7 @@ pub(super) fn bind(
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
-    let shape = Shape::of(database, layout)?;
+    let shape = FileGeometry::of(database, layout)?;
     let binding = install::new_binding(stream, shape.page_size, lineage);
     let mut segment = install::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
     let checksum = shape.encode(database, (1, time), &mut |bytes| segment.write(bytes), progress).map_err(&io_error)?;
@@ -65,7 +65,7 @@ pub(super) fn bind(
     Ok(Bound::Existing { pages: shape.pages })
 }
 
-impl Shape {
+impl FileGeometry {
     pub fn of(database: &dyn File, layout: &Layout) -> Result<Self, BindError> {
         let io_error = BindError::io(layout);
         let length = database.length().map_err(&io_error)?;
@@ -100,7 +100,7 @@ impl Shape {
 /// Reads the header of a database file.
 ///
 /// Source: SQLite, "Database File Format", section 1.3.
-fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, String> {
+fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<FileGeometry, String> {
     if read < 100 || header[..16] != *b"SQLite format 3\0" {
         return Err("it does not begin with SQLite's header; an encrypted database cannot be bound".into());
     }
@@ -132,5 +132,5 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
         header[28..32].copy_from_slice(&pages.to_be_bytes());
         header[92..96].copy_from_slice(&counter);
     }
-    Ok(Shape { page_size, pages, header, is_wal })
+    Ok(FileGeometry { page_size, pages, header, is_wal })
 }

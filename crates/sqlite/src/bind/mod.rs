@@ -247,7 +247,7 @@ pub(crate) fn check(disk: &dyn Disk, path: &Path, options: BindOptions) -> Resul
     if let Some((file, _)) = file
         && file.length().map_err(&io_error)? > 0
     {
-        return existing::Shape::of(&*file, &layout).map(drop);
+        return existing::FileGeometry::of(&*file, &layout).map(drop);
     }
     fresh::check_options(options)?;
     install::require_vacant(disk, &layout)

@@ -71,8 +71,8 @@ impl BranchError {
 pub fn create(source: &str, new: &str, point: BranchPoint, mut client: ConnectOptions) -> Result<Created, BranchError> {
     let parse = |url: &str| StreamUrl::parse(url).map_err(|error| BranchError::new("url", error));
     let source = parse(source)?;
-    let not_ours = || BranchError::new("url", format!("{source} is not a stream URL; it must contain {ROOT}"));
-    let (server, source_path) = source.as_str().split_once(ROOT).ok_or_else(not_ours)?;
+    let invalid_source = || BranchError::new("url", format!("{source} is not a stream URL; it must contain {ROOT}"));
+    let (server, source_path) = source.as_str().split_once(ROOT).ok_or_else(invalid_source)?;
     let url = if new.contains("://") {
         parse(new)?
     } else {

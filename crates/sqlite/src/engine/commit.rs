@@ -6,7 +6,7 @@
 use super::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
 };
-use crate::engine::current::Found;
+use crate::engine::current::PageLookup;
 use crate::engine::hashes::Hashes;
 use crate::engine::pages::Change;
 use crate::log::{Appending, Entry};
@@ -188,7 +188,7 @@ impl Engine {
                 return Err(AppendFailed::LeavesWal);
             }
             let has_previous =
-                !old_formats && self.find_page(&recent, number, previous).map_err(full_or_io)? == Found::Image;
+                !old_formats && self.find_page(&recent, number, previous).map_err(full_or_io)? == PageLookup::Image;
             encoder.changed_page(number, has_previous.then_some(previous), image, &mut sink).map_err(full_or_io)?;
             let hash = page_hash(number, image);
             if recent.fits(kept.count) {

@@ -60,35 +60,35 @@ impl RecentPages {
 
 /// The result of looking for a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum PageLookup {
     /// The buffer holds it.
     Image,
     /// It is zero or does not exist. The database file may hold anything in its place.
     Zeros,
     /// Only the log has it.
-    Nowhere,
+    Missing,
 }
 
 impl Engine {
     /// Looks in memory, the `-wal` and the database file. The caller holds the commit lock.
-    pub(super) fn find_page(&self, recent: &RecentPages, number: PageNumber, page: &mut [u8]) -> io::Result<Found> {
+    pub(super) fn find_page(&self, recent: &RecentPages, number: PageNumber, page: &mut [u8]) -> io::Result<PageLookup> {
         let hashes = self.hashes();
         let Some(hash) = hashes.known(number)? else {
             // The page has not changed since recovery, and reads of the file are verified.
             self.read_from_file(number, page)?;
             let hash = page_hash(number, page);
             hashes.remember(number, hash)?;
-            return Ok(if hash == 0 { Found::Zeros } else { Found::Image });
+            return Ok(if hash == 0 { PageLookup::Zeros } else { PageLookup::Image });
         };
         if hash == 0 {
-            return Ok(Found::Zeros);
+            return Ok(PageLookup::Zeros);
         }
         if let Some(image) = recent.get(number, hash) {
             page.copy_from_slice(image);
-            return Ok(Found::Image);
+            return Ok(PageLookup::Image);
         }
         self.read_published(number, page)?;
-        Ok(if page_hash(number, page) == hash { Found::Image } else { Found::Nowhere })
+        Ok(if page_hash(number, page) == hash { PageLookup::Image } else { PageLookup::Missing })
     }
 
     /// Reads a page as a new SQLite reader would.
@@ -112,14 +112,14 @@ impl Engine {
         };
         let mut found = find(page)?;
         // Without a wal-index no connection reads the file, and commits are only in the log.
-        if found == Found::Nowhere && Index(self.shared.clone()).frame_max().is_none() {
+        if found == PageLookup::Missing && Index(self.shared.clone()).frame_max().is_none() {
             self.replay_log()?;
             found = find(page)?;
         }
         match found {
-            Found::Image => {}
-            Found::Zeros => page.fill(0),
-            Found::Nowhere => return Err(io::Error::other(format!("page {number} does not match its hash"))),
+            PageLookup::Image => {}
+            PageLookup::Zeros => page.fill(0),
+            PageLookup::Missing => return Err(io::Error::other(format!("page {number} does not match its hash"))),
         }
         Ok(())
     }

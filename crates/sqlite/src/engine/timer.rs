@@ -16,7 +16,7 @@ const THREADS_MAX: usize = 8;
 /// Time without work after which all threads but one end.
 const IDLE: Duration = Duration::from_secs(5);
 
-struct Due {
+struct TimerState {
     /// Engines by due time. The number breaks ties.
     engines: BTreeMap<(Instant, u64), Weak<Engine>>,
     scheduled: u64,
@@ -28,14 +28,14 @@ struct Due {
 
 /// The threads and what they wait for.
 pub(super) struct Timer {
-    due: Mutex<Due>,
+    due: Mutex<TimerState>,
     changed: Condvar,
 }
 
 static TIMER: Timer = Timer::new();
 
 /// The timer's lock, held across a fork so that the child finds it free.
-pub(crate) struct Frozen(#[expect(dead_code, reason = "held for its lock")] MutexGuard<'static, Due>);
+pub(crate) struct Frozen(#[expect(dead_code, reason = "held for its lock")] MutexGuard<'static, TimerState>);
 
 /// Takes the timer's lock across a fork.
 pub(crate) fn freeze() -> Frozen {
@@ -54,16 +54,16 @@ pub(super) fn schedule(engine: Weak<Engine>, at: Instant) -> bool {
 
 impl Timer {
     const fn new() -> Self {
-        let due = Due { engines: BTreeMap::new(), scheduled: 0, generation: 0, threads: 0, idle_threads: 0 };
+        let due = TimerState { engines: BTreeMap::new(), scheduled: 0, generation: 0, threads: 0, idle_threads: 0 };
         Self { due: Mutex::new(due), changed: Condvar::new() }
     }
 
-    fn due(&self) -> MutexGuard<'_, Due> {
+    fn due(&self) -> MutexGuard<'_, TimerState> {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts another thread if none is idle. If that fails, the existing threads carry on.
-    fn ensure_idle_thread(&'static self, due: &mut Due) {
+    fn ensure_idle_thread(&'static self, due: &mut TimerState) {
         let run = || self.run();
         if due.idle_threads == 0 && due.threads < THREADS_MAX && spawn("highwater-timer", run).is_ok() {
             due.threads += 1;
@@ -128,7 +128,7 @@ impl Timer {
     }
 
     /// Waits for something to be due; the last thread of an idle process is not woken at all.
-    fn wait<'a>(&self, due: MutexGuard<'a, Due>, first: Option<Duration>) -> MutexGuard<'a, Due> {
+    fn wait<'a>(&self, due: MutexGuard<'a, TimerState>, first: Option<Duration>) -> MutexGuard<'a, TimerState> {
         if first.is_none() && due.idle_threads == 1 {
             return self.changed.wait(due).unwrap_or_else(PoisonError::into_inner);
         }

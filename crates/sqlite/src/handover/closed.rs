@@ -40,7 +40,7 @@ pub struct CaughtUp {
     pub set_aside: Option<SetAside>,
 }
 
-pub(super) enum Check {
+pub(super) enum CheckOutcome {
     /// The database is open, or the stream has no other writer.
     Unchanged,
     /// The URL serves another stream or another history now. That is left to the operator.
@@ -58,17 +58,17 @@ pub(super) fn catch_up(
     client: &dyn Fn() -> ConnectOptions,
     timeout: Duration,
     report: Report<'_>,
-) -> Result<Check, StreamError> {
+) -> Result<CheckOutcome, StreamError> {
     let layout = Layout::of(path);
     // Processes that start together wait here.
     let _attach_lock = lock_attach(&**disk, &layout).map_err(BindError::io(&layout))?;
     match lock_process(&**disk, &layout) {
-        Err(OpenError::Busy { .. }) => return Ok(Check::Unchanged),
+        Err(OpenError::Busy { .. }) => return Ok(CheckOutcome::Unchanged),
         locked => drop(locked.map_err(BindError::Open)?),
     }
     let (_, meta) = open_meta(&**disk, &layout).map_err(BindError::Open)?;
     let reason = match &meta.stop {
-        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => return Ok(Check::Unchanged),
+        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => return Ok(CheckOutcome::Unchanged),
         Some(reason) => reason.clone(),
         None => {
             let mut quick = client().or_remembered(&**disk, &layout)?;
@@ -76,20 +76,20 @@ pub(super) fn catch_up(
             let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
             match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
-                Ok(false) => return Ok(Check::Unchanged),
-                Err(StreamError::Replaced { .. }) => return Ok(Check::Replaced),
+                Ok(false) => return Ok(CheckOutcome::Unchanged),
+                Err(StreamError::Replaced { .. }) => return Ok(CheckOutcome::Replaced),
                 Err(error) => {
-                    Closed { disk, layout: &layout, remote: &remote }.become_standby_if_acknowledged(&meta)?;
-                    return Ok(Check::Failed(error));
+                    ClosedDatabase { disk, layout: &layout, remote: &remote }.become_standby_if_acknowledged(&meta)?;
+                    return Ok(CheckOutcome::Failed(error));
                 }
             }
         }
     };
     let remote = Remote::new(&meta.binding.url, client().or_remembered(&**disk, &layout)?)?;
     let Some(head) = fetch::head_of(&remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end) else {
-        return Ok(Check::Replaced);
+        return Ok(CheckOutcome::Replaced);
     };
-    let database = Closed { disk, layout: &layout, remote: &remote };
+    let database = ClosedDatabase { disk, layout: &layout, remote: &remote };
     // A stopped database without its file is an interrupted replacement.
     if meta.stop.is_none() || disk.exists(&layout.database).map_err(BindError::Io)? {
         database.recover()?;
@@ -97,12 +97,12 @@ pub(super) fn catch_up(
         if head.next.since(meta.stream_end) <= database_bytes.max(REPLAY_BYTES_MIN)
             && let Some(lsn) = database.replay(&head, report)?
         {
-            return Ok(Check::CaughtUp(CaughtUp { lsn, set_aside: None }));
+            return Ok(CheckOutcome::CaughtUp(CaughtUp { lsn, set_aside: None }));
         }
         update_meta(&**disk, &layout, |meta| meta.stop = Some(reason))?;
         database.recover()?;
     }
-    database.replace(report).map(Check::CaughtUp)
+    database.replace(report).map(CheckOutcome::CaughtUp)
 }
 
 /// Whether anything but this database's own claims and batches follows its end in the stream.
@@ -155,13 +155,13 @@ fn update_meta(disk: &dyn Disk, layout: &Layout, change: impl FnOnce(&mut Meta))
     Ok(remove_if_exists(disk, &layout.status)?)
 }
 
-struct Closed<'a> {
+struct ClosedDatabase<'a> {
     disk: &'a Arc<dyn Disk>,
     layout: &'a Layout,
     remote: &'a Remote,
 }
 
-impl Closed<'_> {
+impl ClosedDatabase<'_> {
     fn open(&self) -> Result<Arc<Engine>, OpenError> {
         Engine::open(self.disk.clone(), &self.layout.database, OpenOptions { timer: false, ..OpenOptions::default() })
     }

@@ -13,7 +13,7 @@ pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;
 pub use closed::{CaughtUp, become_standby};
 
-use closed::Check;
+use closed::CheckOutcome;
 
 use crate::bind::{BindError, BindOptions, Bound, bound_to};
 use crate::replicator::{ConnectOptions, StreamError, bind_with};
@@ -68,10 +68,10 @@ pub fn prepare(
         let was_bound = bound_to(&**disk, path)?.is_some();
         let result = match bind_with(disk, path, url, options, client(), &mut |_, _| {}) {
             Ok(Bound::Already) => closed::catch_up(disk, path, client, timeout, progress).map(|check| match check {
-                Check::Unchanged => Prepared::Bound(Bound::Already),
-                Check::Replaced => Prepared::Replaced,
-                Check::Failed(error) => Prepared::Unchecked(error.to_string()),
-                Check::CaughtUp(caught_up) => Prepared::CaughtUp(caught_up),
+                CheckOutcome::Unchanged => Prepared::Bound(Bound::Already),
+                CheckOutcome::Replaced => Prepared::Replaced,
+                CheckOutcome::Failed(error) => Prepared::Unchecked(error.to_string()),
+                CheckOutcome::CaughtUp(caught_up) => Prepared::CaughtUp(caught_up),
             }),
             Err(StreamError::NotEmpty { .. }) if !path.metadata().is_ok_and(|file| file.len() > 0) => {
                 restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))

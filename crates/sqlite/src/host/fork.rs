@@ -10,7 +10,7 @@ use std::sync::{MutexGuard, Once, RwLockWriteGuard};
 pub use crate::fork_generation::generation;
 
 /// The locks held from the moment before a fork until it is over, on both sides.
-struct Held(UnsafeCell<Option<Locks>>);
+struct ForkLocks(UnsafeCell<Option<Locks>>);
 
 struct Locks {
     _relays: RwLockWriteGuard<'static, ()>,
@@ -22,9 +22,9 @@ struct Locks {
 }
 
 // SAFETY: written only by the handlers below, by the thread that forks and under the locks it holds.
-unsafe impl Sync for Held {}
+unsafe impl Sync for ForkLocks {}
 
-static HELD: Held = Held(UnsafeCell::new(None));
+static FORK_LOCKS: ForkLocks = ForkLocks(UnsafeCell::new(None));
 
 /// Installs the handlers, once.
 pub fn install() {
@@ -52,18 +52,18 @@ unsafe extern "C" fn before() {
     let handles = file_locks::handles();
     let held = Locks { _relays: relays, _hosts: hosts, registry, handles, _upkeep: upkeep, _timer: timer };
     // SAFETY: the locks were just taken, so no other fork is between its handlers.
-    unsafe { *HELD.0.get() = Some(held) };
+    unsafe { *FORK_LOCKS.0.get() = Some(held) };
 }
 
 unsafe extern "C" fn after_in_parent() {
     // SAFETY: the lock taken by `before` is still held.
-    drop(unsafe { (*HELD.0.get()).take() });
+    drop(unsafe { (*FORK_LOCKS.0.get()).take() });
 }
 
 unsafe extern "C" fn after_in_child() {
     crate::fork_generation::advance();
     // SAFETY: as in the parent; the child has this one thread only.
-    let held = unsafe { (*HELD.0.get()).take() };
+    let held = unsafe { (*FORK_LOCKS.0.get()).take() };
     if let Some(mut held) = held {
         held.handles.disown();
         held.registry.disown();

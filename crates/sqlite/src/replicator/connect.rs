@@ -28,7 +28,7 @@ pub(crate) struct Remote {
 }
 
 /// A stream's metadata, and the identity of the server.
-pub(crate) struct Found {
+pub(crate) struct StreamInfo {
     pub(crate) identity: Identity,
     pub(crate) head: Head,
 }
@@ -54,7 +54,7 @@ impl Remote {
     }
 
     /// Fetches the stream's metadata. Returns `None` only if the 404 comes from a Highwater server.
-    pub(crate) fn find(&self) -> Result<Option<Found>, StreamError> {
+    pub(crate) fn find(&self) -> Result<Option<StreamInfo>, StreamError> {
         let mut identity = None;
         let answer = self.with_retries(|| {
             let (_, answer) = self.stream.head();
@@ -73,11 +73,11 @@ impl Remote {
             let found = identity.protocol;
             return Err(StreamError::ProtocolMismatch { url: self.url(), found, expected: PROTOCOL });
         }
-        Ok(answer.done().map(|head| Found { identity, head }))
+        Ok(answer.done().map(|head| StreamInfo { identity, head }))
     }
 
     /// The stream's metadata. Creates the stream if it is missing.
-    pub(crate) fn find_or_create(&self) -> Result<Found, StreamError> {
+    pub(crate) fn find_or_create(&self) -> Result<StreamInfo, StreamError> {
         match self.find() {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => {}
@@ -149,7 +149,7 @@ impl Remote {
     }
 
     /// Builds the record that ties a database file to this stream.
-    pub(crate) fn bound(&self, found: &Found, end: Offset) -> BoundStream {
+    pub(crate) fn bound(&self, found: &StreamInfo, end: Offset) -> BoundStream {
         BoundStream {
             url: self.url(),
             incarnation: found.head.incarnation,

@@ -70,12 +70,12 @@ pub(super) struct Driver {
     responsive: AtomicBool,
     /// Whether this process holds the replicator lock. Locked while the database's files are written.
     holds_lock: Mutex<bool>,
-    core: Mutex<Core>,
+    core: Mutex<DriverState>,
     clock: SystemClock,
     schedule: Schedule,
 }
 
-struct Core {
+struct DriverState {
     machine: Machine,
     performer: Performer,
     pending_actions: VecDeque<Action>,
@@ -136,7 +136,7 @@ impl Driver {
         let machine = Machine::new(start(&engine)).without_idle_claims();
         let last_snapshot = Mutex::new(machine.snapshot());
         let performer = Performer { stream, incarnation: engine.binding().incarnation };
-        let core = Core {
+        let core = DriverState {
             machine,
             performer,
             pending_actions: VecDeque::new(),
@@ -226,7 +226,7 @@ impl Driver {
     }
 
     /// Sends at most one request. Returns when to run again.
-    fn round(&self, core: &mut Core, now: u64) -> u64 {
+    fn round(&self, core: &mut DriverState, now: u64) -> u64 {
         if let Some(reason) = self.engine.stop_reason() {
             self.step(core, Event::Stopped(reason));
             core.pending_actions.clear();
@@ -272,7 +272,7 @@ impl Driver {
     }
 
     /// When this process should take the lock.
-    fn due(&self, core: &mut Core, now: u64) -> u64 {
+    fn due(&self, core: &mut DriverState, now: u64) -> u64 {
         let shared = &self.engine.shared;
         self.follow_address(core);
         if core.success_marker != self.success_marker() {
@@ -296,7 +296,7 @@ impl Driver {
         core.machine.deadline().unwrap_or(if awaited || self.is_eager() { now } else { batched })
     }
 
-    fn follow_address(&self, core: &mut Core) {
+    fn follow_address(&self, core: &mut DriverState) {
         let stream = &mut core.performer.stream;
         let meta = self.engine.meta();
         if stream.url().as_str() != meta.binding.url
@@ -308,7 +308,7 @@ impl Driver {
         }
     }
 
-    fn acquire_lock(&self, core: &mut Core) -> bool {
+    fn acquire_lock(&self, core: &mut DriverState) -> bool {
         let shared = &self.engine.shared;
         let mut holds_lock = lock(&self.holds_lock);
         *holds_lock = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
@@ -336,14 +336,14 @@ impl Driver {
 
     /// A clock that is behind makes commits look old, and retention would delete them early.
     /// Each claim records the server's time, so such an owner claims again about once a minute.
-    fn must_record_server_time(&self, core: &Core) -> bool {
+    fn must_record_server_time(&self, core: &DriverState) -> bool {
         let Some(server) = core.performer.stream.client().server_time() else { return false };
         let recorded = wall().0.max(self.engine.shared.get(Word::ClaimTime));
         self.engine.shared.get(Word::Claimed) != 0 && server.0 > recorded + CLOCK_TOLERANCE_MS
     }
 
     /// All new `synced()` calls as one waiter, once their commits are confirmed.
-    fn next_request(&self, core: &mut Core) -> Option<(WaiterId, u64)> {
+    fn next_request(&self, core: &mut DriverState) -> Option<(WaiterId, u64)> {
         let requested = self.engine.shared.get(Word::SyncRequested);
         let target_lsn = self.engine.shared.get(Word::SyncTarget);
         let progress = self.engine.progress();
@@ -355,7 +355,7 @@ impl Driver {
         Some((WaiterId(requested), target_lsn))
     }
 
-    fn step(&self, core: &mut Core, event: Event) {
+    fn step(&self, core: &mut DriverState, event: Event) {
         if core.machine.is_claiming() {
             let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
             core.machine.set_claim_note(ClaimNote::new(window, core.performer.stream.client().server_time()));
@@ -371,7 +371,7 @@ impl Driver {
     }
 
     /// Performs actions in order, and stops before a second request.
-    fn perform_actions(&self, core: &mut Core) {
+    fn perform_actions(&self, core: &mut DriverState) {
         let mut sent = false;
         while let Some(action) = core.pending_actions.pop_front_if(|action| !sent || !matches!(action, Action::Send(_)))
         {
@@ -401,7 +401,7 @@ impl Driver {
         self.engine.shared.notify();
     }
 
-    fn send(&self, core: &mut Core, request: &Request, prepared: io::Result<super::perform::Body>) {
+    fn send(&self, core: &mut DriverState, request: &Request, prepared: io::Result<super::perform::Body>) {
         // Calls made during the syncs before an append can still use it as their round trip.
         if let Some((id, target_lsn)) = self.next_request(core) {
             core.machine.synced_before_send(id, target_lsn);
@@ -429,7 +429,7 @@ impl Driver {
         }
     }
 
-    fn save(&self, core: &mut Core, action: &Action) -> io::Result<()> {
+    fn save(&self, core: &mut DriverState, action: &Action) -> io::Result<()> {
         match action {
             Action::SaveClaim(claim) => {
                 self.engine.save_epoch(*claim)?;

@@ -1,6 +1,6 @@
 //! A test server over real sockets: one stream, its producer's state, and injected faults.
 
-use super::machine::tests::model::{CLUSTER, INCARNATION, Raw, Server};
+use super::machine::tests::model::{CLUSTER, INCARNATION, RawResponse, Server};
 use crate::batch::CONTENT_TYPE;
 use highwater_base::Offset;
 use highwater_client::{Outcome, ReadResponse};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// What happens to the next write.
 pub(in crate::replicator) enum Fault {
     /// The write is not applied, and gets this response.
-    Refuse(Raw),
+    Refuse(RawResponse),
     /// The write is applied, and the connection breaks before the response.
     Break,
     /// The write is applied, and no response is sent for this long.
@@ -23,7 +23,7 @@ pub(in crate::replicator) enum Fault {
 
 /// What the server holds and has seen.
 #[derive(Default)]
-pub(in crate::replicator) struct Served {
+pub(in crate::replicator) struct ServerState {
     pub(in crate::replicator) server: Server,
     pub(in crate::replicator) exists: bool,
     pub(in crate::replicator) faults: VecDeque<Fault>,
@@ -36,14 +36,14 @@ pub(in crate::replicator) struct Served {
 /// A running server; it ends with the process.
 pub(in crate::replicator) struct TestServer {
     pub(in crate::replicator) url: String,
-    served: Arc<Mutex<Served>>,
+    served: Arc<Mutex<ServerState>>,
 }
 
 impl TestServer {
     pub(in crate::replicator) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}/v1/stream/app", listener.local_addr().expect("an address"));
-        let served: Arc<Mutex<Served>> = Arc::default();
+        let served: Arc<Mutex<ServerState>> = Arc::default();
         let shared = Arc::clone(&served);
         thread::spawn(move || {
             for connection in listener.incoming().flatten() {
@@ -55,19 +55,19 @@ impl TestServer {
         Self { url, served }
     }
 
-    pub(in crate::replicator) fn lock(&self) -> MutexGuard<'_, Served> {
+    pub(in crate::replicator) fn lock(&self) -> MutexGuard<'_, ServerState> {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Incoming {
+struct HttpRequest {
     method: String,
     target: String,
     fields: Vec<(String, String)>,
     body: Vec<u8>,
 }
 
-impl Incoming {
+impl HttpRequest {
     fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
@@ -82,7 +82,7 @@ impl Incoming {
     }
 }
 
-fn receive(connection: &mut TcpStream) -> Option<Incoming> {
+fn receive(connection: &mut TcpStream) -> Option<HttpRequest> {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
@@ -100,32 +100,32 @@ fn receive(connection: &mut TcpStream) -> Option<Incoming> {
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
         .collect();
-    let mut incoming = Incoming { method, target, fields, body: Vec::new() };
+    let mut incoming = HttpRequest { method, target, fields, body: Vec::new() };
     let length = usize::try_from(incoming.number("content-length")).ok()?;
     incoming.body.resize(length, 0);
     connection.read_exact(&mut incoming.body).ok()?;
     Some(incoming)
 }
 
-fn serve(mut connection: TcpStream, served: &Mutex<Served>) -> std::io::Result<()> {
+fn serve(mut connection: TcpStream, served: &Mutex<ServerState>) -> std::io::Result<()> {
     while let Some(incoming) = receive(&mut connection) {
-        let (answer, body, stall) = {
+        let (response, body, stall) = {
             let mut served = served.lock().unwrap_or_else(PoisonError::into_inner);
             let query = incoming.target.split_once('?').map_or("", |(_, query)| query);
             served.requests.push(format!("{} {query}", incoming.method).trim().to_owned());
-            served.answer(&incoming)
+            served.respond(&incoming)
         };
         match stall {
             Some(Duration::ZERO) => return connection.shutdown(std::net::Shutdown::Both),
             Some(stall) => thread::sleep(stall),
             None => {}
         }
-        let mut text = format!("HTTP/1.1 {} x\r\n", answer.0);
-        for (name, value) in &answer.1 {
+        let mut text = format!("HTTP/1.1 {} x\r\n", response.0);
+        for (name, value) in &response.1 {
             text.push_str(&format!("{name}: {value}\r\n"));
         }
-        let body = if body.is_empty() { answer.body() } else { body };
-        if !matches!(answer.0, 204 | 304) {
+        let body = if body.is_empty() { response.body() } else { body };
+        if !matches!(response.0, 204 | 304) {
             text.push_str(&format!("content-length: {}\r\n", body.len()));
         }
         text.push_str("\r\n");
@@ -137,23 +137,23 @@ fn serve(mut connection: TcpStream, served: &Mutex<Served>) -> std::io::Result<(
     Ok(())
 }
 
-impl Served {
+impl ServerState {
     /// Returns the response, the body of a read, and the delay before responding (zero means never).
-    fn answer(&mut self, incoming: &Incoming) -> (Raw, Vec<u8>, Option<Duration>) {
+    fn respond(&mut self, incoming: &HttpRequest) -> (RawResponse, Vec<u8>, Option<Duration>) {
         let plain = |raw| (raw, Vec::new(), None);
         if let Some(token) = &self.token
             && incoming.field("authorization") != Some(&format!("Bearer {token}"))
         {
-            return plain(Raw::plain(401, "INVALID_CREDENTIAL"));
+            return plain(RawResponse::plain(401, "INVALID_CREDENTIAL"));
         }
         match incoming.method.as_str() {
             "PUT" => {
                 self.exists = true;
-                plain(self.describe(Raw::plain(201, "")))
+                plain(self.describe(RawResponse::plain(201, "")))
             }
-            "HEAD" if self.exists => plain(self.describe(Raw::plain(200, ""))),
+            "HEAD" if self.exists => plain(self.describe(RawResponse::plain(200, ""))),
             _ if !self.exists => {
-                let raw = Raw::plain(404, if incoming.method == "HEAD" { "" } else { "STREAM_NOT_FOUND" });
+                let raw = RawResponse::plain(404, if incoming.method == "HEAD" { "" } else { "STREAM_NOT_FOUND" });
                 plain(raw.with("ursula-protocol", 11).with("ursula-cluster-id", CLUSTER))
             }
             "POST" => self.post(incoming),
@@ -161,7 +161,7 @@ impl Served {
         }
     }
 
-    fn describe(&self, raw: Raw) -> Raw {
+    fn describe(&self, raw: RawResponse) -> RawResponse {
         raw.with("ursula-protocol", 11)
             .with("ursula-cluster-id", CLUSTER)
             .with("content-type", CONTENT_TYPE)
@@ -171,7 +171,7 @@ impl Served {
             .with("ursula-max-request-bytes", 32 << 20)
     }
 
-    fn post(&mut self, incoming: &Incoming) -> (Raw, Vec<u8>, Option<Duration>) {
+    fn post(&mut self, incoming: &HttpRequest) -> (RawResponse, Vec<u8>, Option<Duration>) {
         let fault = self.faults.pop_front();
         if let Some(Fault::Refuse(raw)) = fault {
             return (raw, Vec::new(), None);
@@ -186,16 +186,16 @@ impl Served {
         }
     }
 
-    fn get(&mut self, incoming: &Incoming) -> (Raw, Vec<u8>, Option<Duration>) {
+    fn get(&mut self, incoming: &HttpRequest) -> (RawResponse, Vec<u8>, Option<Duration>) {
         let number = |name| incoming.query(name).and_then(|text| text.parse::<u64>().ok());
         let at = Offset(number("offset").unwrap_or(0));
         match self.server.read(at, number("max_bytes").unwrap_or(8 << 20)).outcome {
             Outcome::Done(ReadResponse { body, next, up_to_date, .. }) => {
-                let raw = Raw::plain(200, "").with("stream-next-offset", next).with("stream-incarnation", INCARNATION);
+                let raw = RawResponse::plain(200, "").with("stream-next-offset", next).with("stream-incarnation", INCARNATION);
                 let raw = if up_to_date { raw.with("stream-up-to-date", true) } else { raw };
                 (raw, body.to_vec(), None)
             }
-            _ => (Raw::plain(416, "OFFSET_OUT_OF_RANGE"), Vec::new(), None),
+            _ => (RawResponse::plain(416, "OFFSET_OUT_OF_RANGE"), Vec::new(), None),
         }
     }
 }

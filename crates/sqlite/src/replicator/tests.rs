@@ -1,7 +1,7 @@
 //! Tests replication end to end: an engine on a simulated disk, a replicator on real threads and sockets, and a server
 //! with injected faults.
 
-use super::machine::tests::model::Raw;
+use super::machine::tests::model::RawResponse;
 use super::testing::{Fault, TestServer};
 use super::{Replication, StreamError, SyncedError, bind};
 use crate::bind::{BindOptions, Bound};
@@ -25,7 +25,7 @@ fn client() -> Options {
 }
 
 /// An open database that is bound to a stream and replicates to it.
-struct Open {
+struct TestDatabase {
     engine: Arc<Engine>,
     replication: Arc<Replication>,
 }
@@ -38,18 +38,18 @@ fn bound(disk: &Arc<dyn Disk>, path: &Path, server: &TestServer) -> Result<Bound
     bind(disk, path, &server.url, BindOptions::default(), client(), &mut |_, _| {})
 }
 
-fn open(disk: &Arc<dyn Disk>, path: &Path) -> Open {
+fn open(disk: &Arc<dyn Disk>, path: &Path) -> TestDatabase {
     open_with(disk, path, client())
 }
 
-fn open_with(disk: &Arc<dyn Disk>, path: &Path, client: Options) -> Open {
+fn open_with(disk: &Arc<dyn Disk>, path: &Path, client: Options) -> TestDatabase {
     let options = OpenOptions { timer: false, ..OpenOptions::default() };
     let engine = Engine::open(Arc::clone(disk), path, options).expect("a bound database");
     let replication = Replication::start(Arc::clone(&engine), client).expect("an address");
-    Open { engine, replication }
+    TestDatabase { engine, replication }
 }
 
-impl Open {
+impl TestDatabase {
     /// Commits `pages` pages filled with `value`, mixed so that they do not compress.
     fn commit(&self, pages: u32, value: u64) {
         let numbers: Vec<_> = (2..2 + pages).collect();
@@ -170,7 +170,7 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
     let database = open(&disk, Path::new("/a.db"));
     std::thread::sleep(Duration::from_millis(30));
     assert_eq!(server.lock().requests.len(), requests, "an open sends nothing");
-    server.lock().faults = (0..3).map(|_| Fault::Refuse(Raw::plain(503, "NO_LEADER"))).collect();
+    server.lock().faults = (0..3).map(|_| Fault::Refuse(RawResponse::plain(503, "NO_LEADER"))).collect();
     // The server does not respond while it is locked.
     let held = server.lock();
     let started = Instant::now();
@@ -205,7 +205,7 @@ fn synced_timeout_does_not_cancel_replication() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
-    server.lock().faults = (0..40).map(|_| Fault::Refuse(Raw::plain(503, "NO_LEADER"))).collect();
+    server.lock().faults = (0..40).map(|_| Fault::Refuse(RawResponse::plain(503, "NO_LEADER"))).collect();
     database.commit(1, 1);
     database.commit(1, 2);
     let refused = database.replication.synced(Some(Duration::from_millis(40))).expect_err("no leader");
@@ -270,7 +270,7 @@ fn close_drains_for_a_while_and_push_sends_the_rest_later() {
     bound(&disk, path, &server).expect("an empty stream");
     let database = open(&disk, path);
     database.synced();
-    server.lock().faults = (0..500).map(|_| Fault::Refuse(Raw::plain(402, "PAYMENT_REQUIRED"))).collect();
+    server.lock().faults = (0..500).map(|_| Fault::Refuse(RawResponse::plain(402, "PAYMENT_REQUIRED"))).collect();
     database.commit(1, 1);
     database.eventually("the rejection is reported", |database| database.condition() == Some("payment_required"));
     let started = Instant::now();
@@ -377,7 +377,7 @@ fn status_has_the_documented_fields() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
-    server.lock().faults = [Fault::Refuse(Raw::plain(403, "FORBIDDEN"))].into();
+    server.lock().faults = [Fault::Refuse(RawResponse::plain(403, "FORBIDDEN"))].into();
     database.commit(1, 1);
     database.eventually("the rejection is reported", |database| database.condition() == Some("forbidden"));
     let status = database.replication.status_json();
@@ -434,13 +434,13 @@ fn disk_failure_ends_a_wait_without_timeout() {
 
 #[test]
 fn another_process_continues_the_epoch_whether_or_not_the_batch_in_flight_applied() {
-    for fault in [Fault::Stall(Duration::from_secs(2)), Fault::Refuse(Raw::plain(403, "FORBIDDEN"))] {
+    for fault in [Fault::Stall(Duration::from_secs(2)), Fault::Refuse(RawResponse::plain(403, "FORBIDDEN"))] {
         let (server, disk, path) = (TestServer::start(), disk(), Path::new("/a.db"));
         bound(&disk, path, &server).expect("a new stream");
         let [first, second] = [(); 2].map(|()| {
             let engine = Engine::attach(disk.clone(), path, OpenOptions { timer: false, ..OpenOptions::default() })
                 .expect("attached");
-            Open { replication: Replication::start(engine.clone(), client()).expect("started"), engine }
+            TestDatabase { replication: Replication::start(engine.clone(), client()).expect("started"), engine }
         });
         first.synced();
         let stalls = matches!(fault, Fault::Stall(_));
@@ -459,7 +459,7 @@ fn another_process_continues_the_epoch_whether_or_not_the_batch_in_flight_applie
 }
 
 /// A database on a disk of its own, after `batches` commits that were each sent alone.
-fn after_batches(server: &TestServer, seed: u64, batches: u64) -> (SimDisk, Open) {
+fn after_batches(server: &TestServer, seed: u64, batches: u64) -> (SimDisk, TestDatabase) {
     let memory = SimDisk::new(seed);
     let disk: Arc<dyn Disk> = Arc::new(memory.clone());
     bound(&disk, Path::new("/a.db"), server).expect("an empty stream");

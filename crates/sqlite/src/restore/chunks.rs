@@ -35,7 +35,7 @@ impl<'a> Source<'a> {
         restoring: &mut Restoring,
         meter: &mut Meter<'_>,
     ) -> Result<Option<Source<'a>>, StreamError> {
-        let gone = || StreamError::NotFound { url: self.remote.url() };
+        let not_found = || StreamError::NotFound { url: self.remote.url() };
         let file = restoring.file();
         let leftover_bytes = file.length().map_err(BindError::Io)?;
         let mut target = Target { file: &*file, leftover_bytes, missing: (0..chunked.count()).collect() };
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
             attempts_without_progress =
                 if target.missing.len() < missing_before { 0 } else { attempts_without_progress + 1 };
             if attempts_without_progress > RESTARTS_MAX || next.snapshot.head.retained > first.boundary.offset {
-                return Err(gone());
+                return Err(not_found());
             }
             let usable = next
                 .manifest
@@ -73,7 +73,7 @@ impl<'a> Source<'a> {
                     && image.consistent_lsn >= current.consistent_lsn
             };
             // The oldest image needs the shortest replay.
-            current = usable.filter_map(|image| image.chunked.as_ref()).rfind(continues).ok_or_else(gone)?.clone();
+            current = usable.filter_map(|image| image.chunked.as_ref()).rfind(continues).ok_or_else(not_found)?.clone();
             later = Some(next);
         }
         let loaded = Chunked { consistent_lsn: current.consistent_lsn, ..chunked.clone() };

@@ -5,7 +5,7 @@
 //! stream from the first image's commit to the last one's makes the file consistent. It is verified there against the
 //! last image's checksum.
 
-use super::source::{Count, RESTARTS_MAX, Source};
+use super::source::{ProgressCounter, RESTARTS_MAX, Source};
 use super::store::corrupt_snapshot;
 use crate::batch::Until;
 use crate::batch::manifest::Image;
@@ -23,7 +23,7 @@ impl<'a> Source<'a> {
         image: &Image,
         until: Until,
         restoring: &mut Restoring,
-        count: Count<'_>,
+        count: ProgressCounter<'_>,
     ) -> Result<Option<Source<'a>>, StreamError> {
         restoring.start_at(image.boundary.lsn);
         let read = self.read_snapshot(image.bytes.clone(), &mut |bytes| {
@@ -45,9 +45,9 @@ impl<'a> Source<'a> {
         first: &Image,
         until: Until,
         restoring: &mut Restoring,
-        count: Count<'_>,
+        count: ProgressCounter<'_>,
     ) -> Result<Source<'a>, StreamError> {
-        let gone = || StreamError::NotFound { url: self.remote.url() };
+        let not_found = || StreamError::NotFound { url: self.remote.url() };
         let mut newest_lsn = first.boundary.lsn;
         let mut attempts_without_progress = 0;
         while attempts_without_progress < RESTARTS_MAX {
@@ -58,7 +58,7 @@ impl<'a> Source<'a> {
                 continues && image.chunked.is_none() && image.fits(until) && image.boundary.lsn >= newest_lsn
             };
             // The oldest image needs the shortest replay.
-            let image = later.manifest.images.iter().rfind(usable).ok_or_else(gone)?;
+            let image = later.manifest.images.iter().rfind(usable).ok_or_else(not_found)?;
             newest_lsn = image.boundary.lsn;
             let before = restoring.last_image_page();
             match later.copy_remaining_pages(image, restoring, count) {
@@ -74,7 +74,7 @@ impl<'a> Source<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Err(gone())
+        Err(not_found())
     }
 
     /// Copies the pages that `restoring` lacks. Returns the image's database checksum.
@@ -82,7 +82,7 @@ impl<'a> Source<'a> {
         &self,
         image: &Image,
         restoring: &mut Restoring,
-        count: Count<'_>,
+        count: ProgressCounter<'_>,
     ) -> Result<u64, StreamError> {
         let corrupt = || corrupt_snapshot(self.remote, image.boundary.offset, "an image is corrupt");
         let mut start = image.bytes.start + HEADER_BYTES as u64;

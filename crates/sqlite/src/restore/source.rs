@@ -7,7 +7,7 @@ use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
 use crate::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
 use crate::bind::{BindError, Restoring};
 use crate::replicator::StreamError;
-use crate::replicator::connect::{Found, Remote};
+use crate::replicator::connect::{Remote, StreamInfo};
 use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_client::snapshot::{SnapshotHead, Snapshots};
@@ -41,7 +41,7 @@ pub struct RestoreProgress {
 pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
 
 /// Takes the bytes that were read, and the last commit.
-pub(super) type Count<'a> = &'a mut dyn FnMut(usize, u64);
+pub(super) type ProgressCounter<'a> = &'a mut dyn FnMut(usize, u64);
 
 /// Adds up the progress of one attempt.
 pub(crate) struct Meter<'a> {
@@ -70,7 +70,7 @@ impl<'a> Meter<'a> {
 /// A database's stream and its snapshot.
 pub(crate) struct Source<'a> {
     pub remote: &'a Remote,
-    pub found: Found,
+    pub found: StreamInfo,
     pub snapshot: SnapshotHead,
     /// Lists only the images that the retained stream continues.
     pub manifest: Manifest,

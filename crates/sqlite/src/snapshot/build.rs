@@ -72,7 +72,7 @@ impl<'a> Attempt<'a> {
             && (state.incremental || !self.engine.shared.uses_old_formats())
             && source.snapshot.head.request_bytes_max.is_none_or(|max| max >= CHUNK_REQUEST_BYTES_MIN);
         let repairs = takes_chunks && trigger.repairs(state);
-        tolerate(repairs, self.examine(&source, state))?;
+        ignore_corruption(repairs, self.examine(&source, state))?;
         let wanted =
             trigger == Trigger::Command || state.is_outdated(self.input) || state.has_overdue_history(self.input);
         let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
@@ -239,7 +239,7 @@ fn append_image(
 }
 
 /// With `repairs`, turns corruption on the server into `None`.
-pub(super) fn tolerate<T>(repairs: bool, result: Result<T, StreamError>) -> Result<Option<T>, StreamError> {
+pub(super) fn ignore_corruption<T>(repairs: bool, result: Result<T, StreamError>) -> Result<Option<T>, StreamError> {
     match result {
         Err(StreamError::Damaged { .. }) if repairs => Ok(None),
         result => result.map(Some),

@@ -3,10 +3,10 @@
 //! It uploads the new images, verifies the one that the point-in-time window will start from, publishes the manifest
 //! that lists them, and then advances retention, which deletes older history.
 
-use super::build::{Attempt, Trigger, tolerate};
+use super::build::{Attempt, Trigger, ignore_corruption};
 use super::live::LiveImage;
 use super::policy::{REBUILT_BYTES_MAX, State};
-use super::trial::Trial;
+use super::trial::TrialRestore;
 use super::uploader::{Uploaded, Uploader};
 use crate::batch::manifest::{Image, Manifest};
 use crate::batch::{Boundary, Until};
@@ -66,7 +66,7 @@ impl<'a> Attempt<'a> {
         }
         result?;
         let source = run.attempt.find(state, false)?;
-        tolerate(repairs, run.attempt.examine(&source, state)).map(drop)
+        ignore_corruption(repairs, run.attempt.examine(&source, state)).map(drop)
     }
 }
 
@@ -81,7 +81,7 @@ impl Run<'_, '_> {
             let has_expired = self.attempt.input.has_expired(latest.restorable());
             add(&mut manifest, latest);
             if is_exact && !has_expired {
-                is_exact = tolerate(self.repairs, self.add_window_start(&mut manifest, boundary.lsn))?.is_some();
+                is_exact = ignore_corruption(self.repairs, self.add_window_start(&mut manifest, boundary.lsn))?.is_some();
             }
         }
         let input = self.attempt.input;
@@ -89,7 +89,7 @@ impl Run<'_, '_> {
         let limit = if takes_image && self.trigger == Trigger::Busy { input.trailing_limit() } else { u64::MAX };
         let start = self.drop_expired(&mut manifest, Offset(limit))?;
         if takes_image {
-            input.thin(&mut manifest.images, start.is_some() || retained > Offset(0), !is_exact);
+            input.prune_images(&mut manifest.images, start.is_some() || retained > Offset(0), !is_exact);
         }
         self.attempt.check_window()?;
         if !manifest.images.is_empty() && (takes_image || manifest != self.source.manifest) {
@@ -111,7 +111,7 @@ impl Run<'_, '_> {
             let deletes =
                 offset.min(limit) > self.source.snapshot.head.retained || position + 1 < manifest.images.len();
             let repairs = self.repairs && position > 0;
-            if deletes && tolerate(repairs, self.verify(image))?.is_none() {
+            if deletes && ignore_corruption(repairs, self.verify(image))?.is_none() {
                 manifest.images.remove(position);
                 continue;
             }
@@ -129,7 +129,7 @@ impl Run<'_, '_> {
         }
         let path = &self.attempt.layout.snapshot_copy();
         let (source, uploader) = (&self.source, &self.uploader);
-        Trial { disk: self.attempt.disk, path, source, uploader, boundary: image.boundary, image: chunked }
+        TrialRestore { disk: self.attempt.disk, path, source, uploader, boundary: image.boundary, image: chunked }
             .run(self.report)
     }
 

@@ -106,7 +106,7 @@ impl PolicyInput {
     }
 
     /// Drops images that are not needed. The first is the latest, and stays.
-    pub(super) fn thin(self, images: &mut Vec<Image>, keeps_oldest: bool, keeps_spaced: bool) {
+    pub(super) fn prune_images(self, images: &mut Vec<Image>, keeps_oldest: bool, keeps_spaced: bool) {
         let time = |image: &Image| image.restorable().time.map_or(0, |time| time.0);
         let spacing_ms = self.spacing_ms().filter(|_| keeps_spaced);
         let mut kept: Vec<Image> = Vec::new();
@@ -247,7 +247,7 @@ mod tests {
             let at = |ms| Boundary { time: Some(Millis(ms)), ..Boundary::default() };
             let image = |ms| Image { boundary: at(ms), bytes: 0..1, chunked: None };
             let mut images = [1_300, 1_200, 1_100, 700, 600, 200, 100].map(image).to_vec();
-            input.thin(&mut images, keeps_oldest, keeps_spaced);
+            input.prune_images(&mut images, keeps_oldest, keeps_spaced);
             Vec::from_iter(images.iter().filter_map(|image| Some(image.boundary.time?.0)))
         };
         assert_eq!(thinned(INPUT, false, true), [1_300, 1_100, 600, 100]);

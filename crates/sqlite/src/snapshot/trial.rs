@@ -15,7 +15,7 @@ use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) struct Trial<'a> {
+pub(super) struct TrialRestore<'a> {
     pub disk: &'a Arc<dyn Disk>,
     /// The path of the sparse working copy.
     pub path: &'a Path,
@@ -25,7 +25,7 @@ pub(super) struct Trial<'a> {
     pub image: &'a Chunked,
 }
 
-impl Trial<'_> {
+impl TrialRestore<'_> {
     /// `Damaged` unless the image and the commits after it give the database checksum of its consistent commit.
     pub fn run(&self, report: Report<'_>) -> Result<(), StreamError> {
         let (changed, pages_after) = self.with_copy(|probe| {

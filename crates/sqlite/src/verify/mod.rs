@@ -168,33 +168,33 @@ fn verify_open(
         let path = engine.layout().database.display().to_string();
         return Err(VerifyError::OtherStream { path, bound, given: url.to_owned() });
     }
-    let beside = engine.layout().folder.join("verify.db");
-    let result = compare(disk, engine, &beside, url, client, progress);
-    clear(disk.as_ref(), &beside)?;
+    let scratch_path = engine.layout().folder.join("verify.db");
+    let result = compare(disk, engine, &scratch_path, url, client, progress);
+    clear(disk.as_ref(), &scratch_path)?;
     result
 }
 
 fn compare(
     disk: &Arc<dyn Disk>,
     engine: &Engine,
-    beside: &Path,
+    scratch_path: &Path,
     url: &str,
     client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
-    clear(disk.as_ref(), beside)?;
+    clear(disk.as_ref(), scratch_path)?;
     let remote = Remote::new(url, client)?;
     let local = engine.progress();
     let mut source = Source::open(&remote)?;
     let Rebuilt { mut restoring, reader } =
-        source.rebuild(disk, beside, Until::commit(local.acknowledged_lsn), progress)?;
+        source.rebuild(disk, scratch_path, Until::commit(local.acknowledged_lsn), progress)?;
     if reader.lsn() < local.acknowledged_lsn {
         return Err(VerifyError::Lost { found: reader.lsn(), acknowledged: local.acknowledged_lsn });
     }
     restoring.void();
     overlay(engine, local, &mut restoring)?;
     restoring.finish_detached()?;
-    let replayed = disk.open(beside, OpenMode::Read)?;
+    let replayed = disk.open(scratch_path, OpenMode::Read)?;
     let page_bytes = u64::from(engine.page_size());
     let (pages, different, different_pages) = differences(engine.database().as_ref(), replayed.as_ref(), page_bytes)?;
     let acknowledged_lsn = local.acknowledged_lsn;
@@ -260,8 +260,8 @@ fn fill(file: &dyn File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
 }
 
 /// Removes a comparison's temporary files.
-fn clear(disk: &dyn Disk, beside: &Path) -> io::Result<()> {
-    let layout = Layout::of(beside);
+fn clear(disk: &dyn Disk, scratch_path: &Path) -> io::Result<()> {
+    let layout = Layout::of(scratch_path);
     for folder in [&layout.log, &layout.folder] {
         let names = match disk.list(folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

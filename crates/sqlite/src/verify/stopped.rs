@@ -31,36 +31,36 @@ pub(super) fn verify(
 ) -> Result<Verified, VerifyError> {
     let layout = Layout::of(path);
     let _owned = lock_process(&**disk, &layout)?;
-    let beside = layout.folder.join("verify.db");
-    let result = compare(disk, &layout, &beside, url, client, progress);
-    clear(disk.as_ref(), &beside)?;
+    let scratch_path = layout.folder.join("verify.db");
+    let result = compare(disk, &layout, &scratch_path, url, client, progress);
+    clear(disk.as_ref(), &scratch_path)?;
     let (lsn, (pages, different, different_pages)) = result?;
     let stopped = Some(Stopped { reason });
     Ok(Verified { acknowledged_lsn: lsn, lsn, pages, different, different_pages, stopped })
 }
 
-type Compared = (u64, (u64, u64, Vec<u32>));
+type Comparison = (u64, (u64, u64, Vec<u32>));
 
 fn compare(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    beside: &Path,
+    scratch_path: &Path,
     url: &str,
     client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<Compared, VerifyError> {
-    clear(disk.as_ref(), beside)?;
+) -> Result<Comparison, VerifyError> {
+    clear(disk.as_ref(), scratch_path)?;
     let remote = Remote::new(url, client)?;
-    let Rebuilt { restoring, reader } = Source::open(&remote)?.rebuild(disk, beside, Until::END, progress)?;
+    let Rebuilt { restoring, reader } = Source::open(&remote)?.rebuild(disk, scratch_path, Until::END, progress)?;
     if reader.lsn() == 0 {
         return Err(StreamError::Empty { url: url.to_owned() }.into());
     }
     restoring.finish_detached()?;
-    let ours = disk.open(&layout.database, OpenMode::Read)?;
-    let theirs = disk.open(beside, OpenMode::Read)?;
+    let local_file = disk.open(&layout.database, OpenMode::Read)?;
+    let restored_file = disk.open(scratch_path, OpenMode::Read)?;
     let mut header = [0; 100];
-    fill(&*theirs, &mut header, 0)?;
-    Ok((reader.lsn(), differences(&*ours, &*theirs, page_bytes(&header)?)?))
+    fill(&*restored_file, &mut header, 0)?;
+    Ok((reader.lsn(), differences(&*local_file, &*restored_file, page_bytes(&header)?)?))
 }
 
 /// The header stores a page size of 65,536 as 1.

@@ -137,7 +137,7 @@ impl Database {
         self.names().iter().find(|(_, known)| **known == name).map(|(connection, _)| *connection)
     }
 
-    pub(crate) fn note_open(&self, writable: bool) {
+    pub(crate) fn record_open(&self, writable: bool) {
         if writable || !self.is_connected() {
             self.writable.store(writable, Ordering::Release);
         }
@@ -149,7 +149,7 @@ impl Database {
             || [Word::CommitFrame, Word::Claimed].into_iter().any(|word| self.engine.shared.get(word) != 0)
     }
 
-    pub(super) fn note_relay(&self, connection: ConnectionId) {
+    pub(super) fn set_relay_connection(&self, connection: ConnectionId) {
         self.relay_connection.store(connection.0, Ordering::Release);
     }
 

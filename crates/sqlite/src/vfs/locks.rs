@@ -56,10 +56,10 @@ impl Slots {
     /// Whether `slot` is one of them.
     #[must_use]
     pub fn has(self, slot: usize) -> bool {
-        self.meets(Self::one(slot))
+        self.intersects(Self::one(slot))
     }
 
-    fn meets(self, other: Self) -> bool {
+    fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 
@@ -82,7 +82,7 @@ pub struct Busy;
 
 /// The locks of one connection.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Held {
+pub(super) struct ConnectionLocks {
     level: Level,
     shared: Slots,
     exclusive: Slots,
@@ -91,7 +91,7 @@ pub(super) struct Held {
 /// All connections of other processes.
 const OTHERS: ConnectionId = ConnectionId(u64::MAX);
 
-impl Held {
+impl ConnectionLocks {
     /// An encoding in which bitwise OR combines connections.
     fn bits(&self) -> u32 {
         u32::from_le_bytes([self.shared.0, self.exclusive.0, (1 << self.level as u8) - 1, 0])
@@ -112,7 +112,7 @@ impl Held {
 /// appends instead, and a checkpoint blocked by (b) is retried later.
 #[derive(Debug, Default)]
 pub struct LockTable {
-    held: BTreeMap<ConnectionId, Held>,
+    held: BTreeMap<ConnectionId, ConnectionLocks>,
 }
 
 impl LockTable {
@@ -159,7 +159,7 @@ impl LockTable {
     /// # Errors
     /// `Busy` if any connection holds one of them exclusively.
     pub fn lock_shared(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
-        if self.held.values().any(|held| held.exclusive.meets(slots)) {
+        if self.held.values().any(|held| held.exclusive.intersects(slots)) {
             return Err(Busy);
         }
         self.held.entry(connection).or_default().shared.add(slots);
@@ -181,8 +181,8 @@ impl LockTable {
     pub fn lock_exclusive(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
         let restarts = slots.covers(RESTART);
         let checkpoints = slots.has(SLOT_CHECKPOINT);
-        let taken = |held: &Held| held.exclusive.meets(slots) || held.shared.meets(slots);
-        let stale = |held: &Held| {
+        let taken = |held: &ConnectionLocks| held.exclusive.intersects(slots) || held.shared.intersects(slots);
+        let stale = |held: &ConnectionLocks| {
             (restarts && held.exclusive.has(SLOT_CHECKPOINT)) || (checkpoints && held.exclusive.covers(RESTART))
         };
         if self.held.values().any(taken) || self.others(connection).any(stale) {
@@ -234,14 +234,14 @@ impl LockTable {
     }
 
     pub(super) fn set_others(&mut self, bits: u32) {
-        self.held.insert(OTHERS, Held::from_bits(bits));
+        self.held.insert(OTHERS, ConnectionLocks::from_bits(bits));
     }
 
-    pub(super) fn held(&mut self, connection: ConnectionId) -> &mut Held {
+    pub(super) fn held(&mut self, connection: ConnectionId) -> &mut ConnectionLocks {
         self.held.entry(connection).or_default()
     }
 
-    fn others(&self, connection: ConnectionId) -> impl Iterator<Item = &Held> {
+    fn others(&self, connection: ConnectionId) -> impl Iterator<Item = &ConnectionLocks> {
         self.held.iter().filter(move |(id, _)| **id != connection).map(|(_, held)| held)
     }
 }

@@ -65,7 +65,7 @@ impl MainFile {
 
     /// Makes this the relay's connection.
     pub(super) fn for_relay(mut self) -> Self {
-        self.database.note_relay(self.connection);
+        self.database.set_relay_connection(self.connection);
         self.usage = None;
         self
     }

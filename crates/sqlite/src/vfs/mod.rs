@@ -175,8 +175,8 @@ fn owner(name: &Path, suffix: &str) -> Option<PathBuf> {
 
 /// The result of `xOpen`.
 enum Opened {
-    Ours(Box<dyn VfsFile>),
-    Below,
+    Managed(Box<dyn VfsFile>),
+    PassThrough,
 }
 
 impl Scope {
@@ -212,9 +212,9 @@ impl Scope {
         let closed = || Failure::new(code::CANTOPEN, "closed: the application closed the database");
         // SAFETY: the caller's promise.
         if unsafe { self.api.uri_parameter(name, relay::table::PARAMETER) }.is_some() {
-            let Some(database) = self.registry.find(&path) else { return Opened::Ours(refused(closed())) };
+            let Some(database) = self.registry.find(&path) else { return Opened::Managed(refused(closed())) };
             let file = MainFile::new(self.api, &self.name, self.registry.clone(), database, Use::Upkeep, name);
-            return Opened::Ours(Box::new(file.for_relay()));
+            return Opened::Managed(Box::new(file.for_relay()));
         }
         // As the unix VFS does, or forked workers would all draw the same numbers.
         if self.seeded.swap(generation(), Ordering::Relaxed) != generation() {
@@ -227,7 +227,7 @@ impl Scope {
             match Engine::is_bound(&**self.registry.disk(), &path) {
                 // SAFETY: the caller's promise.
                 Ok(true) => unsafe { self.settings(name) }.and_then(|settings| self.registry.open(&path, &settings)),
-                Ok(false) if self.unbound == Unbound::PassedThrough => return Opened::Below,
+                Ok(false) if self.unbound == Unbound::PassedThrough => return Opened::PassThrough,
                 Ok(false) => Err(not_bound(&path)),
                 Err(error) => {
                     Err(Failure::io(code::CANTOPEN, "cannot read the database's -highwater directory", &error))
@@ -237,7 +237,7 @@ impl Scope {
         if let Ok(database) = &database
             && !upkeep
         {
-            database.note_open(flags & code::OPEN_READWRITE != 0);
+            database.record_open(flags & code::OPEN_READWRITE != 0);
         }
         if let Ok(database) = &database
             && flags & code::OPEN_READWRITE != 0
@@ -253,7 +253,7 @@ impl Scope {
                 upkeep::schedule(self.api, &self.name, &self.registry, database.path());
             }
         }
-        Opened::Ours(match database {
+        Opened::Managed(match database {
             // SAFETY: the pointer is compared, never followed.
             Ok(database) => Box::new(MainFile::new(self.api, &self.name, self.registry.clone(), database, usage, name)),
             Err(failure) => refused(failure),
@@ -266,17 +266,17 @@ impl Scope {
         // SAFETY: the caller's promise.
         let (path, main) = unsafe { (path(name), self.api.filename_database(name)) };
         let Some(database) = owner(&path, "-wal").and_then(|path| self.registry.find(&path)) else {
-            return Ok(Opened::Below);
+            return Ok(Opened::PassThrough);
         };
         let connection = database.connection_of(main as usize).ok_or_else(|| Failure::code(code::CANTOPEN))?;
-        Ok(Opened::Ours(Box::new(WalFile::open(self.api, database, connection)?)))
+        Ok(Opened::Managed(Box::new(WalFile::open(self.api, database, connection)?)))
     }
 
     /// # Safety
     /// `name` is null or a name that SQLite passed to `xOpen` with `flags`.
     unsafe fn open(&'static self, name: *const c_char, flags: c_int) -> Result<Opened, Failure> {
         if name.is_null() {
-            return Ok(Opened::Below);
+            return Ok(Opened::PassThrough);
         }
         // SAFETY: the caller's promise.
         unsafe {
@@ -289,7 +289,7 @@ impl Scope {
                     "journal_mode: a bound database must stay in WAL mode; a rollback journal bypasses the commit log";
                 Err(Failure::new(code::CANTOPEN, text))
             } else {
-                Ok(Opened::Below)
+                Ok(Opened::PassThrough)
             }
         }
     }
@@ -360,14 +360,14 @@ unsafe extern "C" fn x_open(
         (*slot).methods = std::ptr::null();
         let scope = scope(vfs);
         guarded(code::CANTOPEN, || match scope.open(name, flags) {
-            Ok(Opened::Ours(file)) => {
+            Ok(Opened::Managed(file)) => {
                 file::install(slot, file);
                 if !flags_out.is_null() {
                     *flags_out = flags;
                 }
                 code::OK
             }
-            Ok(Opened::Below) => match (*scope.below).open {
+            Ok(Opened::PassThrough) => match (*scope.below).open {
                 Some(open) => open(scope.below, name, slot, flags, flags_out),
                 None => code::CANTOPEN,
             },

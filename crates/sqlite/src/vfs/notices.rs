@@ -17,14 +17,14 @@ pub(super) struct Observation {
 }
 
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct NoticeTracker {
     /// When replication stopped making progress, and at which position.
     stuck_since: Option<(u64, LogPosition)>,
     reported_blocked: bool,
     reported_stop: bool,
 }
 
-impl Watch {
+impl NoticeTracker {
     /// Returns the line to log, if any.
     pub fn observe(&mut self, now_ms: u64, seen: &Observation) -> Option<String> {
         if let Some(reason) = &seen.stop {
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn outage_is_reported_once_and_so_is_its_end() {
-        let mut watch = Watch::default();
+        let mut watch = NoticeTracker::default();
         let outage = (0..60).filter_map(|second| watch.observe(second * 1_000, &seen("retrying", 5, 2)));
         assert_eq!(Vec::from_iter(outage), ["replication is blocked (retrying); 2 commit(s) are unsent"]);
         assert_eq!(watch.observe(61_000, &seen("", 9, 1)).as_deref(), Some("replication has resumed"));
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn steady_load_and_short_failures_are_silent() {
-        let mut watch = Watch::default();
+        let mut watch = NoticeTracker::default();
         for second in 0..60 {
             let trouble = if second % 10 == 0 { "retrying" } else { "" };
             assert_eq!(watch.observe(second * 1_000, &seen(trouble, second, 3)), None);

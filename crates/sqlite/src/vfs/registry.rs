@@ -17,7 +17,7 @@ use crate::snapshot::Scheduler;
 use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
-use crate::vfs::notices::{self, Observation, Watch};
+use crate::vfs::notices::{self, Observation, NoticeTracker};
 use highwater_base::Clock;
 use highwater_client::{Options as ClientOptions, TokenSource};
 use highwater_disk::{Disk, SystemClock};
@@ -102,7 +102,7 @@ pub enum Sending {
 /// of one file are one database. A string compares several times faster than a path.
 type Key = (u64, OsString);
 
-struct Open {
+struct OpenDatabase {
     database: Arc<Database>,
     replication: Option<Arc<Replication>>,
     snapshots: Option<Arc<Scheduler>>,
@@ -111,7 +111,7 @@ struct Open {
     environment: Environment,
     /// How long to wait for replication before detaching.
     drain: Duration,
-    watch: Mutex<Watch>,
+    watch: Mutex<NoticeTracker>,
 }
 
 /// The variables that configure the client.
@@ -121,7 +121,7 @@ fn environment() -> Environment {
     ["HIGHWATER_TOKEN", "HIGHWATER_TOKEN_FILE", "HIGHWATER_CA_FILE", "HIGHWATER_NODES"].map(std::env::var_os)
 }
 
-impl Open {
+impl OpenDatabase {
     /// A database that has failed is recovered, or refused, by a fresh open.
     fn is_reusable(&self) -> bool {
         let engine = &self.database.engine;
@@ -153,7 +153,7 @@ impl Open {
 
 #[derive(Default)]
 struct State {
-    open: Option<Arc<Open>>,
+    open: Option<Arc<OpenDatabase>>,
     applications: usize,
     upkeep: usize,
 }
@@ -163,16 +163,16 @@ struct State {
 struct Slot {
     state: Mutex<State>,
     left: Condvar,
-    maps: Weak<Mutex<Maps>>,
+    maps: Weak<Mutex<RegistryState>>,
 }
 
 impl Slot {
-    fn attached(&self) -> Option<Arc<Open>> {
+    fn attached(&self) -> Option<Arc<OpenDatabase>> {
         lock(&self.state).open.clone()
     }
 
     /// Detaches if no connection is open and `condition` holds.
-    fn detach_if(&self, condition: impl FnOnce(&Open) -> bool) -> MutexGuard<'_, State> {
+    fn detach_if(&self, condition: impl FnOnce(&OpenDatabase) -> bool) -> MutexGuard<'_, State> {
         let busy = |state: &mut State| state.applications == 0 && state.upkeep > 0;
         let mut state = self.left.wait_while(lock(&self.state), busy).unwrap_or_else(PoisonError::into_inner);
         if state.applications == 0
@@ -195,7 +195,7 @@ impl Slot {
 }
 
 #[derive(Default)]
-struct Maps {
+struct RegistryState {
     slots: BTreeMap<Key, Arc<Slot>>,
     /// The attached databases, so that a lookup need not wait for a slot's lock.
     open: BTreeMap<Key, Arc<Database>>,
@@ -212,7 +212,7 @@ pub struct Registry {
     disk: Arc<dyn Disk>,
     options: OpenOptions,
     sending: Sending,
-    maps: Arc<Mutex<Maps>>,
+    maps: Arc<Mutex<RegistryState>>,
     exiting: AtomicBool,
     /// When the wait for replication at exit began. A package may start it before the process's exit handlers run.
     exit_started: OnceLock<Instant>,
@@ -222,7 +222,7 @@ pub struct Registry {
 }
 
 /// The registry's lock, held across a fork so that the child finds it free.
-pub struct Frozen<'a>(MutexGuard<'a, Maps>);
+pub struct Frozen<'a>(MutexGuard<'a, RegistryState>);
 
 impl Frozen<'_> {
     /// In the child: keeps inherited connections from changing the parent's shared memory.
@@ -275,7 +275,7 @@ impl Registry {
         let (preset, token) = lock(&self.maps).presets.get(&real).cloned().unwrap_or_default();
         let given = settings.is_some();
         let settings = settings.cloned().unwrap_or_default().or(preset);
-        let differs = |open: &Open| {
+        let differs = |open: &OpenDatabase| {
             given && (settings != open.settings || token != open.token || environment() != open.environment)
         };
         let mut state = slot.detach_if(|open| differs(open) || !open.is_reusable());
@@ -306,7 +306,7 @@ impl Registry {
         engine: &Arc<Engine>,
         settings: Settings,
         token: Option<String>,
-    ) -> Result<Open, Failure> {
+    ) -> Result<OpenDatabase, Failure> {
         let client = {
             let settings = settings.clone();
             let token = token.clone();
@@ -321,7 +321,7 @@ impl Registry {
         self.drain_ms_max.fetch_max(drain_ms, Ordering::Relaxed);
         let drain = Duration::from_millis(drain_ms);
         let environment = environment();
-        let mut open = Open {
+        let mut open = OpenDatabase {
             database,
             replication: None,
             snapshots: None,
@@ -435,7 +435,7 @@ impl Registry {
             open.drain(open.drain);
         }
         drop(slot.detach_if(|_| !stays));
-        if stays && let Some(oldest) = self.note_idle(database.path()) {
+        if stays && let Some(oldest) = self.mark_idle(database.path()) {
             // During an outage, waiting would stall this request for nothing.
             let healthy = self.replication(&oldest).is_some_and(|replication| replication.trouble().is_empty());
             self.detach(&oldest, healthy);
@@ -443,7 +443,7 @@ impl Registry {
     }
 
     /// Returns the database that has been idle longest, if there are too many.
-    fn note_idle(&self, path: &Path) -> Option<PathBuf> {
+    fn mark_idle(&self, path: &Path) -> Option<PathBuf> {
         let key = self.key(path);
         let idle = &mut lock(&self.maps).idle;
         idle.retain(|other| *other != key && other.0 == key.0);

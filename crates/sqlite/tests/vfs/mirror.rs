@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// Counts the cases that a mirror has seen, so that a test can check its coverage.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Seen {
+pub struct Coverage {
     /// The most batches that one record was split into.
     pub parts_max: u64,
     /// Records that were partly sent when an owner claimed.
@@ -28,7 +28,7 @@ pub struct Seen {
     pub record_bytes_max: u64,
 }
 
-impl Seen {
+impl Coverage {
     pub fn and(self, other: Self) -> Self {
         Self {
             parts_max: self.parts_max.max(other.parts_max),
@@ -43,13 +43,13 @@ pub struct Mirror {
     bytes: Vec<u8>,
     random: Random,
     parts: u64,
-    pub seen: Seen,
+    pub seen: Coverage,
 }
 
 impl Mirror {
     /// An empty stream.
     pub fn new(seed: u64) -> Self {
-        Self { bytes: Vec::new(), random: Random::new(seed), parts: 0, seen: Seen::default() }
+        Self { bytes: Vec::new(), random: Random::new(seed), parts: 0, seen: Coverage::default() }
     }
 
     /// An owner claims the stream, and starts again with the record that was in flight.

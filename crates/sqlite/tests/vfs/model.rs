@@ -3,7 +3,7 @@
 //! the stream.
 
 use crate::fixture::{Fixture, integrity, path};
-use crate::mirror::{Mirror, Seen};
+use crate::mirror::{Mirror, Coverage};
 use crate::script::{Random, Step, schema};
 use highwater_sqlite::batch::BATCH_BYTES_MAX;
 use highwater_sqlite::engine::Engine;
@@ -133,7 +133,7 @@ fn assert_same(ours: &[u8], stock: &[u8], context: &str) {
     assert_eq!(ours[18..20], [2, 2], "{context}: the header stays WAL");
 }
 
-fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: usize) -> Seen {
+fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: usize) -> Coverage {
     let mut pair = Pair::new(seed, page_size, auto_vacuum);
     let mut random = Random::new(seed);
     for sql in schema().iter().map(String::as_str).chain(["CREATE TABLE other.o(id INTEGER PRIMARY KEY, a)"]) {
@@ -180,7 +180,7 @@ fn play(seed: u64, page_size: u32, auto_vacuum: u8, connections: usize, steps: u
         assert_eq!(ours, stock, "{context}");
         assert!(ours == "ok" || ours.starts_with("fts5"), "{context}: {ours}");
     }
-    pair.mirrors.iter().fold(Seen::default(), |seen, mirror| seen.and(mirror.seen))
+    pair.mirrors.iter().fold(Coverage::default(), |seen, mirror| seen.and(mirror.seen))
 }
 
 /// The number of seed sets to run: `HIGHWATER_SEEDS`, or 1.
@@ -190,7 +190,7 @@ fn seeds() -> u64 {
 
 #[test]
 fn random_sql_gives_the_file_that_stock_sqlite_gives() {
-    let mut seen = Seen::default();
+    let mut seen = Coverage::default();
     for round in 0..seeds() {
         for (seed, page_size) in (1..).zip([512, 1_024, 4_096, 65_536]) {
             for auto_vacuum in 0..3 {

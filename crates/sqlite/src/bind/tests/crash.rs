@@ -24,7 +24,7 @@ fn path() -> PathBuf {
     PathBuf::from("/d/app.db")
 }
 
-fn dynamic(disk: &SimDisk) -> Arc<dyn Disk> {
+fn dyn_disk(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
@@ -41,7 +41,7 @@ fn contents(disk: &SimDisk) -> Option<Vec<u8>> {
 
 fn open(disk: &SimDisk) -> Arc<Engine> {
     let options = OpenOptions { timer: false, ..OpenOptions::default() };
-    Engine::open(dynamic(disk), &path(), options).expect("a bound database opens")
+    Engine::open(dyn_disk(disk), &path(), options).expect("a bound database opens")
 }
 
 /// A fake database in rollback mode, with only the header fields that bind reads.
@@ -105,7 +105,7 @@ fn crash_at_every_operation(
 fn binding_a_new_file_is_atomic() {
     let attempt = |disk: &SimDisk| {
         let options = BindOptions { page_size: 512, auto_vacuum: 0 };
-        bind(&dynamic(disk), &path(), options, &stream(), &mut |_, _| ()).map(drop)
+        bind(&dyn_disk(disk), &path(), options, &stream(), &mut |_, _| ()).map(drop)
     };
     let check = |disk: &SimDisk, context: &str| {
         if Engine::is_bound(disk, &path()).expect("query") {
@@ -129,7 +129,7 @@ fn binding_an_existing_file_is_atomic() {
     drop(file);
     before.sync_directory(Path::new("/d")).expect("sync");
     let attempt =
-        |disk: &SimDisk| bind(&dynamic(disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).map(drop);
+        |disk: &SimDisk| bind(&dyn_disk(disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).map(drop);
     let check = |disk: &SimDisk, context: &str| {
         let found = contents(disk).expect("it was there");
         assert!(in_wal_mode(&found, &original), "{context}");
@@ -148,7 +148,7 @@ fn binding_an_existing_file_is_atomic() {
 /// Some commits, as log bytes, the database after each, and where each ends.
 fn history() -> (Vec<u8>, Vec<Vec<u8>>, Vec<usize>) {
     let disk = disk(3);
-    bind(&dynamic(&disk), &path(), BindOptions { page_size: 512, auto_vacuum: 0 }, &stream(), &mut |_, _| ())
+    bind(&dyn_disk(&disk), &path(), BindOptions { page_size: 512, auto_vacuum: 0 }, &stream(), &mut |_, _| ())
         .expect("bind");
     let engine = open(&disk);
     let (mut states, mut ends) = (vec![contents(&disk).expect("bound")], vec![engine.confirmed_end().0 as usize]);
@@ -177,7 +177,7 @@ fn restore_is_atomic() {
     let (log, states, _) = history();
     let last = states.last().expect("some").clone();
     let attempt = |disk: &SimDisk| {
-        let mut restoring = Restoring::begin(&dynamic(disk), &path())?;
+        let mut restoring = Restoring::begin(&dyn_disk(disk), &path())?;
         log.chunks(300).try_for_each(|chunk| restoring.push(chunk))?;
         restoring.finish(&stream())
     };
@@ -201,7 +201,7 @@ fn restore_ignores_a_voided_record() {
     for lsn in 0..=states.len() {
         for cut in [1, 47, 60, 200] {
             let disk = disk(5);
-            let mut restoring = Restoring::begin(&dynamic(&disk), &path()).expect("begin");
+            let mut restoring = Restoring::begin(&dyn_disk(&disk), &path()).expect("begin");
             let baseline = lsn.checked_sub(1).map_or(0, |index| ends[index]);
             restoring.push(&log[..baseline]).expect("complete records");
             let next = ends.get(lsn).copied().unwrap_or(log.len() + 1);
@@ -229,7 +229,7 @@ fn restore_ignores_a_voided_record() {
 #[test]
 fn large_record_spills_to_a_file() {
     let disk = disk(6);
-    bind(&dynamic(&disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).expect("bind");
+    bind(&dyn_disk(&disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).expect("bind");
     let engine = open(&disk);
     let mut random = highwater_base::random::SplitMix::new(1);
     let mut fill = |index: usize, buffer: &mut [u8]| {
@@ -249,7 +249,7 @@ fn large_record_spills_to_a_file() {
     engine.read_log(Default::default(), end.0 as usize, &mut log).expect("read");
     assert!(log.len() > 10_000_000);
     let copy = Path::new("/d/copy.db");
-    let mut restoring = Restoring::begin(&dynamic(&disk), copy).expect("begin");
+    let mut restoring = Restoring::begin(&dyn_disk(&disk), copy).expect("begin");
     let mut spilled = false;
     for chunk in log.chunks(1 << 20) {
         restoring.push(chunk).expect("push");
@@ -271,11 +271,11 @@ fn large_record_spills_to_a_file() {
 fn restore_rejects_a_gap_in_commits() {
     let (log, _, ends) = history();
     let disk = disk(7);
-    let mut restoring = Restoring::begin(&dynamic(&disk), &path()).expect("begin");
+    let mut restoring = Restoring::begin(&dyn_disk(&disk), &path()).expect("begin");
     restoring.push(&log[..ends[0]]).expect("the first");
     let error = restoring.push(&log[ends[1]..]).expect_err("the second is missing");
     assert!(error.to_string().contains("commit 3 follows commit 1"), "{error}");
-    let mut restoring = Restoring::begin(&dynamic(&disk), Path::new("/d/other.db")).expect("begin");
+    let mut restoring = Restoring::begin(&dyn_disk(&disk), Path::new("/d/other.db")).expect("begin");
     let mut log = log;
     log[ends[0] + 100] ^= 1;
     let error = restoring.push(&log).expect_err("corrupt");

@@ -21,7 +21,7 @@ fn stream(url: &str) -> BoundStream {
 
 const URL: &str = "http://127.0.0.1:4437/v1/stream/shop/orders";
 
-fn quiet() -> OpenOptions {
+fn options_without_timer() -> OpenOptions {
     OpenOptions { timer: false, ..OpenOptions::default() }
 }
 
@@ -126,7 +126,7 @@ fn existing_file_restores_from_its_first_record() {
         assert_eq!(reported.last(), Some(&(u64::from(pages), u64::from(pages))));
         assert_eq!(bytes[18..20], [2, 2]);
 
-        let engine = Engine::open(disk(), &path, quiet()).expect("open");
+        let engine = Engine::open(disk(), &path, options_without_timer()).expect("open");
         let progress = engine.progress();
         assert_eq!((progress.last_lsn, progress.acknowledged_lsn), (1, 0));
         assert!(engine.pending_bytes() > 0 && engine.admit_write().is_ok());
@@ -143,7 +143,7 @@ fn existing_file_restores_from_its_first_record() {
         assert!(!copy.exists());
         restoring.finish(&stream(URL)).expect("finish");
         assert!(std::fs::read(&copy).expect("read") == bytes, "{page_size}");
-        let engine = Engine::open(disk(), &copy, quiet()).expect("open the copy");
+        let engine = Engine::open(disk(), &copy, options_without_timer()).expect("open the copy");
         assert_eq!((engine.progress().last_lsn, engine.progress().acknowledged_lsn), (1, 1));
         assert_eq!(engine.pending_bytes(), 0);
         engine.close();
@@ -213,7 +213,7 @@ fn stock_sqlite_is_locked_out_while_the_engine_has_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     bind_to(&path, BindOptions::default(), URL).expect("bind");
-    let engine = Engine::open(disk(), &path, quiet()).expect("open");
+    let engine = Engine::open(disk(), &path, options_without_timer()).expect("open");
     let stock = Connection::open(&path).expect("open is lazy");
     assert!(stock.execute_batch("CREATE TABLE t(x)").is_err());
     engine.close();
@@ -228,12 +228,12 @@ fn write_by_stock_sqlite_is_detected_at_open() {
     let path = folder.path().join("app.db");
     drop(populate(&path, 4096));
     bind_to(&path, BindOptions::default(), URL).expect("bind");
-    Engine::open(disk(), &path, quiet()).expect("open").close();
+    Engine::open(disk(), &path, options_without_timer()).expect("open").close();
     let stock = Connection::open(&path).expect("open");
     stock.execute_batch("UPDATE t SET body = x'00' WHERE id = 77").expect("write");
     drop(stock);
     let bytes = std::fs::read(&path).expect("read");
-    let error = Engine::open(disk(), &path, quiet()).err().expect("refused");
+    let error = Engine::open(disk(), &path, options_without_timer()).err().expect("refused");
     assert_eq!(error.code(), "foreign_write");
     assert!(error.to_string().contains("restore") && error.to_string().contains(URL), "{error}");
     assert!(std::fs::read(&path).expect("read") == bytes, "nothing was touched");
@@ -247,7 +247,7 @@ fn a_file_that_was_only_touched_is_verified_and_opens() {
     bind_to(&path, BindOptions::default(), URL).expect("bind");
     let bytes = std::fs::read(&path).expect("read");
     std::fs::write(&path, &bytes).expect("the same bytes, a new time");
-    Engine::open(disk(), &path, quiet()).expect("open").close();
+    Engine::open(disk(), &path, options_without_timer()).expect("open").close();
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn leftover_journal_is_reported() {
     let path = folder.path().join("app.db");
     bind_to(&path, BindOptions::default(), URL).expect("bind");
     std::fs::write(folder.path().join("app.db-wal"), "frames").expect("write");
-    assert_eq!(Engine::open(disk(), &path, quiet()).err().expect("refused").code(), "foreign_write");
+    assert_eq!(Engine::open(disk(), &path, options_without_timer()).err().expect("refused").code(), "foreign_write");
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn the_checksum_cache_matches_its_version_1_fixture() {
     pages.resize(4 * 65_536, 7);
     std::fs::write(&path, pages).expect("written");
     bind_to(&path, BindOptions::default(), URL).expect("bound");
-    let engine = Engine::open(disk(), &path, quiet()).expect("opens");
+    let engine = Engine::open(disk(), &path, options_without_timer()).expect("opens");
     engine.verify_reads().expect("intact");
     engine.close();
     let cache = std::fs::read(engine.layout().folder.join("checksums")).expect("saved");

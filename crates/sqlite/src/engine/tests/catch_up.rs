@@ -22,7 +22,7 @@ fn batch_from(host: &Host, from: LogPosition) -> Vec<u8> {
 }
 
 /// A restored database, the batch that it lacks, and the owner's database after that batch.
-fn behind() -> (SimDisk, Vec<u8>, Vec<u8>) {
+fn lagging_standby() -> (SimDisk, Vec<u8>, Vec<u8>) {
     let owner = disk(1);
     bind_new(&owner);
     let mut host = Host::fresh(&owner, 1);
@@ -30,7 +30,7 @@ fn behind() -> (SimDisk, Vec<u8>, Vec<u8>) {
     let claim = encode_claim(&Claim { epoch: 1, nonce: [1; 16], lineage: [2; 16], base_lsn: 0 });
     let start = [claim, batch_from(&host, LogPosition(0))].concat();
     let standby = disk(2);
-    let mut restoring = Restoring::begin(&dynamic(&standby), Path::new(PATH)).expect("a free path");
+    let mut restoring = Restoring::begin(&dyn_disk(&standby), Path::new(PATH)).expect("a free path");
     StreamReader::new().push(&start, &mut restoring).expect("a valid stream");
     restoring.finish(&BoundStream { end: Offset(start.len() as u64), ..stream() }).expect("a database");
 
@@ -54,7 +54,7 @@ fn catch_up(disk: &SimDisk, batch: &[u8]) -> Result<(), String> {
 
 #[test]
 fn catching_up_checkpoints_for_pages_that_left_memory_and_survives_power_loss() {
-    let (standby, batch, expected) = behind();
+    let (standby, batch, expected) = lagging_standby();
     let baseline = standby.fork(0);
     catch_up(&baseline, &batch).expect("no faults");
     assert!(read_file(&baseline, Path::new(PATH)) != read_file(&standby, Path::new(PATH)), "it checkpointed");
@@ -72,7 +72,7 @@ fn catching_up_checkpoints_for_pages_that_left_memory_and_survives_power_loss() 
 
 #[test]
 fn ranges_are_not_committed_onto_a_corrupt_page() {
-    let (standby, batch, _) = behind();
+    let (standby, batch, _) = lagging_standby();
     let engine = open(&standby).expect("opens");
     standby.flip_bit(Path::new(PATH), PAGE as u64 + 5).expect("flipped");
     let result = CatchUp::begin(&engine).expect("a decoder").push(&batch);

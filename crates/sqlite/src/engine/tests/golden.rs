@@ -76,7 +76,7 @@ fn a_compressed_batch_of_mixed_records_restores() {
         std::fs::write(&expected_path, bytes_of(host.guarantees.latest())).expect("write");
     }
     let disk = disk(2);
-    let mut restoring = Restoring::begin(&dynamic(&disk), Path::new(PATH)).expect("a free path");
+    let mut restoring = Restoring::begin(&dyn_disk(&disk), Path::new(PATH)).expect("a free path");
     StreamReader::new().push(&std::fs::read(stream_path).expect("read"), &mut restoring).expect("a valid stream");
     assert_eq!(restoring.lsn(), 10);
     restoring.finish_detached().expect("a database");

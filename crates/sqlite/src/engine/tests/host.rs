@@ -44,7 +44,7 @@ pub fn disk(seed: u64) -> SimDisk {
     disk
 }
 
-pub fn dynamic(disk: &SimDisk) -> Arc<dyn Disk> {
+pub fn dyn_disk(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
@@ -53,12 +53,12 @@ pub fn options() -> OpenOptions {
 }
 
 pub fn open(disk: &SimDisk) -> Result<Arc<Engine>, OpenError> {
-    Engine::open(dynamic(disk), Path::new(PATH), options())
+    Engine::open(dyn_disk(disk), Path::new(PATH), options())
 }
 
 pub fn bind_new(disk: &SimDisk) {
     let options = BindOptions { page_size: PAGE as u32, auto_vacuum: 0 };
-    bind(&dynamic(disk), Path::new(PATH), options, &stream(), &mut |_, _| ()).expect("bind");
+    bind(&dyn_disk(disk), Path::new(PATH), options, &stream(), &mut |_, _| ()).expect("bind");
 }
 
 pub fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {

@@ -28,7 +28,7 @@ fn segments(disk: &SimDisk) -> Vec<String> {
     disk.list(&layout().log).expect("list")
 }
 
-fn found(disk: &SimDisk) -> Vec<u8> {
+fn read_database(disk: &SimDisk) -> Vec<u8> {
     read_file(disk, Path::new(PATH))
 }
 
@@ -54,7 +54,7 @@ fn full_disk_fails_only_the_current_commit() {
     disk.crash_process();
     let engine = open(&disk).expect("open");
     assert_eq!(engine.progress().last_lsn, 6, "the failed ones left nothing");
-    assert!(found(&disk) == bytes_of(host.guarantees.latest()));
+    assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
 }
 
 /// The process crashes with a full disk. The growth of the database file was reserved before the commit was logged, so
@@ -71,7 +71,7 @@ fn recovery_works_with_zero_free_bytes() {
     disk.crash_process();
     let engine = open(&disk).expect("open on a full disk");
     assert_eq!(engine.progress().last_lsn, 4);
-    assert!(found(&disk) == bytes_of(host.guarantees.latest()));
+    assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
 }
 
 /// After a failed sync, the page cache still shows the commits and the next sync does nothing. Reopening must make them
@@ -90,11 +90,11 @@ fn state_recovered_after_a_failed_sync_survives_power_loss() {
         drop(host);
         disk.crash_process();
         let engine = open(&disk).expect("the process opens it again");
-        let shown = (engine.progress().last_lsn, found(&disk));
+        let shown = (engine.progress().last_lsn, read_database(&disk));
         drop(engine);
         disk.power_loss();
         let engine = open(&disk).expect("opens after the power came back");
-        assert!((engine.progress().last_lsn, found(&disk)) == shown, "seed {seed}");
+        assert!((engine.progress().last_lsn, read_database(&disk)) == shown, "seed {seed}");
     }
 }
 
@@ -234,7 +234,7 @@ fn full_backlog_rejects_only_new_writes() {
     let disk = bound(7);
     let mut options = options();
     options.max_pending_bytes = 4_000;
-    let engine = Engine::open(dynamic(&disk), Path::new(PATH), options).expect("open");
+    let engine = Engine::open(dyn_disk(&disk), Path::new(PATH), options).expect("open");
     let mut host = Host::new(engine, guarantees(&disk), 7);
     host.commit(30, &(1..=30).collect::<Vec<_>>(), false).expect("one commit larger than the limit");
     let pending = host.engine.pending_bytes();
@@ -296,7 +296,7 @@ fn regrown_unwritten_page_is_zero() {
             let checkpoint = host.engine.meta_for_test().checkpoint;
             assert_eq!(checkpoint.checksum, checksum(&disk, 8));
         }
-        assert!(found(&disk) == image, "recover {recover}");
+        assert!(read_database(&disk) == image, "recover {recover}");
     }
 }
 
@@ -357,7 +357,7 @@ fn stopped_database_file_has_every_logged_commit() {
         } else {
             host.engine.close();
         }
-        assert!(found(&disk) == bytes_of(host.guarantees.latest()), "dies: {dies}");
+        assert!(read_database(&disk) == bytes_of(host.guarantees.latest()), "dies: {dies}");
     }
 }
 
@@ -407,7 +407,7 @@ fn power_loss_with_synchronous_off_is_detected() {
         match open(&disk) {
             Ok(engine) => {
                 let lsn = engine.progress().last_lsn as usize;
-                let (is, should) = (found(&disk), bytes_of(&host.guarantees.states[lsn - 1]));
+                let (is, should) = (read_database(&disk), bytes_of(&host.guarantees.states[lsn - 1]));
                 let differ = is.iter().zip(&should).position(|(a, b)| a != b);
                 assert!(is == should, "seed {seed} lsn {lsn} {} {} {differ:?}", is.len(), should.len());
                 assert!(seed % 3 != 0 || lsn == 7, "closed means synced");

@@ -128,8 +128,8 @@ impl OwnConnection {
     /// Whether the current transaction writes an attached database that has this table.
     pub(crate) fn writes_attached_table(&self, table: &CStr) -> bool {
         const FIRST_ATTACHED: c_int = 2;
-        type Out = *const c_void;
-        let null: Out = std::ptr::null();
+        type OutPointer = *const c_void;
+        let null: OutPointer = std::ptr::null();
         // SAFETY: the connection is open, SQLite's names end in NUL, and the optional output pointers are null.
         unsafe {
             let name = routine!(self.api, index::DB_NAME, fn(*mut Connection, c_int) -> *const c_char);
@@ -137,7 +137,7 @@ impl OwnConnection {
             let metadata = routine!(
                 self.api,
                 index::TABLE_COLUMN_METADATA,
-                fn(*mut Connection, *const c_char, *const c_char, Out, Out, Out, Out, Out, Out) -> c_int
+                fn(*mut Connection, *const c_char, *const c_char, OutPointer, OutPointer, OutPointer, OutPointer, OutPointer, OutPointer) -> c_int
             );
             let schemas = (FIRST_ATTACHED..).map(|at| name(self.connection, at)).take_while(|name| !name.is_null());
             let mut written = schemas.filter(|schema| state(self.connection, *schema) == code::TXN_WRITE);

@@ -3,7 +3,7 @@
 //! The gap, the stream's bytes after our last acknowledged write, must hold only our own writes. It is checked before
 //! the claim, and whatever arrived just ahead of the claim is checked afterwards.
 
-use super::gap::{Foreign, Gap};
+use super::gap::{ForeignWrite, Gap};
 use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, State};
 use crate::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
@@ -83,7 +83,7 @@ impl Machine {
             Step::Claim => {
                 let claim = attempt.claim.unwrap_or_else(|| {
                     let epoch = self.epoch.max(attempt.floor).max(attempt.gap.epoch()) + 1;
-                    Claim::draw(epoch, self.lineage, self.acknowledged_lsn, self.note, environment.random)
+                    Claim::with_random_nonce(epoch, self.lineage, self.acknowledged_lsn, self.note, environment.random)
                 });
                 attempt.claim = Some(claim);
                 Request::Claim(claim)
@@ -119,7 +119,7 @@ impl Machine {
             }
             return;
         }
-        self.sizing.advertise(head.request_bytes_max);
+        self.batch_sizer.advertise(head.request_bytes_max);
         let State::Claiming(attempt) = &mut self.state else { return };
         attempt.tail = head.next;
         attempt.step = Step::Opening;
@@ -187,7 +187,7 @@ impl Machine {
         }
         if attempt.gap.next() == end && !attempt.gap.complete(end) {
             let what = "a fragment that is not a valid batch".to_owned();
-            let foreign = Foreign { code: StopCode::ForeignWrite, offset: attempt.gap.next().0, what };
+            let foreign = ForeignWrite { code: StopCode::ForeignWrite, offset: attempt.gap.next().0, what };
             return self.on_foreign_write(&foreign, out);
         }
         if let (Some(receipt), true) = (won, attempt.gap.complete(end)) {
@@ -319,11 +319,11 @@ impl Machine {
         out.push(Action::SaveClaim(ClaimWon { epoch: receipt.epoch, stream_end: end, resume, next_seq: 1 }));
         self.succeeded();
         if !receipt.repeat {
-            self.waiters.prove(round);
+            self.waiters.confirm_ownership(round);
         }
     }
 
-    fn on_foreign_write(&mut self, foreign: &Foreign, out: &mut Vec<Action>) {
+    fn on_foreign_write(&mut self, foreign: &ForeignWrite, out: &mut Vec<Action>) {
         let State::Claiming(attempt) = &self.state else { return };
         let code = if attempt.expired { StopCode::Expired } else { foreign.code };
         let text = format!("{} at offset {}, after this database's commits", foreign.what, foreign.offset);

@@ -7,7 +7,7 @@ use highwater_base::Offset;
 use std::io;
 
 /// Whether the local log has these bytes at this position.
-pub(crate) type Holds<'a> = &'a dyn Fn(LogPosition, &[u8]) -> io::Result<bool>;
+pub(crate) type LogMatcher<'a> = &'a dyn Fn(LogPosition, &[u8]) -> io::Result<bool>;
 
 /// Reads the stream from our acknowledged end on, and accepts only what we wrote: batches of our epoch that continue
 /// our log, and then claims that carry our lineage (the ID of our commit log).
@@ -30,7 +30,7 @@ pub(crate) struct Gap {
 
 /// Bytes of another writer were found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Foreign {
+pub(crate) struct ForeignWrite {
     pub(super) code: StopCode,
     pub(super) offset: u64,
     pub(super) what: String,
@@ -68,7 +68,7 @@ impl Gap {
 
     /// Takes the bytes from [`Gap::next`] on, and returns the first that are not ours. After that, or an error, the gap
     /// must be read again from its start.
-    pub(crate) fn push(&mut self, mut bytes: &[u8], holds: Holds<'_>) -> io::Result<Option<Foreign>> {
+    pub(crate) fn push(&mut self, mut bytes: &[u8], holds: LogMatcher<'_>) -> io::Result<Option<ForeignWrite>> {
         loop {
             let offset = self.splitter.offset();
             let foreign = match self.splitter.next(&mut bytes) {
@@ -76,7 +76,7 @@ impl Gap {
                 Ok(Some(batch)) => self.accept(offset, &batch, holds)?,
                 Err(fault) => {
                     let what = format!("data that this database did not write ({fault})");
-                    Some(Foreign { code: StopCode::ForeignWrite, offset, what })
+                    Some(ForeignWrite { code: StopCode::ForeignWrite, offset, what })
                 }
             };
             if foreign.is_some() {
@@ -90,7 +90,7 @@ impl Gap {
         self.splitter.offset() == end.0
     }
 
-    fn accept(&mut self, offset: u64, batch: &Batch, holds: Holds<'_>) -> io::Result<Option<Foreign>> {
+    fn accept(&mut self, offset: u64, batch: &Batch, holds: LogMatcher<'_>) -> io::Result<Option<ForeignWrite>> {
         let what = match &batch.body {
             Body::Claim(claim) if claim.lineage == self.lineage => {
                 self.epoch = self.epoch.max(claim.epoch);
@@ -107,6 +107,6 @@ impl Gap {
             }
             Body::Data(_) => format!("commits of another owner, under epoch {}", batch.header.epoch),
         };
-        Ok(Some(Foreign { code: StopCode::Fenced, offset, what }))
+        Ok(Some(ForeignWrite { code: StopCode::Fenced, offset, what }))
     }
 }

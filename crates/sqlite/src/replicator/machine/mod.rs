@@ -30,7 +30,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Offset, Random};
 use highwater_client::TokenId;
 use owner::InFlight;
-use pace::Sizing;
+use pace::BatchSizer;
 use synced::Waiters;
 
 /// The dependencies injected into a step.
@@ -70,7 +70,7 @@ pub struct Machine {
     /// The number of the last request; a request with a higher number started later.
     round: u64,
     waiters: Waiters,
-    sizing: Sizing,
+    batch_sizer: BatchSizer,
     retries: RetryState,
 }
 
@@ -124,7 +124,7 @@ impl Machine {
             probe: None,
             round: 0,
             waiters: Waiters::default(),
-            sizing: Sizing::default(),
+            batch_sizer: BatchSizer::default(),
             retries: RetryState::default(),
         }
     }
@@ -242,7 +242,7 @@ impl Machine {
             stream_end: self.stream_end,
             acknowledged: self.acknowledged,
             acknowledged_lsn: self.acknowledged_lsn,
-            batch_bytes: self.sizing.batch_bytes(),
+            batch_bytes: self.batch_sizer.batch_bytes(),
             waiters: self.waiters.len(),
         }
     }
@@ -284,7 +284,7 @@ impl Machine {
             State::Stopped(reason) => Err(reason.clone()),
             _ => Ok(()),
         };
-        let done = if result.is_err() { self.waiters.drain() } else { self.waiters.proven(self.acknowledged_lsn) };
+        let done = if result.is_err() { self.waiters.drain() } else { self.waiters.take_ready(self.acknowledged_lsn) };
         for id in done {
             out.push(Action::Resolve { id, result: result.clone() });
         }

@@ -62,7 +62,7 @@ impl Machine {
     /// Builds a batch from the oldest pending bytes, regardless of record boundaries.
     fn prepare_batch(&self, environment: &Environment<'_>) -> Option<PreparedBatch> {
         let end = environment.log.confirmed_end();
-        let payload_bytes_max = self.sizing.batch_bytes().saturating_sub(HEADER_BYTES as u64);
+        let payload_bytes_max = self.batch_sizer.batch_bytes().saturating_sub(HEADER_BYTES as u64);
         let mut from = self.acknowledged;
         if planted::active(Bug::DropPart)
             && end.since(from) > payload_bytes_max
@@ -142,11 +142,11 @@ impl Machine {
         }
         self.acknowledge(batch.to, end, environment.log, out);
         // Batches are sized before compression.
-        self.sizing.took(HEADER_BYTES as u64 + batch.to.since(batch.from), took_ms);
+        self.batch_sizer.record_latency(HEADER_BYTES as u64 + batch.to.since(batch.from), took_ms);
         self.succeeded();
         if !receipt.repeat {
             // A duplicate's receipt proves ownership, but not that nothing was written after the original.
-            self.waiters.prove(self.round);
+            self.waiters.confirm_ownership(self.round);
         }
     }
 
@@ -167,7 +167,7 @@ impl Machine {
         }
         if gives_up {
             // This batch is too large to get through. The next claim shows whether it was applied after all.
-            self.sizing.stalled(body_bytes);
+            self.batch_sizer.stalled(body_bytes);
             self.claim_again(0, false);
         }
         self.on_unknown_outcome(response, environment);
@@ -232,7 +232,7 @@ impl Machine {
         body_bytes: u64,
         environment: &mut Environment<'_>,
     ) {
-        if !self.sizing.too_large(body_bytes, rejection.request_bytes_max) {
+        if !self.batch_sizer.too_large(body_bytes, rejection.request_bytes_max) {
             return self.block(Condition::RequestTooLarge, response.describe(), response.retry_after_ms, environment);
         }
         if self.in_flight.as_ref().is_some_and(|in_flight| in_flight.maybe_applied) {
@@ -262,7 +262,7 @@ impl Machine {
         let Some(chunk) = self.read_result(token, response, environment, out) else { return };
         if chunk.body.is_empty() && chunk.next == self.stream_end {
             self.succeeded();
-            self.waiters.prove(self.round);
+            self.waiters.confirm_ownership(self.round);
             return;
         }
         if matches!(self.state, State::Unclaimed) {

@@ -39,7 +39,7 @@ fn requested_delay_ms(retry_after_ms: Option<u64>) -> u64 {
 
 /// The size of the next batch.
 #[derive(Debug, Clone)]
-pub(super) struct Sizing {
+pub(super) struct BatchSizer {
     /// What the link moves in two seconds, as far as it was measured.
     measured: u64,
     /// The request size limit that the server or a proxy advertised.
@@ -48,21 +48,21 @@ pub(super) struct Sizing {
     halved: u64,
 }
 
-impl Default for Sizing {
+impl Default for BatchSizer {
     fn default() -> Self {
         // The link's speed is unknown, so the first batch is small and measures it.
         Self { measured: BATCH_BYTES_FLOOR, advertised: u64::MAX, halved: u64::MAX }
     }
 }
 
-impl Sizing {
+impl BatchSizer {
     /// The size limit of the next batch, including its header.
     pub(super) fn batch_bytes(&self) -> u64 {
         BATCH_BYTES_MAX.min(self.measured).min(self.advertised).min(self.halved)
     }
 
     /// A batch of `bytes` was acknowledged after `took_ms`.
-    pub(super) fn took(&mut self, bytes: u64, took_ms: u64) {
+    pub(super) fn record_latency(&mut self, bytes: u64, took_ms: u64) {
         let rate = (bytes.saturating_mul(BATCH_MS) / took_ms.max(1)).clamp(BATCH_BYTES_FLOOR, BATCH_BYTES_MAX);
         // A small batch measures the round trip rather than the link, so it can only raise the estimate.
         self.measured = if bytes.saturating_mul(2) >= self.measured { rate } else { self.measured.max(rate) };
@@ -123,31 +123,31 @@ mod tests {
 
     #[test]
     fn batch_size_follows_link_speed() {
-        let mut sizing = Sizing::default();
-        assert_eq!(sizing.batch_bytes(), BATCH_BYTES_FLOOR);
-        sizing.took(BATCH_BYTES_FLOOR, 3);
-        assert_eq!(sizing.batch_bytes(), BATCH_BYTES_MAX, "a fast link");
-        sizing.took(300, 40);
-        assert_eq!(sizing.batch_bytes(), BATCH_BYTES_MAX, "a small batch says nothing against it");
-        sizing.took(BATCH_BYTES_MAX, 41_943);
-        assert_eq!(sizing.batch_bytes(), 200_000, "100 KB/s");
-        sizing.took(200_000, 10_000);
-        assert_eq!(sizing.batch_bytes(), BATCH_BYTES_FLOOR, "20 KB/s");
+        let mut batch_sizer = BatchSizer::default();
+        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_FLOOR);
+        batch_sizer.record_latency(BATCH_BYTES_FLOOR, 3);
+        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_MAX, "a fast link");
+        batch_sizer.record_latency(300, 40);
+        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_MAX, "a small batch says nothing against it");
+        batch_sizer.record_latency(BATCH_BYTES_MAX, 41_943);
+        assert_eq!(batch_sizer.batch_bytes(), 200_000, "100 KB/s");
+        batch_sizer.record_latency(200_000, 10_000);
+        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_FLOOR, "20 KB/s");
     }
 
     #[test]
     fn rejected_size_is_halved_down_to_4_kib() {
-        let mut sizing = Sizing::default();
+        let mut batch_sizer = BatchSizer::default();
         let mut bytes = BATCH_BYTES_FLOOR;
         let mut halvings = 0;
-        while sizing.too_large(bytes, None) {
-            bytes = sizing.batch_bytes();
+        while batch_sizer.too_large(bytes, None) {
+            bytes = batch_sizer.batch_bytes();
             halvings += 1;
         }
         assert_eq!((bytes, halvings), (REQUEST_BYTES_MIN, 4));
-        let mut sizing = Sizing::default();
-        assert!(sizing.too_large(BATCH_BYTES_FLOOR, Some(10_000)));
-        assert_eq!(sizing.batch_bytes(), 10_000);
-        assert!(!sizing.too_large(10_000, Some(1_000)));
+        let mut batch_sizer = BatchSizer::default();
+        assert!(batch_sizer.too_large(BATCH_BYTES_FLOOR, Some(10_000)));
+        assert_eq!(batch_sizer.batch_bytes(), 10_000);
+        assert!(!batch_sizer.too_large(10_000, Some(1_000)));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(super) struct Waiters {
     waiting: BTreeMap<WaiterId, Waiter>,
     /// The number of the newest request that proved that nothing was written after our commits.
-    proven: u64,
+    confirmed_round: u64,
 }
 
 #[derive(Debug)]
@@ -39,14 +39,14 @@ impl Waiters {
     }
 
     /// The request of this number proved that nothing was written after us.
-    pub(super) fn prove(&mut self, round: u64) {
-        self.proven = self.proven.max(round);
+    pub(super) fn confirm_ownership(&mut self, round: u64) {
+        self.confirmed_round = self.confirmed_round.max(round);
     }
 
     /// Removes and returns the waiters whose target is acknowledged and whose proof started after their call.
-    pub(super) fn proven(&mut self, acknowledged_lsn: u64) -> Vec<WaiterId> {
-        let proven = self.proven;
-        self.take(|waiter| waiter.target_lsn <= acknowledged_lsn && proven > waiter.round)
+    pub(super) fn take_ready(&mut self, acknowledged_lsn: u64) -> Vec<WaiterId> {
+        let confirmed_round = self.confirmed_round;
+        self.take(|waiter| waiter.target_lsn <= acknowledged_lsn && confirmed_round > waiter.round)
     }
 
     /// Removes and returns all waiters.

@@ -3,7 +3,7 @@
 //! A *claim* is the write that takes ownership under a higher epoch, which fences the previous owner. `synced()` waits
 //! until commits are replicated, and must confirm that no other writer has taken over.
 
-use super::model::{CLUSTER, INCARNATION, ModelLog, Raw, Server, done};
+use super::model::{CLUSTER, INCARNATION, ModelLog, RawResponse, Server, done};
 use super::scenario::{Fault, LINEAGE, Owner, Saved, Sent};
 use super::table::{after, lost, producer_403, refused};
 use crate::batch::{BATCH_BYTES_MAX, Claim, encode_claim};
@@ -117,7 +117,7 @@ fn head_verifies_server_and_stream_identity() {
 #[test]
 fn hidden_private_stream_is_reported_as_forbidden() {
     let mut owner = Owner::caught_up();
-    let concealed = || HeadAnswer { identity: None, answer: Raw::plain(404, "BUCKET_NOT_FOUND").answer() };
+    let concealed = || HeadAnswer { identity: None, answer: RawResponse::plain(404, "BUCKET_NOT_FOUND").answer() };
     owner.inject_head_responses([concealed()]);
     owner.inject_write_faults([refused(404, "BUCKET_NOT_FOUND")]);
     owner.commit(1);
@@ -193,7 +193,7 @@ fn foreign_claim_fences_and_other_bytes_are_a_foreign_write() {
 fn after_a_crash_the_batch_in_flight_is_found_or_sent_again() {
     for applied in [false, true] {
         let mut owner = Owner::caught_up();
-        let fault = if applied { Fault::Applied(Raw::plain(0, "")) } else { lost() };
+        let fault = if applied { Fault::Applied(RawResponse::plain(0, "")) } else { lost() };
         owner.inject_write_faults([fault]);
         owner.commit(3);
         let mut owner = owner.restarted();
@@ -230,7 +230,7 @@ fn claim_inside_a_multipart_record_resends_it() {
     owner.bytes_per_s = 30_000;
     owner.inject_write_faults([]);
     let lsn = owner.log.commit(300, &mut owner.random);
-    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(RawResponse::plain(0, ""))]);
     owner.step(Event::Wanted);
     let mut owner = owner.restarted();
     owner.commit(1);
@@ -263,7 +263,7 @@ fn batch_is_split_under_the_same_key_if_every_attempt_got_413() {
     owner.log.commit(100, &mut owner.random);
     owner.inject_write_faults([
         refused(503, "NO_LEADER"),
-        Fault::Refused(Raw::plain(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", 20_000)),
+        Fault::Refused(RawResponse::plain(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", 20_000)),
     ]);
     owner.step(Event::Wanted);
     owner.wait(100);
@@ -285,7 +285,7 @@ fn status_413_after_an_unknown_outcome_claims_again() {
     for applied in [false, true] {
         let mut owner = Owner::caught_up();
         owner.log.commit(100, &mut owner.random);
-        let unknown = if applied { Fault::Applied(Raw::plain(0, "")) } else { lost() };
+        let unknown = if applied { Fault::Applied(RawResponse::plain(0, "")) } else { lost() };
         owner.inject_write_faults([unknown, refused(413, "")]);
         owner.step(Event::Wanted);
         owner.wait(200);
@@ -303,7 +303,7 @@ fn proxy_limit_below_4_kib_blocks_replication() {
     owner.step(Event::Wanted);
     owner.wait(2_000);
     assert_eq!(owner.condition(), Some("request_too_large"));
-    let mut owner = after(Fault::Refused(Raw::plain(413, "").with("ursula-max-request-bytes", 1_000)));
+    let mut owner = after(Fault::Refused(RawResponse::plain(413, "").with("ursula-max-request-bytes", 1_000)));
     assert_eq!(owner.condition(), Some("request_too_large"), "the proxy states its limit");
     owner.wait(31_000);
     assert_eq!(owner.condition(), None);
@@ -437,7 +437,7 @@ fn synced_needs_no_read_while_appending() {
 #[test]
 fn duplicate_receipt_does_not_resolve_synced() {
     let mut owner = Owner::caught_up();
-    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(RawResponse::plain(0, ""))]);
     owner.log.commit(1, &mut owner.random);
     owner.synced(1);
     owner.wait(25);
@@ -472,7 +472,7 @@ fn replication_continues_after_a_waiter_times_out() {
 #[test]
 fn unacknowledged_own_claim_is_recognized_after_restart() {
     let mut owner = Owner::caught_up().restarted();
-    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(RawResponse::plain(0, ""))]);
     owner.commit(1);
     let mut owner = owner.restarted();
     owner.commit(1);

@@ -126,13 +126,13 @@ pub(in crate::replicator) struct Server {
 
 /// An HTTP response before the client parses it: status, headers and error code. Status 0 means no response.
 #[derive(Debug, Clone)]
-pub(in crate::replicator) struct Raw(
+pub(in crate::replicator) struct RawResponse(
     pub(in crate::replicator) u16,
     pub(in crate::replicator) Vec<(&'static str, String)>,
     pub(in crate::replicator) &'static str,
 );
 
-impl Raw {
+impl RawResponse {
     pub(in crate::replicator) fn plain(status: u16, code: &'static str) -> Self {
         Self(status, Vec::new(), code)
     }
@@ -213,12 +213,12 @@ impl Server {
     }
 
     /// Applies a write with a producer key, by the server's deduplication rules.
-    pub(in crate::replicator) fn append(&mut self, epoch: u64, seq: u64, body: &[u8]) -> Raw {
+    pub(in crate::replicator) fn append(&mut self, epoch: u64, seq: u64, body: &[u8]) -> RawResponse {
         let digest = Digest::of(body);
         let Some(producer) = self.producer.clone() else {
             return match seq {
                 _ if epoch <= self.floor => {
-                    let raw = Raw::plain(403, "PRODUCER_EXPIRED").with("producer-epoch", self.floor);
+                    let raw = RawResponse::plain(403, "PRODUCER_EXPIRED").with("producer-epoch", self.floor);
                     raw.with("producer-outcome", "producer-expired")
                 }
                 0 => self.apply(epoch, 0, digest, digest, None, body),
@@ -226,7 +226,7 @@ impl Server {
             };
         };
         let stale = |code, outcome: &str| {
-            Raw::plain(403, code).with("producer-epoch", producer.epoch).with("producer-outcome", outcome)
+            RawResponse::plain(403, code).with("producer-epoch", producer.epoch).with("producer-outcome", outcome)
         };
         match producer.closed {
             Some((closed, last)) if epoch == closed => {
@@ -239,7 +239,7 @@ impl Server {
                 return self.apply(epoch, 0, digest, digest, Some((producer.epoch, producer.seq)), body);
             }
             _ if epoch > producer.epoch => {
-                return Raw::plain(400, "INVALID_PRODUCER").with("producer-expected-seq", 0);
+                return RawResponse::plain(400, "INVALID_PRODUCER").with("producer-expected-seq", 0);
             }
             _ => {}
         }
@@ -268,7 +268,7 @@ impl Server {
         digest: Digest,
         closed: Option<(u64, u64)>,
         body: &[u8],
-    ) -> Raw {
+    ) -> RawResponse {
         let start = self.bytes.len() as u64;
         self.bytes.extend_from_slice(body);
         let end = self.bytes.len() as u64;
@@ -277,9 +277,9 @@ impl Server {
         self.receipt(200, start, end)
     }
 
-    fn progress(&self, status: u16) -> Raw {
+    fn progress(&self, status: u16) -> RawResponse {
         let producer = self.producer.as_ref().expect("an applied write");
-        let raw = Raw::plain(status, "")
+        let raw = RawResponse::plain(status, "")
             .with("producer-epoch", producer.epoch)
             .with("producer-seq", producer.seq)
             .with("stream-incarnation", INCARNATION);
@@ -291,7 +291,7 @@ impl Server {
         }
     }
 
-    fn receipt(&self, status: u16, start: u64, end: u64) -> Raw {
+    fn receipt(&self, status: u16, start: u64, end: u64) -> RawResponse {
         self.progress(status).with("stream-offset", Offset(start)).with("stream-next-offset", Offset(end))
     }
 
@@ -329,8 +329,8 @@ impl Server {
     }
 }
 
-fn gap(expected: u64, received: u64) -> Raw {
-    Raw::plain(409, "PRODUCER_SEQ_CONFLICT")
+fn gap(expected: u64, received: u64) -> RawResponse {
+    RawResponse::plain(409, "PRODUCER_SEQ_CONFLICT")
         .with("producer-expected-seq", expected)
         .with("producer-received-seq", received)
 }

@@ -3,7 +3,7 @@
 //!
 //! An *owner* is a database that writes to the stream. It first sends a *claim*, a write that takes ownership.
 
-use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
+use super::model::{CLUSTER, ModelLog, RawResponse, Server, incarnation};
 use crate::batch::encode_claim;
 use crate::engine::{InFlightBatch, LogPosition, StopCode, StopReason};
 use crate::replicator::machine::*;
@@ -18,9 +18,9 @@ pub(super) const LINEAGE: [u8; 16] = [1; 16];
 /// A fault for one write.
 pub(super) enum Fault {
     /// The server applies the write, but the client gets this response instead.
-    Applied(Raw),
+    Applied(RawResponse),
     /// The write never reaches the server, and the client gets this response.
-    Refused(Raw),
+    Refused(RawResponse),
 }
 
 /// A random source that always picks the largest jitter, so that backoff delays are predictable.

@@ -12,7 +12,7 @@
 //! After the faults end, everything that the owner logged reaches the stream, and every waiting caller is
 //! resolved.
 
-use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
+use super::model::{CLUSTER, ModelLog, RawResponse, Server, incarnation};
 use crate::batch::encode_claim;
 use crate::engine::{InFlightBatch, LogPosition, StopReason};
 use crate::replicator::machine::*;
@@ -325,7 +325,7 @@ impl World {
             }
         };
         let (digest, body_bytes) = (Digest::of(&body), body.len() as u64);
-        let none = Raw::plain(0, "");
+        let none = RawResponse::plain(0, "");
         let late = |body: &[u8]| SimEvent::Late { epoch, seq, body: body.to_vec() };
         let (raw, wait) = match fault_roll {
             // Lost on the way there.
@@ -354,7 +354,7 @@ impl World {
                 let misreports =
                     [(500, "INTERNAL"), (502, "UPSTREAM_FAILED"), (503, "OUTCOME_UNKNOWN"), (200, ""), (504, "")];
                 let (status, code) = misreports[self.random.below(misreports.len() as u64) as usize];
-                (Raw::plain(status, code), latency)
+                (RawResponse::plain(status, code), latency)
             }
             39..=50 => (rejection, latency),
             _ => (self.server.append(epoch, seq, &body), latency),
@@ -364,7 +364,7 @@ impl World {
     }
 
     /// A rejection by a proxy, before anything was forwarded.
-    fn rejection(&mut self) -> Raw {
+    fn rejection(&mut self) -> RawResponse {
         let rows = [
             (503, "NO_LEADER"),
             (503, "WAL_DISK_PRESSURE"),
@@ -380,7 +380,7 @@ impl World {
             (412, ""),
         ];
         let (status, code) = rows[self.random.below(rows.len() as u64) as usize];
-        Raw::plain(status, code)
+        RawResponse::plain(status, code)
     }
 
     fn batch_body(&mut self, owner: usize, batch: &PreparedBatch) -> Vec<u8> {
@@ -400,9 +400,9 @@ impl World {
         body
     }
 
-    fn respond_to_read(&mut self, request: &Request, fault_roll: u64, rejection: &Raw) -> Reply {
+    fn respond_to_read(&mut self, request: &Request, fault_roll: u64, rejection: &RawResponse) -> Reply {
         let lost = fault_roll < 5;
-        let raw = if lost { Raw::plain(0, "") } else { rejection.clone() };
+        let raw = if lost { RawResponse::plain(0, "") } else { rejection.clone() };
         let refused = lost || (40..48).contains(&fault_roll);
         match request {
             // A 404 without an identity means a concealed stream. This is how the rejection appears for a HEAD request.
@@ -489,7 +489,7 @@ fn one_seed_gives_one_run() {
 const BUDGET: u64 = 30;
 
 /// The panic message of the first seed that detects a planted bug.
-fn found(bug: Bug) -> Option<String> {
+fn first_detection(bug: Bug) -> Option<String> {
     (0..BUDGET).find_map(|seed| {
         planted::plant(Some(bug));
         let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
@@ -505,12 +505,12 @@ fn found(bug: Bug) -> Option<String> {
 
 #[test]
 fn reencoding_a_retry_is_detected() {
-    let panic_payload = found(Bug::RecompressOnRetry).expect("a seed notices");
+    let panic_payload = first_detection(Bug::RecompressOnRetry).expect("a seed notices");
     assert!(panic_payload.starts_with("an owner without a rival stopped: fenced"), "{panic_payload}");
 }
 
 #[test]
 fn dropped_record_part_is_detected() {
-    let panic_payload = found(Bug::DropPart).expect("a seed notices");
+    let panic_payload = first_detection(Bug::DropPart).expect("a seed notices");
     assert!(panic_payload.starts_with("the stream breaks its format"), "{panic_payload}");
 }

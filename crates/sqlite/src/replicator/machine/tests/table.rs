@@ -1,6 +1,6 @@
 //! Table tests of how the replicator handles each response to an append.
 
-use super::model::{INCARNATION, Raw};
+use super::model::{INCARNATION, RawResponse};
 use super::scenario::{Fault, Owner, Sent};
 use crate::engine::StopCode;
 use crate::replicator::machine::*;
@@ -8,15 +8,15 @@ use highwater_base::Offset;
 use highwater_client::TokenId;
 
 pub(super) fn refused(status: u16, code: &'static str) -> Fault {
-    Fault::Refused(Raw::plain(status, code))
+    Fault::Refused(RawResponse::plain(status, code))
 }
 
 pub(super) fn lost() -> Fault {
-    Fault::Refused(Raw::plain(0, ""))
+    Fault::Refused(RawResponse::plain(0, ""))
 }
 
-pub(super) fn producer_403(code: &'static str, outcome: &str, epoch: u64) -> Raw {
-    Raw::plain(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
+pub(super) fn producer_403(code: &'static str, outcome: &str, epoch: u64) -> RawResponse {
+    RawResponse::plain(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
 }
 
 /// Returns a fully replicated database after one more commit, whose append hit `fault`.
@@ -121,14 +121,14 @@ fn fatal_responses_stop_the_database() {
         .with("producer-closed-epoch", 1)
         .with("producer-closed-seq", 1);
     let receipt = |start: u64, end: u64, seq: u64| {
-        Raw::plain(200, "")
+        RawResponse::plain(200, "")
             .with("producer-epoch", 1)
             .with("producer-seq", seq)
             .with("stream-incarnation", INCARNATION)
             .with("stream-offset", Offset(start))
             .with("stream-next-offset", Offset(end))
     };
-    let evicted = Raw::plain(204, "")
+    let evicted = RawResponse::plain(204, "")
         .with("producer-epoch", 1)
         .with("producer-seq", 5)
         .with("stream-incarnation", INCARNATION)
@@ -175,7 +175,7 @@ fn applied_batch_is_acknowledged_before_fencing() {
 #[test]
 fn gap_below_the_acknowledged_position_is_server_data_loss() {
     let raw =
-        Raw::plain(409, "PRODUCER_SEQ_CONFLICT").with("producer-expected-seq", 1).with("producer-received-seq", 2);
+        RawResponse::plain(409, "PRODUCER_SEQ_CONFLICT").with("producer-expected-seq", 1).with("producer-received-seq", 2);
     let mut owner = after(Fault::Refused(raw));
     owner.wait(25);
     assert_eq!(owner.condition(), Some("rejected"));
@@ -255,11 +255,11 @@ fn retry_after_is_honoured_up_to_a_minute() {
     for (given, least, most) in
         [("0", 0, 25), ("60", 60_000, 60_000), ("3600", 60_000, 60_000), ("soon", 0, 25), ("-5", 0, 25)]
     {
-        let owner = after(Fault::Refused(Raw::plain(429, "RATE_LIMITED").with("retry-after", given)));
+        let owner = after(Fault::Refused(RawResponse::plain(429, "RATE_LIMITED").with("retry-after", given)));
         assert!((least..=most).contains(&owner.retry_in()), "{given}: {}", owner.retry_in());
     }
     let owner = after(Fault::Refused(
-        Raw::plain(503, "NO_LEADER")
+        RawResponse::plain(503, "NO_LEADER")
             .with("retry-after", "Fri, 01 Mar 2024 00:00:15 GMT")
             .with("date", "Fri, 01 Mar 2024 00:00:00 GMT"),
     ));
@@ -270,7 +270,7 @@ fn retry_after_is_honoured_up_to_a_minute() {
 fn append_with_a_lost_response_is_applied_once() {
     let mut owner = Owner::caught_up();
     let before = owner.server.applied;
-    owner.inject_write_faults([Fault::Applied(Raw::plain(0, ""))]);
+    owner.inject_write_faults([Fault::Applied(RawResponse::plain(0, ""))]);
     owner.commit(1);
     owner.wait(25);
     assert_eq!(owner.server.applied, before + 1);

@@ -17,7 +17,7 @@ const IDLE_BYTES_MAX: usize = 16 << 20;
 
 /// Idle buffers.
 #[derive(Debug, Default)]
-pub(crate) struct Buffers(Mutex<Idle>);
+pub(crate) struct Buffers(Mutex<FreeList>);
 
 /// All stores of the process share one pool.
 static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(Arc::default);
@@ -28,13 +28,13 @@ pub(crate) fn shared() -> &'static Arc<Buffers> {
 }
 
 #[derive(Debug, Default)]
-struct Idle {
+struct FreeList {
     buffers: Vec<Vec<u8>>,
     bytes: usize,
 }
 
 impl Buffers {
-    fn idle(&self) -> MutexGuard<'_, Idle> {
+    fn idle(&self) -> MutexGuard<'_, FreeList> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

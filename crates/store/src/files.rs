@@ -168,7 +168,7 @@ impl Files {
         }
         let handle = match self.disk.open(&self.path(file), OpenMode::Read) {
             Ok(handle) => handle,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.open_elsewhere(file),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.open_offloaded(file),
             Err(error) => return Err(self.io(file, error)),
         };
         self.verify_header(file, handle)
@@ -180,7 +180,7 @@ impl Files {
     }
 
     /// Opens a file that was not found on disk.
-    fn open_elsewhere(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
+    fn open_offloaded(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
         if let Some(object) = self.object_of(file) {
             return Ok(object);
         }

@@ -193,7 +193,7 @@ impl Opening {
         let files = Arc::new(files.with_cold(options.cold.clone(), cold));
         let torn_bytes = loaded.torn_bytes;
         let mut store = Store::new(files, options, loaded, residents, survey, next_file);
-        store.measure(&referenced);
+        store.read_file_sizes(&referenced);
         store.applied = head.applied;
         store.torn_bytes = torn_bytes;
         Ok(store)
@@ -251,13 +251,13 @@ impl Store {
 
 impl Store {
     /// Reads the data files' sizes. If that fails for a file, the estimate from its extents stays.
-    fn measure(&mut self, referenced: &BTreeSet<u32>) {
+    fn read_file_sizes(&mut self, referenced: &BTreeSet<u32>) {
         for file in referenced {
             let offloaded = self.files.cold(*file).filter(|cold| cold.moved).map(|cold| cold.bytes);
             let opened = || self.files.disk.open(&self.files.path(*file), OpenMode::Read);
             let bytes = offloaded.map_or_else(|| opened().and_then(|opened| opened.length()), Ok);
             if let Ok(bytes) = bytes {
-                self.usage.grown(*file, bytes);
+                self.usage.record_size(*file, bytes);
             }
         }
         self.update_compaction_due();

@@ -61,8 +61,8 @@ impl ReadPlan {
         };
         // One frame at a time is held in addition to the result.
         let frame = self.fragments.iter().map(whole).max().unwrap_or(0);
-        let alone = matches!(self.fragments[..], [Fragment::Log { .. }]);
-        if alone { frame.max(self.length()) } else { self.length() + frame }
+        let single_frame = matches!(self.fragments[..], [Fragment::Log { .. }]);
+        if single_frame { frame.max(self.length()) } else { self.length() + frame }
     }
 
     /// Shortens the plan to about `length` bytes, so that the next read repeats no I/O. It ends at the last block

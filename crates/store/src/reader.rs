@@ -155,7 +155,7 @@ fn append_log(
     let within = within.start as usize..within.end as usize;
     log.read_into(source, out, scratch)?;
     if at + within.end > out.len() {
-        return Err(short());
+        return Err(short_frame_error());
     }
     out.truncate(at + within.end);
     if within.start > 0 {
@@ -165,7 +165,7 @@ fn append_log(
     Ok(())
 }
 
-fn short() -> ReadError {
+fn short_frame_error() -> ReadError {
     ReadError::Log("the WAL frame is shorter than its payload range".into())
 }
 
@@ -177,7 +177,7 @@ fn read_log(
     let payload = log.read(source)?;
     let range = within.start as usize..within.end as usize;
     if range.end > payload.len() {
-        return Err(short());
+        return Err(short_frame_error());
     }
     if payload.len() - range.len() > SLACK_BYTES_MAX {
         return Ok(Bytes::copy_from_slice(&payload[range]));

@@ -37,7 +37,7 @@ pub(crate) struct WriteFault {
 }
 
 /// An open data file with its write buffer.
-struct Output {
+struct BufferedFile {
     number: u32,
     file: Arc<dyn File>,
     /// Where `buffer` goes.
@@ -49,13 +49,13 @@ struct Output {
     begin: u32,
 }
 
-impl Output {
+impl BufferedFile {
     fn end(&self) -> u64 {
         u64::from(self.position) + self.buffer.len() as u64
     }
 
     /// The file's number and size, if anything was written to it.
-    fn grown(&self) -> Option<(u32, u64)> {
+    fn written_size(&self) -> Option<(u32, u64)> {
         (self.end() > u64::from(self.begin)).then(|| (self.number, self.end()))
     }
 }
@@ -79,7 +79,7 @@ pub(crate) struct RunWriter<'a> {
     /// The active file when the writer started.
     before: Option<Active>,
     next_file: u32,
-    output: Option<Output>,
+    output: Option<BufferedFile>,
     run: Option<Run>,
     /// The files that this writer created.
     created: Vec<u32>,
@@ -107,8 +107,8 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Files that were written, and their bytes.
-    pub fn grown(&self) -> Vec<(u32, u64)> {
-        let open = self.output.as_ref().and_then(Output::grown);
+    pub fn file_sizes(&self) -> Vec<(u32, u64)> {
+        let open = self.output.as_ref().and_then(BufferedFile::written_size);
         self.finished.iter().copied().chain(open).collect()
     }
 
@@ -160,13 +160,13 @@ impl<'a> RunWriter<'a> {
         {
             self.output = self.reopen(active)?;
         }
-        let fits = |output: &Output| {
+        let fits = |output: &BufferedFile| {
             data::payload_within(u64::from(self.file_bytes_max).saturating_sub(output.end()))
                 >= length.min(SPLIT_BYTES_MIN)
         };
         if !self.output.as_ref().is_some_and(fits) {
             self.sync()?;
-            self.finished.extend(self.output.as_ref().and_then(Output::grown));
+            self.finished.extend(self.output.as_ref().and_then(BufferedFile::written_size));
             self.output = Some(self.create_file()?);
         }
         let output = self.output.as_ref().expect("opened above");
@@ -176,7 +176,7 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Reopens the active file, unless it is full.
-    fn reopen(&self, active: Active) -> Result<Option<Output>, WriteFault> {
+    fn reopen(&self, active: Active) -> Result<Option<BufferedFile>, WriteFault> {
         let position = active.end.next_multiple_of(PAGE_BYTES);
         if position >= self.file_bytes_max {
             return Ok(None);
@@ -191,7 +191,7 @@ impl<'a> RunWriter<'a> {
             Ok(file)
         });
         match opened {
-            Ok(file) => Ok(Some(Output {
+            Ok(file) => Ok(Some(BufferedFile {
                 number: active.file,
                 file,
                 position,
@@ -203,7 +203,7 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    fn create_file(&mut self) -> Result<Output, WriteFault> {
+    fn create_file(&mut self) -> Result<BufferedFile, WriteFault> {
         let number = self.next_file;
         let path = self.files.path(number);
         // Use up the number even on failure, because the file may exist anyway.
@@ -212,7 +212,7 @@ impl<'a> RunWriter<'a> {
         let opened = self.files.disk.open(&path, OpenMode::CreateNew);
         let file = opened.map_err(|source| WriteFault { path, source, sync: false })?;
         let buffer = data::encode_file_header(self.files.owner, number);
-        Ok(Output { number, file, position: 0, buffer, unsynced: 0, begin: 0 })
+        Ok(BufferedFile { number, file, position: 0, buffer, unsynced: 0, begin: 0 })
     }
 
     fn block(&mut self, object: u64, start: u64, payload: &[u8]) -> Result<(), WriteFault> {

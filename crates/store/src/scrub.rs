@@ -51,14 +51,14 @@ pub struct Scrubbed {
 }
 
 /// The extents of a slice, both of objects in memory and of those that are only in the index.
-struct Gathered {
+struct SliceExtents {
     extents: Vec<(u64, FileExtent)>,
     payload_bytes: u64,
     index_bytes: u64,
     next: Option<ScrubCursor>,
 }
 
-impl Gathered {
+impl SliceExtents {
     fn push(&mut self, key: u64, extent: FileExtent) {
         self.payload_bytes += u64::from(extent.length);
         self.extents.push((key, extent));
@@ -72,8 +72,8 @@ impl Gathered {
 
 impl ScrubSlice {
     /// Merges evicted objects with the resident ones, up to `bytes_max` bytes of payload and as many of the index.
-    fn gather(&self, path: &Path, faults: &mut Vec<Fault>) -> Gathered {
-        let mut gathered = Gathered { extents: Vec::new(), payload_bytes: 0, index_bytes: 0, next: self.until };
+    fn gather(&self, path: &Path, faults: &mut Vec<Fault>) -> SliceExtents {
+        let mut gathered = SliceExtents { extents: Vec::new(), payload_bytes: 0, index_bytes: 0, next: self.until };
         let mut known = self.extents.iter().copied().peekable();
         let mut objects = self.view.objects_from(self.from.object);
         let is_past_end = |key: u64| self.until.is_some_and(|until| key >= until.object);
@@ -186,7 +186,7 @@ impl StoreReader {
     ///
     /// Data that was deleted after the slice was planned is skipped.
     pub fn scrub(&self, slice: &ScrubSlice, pace: Pace<'_>, faults: &mut Vec<Fault>) -> Scrubbed {
-        let Gathered { extents, payload_bytes, index_bytes, next } = slice.gather(&slice.view.path, faults);
+        let SliceExtents { extents, payload_bytes, index_bytes, next } = slice.gather(&slice.view.path, faults);
         let read = if pace(index_bytes) { check_extents(&self.files, &extents, pace, faults) } else { 0 };
         Scrubbed { bytes: read + index_bytes, payload_bytes, next }
     }

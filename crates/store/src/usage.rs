@@ -49,7 +49,7 @@ impl Usage {
     }
 
     /// Updates a file's size.
-    pub fn grown(&mut self, file: u32, bytes: u64) {
+    pub fn record_size(&mut self, file: u32, bytes: u64) {
         if let Some(file) = self.0.get_mut(&file) {
             file.bytes = file.bytes.max(bytes);
         }

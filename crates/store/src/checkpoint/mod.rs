@@ -99,7 +99,7 @@ pub(crate) struct FileState {
     /// Data files that a failed attempt's index may reference. They stay until a later index is durable.
     pub orphans: Vec<u32>,
     /// The data files that were written, with their new sizes.
-    pub grown: Vec<(u32, u64)>,
+    pub file_sizes: Vec<(u32, u64)>,
 }
 
 /// The new location of an object's payload.
@@ -185,7 +185,7 @@ impl Checkpoint {
             Err((fault, reusable)) => {
                 let next_file = writer.next_file();
                 let active = writer.undo(reusable);
-                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
+                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
                 return Err(CheckpointError { fault, after: Box::new(after) });
             }
         };
@@ -194,22 +194,22 @@ impl Checkpoint {
             Ok(index) => {
                 let active = writer.active();
                 let next_file = writer.next_file();
-                let grown = writer.grown();
-                let after = FileState { index, active, next_file, orphans: Vec::new(), grown };
+                let file_sizes = writer.file_sizes();
+                let after = FileState { index, active, next_file, orphans: Vec::new(), file_sizes };
                 Ok(CheckpointDone { applied: self.applied, new_extents, after, copied_bytes, uncompactable })
             }
             Err(IndexFault { fault, index: Some(index) }) => {
                 // The index on disk may reference the new data, so keep it, and never write to those files again.
                 let orphans = writer.created().to_vec();
                 let next_file = writer.next_file();
-                let grown = writer.grown();
-                let after = FileState { index, active: None, next_file, orphans, grown };
+                let file_sizes = writer.file_sizes();
+                let after = FileState { index, active: None, next_file, orphans, file_sizes };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
             Err(IndexFault { fault, index: None }) => {
                 let next_file = writer.next_file();
                 let active = writer.undo(true);
-                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
+                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
         }

@@ -81,14 +81,14 @@ impl Table {
         let end = self.firsts.partition_point(|first| *first <= key);
         // An object may start in the block before the first one whose first key it is.
         let start = self.firsts[..end].iter().rposition(|first| *first < key).unwrap_or(0);
-        (start..end).filter(move |number| self.passes(*number, key))
+        (start..end).filter(move |number| self.may_contain(*number, key))
     }
 
     pub fn removes(&self, key: u64) -> bool {
         self.removed.binary_search(&key).is_ok()
     }
 
-    fn passes(&self, number: usize, key: u64) -> bool {
+    fn may_contain(&self, number: usize, key: u64) -> bool {
         let filter = &self.filters[self.words(number)];
         bits(key, filter.len()).all(|bit| filter[bit / WORD_BITS] >> (bit % WORD_BITS) & 1 == 1)
     }

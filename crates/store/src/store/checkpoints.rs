@@ -159,8 +159,8 @@ impl Store {
         self.active = after.active;
         self.next_file = after.next_file;
         self.orphans.extend(after.orphans);
-        for (file, bytes) in after.grown {
-            self.usage.grown(file, bytes);
+        for (file, bytes) in after.file_sizes {
+            self.usage.record_size(file, bytes);
         }
     }
 
@@ -213,7 +213,7 @@ impl Store {
         }
         self.applied = done.applied;
         self.apply_file_state(done.after);
-        self.note_recorded(&flight.recorded);
+        self.mark_indexed(&flight.recorded);
         for extent in released.iter() {
             self.usage.release(extent);
         }
@@ -235,7 +235,7 @@ impl Store {
     }
 
     /// Records which objects are now in the index.
-    fn note_recorded(&mut self, recorded: &[(u64, bool)]) {
+    fn mark_indexed(&mut self, recorded: &[(u64, bool)]) {
         for (key, _) in recorded.iter().filter(|(_, alive)| *alive) {
             self.created.remove(key);
         }

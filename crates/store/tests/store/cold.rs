@@ -3,7 +3,7 @@
 //! To *recall* a file is to download it again, and to *erase* it is to delete its object. A *marker* is the local file
 //! that names the object. A *generation* identifies a data directory, and changes when a backup is restored.
 
-use crate::object_stores::{Fake, GENERATION, Injected, corrupt_byte, folder, make_folder, names, with};
+use crate::object_stores::{FakeObjectStore, GENERATION, Injected, corrupt_byte, folder, create_folder, names, with};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -29,7 +29,7 @@ fn local_files(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn offloaded_file_is_readable_across_a_restart() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let before = (local_files(&disk).len(), world.store.plan_cold());
     assert!(before.0 > 3 && before.1.cold_files == 0, "{before:?}");
@@ -57,10 +57,10 @@ fn failed_upload_verification_keeps_the_local_file() {
         Injected::Loses,
         Injected::Truncates,
         Injected::Flips,
-        Injected::AnswersShort,
+        Injected::ShortRead,
         Injected::BreaksOff,
     ] {
-        let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+        let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
         let mut world = filled(&disk, with(fake.clone()));
         let (before, plan) = (local_files(&disk), world.store.plan_cold());
         fake.set(injected);
@@ -80,7 +80,7 @@ fn failed_upload_verification_keeps_the_local_file() {
 
 #[test]
 fn store_works_while_object_store_is_down() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     // Small trailing extents, which a later checkpoint would merge, are offloaded with their files.
     (20..60).for_each(|object| world.append(object, 900));
@@ -117,7 +117,7 @@ fn store_works_while_object_store_is_down() {
 
 #[test]
 fn missing_truncated_or_altered_object_is_corruption() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     world.move_all().expect("succeeds");
     let (first, sound) = fake.objects().first_key_value().map(|(n, o)| (n.clone(), o.clone())).expect("it moved");
@@ -153,7 +153,7 @@ fn missing_root_directory_is_unreachable_and_not_created() {
     let mut world = filled(&disk, folder(&disk));
     assert!(matches!(world.move_all(), Err(MoveError::Tier { .. })));
     assert!(names(&disk).is_empty(), "nothing is written where no folder was made");
-    make_folder(&disk);
+    create_folder(&disk);
     assert!(world.move_all().expect("succeeds") > 2);
     world.check_payload();
     let away = new_disk(2);
@@ -169,7 +169,7 @@ fn missing_root_directory_is_unreachable_and_not_created() {
 #[test]
 fn mostly_dead_file_is_recalled_and_compacted() {
     let disk = new_disk(1);
-    make_folder(&disk);
+    create_folder(&disk);
     let mut world = filled(&disk, folder(&disk));
     world.move_all().expect("succeeds");
     let objects = names(&disk).len();
@@ -197,7 +197,7 @@ fn mostly_dead_file_is_recalled_and_compacted() {
 
 #[test]
 fn object_is_erased_only_when_unreferenced_and_unpinned() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     world.move_all().expect("succeeds");
     let before = fake.objects().len();
@@ -222,7 +222,7 @@ fn object_is_erased_only_when_unreferenced_and_unpinned() {
 /// Two generations share one object store: a backup was restored while the original may still run.
 #[test]
 fn generation_never_changes_objects_of_another() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let first = world.store.plan_cold().candidates[0].file;
     world.move_one(first, GENERATION, 1).expect("succeeds");
@@ -251,7 +251,7 @@ fn generation_never_changes_objects_of_another() {
 /// As above, but the restore was not declared, so the generation is the same.
 #[test]
 fn undetected_rollback_overwrites_no_object() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let world = filled(&disk, with(fake.clone()));
     let copy = disk.fork(9);
     world.move_all().expect("succeeds");
@@ -267,7 +267,7 @@ fn undetected_rollback_overwrites_no_object() {
 
 #[test]
 fn corrupt_file_is_not_offloaded() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let world = filled(&disk, with(fake.clone()));
     let file = world.store.plan_cold().candidates[0].file;
     corrupt_byte(&disk, &Path::new(DIRECTORY).join(format!("data-{file:08x}")), 9000);
@@ -279,7 +279,7 @@ fn corrupt_file_is_not_offloaded() {
 
 #[test]
 fn file_with_torn_tail_is_offloaded() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let candidate = world.store.plan_cold().candidates[0];
     let path = Path::new(DIRECTORY).join(format!("data-{:08x}", candidate.file));
@@ -291,7 +291,7 @@ fn file_with_torn_tail_is_offloaded() {
 
 #[test]
 fn open_needs_object_store_and_valid_markers() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let world = filled(&disk, with(fake.clone()));
     let moved = world.move_all().expect("succeeds");
     let open = |disk: &SimDisk, options| {
@@ -314,7 +314,7 @@ fn open_needs_object_store_and_valid_markers() {
 /// The newest remaining file is offloaded, so it must not become the active file.
 #[test]
 fn offloaded_file_is_not_appended_to_after_restart() {
-    let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
+    let (disk, fake) = (new_disk(1), Arc::new(FakeObjectStore::default()));
     let mut world = World::new(&disk, with(fake.clone()));
     world.append(1, 300_000);
     world.checkpoint().expect("succeeds");
@@ -339,7 +339,7 @@ fn offloaded_file_is_not_appended_to_after_restart() {
 fn random_offloading_loses_nothing_and_leaves_no_orphan() {
     for seed in 0..8 {
         let (mut random, disk) = (SplitMix::new(seed), new_disk(seed));
-        let fake = Arc::new(Fake::default());
+        let fake = Arc::new(FakeObjectStore::default());
         let mut world = World::new(&disk, with(fake.clone()));
         for step in 0..100 {
             let object = random.next_u64() % 6;

@@ -1,7 +1,7 @@
 //! Crashes at every disk operation while data files are offloaded to an object store, downloaded again (recalled) or
 //! deleted there (erased). No data may be lost and no object orphaned.
 
-use crate::object_stores::{folder as folder_of, make_folder, names};
+use crate::object_stores::{folder as folder_of, create_folder, names};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_disk::{Disk, SimDisk};
 use highwater_store::Options;
@@ -37,7 +37,7 @@ fn script(world: &mut World) -> Result<(usize, usize), String> {
 }
 
 fn run_script(disk: &SimDisk, stop: u64) -> Option<World> {
-    make_folder(disk);
+    create_folder(disk);
     disk.stop_at(stop);
     let mut world = World::open(Arc::new(disk.clone()), folder(disk), Arc::default(), Vec::new()).ok()?;
     drop(script(&mut world));
@@ -46,7 +46,7 @@ fn run_script(disk: &SimDisk, stop: u64) -> Option<World> {
 
 fn operations() -> (u64, u64) {
     let disk = new_disk(0);
-    make_folder(&disk);
+    create_folder(&disk);
     let before = disk.operations();
     let mut world = World::open(Arc::new(disk.clone()), folder(&disk), Arc::default(), Vec::new()).expect("succeeds");
     let (erased, recalled) = script(&mut world).expect("a sound disk");

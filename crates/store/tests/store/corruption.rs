@@ -39,8 +39,8 @@ fn payload_bit_flip_is_reported_with_its_position() {
         disk.flip_bit(&file("data-00000001"), offset).expect("a byte");
         let start = 1000;
         for read in 0..4u64 {
-            let answer = world.read(1, start + read * 65_504, 100);
-            match answer {
+            let result = world.read(1, start + read * 65_504, 100);
+            match result {
                 Err(ReadError::Damaged { path, position, fault: DataFault::Checksum }) if read == bad_block => {
                     assert_eq!((path, position), (file("data-00000001"), 4096 + bad_block * block));
                 }

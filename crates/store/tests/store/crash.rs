@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// How far the script got.
 #[derive(Default)]
-struct Reported {
+struct ScriptProgress {
     /// The number of commands that the last completed checkpoint covers.
     done: u64,
     /// The commands that the running checkpoint would cover.
@@ -16,7 +16,7 @@ struct Reported {
 
 /// Covers small and large appends, a new data file, merged extents, removed objects, released prefixes, files without
 /// live data, and index rewrites.
-fn script(world: &mut World, reported: &mut Reported) -> Result<(), String> {
+fn script(world: &mut World, reported: &mut ScriptProgress) -> Result<(), String> {
     for round in 0..7u64 {
         for object in 0..4 {
             world.append(object, 300 + object * 2000 + round);
@@ -38,9 +38,9 @@ fn script(world: &mut World, reported: &mut Reported) -> Result<(), String> {
 }
 
 /// Runs the script on a disk that fails from operation `stop` on. Returns the progress, and the world if it opened.
-fn run_script(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
+fn run_script(disk: &SimDisk, stop: u64) -> (ScriptProgress, Option<World>) {
     disk.stop_at(stop);
-    let mut reported = Reported::default();
+    let mut reported = ScriptProgress::default();
     let opened = World::open(Arc::new(disk.clone()), small(), Arc::default(), Vec::new());
     let Ok(mut world) = opened else { return (reported, None) };
     drop(script(&mut world, &mut reported));
@@ -48,7 +48,7 @@ fn run_script(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
 }
 
 /// After a crash, the store must hold one of the two checkpoints completely, and keep working.
-fn check_after(disk: &SimDisk, reported: &Reported, dead: Option<World>, context: &str) {
+fn check_after(disk: &SimDisk, reported: &ScriptProgress, dead: Option<World>, context: &str) {
     let (log, commands) = dead.map(|world| (world.log, world.commands)).unwrap_or_default();
     let open = || World::open(Arc::new(disk.clone()), small(), log.clone(), commands.clone());
     // Opening checks states and payload against the commands that the found state covers.

@@ -15,7 +15,7 @@ thread_local! {
     static HELD: Cell<i64> = const { Cell::new(0) };
 }
 
-fn note(bytes: i64) {
+fn count_bytes(bytes: i64) {
     // A thread that ends frees memory after its counter is gone.
     HELD.try_with(|held| held.set(held.get() + bytes)).ok();
 }
@@ -23,12 +23,12 @@ fn note(bytes: i64) {
 // SAFETY: every call goes to the system's allocator as it came.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note(layout.size() as i64);
+        count_bytes(layout.size() as i64);
         // SAFETY: the caller's promise is passed on.
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        note(-(layout.size() as i64));
+        count_bytes(-(layout.size() as i64));
         // SAFETY: the caller's promise is passed on.
         unsafe { System.dealloc(pointer, layout) }
     }

@@ -78,7 +78,7 @@ fn read(world: &mut World, object: u64, from: u64, length: u64) {
     let bytes = world.read(object, from, length).expect("readable");
     let expected = world.model.objects.get(&object).filter(|modelled| (modelled.start..modelled.end).contains(&from));
     let Some(modelled) = expected else { return assert!(bytes.is_empty(), "{object} has nothing at {from}") };
-    if from < modelled.front || !modelled.holes.is_empty() {
+    if from < modelled.retained_from || !modelled.holes.is_empty() {
         // Released bytes may be partly gone. Those that remain must be unchanged.
         let found = from..from + bytes.len() as u64;
         return assert!(bytes == payload(object ^ modelled.salt << 8, found), "{object} from {from}");

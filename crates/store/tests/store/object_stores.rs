@@ -25,21 +25,21 @@ pub enum Injected {
     /// It flips a bit of what it keeps.
     Flips,
     /// It returns short reads.
-    AnswersShort,
+    ShortRead,
     /// An upload fails halfway.
     BreaksOff,
 }
 
 /// An object store in memory.
 #[derive(Default)]
-pub struct Fake {
+pub struct FakeObjectStore {
     pub objects: Mutex<BTreeMap<String, Vec<u8>>>,
     pub injected: Mutex<Injected>,
     /// Names that were ever written, in order.
     pub written: Mutex<Vec<String>>,
 }
 
-impl Fake {
+impl FakeObjectStore {
     pub fn set(&self, injected: Injected) {
         *self.injected.lock().expect("no test panics with it") = injected;
     }
@@ -56,7 +56,7 @@ impl Fake {
     }
 }
 
-impl ColdTier for Fake {
+impl ColdTier for FakeObjectStore {
     fn put(&self, name: &str, bytes: u64, next_chunk: &mut dyn FnMut() -> io::Result<Bytes>) -> Result<(), ColdError> {
         let injected = self.injected()?;
         let mut object = Vec::new();
@@ -88,7 +88,7 @@ impl ColdTier for Fake {
         let object = objects.get(name).ok_or(ColdError::Missing)?;
         let from = object.len().min(offset as usize);
         let to = object.len().min(from + length as usize);
-        let to = if injected == Injected::AnswersShort { from + (to - from) / 2 } else { to };
+        let to = if injected == Injected::ShortRead { from + (to - from) / 2 } else { to };
         Ok(Bytes::copy_from_slice(&object[from..to]))
     }
 
@@ -114,7 +114,7 @@ pub fn folder(disk: &SimDisk) -> Options {
     with(Arc::new(Folder::new(Arc::new(disk.clone()), FOLDER)))
 }
 
-pub fn make_folder(disk: &SimDisk) {
+pub fn create_folder(disk: &SimDisk) {
     disk.create_directory(Path::new(FOLDER)).expect("create");
     disk.sync_directory(Path::new("/")).expect("sync");
 }

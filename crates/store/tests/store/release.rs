@@ -122,7 +122,7 @@ fn release_during_checkpoint_survives_success_and_failure() {
         let mut world = world.reopen().expect("succeeds");
         world.checkpoint().expect("succeeds");
         world.check_payload();
-        let left = world.model.objects[&1].end - world.model.objects[&1].front;
+        let left = world.model.objects[&1].end - world.model.objects[&1].retained_from;
         let stored = world.store.status().stored_bytes;
         assert!((left..left + 65_504).contains(&stored), "{stored} bytes for {left}");
         world.log.free_all();

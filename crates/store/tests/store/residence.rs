@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A store whose objects are all in a newly written base of several blocks.
-fn folded(disk: &SimDisk) -> World {
+fn rewritten_base(disk: &SimDisk) -> World {
     let mut world = World::new(disk, small());
     (0..100).for_each(|object| world.append(object, 10 + object));
     world.checkpoint().expect("a fold");
@@ -33,11 +33,11 @@ fn base(disk: &SimDisk) -> PathBuf {
 
 #[test]
 fn evicted_object_loads_unchanged() {
-    let mut world = folded(&new_disk(1));
+    let mut world = rewritten_base(&new_disk(1));
     evict_all(&mut world);
     for object in 0..100 {
         assert_eq!(world.store.residence(object), Residence::Stored);
-        world.warm(object).expect("succeeds");
+        world.ensure_resident(object).expect("succeeds");
         assert_eq!(world.store.residence(object), Residence::Resident);
         assert!(world.store.evict(object));
     }
@@ -51,7 +51,7 @@ fn evicted_object_loads_unchanged() {
 
 #[test]
 fn changed_object_is_evictable_after_checkpoint() {
-    let mut world = folded(&new_disk(1));
+    let mut world = rewritten_base(&new_disk(1));
     let (generation, stale) = (base_generation(&world), world.store.lookup().find(&[7]).expect("succeeds"));
     world.append(7, 10);
     world.remove(8);
@@ -88,7 +88,7 @@ fn base_generation(world: &World) -> String {
 /// A lookup in a replaced base may return an outdated version of an object.
 #[test]
 fn stale_lookup_is_not_admitted() {
-    let mut world = folded(&new_disk(1));
+    let mut world = rewritten_base(&new_disk(1));
     evict_all(&mut world);
     let stale = world.store.lookup().find(&[5, 6]).expect("succeeds");
     world.append(5, 1000);
@@ -134,7 +134,7 @@ fn false_positive_is_absent_after_lookup() {
 #[test]
 #[should_panic(expected = "object 5 is on disk and was not looked up")]
 fn evicted_object_is_not_appended_to_as_new() {
-    let mut world = folded(&new_disk(1));
+    let mut world = rewritten_base(&new_disk(1));
     evict_all(&mut world);
     let source = world.log.append(vec![0; 10]);
     world.store.append(5, 0, source, 0..10);
@@ -144,7 +144,7 @@ fn evicted_object_is_not_appended_to_as_new() {
 #[test]
 fn corrupt_base_never_yields_wrong_data() {
     let disk = new_disk(1);
-    let mut world = folded(&disk);
+    let mut world = rewritten_base(&disk);
     evict_all(&mut world);
     let (path, lookup) = (base(&disk), world.store.lookup());
     let sound = lookup.find(&(0..100).collect::<Vec<_>>()).expect("succeeds");
@@ -252,7 +252,7 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
                 1 => world.remove(object),
                 2 => world.release(object, 700),
                 3 => (world.remove(object), world.append(object, 70)).1,
-                4 => world.warm(object).expect("succeeds"),
+                4 => world.ensure_resident(object).expect("succeeds"),
                 _ => {}
             }
         }
@@ -279,7 +279,7 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
 #[test]
 fn scrub_result_does_not_depend_on_residence() {
     let disk = new_disk(1);
-    let mut world = folded(&disk);
+    let mut world = rewritten_base(&disk);
     evict_all(&mut world);
     disk.flip_bit(&Path::new(DIRECTORY).join("data-00000001"), 4096 + 40).expect("a byte of object 0");
     let (mut faults, mut cursor, mut payload) = (Vec::new(), Some(Default::default()), 0);

@@ -87,18 +87,18 @@ pub fn payload(object: u64, range: Range<u64>) -> Vec<u8> {
 pub enum Command {
     Append { object: u64, start: u64, source: Location, within: Range<u32> },
     Remove { object: u64 },
-    Release { object: u64, front: u64 },
+    Release { object: u64, retained_from: u64 },
     ReleaseRange { object: u64, range: Range<u64> },
 }
 
 /// An object as the model sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Modelled {
+pub struct ModelObject {
     /// Object offset of the first byte.
     pub start: u64,
     pub end: u64,
     /// The object offset below which bytes were released.
-    pub front: u64,
+    pub retained_from: u64,
     /// Later ranges that were released.
     pub holes: Vec<Range<u64>>,
     /// Position of the last command on it.
@@ -107,14 +107,14 @@ pub struct Modelled {
     pub salt: u64,
 }
 
-impl Modelled {
+impl ModelObject {
     /// The ranges that must be readable.
-    pub fn kept(&self) -> Vec<Range<u64>> {
+    pub fn readable_ranges(&self) -> Vec<Range<u64>> {
         let mut holes = self.holes.clone();
         holes.sort_by_key(|hole| hole.start);
         holes.push(self.end..self.end);
         let mut kept = Vec::new();
-        let mut from = self.front;
+        let mut from = self.retained_from;
         for hole in holes {
             if from < hole.start {
                 kept.push(from..hole.start);
@@ -125,7 +125,7 @@ impl Modelled {
     }
 
     pub fn state(&self) -> Bytes {
-        format!("{}..{} from {} touched by {} {}", self.start, self.end, self.front, self.touched, "x".repeat(200))
+        format!("{}..{} from {} touched by {} {}", self.start, self.end, self.retained_from, self.touched, "x".repeat(200))
             .into()
     }
 }
@@ -133,17 +133,17 @@ impl Modelled {
 /// The model after a number of commands.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Model {
-    pub objects: BTreeMap<u64, Modelled>,
+    pub objects: BTreeMap<u64, ModelObject>,
 }
 
 impl Model {
     fn apply(&mut self, position: u64, command: &Command) {
         match command {
             Command::Append { object, start, within, .. } => {
-                let fresh = || Modelled {
+                let fresh = || ModelObject {
                     start: *start,
                     end: *start,
-                    front: *start,
+                    retained_from: *start,
                     holes: Vec::new(),
                     touched: 0,
                     salt: position,
@@ -153,9 +153,9 @@ impl Model {
                 modelled.touched = position;
             }
             Command::Remove { object } => drop(self.objects.remove(object)),
-            Command::Release { object, front } => {
+            Command::Release { object, retained_from } => {
                 let modelled = self.objects.get_mut(object).expect("only of objects that are there");
-                modelled.front = modelled.front.max(*front);
+                modelled.retained_from = modelled.retained_from.max(*retained_from);
                 modelled.touched = position;
             }
             Command::ReleaseRange { object, range } => {
@@ -289,12 +289,12 @@ impl World {
     /// An admitted result must match the object's current state.
     fn check_found(&mut self, found: &Found) {
         self.admitted += 1;
-        let expected = self.model.objects.get(&found.key()).map(Modelled::state);
+        let expected = self.model.objects.get(&found.key()).map(ModelObject::state);
         assert_eq!(found.state(), expected.as_ref(), "object {}", found.key());
     }
 
     /// Loads an object into memory if it is only on disk.
-    pub fn warm(&mut self, object: u64) -> Result<(), LookupError> {
+    pub fn ensure_resident(&mut self, object: u64) -> Result<(), LookupError> {
         let mut retries = 3;
         while self.store.residence(object) == Residence::Stored {
             // Look up other objects too, and keep their results for later.
@@ -325,7 +325,7 @@ impl World {
         | Command::Remove { object }
         | Command::Release { object, .. }
         | Command::ReleaseRange { object, .. }) = &command;
-        self.dead |= self.warm(*object).is_err();
+        self.dead |= self.ensure_resident(*object).is_err();
         if self.dead {
             return;
         }
@@ -338,8 +338,8 @@ impl World {
                 self.store.remove(*object);
                 self.changed.insert(*object);
             }
-            Command::Release { object, front } => {
-                self.store.release_prefix(*object, *front);
+            Command::Release { object, retained_from } => {
+                self.store.release_prefix(*object, *retained_from);
                 self.changed.insert(*object);
             }
             Command::ReleaseRange { object, range } => {
@@ -370,7 +370,7 @@ impl World {
     /// Releases a range of an object, if it exists. `parts` is in thousandths of its remaining bytes.
     pub fn release_range(&mut self, object: u64, parts: Range<u64>) {
         if let Some(modelled) = self.model.objects.get(&object) {
-            let at = |part| modelled.front + (modelled.end - modelled.front) * part / 1000;
+            let at = |part| modelled.retained_from + (modelled.end - modelled.retained_from) * part / 1000;
             self.apply(Command::ReleaseRange { object, range: at(parts.start)..at(parts.end) });
         }
     }
@@ -378,8 +378,8 @@ impl World {
     /// Releases `part` thousandths of an object's remaining bytes, if it exists.
     pub fn release(&mut self, object: u64, part: u64) {
         if let Some(modelled) = self.model.objects.get(&object) {
-            let front = modelled.front + (modelled.end - modelled.front) * part / 1000;
-            self.apply(Command::Release { object, front });
+            let retained_from = modelled.retained_from + (modelled.end - modelled.retained_from) * part / 1000;
+            self.apply(Command::Release { object, retained_from });
         }
     }
 
@@ -391,7 +391,7 @@ impl World {
     pub fn begin_compaction(&mut self, bytes_max: u64) -> Checkpoint {
         self.evict_some();
         let applied = self.commands.len() as u64;
-        let state = |key: u64| (key, self.model.objects.get(&key).map(Modelled::state));
+        let state = |key: u64| (key, self.model.objects.get(&key).map(ModelObject::state));
         let changed = std::mem::take(&mut self.changed).into_iter().map(state).collect();
         self.store.begin_compaction(applied, meta(applied).into(), changed, bytes_max)
     }
@@ -444,7 +444,7 @@ impl World {
 
     /// Reads up to `length_max` bytes from `from`, in one plan.
     pub fn read(&mut self, object: u64, from: u64, length_max: u64) -> Result<Bytes, ReadError> {
-        if let Err(error) = self.warm(object) {
+        if let Err(error) = self.ensure_resident(object) {
             return Err(ReadError::Io { path: DIRECTORY.into(), source: std::io::Error::other(error) });
         }
         self.reader.read(&self.store.plan_read(object, from, length_max))
@@ -452,7 +452,7 @@ impl World {
 
     /// Plans a read of an object, which is brought into memory first.
     pub fn plan(&mut self, object: u64, from: u64, length_max: u64) -> ReadPlan {
-        self.warm(object).expect("a sound index");
+        self.ensure_resident(object).expect("a sound index");
         self.store.plan_read(object, from, length_max)
     }
 
@@ -461,8 +461,8 @@ impl World {
         let mut retries = 3;
         self.evict_some();
         for (object, modelled) in &self.model.objects.clone() {
-            self.warm(*object).expect("readable");
-            let mut unread = modelled.kept();
+            self.ensure_resident(*object).expect("readable");
+            let mut unread = modelled.readable_ranges();
             while let Some(Range { start: at, end }) = unread.pop() {
                 let bytes = match self.read(*object, at, (end - at).min(100_000)) {
                     // The error is transient, so retry.
@@ -471,7 +471,7 @@ impl World {
                         unread.push(at..end);
                         continue;
                     }
-                    answer => answer.expect("readable"),
+                    result => result.expect("readable"),
                 };
                 assert!(!bytes.is_empty(), "object {object} has bytes at {at}");
                 let expected = payload(object ^ modelled.salt << 8, at..at + bytes.len() as u64);

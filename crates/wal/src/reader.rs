@@ -13,11 +13,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 #[derive(Clone)]
 pub struct LogReader {
     identity: u64,
-    segments: Arc<RwLock<BTreeMap<u64, Readable>>>,
+    segments: Arc<RwLock<BTreeMap<u64, OpenSegment>>>,
 }
 
 #[derive(Clone)]
-struct Readable {
+struct OpenSegment {
     file: Arc<dyn File>,
     bytes: u64,
 }
@@ -29,7 +29,7 @@ impl LogReader {
 
     pub(crate) fn add(&self, segment: u64, file: Arc<dyn File>, bytes: u64) {
         let mut segments = self.segments.write().unwrap_or_else(PoisonError::into_inner);
-        segments.insert(segment, Readable { file, bytes });
+        segments.insert(segment, OpenSegment { file, bytes });
     }
 
     pub(crate) fn remove(&self, segment: u64) {
@@ -50,7 +50,7 @@ impl LogReader {
     /// As [`Self::read`]; `out` is then unchanged.
     pub fn read_into(&self, location: Location, out: &mut Vec<u8>, scratch: &mut Vec<u8>) -> Result<(), ReadError> {
         let Location { segment, offset, length } = location;
-        let Readable { file, bytes } = self.readable(segment)?;
+        let OpenSegment { file, bytes } = self.readable(segment)?;
         let corrupt = ReadError::Damaged { segment, offset };
         // Check the bounds before allocating.
         if offset % SECTOR >= DATA || offset >= bytes {
@@ -83,7 +83,7 @@ impl LogReader {
         }
     }
 
-    fn readable(&self, segment: u64) -> Result<Readable, ReadError> {
+    fn readable(&self, segment: u64) -> Result<OpenSegment, ReadError> {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         segments.get(&segment).cloned().ok_or(ReadError::Reclaimed(segment))
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The combined result of the segments scanned so far.
 #[derive(Default)]
-pub(crate) struct Merged {
+pub(crate) struct RecoveryState {
     pub owners: BTreeMap<OwnerId, Tracker>,
     pub survivors: Vec<Survivor>,
     /// Each owner's range in each segment, which reclamation needs.
@@ -87,7 +87,7 @@ impl Tracker {
     }
 }
 
-impl Merged {
+impl RecoveryState {
     pub(crate) fn new(owners: &BTreeMap<OwnerId, OwnerState>) -> Self {
         let owners = owners.iter().map(|(owner, state)| (*owner, Tracker::new(*state))).collect();
         Self { owners, ..Self::default() }

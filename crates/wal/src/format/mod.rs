@@ -51,20 +51,20 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 pub(crate) fn decode_anything(bytes: &[u8], offset: u64) -> usize {
     let segment_id = SegmentId { identity: u64::from(crc32c::crc32c(bytes)), segment: offset % 9 };
     let header = batch::BatchHeader::decode(bytes, segment_id, offset);
-    let made_up = batch::BatchHeader {
+    let synthetic = batch::BatchHeader {
         kind: batch::BatchKind::Table,
         count: bytes.first().map_or(u32::MAX, |byte| u32::from(*byte)),
         length: bytes.len() as u64,
         synced: offset,
     };
-    let table = batch::Table::decode(&header.unwrap_or(made_up), bytes, segment_id, offset);
+    let table = batch::Table::decode(&header.unwrap_or(synthetic), bytes, segment_id, offset);
     let frame = batch::FrameHeader::decode(bytes, segment_id, offset);
     let attributed = batch::FrameHeader::decode_with_bit_flip(bytes, segment_id, offset);
     let segment = segment::SegmentHeader::decode(bytes);
     let state = state::State::decode(bytes.to_vec());
     let mut reader = highwater_base::codec::Reader::new(bytes.to_vec().into());
     let location = crate::Location::decode(&mut reader);
-    let whole = [header.is_some(), table.is_some(), frame.is_some(), attributed.is_some(), state.is_ok()];
-    let segment = segment != segment::HeaderFound::Damaged;
-    whole.into_iter().chain([segment, location.is_ok()]).filter(|whole| *whole).count()
+    let accepted = [header.is_some(), table.is_some(), frame.is_some(), attributed.is_some(), state.is_ok()];
+    let segment = segment != segment::DecodedHeader::Damaged;
+    accepted.into_iter().chain([segment, location.is_ok()]).filter(|accepted| *accepted).count()
 }

@@ -50,14 +50,14 @@ pub(crate) fn data_offset(file: u64) -> u64 {
     file / SECTOR * DATA + file % SECTOR
 }
 
-fn mix(segment_id: SegmentId, sector: u64) -> u32 {
+fn sector_hash(segment_id: SegmentId, sector: u64) -> u32 {
     let product = (segment_id.identity ^ sector).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (product >> 32) as u32 ^ product as u32
 }
 
 /// The mark of a sector.
 pub(crate) fn mark(segment_id: SegmentId, sector: u64) -> u32 {
-    (segment_id.segment as u32).wrapping_mul(SPREAD) ^ mix(segment_id, sector)
+    (segment_id.segment as u32).wrapping_mul(SPREAD) ^ sector_hash(segment_id, sector)
 }
 
 /// Classifies a sector by its 512 bytes.
@@ -70,13 +70,13 @@ pub(crate) fn classify(segment_id: SegmentId, sector: u64, bytes: &[u8]) -> Sect
         return SectorState::Written;
     }
     // A write that failed inside the sector left the old mark: an earlier segment's, or zeros in a new file.
-    let cut_short = found.count_ones() <= 1 || is_earlier(segment_id, sector, found);
+    let cut_short = found.count_ones() <= 1 || is_stale_mark(segment_id, sector, found);
     if cut_short || set(bytes) <= 2 { SectorState::Unwritten } else { SectorState::Garbage }
 }
 
 /// Whether a mark is an earlier segment's, with at most one flipped bit.
-fn is_earlier(segment_id: SegmentId, sector: u64, found: u32) -> bool {
-    let segment = |found: u32| (found ^ mix(segment_id, sector)).wrapping_mul(GATHER);
+fn is_stale_mark(segment_id: SegmentId, sector: u64, found: u32) -> bool {
+    let segment = |found: u32| (found ^ sector_hash(segment_id, sector)).wrapping_mul(GATHER);
     let variants = std::iter::once(found).chain((0..32).map(|bit| found ^ 1 << bit));
     variants.map(segment).any(|segment| segment != 0 && u64::from(segment) < segment_id.segment)
 }

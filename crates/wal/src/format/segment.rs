@@ -18,8 +18,8 @@ pub(crate) struct SegmentHeader {
 
 /// The result of decoding a segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HeaderFound {
-    Good(SegmentHeader),
+pub(crate) enum DecodedHeader {
+    Valid(SegmentHeader),
     /// The header has an unsupported format version.
     Version(u16),
     Damaged,
@@ -40,16 +40,16 @@ impl SegmentHeader {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> HeaderFound {
-        let Some(bytes) = bytes.get(..SEGMENT_HEADER) else { return HeaderFound::Damaged };
+    pub(crate) fn decode(bytes: &[u8]) -> DecodedHeader {
+        let Some(bytes) = bytes.get(..SEGMENT_HEADER) else { return DecodedHeader::Damaged };
         if bytes[..8] != MAGIC || u32_at(bytes, 60) != crc32c::crc32c(&bytes[..60]) {
-            return HeaderFound::Damaged;
+            return DecodedHeader::Damaged;
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
         if version != VERSION {
-            return HeaderFound::Version(version);
+            return DecodedHeader::Version(version);
         }
-        HeaderFound::Good(Self {
+        DecodedHeader::Valid(Self {
             segment_id: SegmentId { segment: u64_at(bytes, 16), identity: u64_at(bytes, 32) },
             bytes: u64_at(bytes, 24),
             previous_end: u64_at(bytes, 40),

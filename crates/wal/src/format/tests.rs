@@ -1,7 +1,7 @@
 //! Property tests: decoders accept random bytes without a panic, and every encoding round-trips.
 
 use super::batch::{BatchHeader, BatchKind, FrameHeader, Range, Table};
-use super::segment::{HeaderFound, SegmentHeader, segment_name, segment_number};
+use super::segment::{DecodedHeader, SegmentHeader, segment_name, segment_number};
 use super::state::{LogOffset, OwnerState, RunState, State};
 use super::{SegmentId, sector};
 use crate::Location;
@@ -120,9 +120,9 @@ proptest! {
         let [identity, segment, bytes, previous_end, previous_table] = fields;
         let header = SegmentHeader { segment_id: SegmentId { identity, segment }, bytes, previous_end, previous_table };
         let mut encoded = header.encode();
-        prop_assert_eq!(SegmentHeader::decode(&encoded), HeaderFound::Good(header));
+        prop_assert_eq!(SegmentHeader::decode(&encoded), DecodedHeader::Valid(header));
         encoded[bit / 8] ^= 1 << (bit % 8);
-        prop_assert_eq!(SegmentHeader::decode(&encoded), HeaderFound::Damaged);
+        prop_assert_eq!(SegmentHeader::decode(&encoded), DecodedHeader::Damaged);
         prop_assert_eq!(segment_number(&segment_name(segment)), Some(segment));
     }
 

@@ -185,7 +185,7 @@ impl Log {
     #[must_use]
     pub fn oldest_segment_needs(&self) -> Vec<(OwnerId, u64)> {
         match self.segments.first() {
-            Some(segment) if self.segments.len() > 1 || !self.tail.open => self.holds(segment).collect(),
+            Some(segment) if self.segments.len() > 1 || !self.tail.open => self.retaining_owners(segment).collect(),
             _ => Vec::new(),
         }
     }
@@ -344,8 +344,8 @@ impl Log {
 
     /// The owners that keep a segment in the log, each with its highest position there. Marked owners do not count:
     /// they never release, so their segments are quarantined.
-    fn holds(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
-        self.needs(segment).filter(|(owner, _)| !self.is_marked(*owner))
+    fn retaining_owners(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
+        self.unreleased_owners(segment).filter(|(owner, _)| !self.is_marked(*owner))
     }
 
     fn is_marked(&self, owner: OwnerId) -> bool {
@@ -353,7 +353,7 @@ impl Log {
     }
 
     /// The owners with unreleased frames in a segment, each with its highest position there.
-    fn needs(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
+    fn unreleased_owners(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
         let needed = |(owner, range): (&OwnerId, &Range)| {
             let first_needed = self.owners.get(owner).map_or(0, |owner| owner.state.first_needed);
             (range.position_max >= first_needed).then_some((*owner, range.position_max))

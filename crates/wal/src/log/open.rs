@@ -6,14 +6,14 @@
 use super::{Log, Owner, Segment, Tail};
 use crate::anchor::Anchor;
 use crate::files::{Files, Listing, Spare, with_context};
-use crate::format::segment::{HeaderFound, SEGMENT_HEADER, SegmentHeader};
+use crate::format::segment::{DecodedHeader, SEGMENT_HEADER, SegmentHeader};
 use crate::format::state::{LogOffset, RunState, State};
 use crate::format::{PAGE, SegmentId};
 use crate::reader::LogReader;
 use crate::recovered::{LastRun, Recovered, Verdict};
 use crate::scan::{Event, Scan, ScanHints, SegmentImage, scan};
 use crate::types::{Metrics, OpenError, Options, Rollback};
-use crate::verdicts::Merged;
+use crate::verdicts::RecoveryState;
 use highwater_base::codec::DecodeError;
 use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ struct PriorState {
 struct SegmentFile {
     number: u64,
     file: Arc<dyn File>,
-    header: HeaderFound,
+    header: DecodedHeader,
 }
 
 fn check(options: &Options) -> Result<(), OpenError> {
@@ -145,7 +145,7 @@ fn check_anchor(
 fn is_truncated(found: &SegmentFile, bytes: u64, scan: &Scan, known: ScanHints) -> bool {
     let readable = bytes - bytes % PAGE;
     let created = match found.header {
-        HeaderFound::Good(header) => header.bytes,
+        DecodedHeader::Valid(header) => header.bytes,
         _ => SEGMENT_PAGES_MIN * PAGE,
     };
     match known.frames_end {
@@ -166,9 +166,9 @@ fn open_segments(files: &Files, listing: &Listing) -> Result<Vec<SegmentFile>, O
         let read = file.read_exact_at(&mut header, 0).or_else(|_| file.read_exact_at(&mut header, 0));
         let header = match read {
             Ok(()) => SegmentHeader::decode(&header),
-            Err(_) => HeaderFound::Damaged,
+            Err(_) => DecodedHeader::Damaged,
         };
-        if let HeaderFound::Version(version) = header {
+        if let DecodedHeader::Version(version) = header {
             return Err(OpenError::Version { path, version });
         }
         found.push(SegmentFile { number: *number, file, header });
@@ -177,11 +177,11 @@ fn open_segments(files: &Files, listing: &Listing) -> Result<Vec<SegmentFile>, O
 }
 
 /// The identity of a new log, which keeps it from accepting another log's segments.
-fn identity_new(options: &Options) -> u64 {
-    options.identity_new.unwrap_or_else(|| identity_of_boot(&options.boot_id))
+fn new_log_identity(options: &Options) -> u64 {
+    options.identity_new.unwrap_or_else(|| boot_identity(&options.boot_id))
 }
 
-fn identity_of_boot(boot_id: &str) -> u64 {
+fn boot_identity(boot_id: &str) -> u64 {
     boot_id.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
@@ -208,11 +208,11 @@ fn prior_state(
         Some(Ok(Err(_))) | None => {}
     }
     let headers = candidates.iter().filter_map(|found| match found.header {
-        HeaderFound::Good(header) => Some(header.segment_id.identity),
+        DecodedHeader::Valid(header) => Some(header.segment_id.identity),
         _ => None,
     });
     let state = State {
-        identity: headers.into_iter().next().unwrap_or_else(|| identity_new(options)),
+        identity: headers.into_iter().next().unwrap_or_else(|| new_log_identity(options)),
         run_state: RunState::Open,
         boot_id: options.boot_id.clone(),
         first_segment: listing.segments.first().copied().unwrap_or(1),
@@ -230,9 +230,9 @@ fn scan_segments(
     files: &Files,
     prior: &PriorState,
     candidates: &[SegmentFile],
-) -> Result<(Merged, Option<Scan>), OpenError> {
+) -> Result<(RecoveryState, Option<Scan>), OpenError> {
     let PriorState { state, lost, .. } = prior;
-    let mut merged = Merged::new(&state.owners);
+    let mut merged = RecoveryState::new(&state.owners);
     let mut newest = None;
     let mut expected = state.first_segment;
     for (index, found) in candidates.iter().enumerate() {
@@ -242,7 +242,7 @@ fn scan_segments(
         expected = found.number.saturating_add(1);
         let next = candidates.get(index + 1).filter(|next| next.number == expected).map(|next| next.header);
         let frames_end = match next {
-            Some(HeaderFound::Good(header)) if header.previous_end >= PAGE => Some(header.previous_end),
+            Some(DecodedHeader::Valid(header)) if header.previous_end >= PAGE => Some(header.previous_end),
             _ => None,
         };
         let synced = if found.number == state.synced.segment { state.synced.offset } else { 0 };
@@ -294,12 +294,12 @@ fn make_durable(files: &Files, found: &SegmentFile, scan: &Scan) -> Result<(), O
 
 /// The newest segment accepts more frames only if it has no corruption, holes or leftover bytes.
 fn tail(found: &SegmentFile, scan: &Scan, bytes: u64) -> Tail {
-    let whole = |event: &Event| matches!(event, Event::Frame(_));
-    let open = matches!(found.header, HeaderFound::Good(header) if header.bytes == bytes)
+    let is_frame = |event: &Event| matches!(event, Event::Frame(_));
+    let open = matches!(found.header, DecodedHeader::Valid(header) if header.bytes == bytes)
         && scan.table.is_none()
         && scan.cut.is_none()
         && scan.written_end <= scan.frames_end
-        && scan.events.iter().all(whole);
+        && scan.events.iter().all(is_frame);
     Tail {
         write_pos: scan.frames_end.max(scan.written_end),
         record_pos: scan.frames_end,
@@ -314,7 +314,7 @@ fn assemble(
     options: Options,
     state: &State,
     candidates: Vec<SegmentFile>,
-    merged: &Merged,
+    merged: &RecoveryState,
     newest: Option<&Scan>,
     lock: Arc<dyn File>,
 ) -> Result<Log, OpenError> {

@@ -15,16 +15,16 @@ impl Log {
     /// Reclaims the oldest segments that no owner needs, and quarantines those that only marked owners need. The
     /// segment that is being written stays.
     pub(super) fn reclaim(&mut self) -> Result<Released, ReleaseError> {
-        let free = self.free(|log, segment| log.holds(segment).next().is_none());
+        let free = self.free(|log, segment| log.retaining_owners(segment).next().is_none());
         self.remove_oldest(free, &[])
     }
 
     /// Quarantines the oldest segments that only abandoned owners need, and marks those owners. Called when the log is
     /// full.
     pub(super) fn quarantine_abandoned(&mut self) -> Result<Released, ReleaseError> {
-        let free = self.free(|log, segment| log.holds(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
+        let free = self.free(|log, segment| log.retaining_owners(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
         let segments = &self.segments[..free];
-        let lost = segments.iter().flat_map(|segment| self.holds(segment).map(|(owner, _)| (owner, segment.number)));
+        let lost = segments.iter().flat_map(|segment| self.retaining_owners(segment).map(|(owner, _)| (owner, segment.number)));
         let lost: Vec<_> = lost.collect();
         self.remove_oldest(free, &lost)
     }
@@ -80,9 +80,9 @@ impl Log {
     /// Quarantines a removed segment if an owner still needs it. Otherwise recycles or deletes its file.
     fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
         assert!(segment.number < self.first_segment, "the state file drops a segment before its file goes");
-        assert!(self.holds(&segment).next().is_none(), "an owner that loses needed frames is marked");
+        assert!(self.retaining_owners(&segment).next().is_none(), "an owner that loses needed frames is marked");
         self.reader.remove(segment.number);
-        if self.needs(&segment).next().is_some() {
+        if self.unreleased_owners(&segment).next().is_some() {
             self.metrics.segments_kept += 1;
             return self.files.quarantine(segment.number);
         }

@@ -159,8 +159,8 @@ impl Worker {
     }
 
     fn append(&mut self, submissions: &[Submission]) -> Vec<Result<Vec<Location>, AppendError>> {
-        if let [alone] = submissions {
-            return vec![self.log.append(&alone.frames)];
+        if let [only] = submissions {
+            return vec![self.log.append(&only.frames)];
         }
         let all: Vec<Frame> = submissions.iter().flat_map(|submission| &submission.frames).cloned().collect();
         match self.log.append(&all) {
@@ -175,14 +175,14 @@ impl Worker {
             // A submission that does not fit must not fail the others.
             Err(_) => {
                 let mut refused = BTreeMap::new();
-                submissions.iter().map(|submission| self.append_alone(&submission.frames, &mut refused)).collect()
+                submissions.iter().map(|submission| self.append_submission(&submission.frames, &mut refused)).collect()
             }
         }
     }
 
     /// Appends one submission, unless an earlier one of the same owner was rejected. A smaller submission might fit,
     /// and would leave a gap in the owner's frames.
-    fn append_alone(
+    fn append_submission(
         &mut self,
         frames: &[Frame],
         refused: &mut BTreeMap<OwnerId, AppendError>,

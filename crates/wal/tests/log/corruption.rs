@@ -46,7 +46,7 @@ fn verdicts(recovered: &Recovered) -> Vec<(u64, Verdict)> {
 }
 
 /// Asserts that the verdicts in `before` stay the same across further appends, power losses and reopens.
-fn assert_sticks(disk: &SimDisk, before: &[(u64, Verdict)]) {
+fn assert_verdicts_persist(disk: &SimDisk, before: &[(u64, Verdict)]) {
     disk.power_loss();
     for run in 0..3u64 {
         let (mut log, recovered) = open(disk);
@@ -114,7 +114,7 @@ fn bit_flip_in_newest_segment_marks_only_its_owner() {
         }
         if let Some((_, verdict)) = verdicts(&recovered).iter().find(|(_, verdict)| !verdict.is_intact()) {
             assert!(!verdict.is_intact());
-            assert_sticks(&disk, &verdicts(&recovered));
+            assert_verdicts_persist(&disk, &verdicts(&recovered));
         }
     }
     assert!(damaged > 20 && recovering > 20, "{damaged} damaged, {recovering} recovering");
@@ -181,10 +181,10 @@ fn missing_segment_marks_its_owners() {
         }
         let held =
             |owner| all.iter().any(|appended| appended.location.segment == segment && appended.frame.owner == owner);
-        let goes_on =
+        let has_later_frames =
             |owner| all.iter().any(|appended| appended.location.segment > segment && appended.frame.owner == owner);
         for owner in [OwnerId(1), OwnerId(2), OwnerId(3)] {
-            if !held(owner) && goes_on(owner) {
+            if !held(owner) && has_later_frames(owner) {
                 assert!(recovered.verdict(owner).is_intact(), "{owner} continues after segment {segment}");
             }
         }

@@ -79,7 +79,7 @@ fn check(recovered: &Recovered, history: &History) -> Result<usize, String> {
     Ok(end)
 }
 
-fn operations_of_the_script() -> u64 {
+fn script_operation_count() -> u64 {
     let disk = SimDisk::new(0);
     let mut history = History::default();
     run(&disk, &mut history).expect("nothing fails");
@@ -88,7 +88,7 @@ fn operations_of_the_script() -> u64 {
 }
 
 /// Recovers, checks, appends more, and checks again after a power loss.
-fn recover_and_go_on(disk: &SimDisk, history: &mut History) -> Result<(), String> {
+fn recover_and_append(disk: &SimDisk, history: &mut History) -> Result<(), String> {
     let (mut log, recovered) = try_open(disk).map_err(|error| error.to_string())?;
     let end = check(&recovered, history)?;
     drop(recovered);
@@ -105,22 +105,22 @@ fn recover_and_go_on(disk: &SimDisk, history: &mut History) -> Result<(), String
 }
 
 /// One cell of the crash matrix: crashes at operation `stop`, and checks the recovery.
-fn cell(stop: u64, seed: u64, crash: impl Fn(&SimDisk)) -> Result<(), String> {
+fn check_crash_at(stop: u64, seed: u64, crash: impl Fn(&SimDisk)) -> Result<(), String> {
     let disk = SimDisk::new(seed * 1_000_003 + stop);
     disk.stop_at(stop);
     let mut history = History::default();
     assert!(run(&disk, &mut history).is_none(), "the machine dies at {stop}");
     crash(&disk);
-    recover_and_go_on(&disk, &mut history).map_err(|error| format!("stop {stop}, seed {seed}: {error}"))
+    recover_and_append(&disk, &mut history).map_err(|error| format!("stop {stop}, seed {seed}: {error}"))
 }
 
 #[test]
 fn power_loss_at_any_operation_keeps_durable_frames() {
-    let operations = operations_of_the_script();
+    let operations = script_operation_count();
     assert!(operations > 150, "the script rolls, releases and restarts: {operations}");
     for stop in 1..=operations {
         for seed in 0..6 {
-            cell(stop, seed, SimDisk::power_loss).expect("nothing durable is lost");
+            check_crash_at(stop, seed, SimDisk::power_loss).expect("nothing durable is lost");
         }
     }
 }
@@ -128,14 +128,14 @@ fn power_loss_at_any_operation_keeps_durable_frames() {
 #[test]
 fn process_crash_at_any_operation_keeps_durable_frames() {
     // What the second run recovered from the page cache must survive the power loss that follows.
-    for stop in 1..=operations_of_the_script() {
-        cell(stop, 0, SimDisk::crash_process).expect("nothing durable is lost");
+    for stop in 1..=script_operation_count() {
+        check_crash_at(stop, 0, SimDisk::crash_process).expect("nothing durable is lost");
     }
 }
 
 #[test]
 fn power_loss_during_recovery_changes_no_verdict() {
-    for stop in (1..=operations_of_the_script()).step_by(3) {
+    for stop in (1..=script_operation_count()).step_by(3) {
         for seed in 0..8 {
             let crashes = |disk: &SimDisk| {
                 disk.power_loss();
@@ -145,29 +145,29 @@ fn power_loss_during_recovery_changes_no_verdict() {
                     disk.power_loss();
                 }
             };
-            cell(stop, seed, crashes).expect("nothing durable is lost");
+            check_crash_at(stop, seed, crashes).expect("nothing durable is lost");
         }
     }
 }
 
 /// Counts the power losses until the matrix detects a planted bug.
-fn cells_until_found(bug: Bug) -> usize {
-    let operations = operations_of_the_script();
+fn crashes_until_detected(bug: Bug) -> usize {
+    let operations = script_operation_count();
     plant(Some(bug));
     let cells = (0..6).flat_map(|seed| (1..=operations).map(move |stop| (stop, seed)));
-    let found = cells.enumerate().find(|(_, (stop, seed))| cell(*stop, *seed, SimDisk::power_loss).is_err());
+    let found = cells.enumerate().find(|(_, (stop, seed))| check_crash_at(*stop, *seed, SimDisk::power_loss).is_err());
     plant(None);
     found.map(|(index, _)| index + 1).expect("the planted fault is found")
 }
 
 #[test]
 fn crash_matrix_detects_ack_before_sync() {
-    assert!(cells_until_found(Bug::AcknowledgeBeforeSync) < 200);
+    assert!(crashes_until_detected(Bug::AcknowledgeBeforeSync) < 200);
 }
 
 #[test]
 fn crash_matrix_detects_skipped_directory_sync() {
-    assert!(cells_until_found(Bug::SkipDirectorySync) < 200);
+    assert!(crashes_until_detected(Bug::SkipDirectorySync) < 200);
 }
 
 /// A recovery that stops at an unexpected end in a middle segment drops the acknowledged records after it. Here only

@@ -41,14 +41,14 @@ fn failed_sync_poisons_the_log() {
 fn any_failed_write_poisons_the_log() {
     let count = {
         let disk = SimDisk::new(0);
-        run_until_it_stops(&disk);
+        append_until_failure(&disk);
         disk.operations()
     };
     for operation in [Operation::Write, Operation::Sync, Operation::SyncDirectory, Operation::Rename] {
         for after in 0..count {
             let disk = SimDisk::new(after);
             disk.fail_after(after, operation);
-            let Some(durable) = run_until_it_stops(&disk) else { continue };
+            let Some(durable) = append_until_failure(&disk) else { continue };
             disk.clear_faults();
             disk.power_loss();
             let (_, recovered) = open(&disk);
@@ -65,7 +65,7 @@ fn any_failed_write_poisons_the_log() {
 }
 
 /// Appends until the log fails, and returns the durable frames. `None` if opening failed.
-fn run_until_it_stops(disk: &SimDisk) -> Option<Vec<Frame>> {
+fn append_until_failure(disk: &SimDisk) -> Option<Vec<Frame>> {
     let (mut log, _) = try_open(disk).ok()?;
     let mut durable = Vec::new();
     for round in 1..=12 {

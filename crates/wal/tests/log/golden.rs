@@ -23,7 +23,7 @@ fn open(disk: &SimDisk) -> (Log, highwater_wal::Recovered) {
 }
 
 /// A crashed log with three segments, of which one is reclaimed, one forgotten owner and one damaged owner.
-fn written_today() -> Vec<(String, Vec<u8>)> {
+fn generate_log_files() -> Vec<(String, Vec<u8>)> {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     for position in 1..=9 {
@@ -61,7 +61,7 @@ fn log_file(number: u64) -> PathBuf {
 
 #[test]
 fn version_1_output_matches_golden_files() {
-    let today = written_today();
+    let today = generate_log_files();
     if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden(1).exists() {
         fs::create_dir_all(golden(1)).expect("a folder");
         for (name, bytes) in &today {

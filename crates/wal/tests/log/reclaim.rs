@@ -201,7 +201,7 @@ fn corrupt_segment_is_not_recycled() {
 
 /// Abandons owner 1, which has frames in the first segments, and appends `rounds` for owner 2. Returns the last durable
 /// round.
-fn go_on_beside_an_abandoned_owner(disk: &SimDisk, rounds: RangeInclusive<u64>) -> u64 {
+fn append_with_abandoned_owner(disk: &SimDisk, rounds: RangeInclusive<u64>) -> u64 {
     let options = Options { log_bytes_max: 8 * SEGMENT, ..options() };
     let Ok((mut log, _)) = Log::open(Arc::new(disk.clone()), Path::new(DIRECTORY), options) else { return 0 };
     log.abandon(OwnerId(1));
@@ -233,7 +233,7 @@ fn with_a_stopped_owner(seed: u64) -> SimDisk {
 fn abandoned_owner_is_quarantined_and_blocks_no_other() {
     let disk = with_a_stopped_owner(1);
     let before: Vec<_> = segments(&disk);
-    assert_eq!(go_on_beside_an_abandoned_owner(&disk, 1..=120), 120, "the log was full");
+    assert_eq!(append_with_abandoned_owner(&disk, 1..=120), 120, "the log was full");
     disk.power_loss();
     let (log, recovered) = open(&disk);
     assert!(log.bytes() <= 8 * SEGMENT);
@@ -250,7 +250,7 @@ fn abandoned_owner_is_quarantined_and_blocks_no_other() {
     }
     // After a restart the abandoned owner still blocks no other.
     drop((log, recovered));
-    assert_eq!(go_on_beside_an_abandoned_owner(&disk, 121..=240), 240);
+    assert_eq!(append_with_abandoned_owner(&disk, 121..=240), 240);
 }
 
 fn segments(disk: &SimDisk) -> Vec<(u64, Vec<u8>)> {
@@ -266,7 +266,7 @@ fn crash_during_quarantine_keeps_files_and_marks_owner() {
     let before = intact.operations();
     let total = {
         let disk = intact.fork(0);
-        go_on_beside_an_abandoned_owner(&disk, 1..=45);
+        append_with_abandoned_owner(&disk, 1..=45);
         assert!(
             disk.files().iter().any(|(path, _)| path.to_string_lossy().ends_with(".kept")),
             "nothing was set aside"
@@ -276,7 +276,7 @@ fn crash_during_quarantine_keeps_files_and_marks_owner() {
     for stop in before..=total {
         let disk = intact.fork(stop);
         disk.stop_at(stop);
-        let durable = go_on_beside_an_abandoned_owner(&disk, 1..=45);
+        let durable = append_with_abandoned_owner(&disk, 1..=45);
         disk.power_loss();
         let (_, recovered) = open(&disk);
         assert!(recovered.verdict(OwnerId(2)).is_intact(), "stop {stop}");

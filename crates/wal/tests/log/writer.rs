@@ -10,7 +10,7 @@ use highwater_wal::{AppendError, Frame, Location, Log, LogReader, Writer, Writer
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-type Answers = (mpsc::Sender<Result<Vec<Location>, AppendError>>, mpsc::Receiver<Result<Vec<Location>, AppendError>>);
+type ResultChannel = (mpsc::Sender<Result<Vec<Location>, AppendError>>, mpsc::Receiver<Result<Vec<Location>, AppendError>>);
 
 #[test]
 fn queued_submissions_share_one_sync() {
@@ -19,16 +19,16 @@ fn queued_submissions_share_one_sync() {
     let reader = log.reader();
     let writer = Writer::spawn(log);
     let handle = writer.handle();
-    let gate = hold(&handle);
-    let (answer, answers): Answers = mpsc::channel();
+    let gate = block_writer(&handle);
+    let (result_sender, result_receiver): ResultChannel = mpsc::channel();
     for position in 1..=20 {
-        let answer = answer.clone();
-        let done = move |result| answer.send(result).expect("the test waits");
+        let result_sender = result_sender.clone();
+        let done = move |result| result_sender.send(result).expect("the test waits");
         handle.submit(vec![frame(1, position, 300), frame(2, position, 20)], Box::new(done));
     }
     gate.send(()).expect("the writer waits");
     for position in 1..=20 {
-        let locations = answers.recv().expect("an answer").expect("durable");
+        let locations = result_receiver.recv().expect("an answer").expect("durable");
         assert_reads(&reader, &[frame(1, position, 300), frame(2, position, 20)], &locations);
     }
     assert_eq!(handle.metrics().syncs, 2, "one for the first, one for all that waited");
@@ -39,7 +39,7 @@ fn queued_submissions_share_one_sync() {
 }
 
 /// Blocks the writer in a callback until the returned sender is used.
-fn hold(handle: &WriterHandle) -> mpsc::Sender<()> {
+fn block_writer(handle: &WriterHandle) -> mpsc::Sender<()> {
     let (entered, inside) = mpsc::channel::<()>();
     let (gate, wait) = mpsc::channel::<()>();
     let done = move |_| {
@@ -65,16 +65,16 @@ fn full_log_rejects_only_what_does_not_fit() {
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
     let handle = writer.handle();
-    let gate = hold(&handle);
-    let (answer, answers): Answers = mpsc::channel();
+    let gate = block_writer(&handle);
+    let (result_sender, result_receiver): ResultChannel = mpsc::channel();
     let submitted = [(1, 10), (1, 23_000), (2, 20), (1, 30)];
     for (owner, length) in submitted {
-        let answer = answer.clone();
-        let done = move |result| answer.send(result).expect("the test waits");
+        let result_sender = result_sender.clone();
+        let done = move |result| result_sender.send(result).expect("the test waits");
         handle.submit(vec![frame(owner, length as u64, length)], Box::new(done));
     }
     gate.send(()).expect("the writer waits");
-    let results: Vec<_> = answers.iter().take(4).collect();
+    let results: Vec<_> = result_receiver.iter().take(4).collect();
     assert!(results[0].is_ok() && results[2].is_ok());
     assert!(matches!(results[1], Err(AppendError::Full { .. })), "{results:?}");
     // This one would fit, but would leave a gap in its owner's frames.
@@ -92,7 +92,7 @@ fn forget_drops_only_earlier_submissions() {
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
     let handle = writer.handle();
-    let gate = hold(&handle);
+    let gate = block_writer(&handle);
     let (forgotten, results) = mpsc::channel();
     let submit = |position| {
         handle.submit(vec![frame(1, position, 10)], Box::new(|result| drop(result.expect("durable"))));
@@ -136,12 +136,12 @@ fn failed_sync_fails_queued_and_later_submissions() {
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
     let handle = writer.handle();
-    let (answer, answers): Answers = mpsc::channel();
+    let (result_sender, result_receiver): ResultChannel = mpsc::channel();
     let submit = |position| {
-        let answer = answer.clone();
-        let done = move |result| answer.send(result).expect("the test waits");
+        let result_sender = result_sender.clone();
+        let done = move |result| result_sender.send(result).expect("the test waits");
         handle.submit(vec![frame(1, position, 300)], Box::new(done));
-        answers.recv().expect("an answer")
+        result_receiver.recv().expect("an answer")
     };
     submit(1).expect("durable");
     disk.fail_next(Operation::Sync, ".segment");
@@ -159,17 +159,17 @@ fn writer_panic_fails_the_whole_round() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     assert_eq!(handle.ended(), None);
-    let gate = hold(&handle);
+    let gate = block_writer(&handle);
     handle.submit(vec![frame(1, 1, 10)], Box::new(|_| panic!("a planted panic")));
-    let (answer, answers): Answers = mpsc::channel();
+    let (result_sender, result_receiver): ResultChannel = mpsc::channel();
     for position in 2..=3 {
-        let answer = answer.clone();
-        let done = move |result| answer.send(result).expect("the test waits");
+        let result_sender = result_sender.clone();
+        let done = move |result| result_sender.send(result).expect("the test waits");
         handle.submit(vec![frame(1, position, 10)], Box::new(done));
     }
     gate.send(()).expect("the writer waits");
     for _ in 2..=3 {
-        let result = answers.recv_timeout(Duration::from_secs(20)).expect("an answer");
+        let result = result_receiver.recv_timeout(Duration::from_secs(20)).expect("an answer");
         assert!(matches!(result, Err(AppendError::Poisoned(_))), "{result:?}");
     }
     writer.stop().expect_err("the thread panicked");
@@ -183,19 +183,19 @@ fn writer_preallocates_and_reclaims_segments() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     for position in 1..=60 {
-        let (answer, answers): Answers = mpsc::channel();
-        let done = move |result| answer.send(result).expect("the test waits");
+        let (result_sender, result_receiver): ResultChannel = mpsc::channel();
+        let done = move |result| result_sender.send(result).expect("the test waits");
         handle.submit(vec![frame(1, position, 3000)], Box::new(done));
-        answers.recv().expect("an answer").expect("durable");
+        result_receiver.recv().expect("an answer").expect("durable");
         handle.release(OwnerId(1), position);
     }
     writer.stop().expect("stop");
     let metrics = handle.metrics();
     assert!(metrics.segments_released > 5 && metrics.log_bytes <= 3 * SEGMENT, "{metrics:?}");
     assert_eq!((metrics.frames, metrics.bytes), (60, 180_000));
-    let (refused, answers): Answers = mpsc::channel();
+    let (refused, result_receiver): ResultChannel = mpsc::channel();
     handle.submit(vec![frame(1, 61, 1)], Box::new(move |result| refused.send(result).expect("the test waits")));
-    answers.recv().expect("an answer").expect_err("the writer has ended");
+    result_receiver.recv().expect("an answer").expect_err("the writer has ended");
 }
 
 /// Once the disk is known to be fast, a lone submission is written inline. It is counted, readable and recovered like
@@ -209,13 +209,13 @@ fn lone_small_submission_is_written_inline() {
     let handle = writer.handle();
     let frames = vec![frame(1, 1, 300)];
     assert_eq!(handle.write_here(frames.clone()), Err(frames), "nothing is known of the disk yet");
-    through_the_thread(&handle, 2);
-    let locations = here(&handle, 3).expect("durable");
+    append_via_thread(&handle, 2);
+    let locations = append_inline(&handle, 3).expect("durable");
     assert_reads(&reader, &[frame(1, 3, 300)], &locations);
     assert_eq!((handle.metrics().syncs, handle.metrics().frames), (2, 2));
     let large = vec![frame(1, 4, 40_000)];
     assert_eq!(handle.write_here(large.clone()), Err(large), "it would keep its caller for long");
-    let gate = hold(&handle);
+    let gate = block_writer(&handle);
     let frames = vec![frame(1, 4, 300)];
     assert_eq!(handle.write_here(frames.clone()), Err(frames), "the thread writes");
     gate.send(()).expect("the writer waits");
@@ -226,15 +226,15 @@ fn lone_small_submission_is_written_inline() {
     assert_eq!(names(&survivors(&recovered)), [(1, 2), (1, 3), (9, 1)]);
 }
 
-fn through_the_thread(handle: &WriterHandle, position: u64) {
-    let (answer, answers): Answers = mpsc::channel();
-    let done = move |result| answer.send(result).expect("the test waits");
+fn append_via_thread(handle: &WriterHandle, position: u64) {
+    let (result_sender, result_receiver): ResultChannel = mpsc::channel();
+    let done = move |result| result_sender.send(result).expect("the test waits");
     handle.submit(vec![frame(1, position, 300)], Box::new(done));
-    answers.recv().expect("an answer").expect("durable");
+    result_receiver.recv().expect("an answer").expect("durable");
 }
 
 /// Writes inline as soon as the writer thread is idle.
-fn here(handle: &WriterHandle, position: u64) -> Result<Vec<Location>, AppendError> {
+fn append_inline(handle: &WriterHandle, position: u64) -> Result<Vec<Location>, AppendError> {
     let mut frames = vec![frame(1, position, 300)];
     for attempt in 1..=10_000 {
         match handle.write_here(frames) {
@@ -257,10 +257,10 @@ fn failed_inline_sync_ends_the_writer() {
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
     let handle = writer.handle();
-    through_the_thread(&handle, 1);
-    here(&handle, 2).expect("durable");
+    append_via_thread(&handle, 1);
+    append_inline(&handle, 2).expect("durable");
     disk.fail_next(Operation::Sync, ".segment");
-    let result = here(&handle, 3);
+    let result = append_inline(&handle, 3);
     assert!(matches!(result, Err(AppendError::Poisoned(_))), "{result:?}");
     assert!(handle.ended().is_some());
     writer.stop().expect_err("the log had stopped");

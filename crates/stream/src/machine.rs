@@ -35,7 +35,7 @@ pub use residence::Resident;
 use residence::Residence;
 
 /// The outcome and effects of a successful command.
-type Done = (Outcome, Vec<Effect>);
+type Transition = (Outcome, Vec<Effect>);
 
 /// The metadata of all streams in one group: paths, offsets and producers, but no data.
 ///
@@ -106,7 +106,7 @@ impl Machine {
         self.totals.streams += 1;
         self.totals.sliding += u64::from(stream.slides());
         self.usages.change(&stream.path, None, Some(stream.held_bytes()));
-        self.watch(object, stream);
+        self.schedule_expiry(object, stream);
     }
 
     fn uncount(&mut self, stream: &Stream) {
@@ -144,11 +144,11 @@ impl Machine {
         }
     }
 
-    fn create(&mut self, path: &str, at: Millis, create: &Create) -> Result<Done, StreamRejection> {
+    fn create(&mut self, path: &str, at: Millis, create: &Create) -> Result<Transition, StreamRejection> {
         if let Some((_, stream)) = self.find(path, at) {
             append::check_incarnation(stream, &self.group, create.incarnation)?;
-            let whole = create.incarnation.is_some();
-            let same = stream.content_type_is(&create.content_type, whole)
+            let exact = create.incarnation.is_some();
+            let same = stream.content_type_is(&create.content_type, exact)
                 && stream.closed == create.closed
                 && stream.lifetime().map(Lifetime::expiry) == create.expiry;
             return if same {
@@ -160,14 +160,14 @@ impl Machine {
         if create.incarnation.is_some() {
             return Err(StreamRejection::IncarnationMismatch { current: None });
         }
-        let incarnation = self.unused(create.new_incarnation);
+        let incarnation = self.unused_key(create.new_incarnation);
         let object = incarnation.get();
         let mut effects = self.free_path(path, at)?;
         let length = create.body.len() as u64;
         let mut stream = Stream::new(path, incarnation, &create.content_type, self.group.events);
         (stream.next, stream.closed) = (Offset(length), create.closed);
         if let Some(expiry) = create.expiry {
-            stream.extras_mut().lifetime = Some(Lifetime::begun(expiry, at));
+            stream.extras_mut().lifetime = Some(Lifetime::starting_at(expiry, at));
         }
         let outcome = Outcome::Created(self.created(&stream));
         self.insert(object, stream);
@@ -185,14 +185,14 @@ impl Machine {
 
     /// Deletes an expired stream that the expiry sweep has not reached.
     fn free_path(&mut self, path: &str, at: Millis) -> Result<Vec<Effect>, StreamRejection> {
-        if self.absent(path) == StreamRejection::SoftDeleted {
+        if self.missing_stream_error(path) == StreamRejection::SoftDeleted {
             return Err(ForkError::PathReserved.into());
         }
         Ok(self.object_at(path).map(|expired| self.retire(expired, at)).unwrap_or_default())
     }
 
-    fn append(&mut self, path: &str, at: Millis, append: &Append) -> Result<Done, StreamRejection> {
-        let object = self.find(path, at).ok_or_else(|| self.absent(path))?.0;
+    fn append(&mut self, path: &str, at: Millis, append: &Append) -> Result<Transition, StreamRejection> {
+        let object = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?.0;
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let start = stream.next;
         let (outcome, changed) = append::append(stream, &self.group, &self.options, at, append)?;
@@ -202,19 +202,19 @@ impl Machine {
         let length = stream.next.since(start);
         let closed = stream.closed;
         self.usages.change(path, Some(0), Some(length));
-        self.note_change(object);
+        self.mark_changed(object);
         Ok((outcome, vec![Effect::Append { object, start, length, closed }]))
     }
 
-    fn delete(&mut self, path: &str, at: Millis, requested: Option<Incarnation>) -> Result<Done, StreamRejection> {
-        let (object, _) = self.checked(path, at, requested)?;
+    fn delete(&mut self, path: &str, at: Millis, requested: Option<Incarnation>) -> Result<Transition, StreamRejection> {
+        let (object, _) = self.find_checked(path, at, requested)?;
         let effects = self.retire(object, at);
         let cleanup = self.release_step(object).map(|step| Outcome::Fork(Progress::Cleanup(vec![step])));
         Ok((cleanup.unwrap_or(Outcome::Deleted), effects))
     }
 
     /// Changes every incarnation ID at once, without touching any stream. Repeating the latest nonce has no effect.
-    fn begin_history(&mut self, nonce: u64) -> Done {
+    fn begin_history(&mut self, nonce: u64) -> Transition {
         if self.group.events > 0 && self.group.nonce == nonce {
             return (Outcome::HistoryBegun, Vec::new());
         }
@@ -223,7 +223,7 @@ impl Machine {
         (Outcome::HistoryBegun, vec![Effect::HistoryBegun])
     }
 
-    fn lead(&mut self, at: Millis) -> Done {
+    fn lead(&mut self, at: Millis) -> Transition {
         if at <= self.group.lead {
             return (Outcome::Led, Vec::new());
         }
@@ -233,14 +233,14 @@ impl Machine {
 
     /// Removes a stream from every index and from the store.
     fn remove(&mut self, object: u64) -> Vec<Effect> {
-        let Some(stream) = self.take_out(object) else { return Vec::new() };
+        let Some(stream) = self.remove_from_memory(object) else { return Vec::new() };
         self.uncount(&stream);
         let name = record::name_key(&stream.path);
         self.names.remove(&(name, object));
         self.changed.extend([object, name]);
         let mut effects = vec![Effect::Removed { object }];
         for SnapshotPart { object, .. } in stream.parts() {
-            self.drop_part(object);
+            self.unregister_part(object);
             effects.push(Effect::PartRemoved { object });
         }
         self.forget_content_type(stream.content_type);
@@ -248,12 +248,12 @@ impl Machine {
     }
 
     /// Registers a part of a stream.
-    fn keep_part(&mut self, part: u64, stream: u64) {
+    fn register_part(&mut self, part: u64, stream: u64) {
         self.parts.insert(part, stream);
         self.changed.insert(part);
     }
 
-    fn drop_part(&mut self, part: u64) {
+    fn unregister_part(&mut self, part: u64) {
         self.parts.remove(&part);
         self.changed.insert(part);
     }
@@ -302,7 +302,7 @@ impl Machine {
     /// Encodes the record for a key.
     fn record(&self, key: u64) -> Option<Bytes> {
         if record::is_name(key) {
-            let objects: Vec<u64> = self.named(key).collect();
+            let objects: Vec<u64> = self.objects_named(key).collect();
             return (!objects.is_empty()).then(|| record::encode_name(&objects));
         }
         if let Some(stream) = self.streams.get(&key) {
@@ -335,7 +335,7 @@ impl Machine {
     }
 
     /// The stream objects of a name that is in memory.
-    fn named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
+    fn objects_named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
         // An open range searches the tree once.
         self.names.range((name, 0)..).take_while(move |(key, _)| *key == name).map(|(_, object)| *object)
     }
@@ -344,7 +344,7 @@ impl Machine {
     fn object_at(&self, path: &str) -> Option<u64> {
         let at_path =
             |object: &u64| self.streams.get(object).is_some_and(|stream| *stream.path == *path && stream.owns_path());
-        self.named(record::name_key(path)).find(at_path)
+        self.objects_named(record::name_key(path)).find(at_path)
     }
 
     /// The stream at a path, unless it has expired.
@@ -356,33 +356,33 @@ impl Machine {
     }
 
     /// Like [`Self::find`], with an incarnation precondition.
-    fn checked(
+    fn find_checked(
         &self,
         path: &str,
         at: Millis,
         requested: Option<Incarnation>,
     ) -> Result<(u64, Incarnation), StreamRejection> {
-        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?;
         Ok((object, append::check_incarnation(stream, &self.group, requested)?))
     }
 
     /// The error for a path at which no live stream was found.
-    fn absent(&self, path: &str) -> StreamRejection {
+    fn missing_stream_error(&self, path: &str) -> StreamRejection {
         let kept = self.object_at(path).is_some_and(|object| self.streams[&object].forks() > 0);
         if kept { StreamRejection::SoftDeleted } else { StreamRejection::StreamNotFound }
     }
 
-    /// The first unused object key from `drawn` on. Collisions are rare, but would mix two streams' data.
-    fn unused(&self, drawn: Incarnation) -> Incarnation {
-        let mut token = drawn;
-        while self.uses(token.get()) {
-            token = following(token);
+    /// The first unused object key from `candidate_key` on. Collisions are rare, but would mix two streams' data.
+    fn unused_key(&self, candidate_key: Incarnation) -> Incarnation {
+        let mut token = candidate_key;
+        while self.is_key_used(token.get()) {
+            token = next_incarnation(token);
         }
         token
     }
 
     /// Whether an object in memory has this key.
-    fn uses(&self, number: u64) -> bool {
+    fn is_key_used(&self, number: u64) -> bool {
         self.streams.contains_key(&number) || self.parts.contains_key(&number)
     }
 
@@ -414,7 +414,7 @@ impl Machine {
 }
 
 /// The next incarnation ID, wrapping around to the smallest one that is issued.
-fn following(token: Incarnation) -> Incarnation {
+fn next_incarnation(token: Incarnation) -> Incarnation {
     Incarnation::new(token.get() + 1).or_else(|| Incarnation::new(1 << 52)).unwrap_or(token)
 }
 

@@ -54,7 +54,7 @@ pub fn links(key: u64, record: &Bytes) -> Vec<u64> {
     }
 }
 
-fn begun(kind: u8) -> Writer {
+fn record_writer(kind: u8) -> Writer {
     let mut w = Writer::with_capacity(if kind == KIND_STREAM { 128 } else { 16 });
     w.u16(VERSION).u8(kind);
     w
@@ -66,7 +66,7 @@ pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
         (Some(lineage), None) => (KIND_LINKED, Some(wire::encode(&[], lineage))),
         (None, None) => (KIND_STREAM, None),
     };
-    let mut w = begun(kind);
+    let mut w = record_writer(kind);
     if let Some(prefix) = prefix {
         w.bytes(&prefix);
     }
@@ -75,13 +75,13 @@ pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
 }
 
 pub(crate) fn encode_part(stream: u64) -> Bytes {
-    let mut w = begun(KIND_PART);
+    let mut w = record_writer(KIND_PART);
     w.u64(stream);
     w.into_vec().into()
 }
 
 pub(crate) fn encode_name(objects: &[u64]) -> Bytes {
-    let mut w = begun(KIND_NAME);
+    let mut w = record_writer(KIND_NAME);
     w.u32(u32::try_from(objects.len()).expect("streams of one name are far below 2^32"));
     for object in objects {
         w.u64(*object);

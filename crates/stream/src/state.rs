@@ -146,7 +146,7 @@ pub(crate) fn slack_ms(ttl_s: u64) -> u64 {
 const SLACK_MS_MIN: u64 = 100;
 
 impl Lifetime {
-    pub fn begun(expiry: Expiry, at: Millis) -> Self {
+    pub fn starting_at(expiry: Expiry, at: Millis) -> Self {
         match expiry {
             Expiry::Sliding { ttl_s } => Self::Sliding { ttl_s, deadline: sliding_deadline(ttl_s, at) },
             Expiry::At(at) => Self::At(at),
@@ -242,11 +242,11 @@ impl Stream {
     /// Whether `requested` matches the content type, either exactly or by type and subtype.
     ///
     /// Browsers add a charset to text, so plain requests match by type and subtype. Both values are normalised.
-    pub fn content_type_is(&self, requested: &str, whole: bool) -> bool {
+    pub fn content_type_is(&self, requested: &str, exact: bool) -> bool {
         fn essence(value: &str) -> &str {
             value.split(';').next().unwrap_or_default().trim()
         }
-        *self.content_type == *requested || !whole && essence(&self.content_type) == essence(requested)
+        *self.content_type == *requested || !exact && essence(&self.content_type) == essence(requested)
     }
 
     /// The stream's incarnation in the current history. A stream not written since a history event gets a derived ID.

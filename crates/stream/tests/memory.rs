@@ -109,10 +109,10 @@ fn stream_cost_holds_for_any_path_length() {
         }
         drop(machine.take_changed());
         let each = (HELD.get() - empty) / STREAMS as i64;
-        let said = machine.resident().bytes as i64 / STREAMS as i64;
-        println!("{each} bytes a stream with a path of {length}, and {said} by its own word");
+        let reported = machine.resident().bytes as i64 / STREAMS as i64;
+        println!("{each} bytes a stream with a path of {length}, and {reported} by its own word");
         assert!(each <= 300, "{each} bytes a stream with a path of {length}");
-        assert!((each - said).abs() <= each / 4, "{each} bytes, and {said} by its own word");
+        assert!((each - reported).abs() <= each / 4, "{each} bytes, and {reported} by its own word");
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A *manifest* is a snapshot that refers to chunks. A *hold* is a stream's promise to keep data for one of its forks.
 
-use super::{Done, Machine};
+use super::{Transition, Machine};
 use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};
 use crate::effect::Effect;
 use crate::fork::{ForkId, Layer};
@@ -20,7 +20,7 @@ impl Machine {
         at: Millis,
         requested: Option<Incarnation>,
     ) -> Result<Vec<ChunkId>, StreamRejection> {
-        let (object, _) = self.checked(path, at, requested)?;
+        let (object, _) = self.find_checked(path, at, requested)?;
         Ok(self.streams[&object].chunks().map(|chunks| chunks.stored.keys().copied().collect()).unwrap_or_default())
     }
 
@@ -37,7 +37,7 @@ impl Machine {
     ) -> Result<(Option<SnapshotPart>, Layer), StreamRejection> {
         let object = match fork {
             Some(fork) => self.source_of(path, fork)?.object,
-            None => self.checked(path, at, requested)?.0,
+            None => self.find_checked(path, at, requested)?.0,
         };
         let stream = &self.streams[&object];
         let chunk = stream.chunks().and_then(|chunks| chunks.stored.get(id));
@@ -51,8 +51,8 @@ impl Machine {
         at: Millis,
         change: &Change,
         length: u64,
-    ) -> Result<Done, StreamRejection> {
-        let stream = self.checked(path, at, requested)?;
+    ) -> Result<Transition, StreamRejection> {
+        let stream = self.find_checked(path, at, requested)?;
         match change {
             Change::Put { id, object } => self.put_chunk(path, stream, (*id, *object), length),
             Change::Publish(publish) => self.publish_manifest(stream, at, publish, length),
@@ -63,10 +63,10 @@ impl Machine {
         &mut self,
         path: &str,
         (object, incarnation): (u64, Incarnation),
-        (id, drawn): (ChunkId, Incarnation),
+        (id, candidate_key): (ChunkId, Incarnation),
         length: u64,
-    ) -> Result<Done, StreamRejection> {
-        let part = self.unused(drawn);
+    ) -> Result<Transition, StreamRejection> {
+        let part = self.unused_key(candidate_key);
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let former = stream.chunks().and_then(|chunks| chunks.stored.get(&id)).copied();
         if former.is_none() && stream.chunks().is_some_and(|chunks| chunks.stored.len() >= CHUNKS_MAX) {
@@ -78,9 +78,9 @@ impl Machine {
         // A command's body has a 32-bit length.
         let chunk = Chunk { object: part.get(), length: length as u32, needed: former.and_then(|chunk| chunk.needed) };
         stream.chunks_mut().stored.insert(id, chunk);
-        self.keep_part(part.get(), object);
+        self.register_part(part.get(), object);
         self.usages.change(path, Some(former.map_or(0, |chunk| chunk.length.into())), Some(length));
-        self.note_change(object);
+        self.mark_changed(object);
         let mut effects = vec![Effect::Part { object: part.get(), length }];
         let removals = self.remove_parts(former.map(|chunk| chunk.object));
         effects.extend(removals);
@@ -93,7 +93,7 @@ impl Machine {
         at: Millis,
         publish: &Publish,
         length: u64,
-    ) -> Result<Done, StreamRejection> {
+    ) -> Result<Transition, StreamRejection> {
         let head = SnapshotHead { offset: publish.offset, digest: publish.digest };
         let published = Outcome::Published { snapshot: head, incarnation };
         let stream = &self.streams[&object];
@@ -114,8 +114,8 @@ impl Machine {
         }
         let former = stream.snapshot().into_iter().flat_map(|former| former.parts.iter());
         let former = Vec::from_iter(former.map(|part| part.object));
-        let part = SnapshotPart { object: self.unused(publish.object).get(), length };
-        self.keep_part(part.object, object);
+        let part = SnapshotPart { object: self.unused_key(publish.object).get(), length };
+        self.register_part(part.object, object);
         let updates = self.update(object, at, |stream| set_manifest(stream, head, part));
         let removals = self.remove_parts(former);
         let collected = self.collect_chunks(object, at, |chunks| chunks.advance(&publish.chunks));
@@ -147,7 +147,7 @@ impl Machine {
     fn remove_parts(&mut self, parts: impl IntoIterator<Item = u64>) -> Vec<Effect> {
         let mut effects = Vec::new();
         for object in parts {
-            self.drop_part(object);
+            self.unregister_part(object);
             effects.push(Effect::PartRemoved { object });
         }
         effects

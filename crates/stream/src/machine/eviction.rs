@@ -14,7 +14,7 @@ const NAME_PERIOD: u64 = 64;
 pub(super) struct ClockHands {
     object: u64,
     name: u64,
-    looks: u64,
+    visits: u64,
     /// Steps since the last object that did not have to wait for a checkpoint.
     blocked: u64,
 }
@@ -31,17 +31,17 @@ pub struct Swept {
 }
 
 impl Machine {
-    /// Evicts records until at most `bytes_max` remain, or `looks_max` have been examined. `let_go` reports whether the
-    /// store has a record's current version.
-    pub fn evict(&mut self, bytes_max: u64, looks_max: u64, let_go: &mut dyn FnMut(u64) -> bool) -> Swept {
+    /// Evicts records until at most `bytes_max` remain, or `visits_max` have been examined. `try_evict` reports whether
+    /// the store has a record's current version.
+    pub fn evict(&mut self, bytes_max: u64, visits_max: u64, try_evict: &mut dyn FnMut(u64) -> bool) -> Swept {
         let mut swept = Swept::default();
-        while self.resident().bytes > bytes_max && swept.looked_at < looks_max {
+        while self.resident().bytes > bytes_max && swept.looked_at < visits_max {
             swept.looked_at += 1;
-            self.hands.looks += 1;
+            self.hands.visits += 1;
             let streams = self.streams.len();
-            let evicted = if self.name_is_due(bytes_max) { self.evict_name(let_go) } else { self.evict_object(let_go) };
+            let evicted = if self.name_is_due(bytes_max) { self.evict_name(try_evict) } else { self.evict_object(try_evict) };
             if evicted {
-                self.note_partial();
+                self.mark_partial();
                 swept.records += 1;
                 swept.streams += (streams - self.streams.len()) as u64;
             }
@@ -52,35 +52,35 @@ impl Machine {
     /// Names get every other step while they use over two thirds of the budget, or while no object can be evicted.
     fn name_is_due(&self, bytes_max: u64) -> bool {
         let urgent = PAIR_BYTES * self.names.len() as u64 > bytes_max / 3 * 2 || self.hands.blocked >= NAME_PERIOD;
-        self.hands.looks.is_multiple_of(if urgent { 2 } else { NAME_PERIOD })
+        self.hands.visits.is_multiple_of(if urgent { 2 } else { NAME_PERIOD })
     }
 
-    fn evict_name(&mut self, let_go: &mut dyn FnMut(u64) -> bool) -> bool {
+    fn evict_name(&mut self, try_evict: &mut dyn FnMut(u64) -> bool) -> bool {
         let Some(&(key, _)) = self.names.range((self.hands.name, 0)..).next().or(self.names.first()) else {
             return false;
         };
         self.hands.name = key.wrapping_add(1);
-        let needed = self.changed.contains(&key) || self.named(key).any(|object| self.streams.contains_key(&object));
-        if needed || !let_go(key) {
+        let needed = self.changed.contains(&key) || self.objects_named(key).any(|object| self.streams.contains_key(&object));
+        if needed || !try_evict(key) {
             return false;
         }
         self.names.extract_if((key, 0)..=(key, u64::MAX), |_| true).for_each(drop);
         true
     }
 
-    fn evict_object(&mut self, let_go: &mut dyn FnMut(u64) -> bool) -> bool {
+    fn evict_object(&mut self, try_evict: &mut dyn FnMut(u64) -> bool) -> bool {
         self.hands.blocked += 1;
         let Some(key) = self.object_from(self.hands.object).or_else(|| self.object_from(0)) else { return false };
         self.hands.object = key + 1;
         let used = self.streams.get(&key).is_some_and(|stream| stream.residence.take_used());
-        if self.changed.contains(&key) || !(used || let_go(key)) {
+        if self.changed.contains(&key) || !(used || try_evict(key)) {
             return false;
         }
         self.hands.blocked = 0;
         if used {
             return false;
         }
-        match self.take_out(key) {
+        match self.remove_from_memory(key) {
             Some(stream) => self.forget_content_type(stream.content_type),
             None => drop(self.parts.remove(&key)),
         }

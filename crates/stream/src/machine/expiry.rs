@@ -2,7 +2,7 @@
 //!
 //! Only commands change the state. An index says which streams are due, and the leader proposes their expiry.
 
-use super::{Done, Machine};
+use super::{Transition, Machine};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, StreamRejection};
 use crate::state::{Lifetime, Stream};
@@ -36,7 +36,7 @@ impl Machine {
             let Some(&(time, object)) = self.due.first().filter(|(time, _)| *time <= at) else { break };
             self.due.remove(&(time, object));
             let Some(stream) = self.streams.get(&object) else {
-                if self.lacks(object, stored) {
+                if self.needs_load(object, stored) {
                     unseen.push((time, object));
                 }
                 continue;
@@ -79,17 +79,17 @@ impl Machine {
         stream.is_some_and(|stream| stream.slides())
     }
 
-    pub(super) fn touch(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Done, StreamRejection> {
-        let (object, _) = self.checked(path, at, Some(requested))?;
+    pub(super) fn touch(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Transition, StreamRejection> {
+        let (object, _) = self.find_checked(path, at, Some(requested))?;
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         if !stream.touch(at) {
             return Ok((Outcome::Touched, Vec::new()));
         }
-        self.note_change(object);
+        self.mark_changed(object);
         Ok((Outcome::Touched, vec![Effect::Touched { object }]))
     }
 
-    pub(super) fn expire(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Done, StreamRejection> {
+    pub(super) fn expire(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Transition, StreamRejection> {
         let object = self.object_at(path).ok_or(StreamRejection::StreamNotFound)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         crate::append::check_incarnation(stream, &self.group, Some(requested))?;
@@ -104,7 +104,7 @@ impl Machine {
     }
 
     /// Schedules the stream's next expiry check.
-    pub(super) fn watch(&mut self, object: u64, stream: &Stream) {
+    pub(super) fn schedule_expiry(&mut self, object: u64, stream: &Stream) {
         if let Some(at) = self.due_at(stream) {
             self.due.insert((at, object));
         }

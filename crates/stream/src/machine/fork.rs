@@ -4,7 +4,7 @@
 //! of each hold that it still exists, so that stale holds are released.
 
 use super::chunk::set_manifest;
-use super::{Done, Machine};
+use super::{Transition, Machine};
 use crate::append::check_incarnation;
 use crate::chunk::Chunks;
 use crate::effect::Effect;
@@ -20,7 +20,7 @@ const WAIT_MS: u64 = 20_000;
 /// Audits only find holds that a restore or a very late command left, so they back off to one a day.
 const AUDIT_MS_MAX: u64 = 86_400_000;
 
-fn then(steps: impl IntoIterator<Item = Cleanup>) -> Outcome {
+fn cleanup_outcome(steps: impl IntoIterator<Item = Cleanup>) -> Outcome {
     Outcome::Fork(Progress::Cleanup(steps.into_iter().collect()))
 }
 
@@ -48,14 +48,14 @@ impl Machine {
         layer.ok_or(StreamRejection::StreamNotFound)
     }
 
-    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Done, StreamRejection> {
+    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Transition, StreamRejection> {
         if let Step::Begin(_, request) | Step::Commit(_, request, _) | Step::CommitStaged(_, request, ..) = step
             && let Some(matched) = self.existing_fork(path, at, request)?
         {
             return Ok((matched, Vec::new()));
         }
         match step {
-            Step::Begin(drawn, request) => Ok(self.begin_fork(path, at, *drawn, request)),
+            Step::Begin(candidate_key, request) => Ok(self.begin_fork(path, at, *candidate_key, request)),
             Step::Hold { fork, offset, incarnation, content_type } => {
                 let (object, grant) = self.grant(path, at, *offset, *incarnation, content_type.as_deref())?;
                 self.hold(path, at, object, (fork, grant))
@@ -70,7 +70,7 @@ impl Machine {
                 effects.extend(self.update(object, at, |stream| stream.chunks_mut().hold(fork.clone())));
                 Ok((held, effects))
             }
-            Step::Stage(object, drawn) => self.stage_manifest(path, at, (*object, *drawn), length),
+            Step::Stage(object, candidate_key) => self.stage_manifest(path, at, (*object, *candidate_key), length),
             Step::Commit(object, request, grant) => self.commit_fork(path, at, *object, (request, grant, None), length),
             Step::CommitStaged(object, request, grant, (offset, digest)) => {
                 let head = SnapshotHead { offset: *offset, digest: *digest };
@@ -78,20 +78,20 @@ impl Machine {
             }
             Step::Resolve(object, source) => {
                 let effects = match self.phase_of(path, *object) {
-                    Some(Phase::Live | Phase::Deleted) => return Ok((then([]), Vec::new())),
+                    Some(Phase::Live | Phase::Deleted) => return Ok((cleanup_outcome([]), Vec::new())),
                     Some(Phase::Pending) => self.retire(*object, at),
                     // The record precedes the hold, so a fork without a record will never be committed.
                     Some(Phase::Dropped) | None => Vec::new(),
                 };
                 Ok((
-                    then([(source.clone(), Step::Release(ForkId { path: path.to_owned(), object: *object }))]),
+                    cleanup_outcome([(source.clone(), Step::Release(ForkId { path: path.to_owned(), object: *object }))]),
                     effects,
                 ))
             }
             Step::Release(fork) => Ok(self.release(path, at, fork)),
             Step::Forget(object) => {
                 let dropped = self.phase_of(path, *object) == Some(Phase::Dropped);
-                Ok((then([]), if dropped { self.remove(*object) } else { Vec::new() }))
+                Ok((cleanup_outcome([]), if dropped { self.remove(*object) } else { Vec::new() }))
             }
         }
     }
@@ -107,7 +107,7 @@ impl Machine {
     /// The result of a repeated request; `None` if the path is free.
     fn existing_fork(&self, path: &str, at: Millis, request: &Request) -> Result<Option<Outcome>, StreamRejection> {
         let Some((_, stream)) = self.find(path, at) else {
-            return match (self.absent(path), request.incarnation) {
+            return match (self.missing_stream_error(path), request.incarnation) {
                 (StreamRejection::SoftDeleted, _) => Err(ForkError::PathReserved.into()),
                 (_, Some(_)) => Err(StreamRejection::IncarnationMismatch { current: None }),
                 (_, None) => Ok(None),
@@ -124,8 +124,8 @@ impl Machine {
         if same { Ok(Some(Outcome::Matched(self.created(stream)))) } else { Err(StreamRejection::AlreadyExists) }
     }
 
-    fn begin_fork(&mut self, path: &str, at: Millis, drawn: Incarnation, request: &Request) -> Done {
-        let mut stream = Stream::new(path, self.unused(drawn), "", self.group.events);
+    fn begin_fork(&mut self, path: &str, at: Millis, candidate_key: Incarnation, request: &Request) -> Transition {
+        let mut stream = Stream::new(path, self.unused_key(candidate_key), "", self.group.events);
         let (object, lineage) = (stream.incarnation.get(), stream.lineage_mut());
         (lineage.phase, lineage.waiting) = (Phase::Pending, Some((at, at.plus(WAIT_MS))));
         lineage.origin = Some(Origin { source: request.source.clone(), ..Origin::default() });
@@ -141,7 +141,7 @@ impl Machine {
         expected: Option<Incarnation>,
         content_type: Option<&str>,
     ) -> Result<(u64, Grant), StreamRejection> {
-        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?;
         let incarnation = check_incarnation(stream, &self.group, expected)?;
         let grant = Grant {
             range: stream.retained..offset.unwrap_or(stream.next),
@@ -168,7 +168,7 @@ impl Machine {
         at: Millis,
         object: u64,
         (fork, grant): (&ForkId, Grant),
-    ) -> Result<Done, StreamRejection> {
+    ) -> Result<Transition, StreamRejection> {
         if self.source_of(path, fork).is_ok() {
             // A repeat must not narrow the range that was promised.
             return Err(ForkError::Aborted.into());
@@ -183,14 +183,14 @@ impl Machine {
         &mut self,
         path: &str,
         at: Millis,
-        (object, drawn): (u64, Incarnation),
+        (object, candidate_key): (u64, Incarnation),
         length: u64,
-    ) -> Result<Done, StreamRejection> {
+    ) -> Result<Transition, StreamRejection> {
         if self.phase_of(path, object) != Some(Phase::Pending) || self.streams[&object].staged().next().is_some() {
             return Err(ForkError::Aborted.into());
         }
-        let part = self.unused(drawn).get();
-        self.keep_part(part, object);
+        let part = self.unused_key(candidate_key).get();
+        self.register_part(part, object);
         let mut effects = self.update(object, at, |stream| {
             stream.extras_mut().staged.insert(part, Staged { length, at });
         });
@@ -205,7 +205,7 @@ impl Machine {
         object: u64,
         (request, grant, snapshot): (&Request, &Grant, Option<SnapshotHead>),
         length: u64,
-    ) -> Result<Done, StreamRejection> {
+    ) -> Result<Transition, StreamRejection> {
         if self.phase_of(path, object) != Some(Phase::Pending) {
             return Err(ForkError::Aborted.into());
         }
@@ -221,7 +221,7 @@ impl Machine {
         let mut fork = Stream::new(path, self.streams[&object].incarnation, &grant.content_type, self.group.events);
         (fork.retained, fork.next, fork.closed) =
             (grant.range.start, Offset(offset.0.saturating_add(length)), request.closed);
-        fork.extras_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::begun(expiry, at));
+        fork.extras_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::starting_at(expiry, at));
         let anchor = request.anchor.unwrap_or((offset, 0));
         fork.lineage_mut().origin = Some(Origin { source: request.source.clone(), offset, anchor, depth: grant.depth });
         if let Some((head, part)) = manifest {
@@ -234,7 +234,7 @@ impl Machine {
         Ok((outcome, effects))
     }
 
-    fn release(&mut self, path: &str, at: Millis, fork: &ForkId) -> Done {
+    fn release(&mut self, path: &str, at: Millis, fork: &ForkId) -> Transition {
         let (mut steps, mut effects) = (vec![(fork.path.clone(), Step::Forget(fork.object))], Vec::new());
         if let Ok(Layer { object, .. }) = self.source_of(path, fork) {
             effects = self.update(object, at, |stream| _ = stream.lineage_mut().holds.remove(fork));
@@ -244,7 +244,7 @@ impl Machine {
                 steps.extend(self.release_step(object));
             }
         }
-        (then(steps), effects)
+        (cleanup_outcome(steps), effects)
     }
 
     /// Deletes a stream, except for what its forks and its source still need.
@@ -256,7 +256,7 @@ impl Machine {
             _ => Phase::Deleted,
         };
         let parts = Vec::from_iter(stream.unshared_parts().map(|part| part.object));
-        parts.iter().for_each(|part| self.drop_part(*part));
+        parts.iter().for_each(|part| self.unregister_part(*part));
         let mut effects = self.update(object, at, |stream| {
             (stream.retained, stream.producers) = (stream.next, Default::default());
             let Extras { lineage, chunks, .. } = std::mem::take(stream.extras_mut());
@@ -270,7 +270,7 @@ impl Machine {
 
     /// Changes a stream's holds, phase or retention, with the accounting and the timer that depend on them.
     pub(super) fn update(&mut self, object: u64, at: Millis, change: impl FnOnce(&mut Stream)) -> Vec<Effect> {
-        let Some(mut stream) = self.take_out(object) else { return Vec::new() };
+        let Some(mut stream) = self.remove_from_memory(object) else { return Vec::new() };
         self.uncount(&stream);
         let before = stream.stored_from();
         change(&mut stream);

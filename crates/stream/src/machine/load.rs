@@ -68,7 +68,7 @@ impl Loading {
         }
         self.key_last = Some(key);
         if !keep {
-            self.machine.note_partial();
+            self.machine.mark_partial();
         }
         let machine = &mut self.machine;
         match Record::decode(key, record)? {

@@ -13,7 +13,7 @@ impl Machine {
     /// # Errors
     /// `StreamNotFound`.
     pub fn head(&self, path: &str, at: Millis) -> Result<Head, StreamRejection> {
-        let (_, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let (_, stream) = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?;
         let identity = stream.identity(&self.group);
         Ok(Head {
             incarnation: identity.incarnation,
@@ -39,7 +39,7 @@ impl Machine {
         incarnation: Option<Incarnation>,
         from: ReadFrom,
     ) -> Result<ReadScope, StreamRejection> {
-        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.missing_stream_error(path))?;
         let current = stream.identity(&self.group).incarnation;
         let start = match from {
             ReadFrom::Start => Offset(0),

@@ -3,7 +3,7 @@
 //! Streams, snapshot parts and names (the index from paths to streams) are loaded and evicted individually. This never
 //! affects a result: a command is applied only when its records are loaded, and only checkpointed records are evicted.
 
-use super::{Machine, following};
+use super::{Machine, next_incarnation};
 use crate::chunk::Change;
 use crate::command::{Command, Create, Operation, PublishSnapshot, SnapshotSource};
 use crate::fork::{Phase, Step};
@@ -50,7 +50,7 @@ impl Machine {
     }
 
     /// Records that some stored record is not in memory.
-    pub(super) fn note_partial(&mut self) {
+    pub(super) fn mark_partial(&mut self) {
         self.residence.partial = true;
     }
 
@@ -80,7 +80,7 @@ impl Machine {
         }
         let mut missing = self.missing_at(&command.path, stored);
         if missing.is_empty() && !matches!(command.operation, Operation::Append(_)) {
-            self.missing_beside(command, stored, &mut missing);
+            self.add_missing_dependencies(command, stored, &mut missing);
         }
         missing
     }
@@ -100,8 +100,8 @@ impl Machine {
             return Vec::new();
         }
         let name = record::name_key(path);
-        let mut named = self.named(name).peekable();
-        if named.peek().is_none() && self.lacks(name, stored) {
+        let mut named = self.objects_named(name).peekable();
+        if named.peek().is_none() && self.needs_load(name, stored) {
             return vec![name];
         }
         // Load all of them, because only the records show which one has the path.
@@ -111,19 +111,19 @@ impl Machine {
     /// Whether an object must be loaded before its bytes are read.
     #[must_use]
     pub fn misses_object(&self, object: u64, stored: &dyn Fn(u64) -> bool) -> bool {
-        self.lacks(object, stored)
+        self.needs_load(object, stored)
     }
 
     /// Adds what a command needs besides its stream: parts it may free, and any record at its random object key.
-    fn missing_beside(&self, command: &Command, stored: &dyn Fn(u64) -> bool, missing: &mut Vec<u64>) {
+    fn add_missing_dependencies(&self, command: &Command, stored: &dyn Fn(u64) -> bool, missing: &mut Vec<u64>) {
         let object = self.object_at(&command.path);
         let stream = object.and_then(|object| self.streams.get(&object)).map(Box::as_ref);
-        let over = stream.is_some_and(|stream| stream.ended(command.at, self.group.lead));
-        missing.extend(self.parts_at_risk(command, stream, over).into_iter().filter(|part| self.lacks(*part, stored)));
-        let drawn = match &command.operation {
-            Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || over => Some(*new_incarnation),
+        let expired = stream.is_some_and(|stream| stream.ended(command.at, self.group.lead));
+        missing.extend(self.freeable_parts(command, stream, expired).into_iter().filter(|part| self.needs_load(*part, stored)));
+        let candidate_key = match &command.operation {
+            Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || expired => Some(*new_incarnation),
             Operation::Fork { step, .. } => match **step {
-                Step::Begin(drawn, _) | Step::Stage(_, drawn) => Some(drawn),
+                Step::Begin(candidate_key, _) | Step::Stage(_, candidate_key) => Some(candidate_key),
                 _ => None,
             },
             Operation::Chunks { change, .. } => match &**change {
@@ -136,11 +136,11 @@ impl Machine {
             }
             _ => None,
         };
-        missing.extend(drawn.and_then(|drawn| self.missing_drawn(drawn, stored)));
+        missing.extend(candidate_key.and_then(|candidate_key| self.missing_candidate_key(candidate_key, stored)));
     }
 
-    /// The parts that a command may free. `stream` has the command's path, and `over` says that it has expired.
-    fn parts_at_risk(&self, command: &Command, stream: Option<&Stream>, over: bool) -> Vec<u64> {
+    /// The parts that a command may free. `stream` has the command's path, and `expired` says that it has expired.
+    fn freeable_parts(&self, command: &Command, stream: Option<&Stream>, expired: bool) -> Vec<u64> {
         let all =
             |stream: Option<&Stream>| stream.into_iter().flat_map(Stream::parts).map(|part| part.object).collect();
         match &command.operation {
@@ -148,13 +148,13 @@ impl Machine {
             | Operation::Expire { .. }
             | Operation::DiscardParts { .. }
             | Operation::PublishSnapshot(_) => all(stream),
-            Operation::Create(_) if over => all(stream),
+            Operation::Create(_) if expired => all(stream),
             Operation::Fork { step, .. } => match **step {
                 Step::Release(_) => all(stream),
                 Step::Resolve(object, _) => {
                     all(self.streams.get(&object).map(Box::as_ref).filter(|fork| fork.phase() == Phase::Pending))
                 }
-                _ => all(stream.filter(|_| over)),
+                _ => all(stream.filter(|_| expired)),
             },
             Operation::Chunks { change, .. } => match &**change {
                 Change::Put { id, .. } => {
@@ -167,18 +167,18 @@ impl Machine {
         }
     }
 
-    /// The first key from the random key `drawn` on that is unused in memory, if the store may have a record under it.
-    fn missing_drawn(&self, drawn: Incarnation, stored: &dyn Fn(u64) -> bool) -> Option<u64> {
-        let mut token = drawn;
-        while self.uses(token.get()) {
-            token = following(token);
+    /// The first key from `candidate_key` on that is unused in memory, if the store may have a record under it.
+    fn missing_candidate_key(&self, candidate_key: Incarnation, stored: &dyn Fn(u64) -> bool) -> Option<u64> {
+        let mut token = candidate_key;
+        while self.is_key_used(token.get()) {
+            token = next_incarnation(token);
         }
-        self.lacks(token.get(), stored).then(|| token.get())
+        self.needs_load(token.get(), stored).then(|| token.get())
     }
 
     /// Whether a key is stored but unknown in memory.
-    pub(super) fn lacks(&self, key: u64, stored: &dyn Fn(u64) -> bool) -> bool {
-        let known = self.uses(key) || self.changed.contains(&key) || self.named(key).next().is_some();
+    pub(super) fn needs_load(&self, key: u64, stored: &dyn Fn(u64) -> bool) -> bool {
+        let known = self.is_key_used(key) || self.changed.contains(&key) || self.objects_named(key).next().is_some();
         !known && stored(key)
     }
 
@@ -186,7 +186,7 @@ impl Machine {
     /// # Errors
     /// The record does not decode, or its history is newer than the group's.
     pub fn admit(&mut self, key: u64, record: Bytes) -> Result<(), DecodeError> {
-        if self.changed.contains(&key) || self.uses(key) {
+        if self.changed.contains(&key) || self.is_key_used(key) {
             return Ok(());
         }
         match Record::decode(key, record)? {
@@ -210,14 +210,14 @@ impl Machine {
     }
 
     /// Takes a stream out of memory, and leaves its content type to the caller.
-    pub(super) fn take_out(&mut self, object: u64) -> Option<Box<Stream>> {
+    pub(super) fn remove_from_memory(&mut self, object: u64) -> Option<Box<Stream>> {
         let stream = self.streams.remove(&object)?;
         self.residence.stream_bytes -= u64::from(stream.residence.bytes());
         Some(stream)
     }
 
     /// Marks a stream as changed, and updates its memory accounting.
-    pub(super) fn note_change(&mut self, object: u64) {
+    pub(super) fn mark_changed(&mut self, object: u64) {
         self.changed.insert(object);
         if let Some(stream) = self.streams.get(&object) {
             let (before, after) = (stream.residence.bytes(), stream.memory_bytes());

@@ -3,7 +3,7 @@
 //! A client sends a snapshot in one body, or first uploads (*stages*) it in parts. *Retention* discards the stream's
 //! bytes below an offset, which must not be past the latest snapshot.
 
-use super::{Done, Machine};
+use super::{Transition, Machine};
 use crate::chunk::Chunks;
 use crate::command::{PublishSnapshot, SnapshotSource};
 use crate::effect::Effect;
@@ -19,11 +19,11 @@ impl Machine {
         path: &str,
         at: Millis,
         requested: Option<Incarnation>,
-        drawn: Incarnation,
+        candidate_key: Incarnation,
         length: u64,
-    ) -> Result<Done, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
-        let part = self.unused(drawn);
+    ) -> Result<Transition, StreamRejection> {
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
+        let part = self.unused_key(candidate_key);
         let options = self.options;
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let (count, bytes) = stream.staged().fold((0, 0), |(n, bytes), (_, staged)| (n + 1, bytes + staged.length));
@@ -39,9 +39,9 @@ impl Machine {
         if count == 0 {
             self.due.insert((at.plus(options.staged_ms_max), object));
         }
-        self.keep_part(part.get(), object);
+        self.register_part(part.get(), object);
         self.usages.change(path, Some(0), Some(length));
-        self.note_change(object);
+        self.mark_changed(object);
         Ok((Outcome::PartStaged { part, incarnation }, vec![Effect::Part { object: part.get(), length }]))
     }
 
@@ -50,8 +50,8 @@ impl Machine {
         path: &str,
         at: Millis,
         requested: Option<Incarnation>,
-    ) -> Result<Done, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
+    ) -> Result<Transition, StreamRejection> {
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
         let parts = self.streams.get(&object).map(|stream| stream.staged().map(|(part, _)| part).collect());
         let mut effects = self.unstage(object, parts.unwrap_or_default());
         effects.extend(self.collect_chunks(object, at, Chunks::discard_unlisted));
@@ -69,8 +69,8 @@ impl Machine {
         if !active(Bug::MiscountParts) {
             self.usages.change(&stream.path, Some(freed), Some(0));
         }
-        self.note_change(object);
-        parts.iter().for_each(|part| self.drop_part(*part));
+        self.mark_changed(object);
+        parts.iter().for_each(|part| self.unregister_part(*part));
         parts.into_iter().map(|object| Effect::PartRemoved { object }).collect()
     }
 
@@ -87,7 +87,7 @@ impl Machine {
         requested: Option<Incarnation>,
         named: SnapshotHead,
     ) -> Result<Option<Outcome>, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let latest = stream.snapshot().map(|snapshot| snapshot.head);
         if latest == Some(named) {
@@ -116,7 +116,7 @@ impl Machine {
         requested: Option<Incarnation>,
         parts: &[Incarnation],
     ) -> Result<Vec<SnapshotPart>, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         self.named_parts(stream, incarnation, parts)
     }
@@ -148,12 +148,12 @@ impl Machine {
         path: &str,
         at: Millis,
         publish: &PublishSnapshot,
-    ) -> Result<Done, StreamRejection> {
+    ) -> Result<Transition, StreamRejection> {
         let head = SnapshotHead { offset: publish.offset, digest: publish.digest };
         if let Some(known) = self.check_publish(path, at, publish.incarnation, head)? {
             return Ok((known, Vec::new()));
         }
-        let (object, incarnation) = self.checked(path, at, publish.incarnation)?;
+        let (object, incarnation) = self.find_checked(path, at, publish.incarnation)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let before = stream.held_bytes();
         if let SnapshotSource::Body { body, .. } = &publish.source
@@ -164,7 +164,7 @@ impl Machine {
         let (parts, mut effects, made) = match &publish.source {
             SnapshotSource::Parts(parts) => (self.named_parts(stream, incarnation, parts)?, Vec::new(), None),
             SnapshotSource::Body { part, body } => {
-                let part = SnapshotPart { object: self.unused(*part).get(), length: body.len() as u64 };
+                let part = SnapshotPart { object: self.unused_key(*part).get(), length: body.len() as u64 };
                 let effect = Effect::Part { object: part.object, length: part.length };
                 (vec![part], vec![effect], Some(part.object))
             }
@@ -181,12 +181,12 @@ impl Machine {
         let former = extras.snapshot.replace(Snapshot { head, content_type, parts: parts.into() });
         let after = stream.held_bytes();
         self.usages.change(path, Some(before), Some(after));
-        self.note_change(object);
+        self.mark_changed(object);
         if let Some(part) = made {
-            self.keep_part(part, object);
+            self.register_part(part, object);
         }
         for SnapshotPart { object, .. } in former.iter().flat_map(|snapshot| snapshot.parts.iter()) {
-            self.drop_part(*object);
+            self.unregister_part(*object);
             effects.push(Effect::PartRemoved { object: *object });
         }
         effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&[])));
@@ -200,8 +200,8 @@ impl Machine {
         at: Millis,
         requested: Option<Incarnation>,
         offset: Offset,
-    ) -> Result<Done, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
+    ) -> Result<Transition, StreamRejection> {
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         let before = stream.retained;
         if offset <= before {
@@ -224,7 +224,7 @@ impl Machine {
         requested: Option<Incarnation>,
         offset: Offset,
     ) -> Result<SnapshotScope, StreamRejection> {
-        let (object, incarnation) = self.checked(path, at, requested)?;
+        let (object, incarnation) = self.find_checked(path, at, requested)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         let snapshot = stream.snapshot().filter(|snapshot| snapshot.head.offset == offset);
         let snapshot = snapshot.ok_or(StreamRejection::SnapshotNotFound { incarnation })?;

@@ -17,7 +17,7 @@ const PRODUCERS_MAX: usize = 2;
 
 /// An accepted keyed write.
 #[derive(Debug, Clone)]
-struct Taken {
+struct AcceptedWrite {
     key: ProducerKey,
     receipt: Receipt,
     at: Millis,
@@ -33,7 +33,7 @@ struct ModelStream {
     closed: bool,
     stream_seq: Option<String>,
     floor: Option<u64>,
-    taken: Vec<Taken>,
+    accepted: Vec<AcceptedWrite>,
 }
 
 #[derive(Default)]
@@ -41,9 +41,9 @@ struct Model {
     streams: BTreeMap<String, ModelStream>,
 }
 
-fn same_type(stored: &str, requested: &str, whole: bool) -> bool {
+fn same_type(stored: &str, requested: &str, exact: bool) -> bool {
     let essence = |t: &str| t.split("; ").next().map(str::to_owned);
-    if whole { stored == requested } else { essence(stored) == essence(requested) }
+    if exact { stored == requested } else { essence(stored) == essence(requested) }
 }
 
 impl Model {
@@ -75,7 +75,7 @@ impl Model {
                     closed: create.closed,
                     stream_seq: None,
                     floor: None,
-                    taken: Vec::new(),
+                    accepted: Vec::new(),
                 };
                 let outcome = Outcome::Created(stream.created());
                 self.streams.insert(command.path.clone(), stream);
@@ -112,17 +112,17 @@ impl ModelStream {
 
     fn append(&mut self, append: &Append, at: Millis) -> Result<Outcome, StreamRejection> {
         // A rejection changes nothing, so work on copies and commit them at the end.
-        let (mut floor, mut taken) = (self.floor, self.taken.clone());
+        let (mut floor, mut accepted) = (self.floor, self.accepted.clone());
         let mut closes = None;
         let mut newcomer = false;
         if let Some(key) = &append.producer {
-            newcomer = !taken.iter().any(|t| t.key.id == key.id);
-            let last = taken.iter().rfind(|t| t.key.id == key.id).cloned();
+            newcomer = !accepted.iter().any(|t| t.key.id == key.id);
+            let last = accepted.iter().rfind(|t| t.key.id == key.id).cloned();
             if let Some(last) = last.filter(|last| at.since(last.at) >= WEEK_MS) {
                 floor = floor.max(Some(last.key.epoch));
-                taken.retain(|t| t.key.id != key.id);
+                accepted.retain(|t| t.key.id != key.id);
             }
-            if let Some(known) = self.key_table(key, append.incarnation.is_some(), floor, &taken, &mut closes)? {
+            if let Some(known) = self.key_table(key, append.incarnation.is_some(), floor, &accepted, &mut closes)? {
                 return Ok(known);
             }
         }
@@ -133,14 +133,14 @@ impl ModelStream {
         let below_floor = append.incarnation.is_none()
             && append.producer.as_ref().is_some_and(|key| floor.is_some_and(|floor| key.epoch <= floor));
         if newcomer {
-            (floor, taken) = evict_producer(floor, taken, at)?;
+            (floor, accepted) = evict_producer(floor, accepted, at)?;
         }
         self.content(append)?;
         let start = self.end();
         self.bytes.extend_from_slice(&append.body);
         self.closed |= append.close;
         self.stream_seq = append.stream_seq.clone().or(self.stream_seq.take());
-        (self.floor, self.taken) = (floor, taken);
+        (self.floor, self.accepted) = (floor, accepted);
         let Some(key) = append.producer.clone() else { return Ok(self.appended(start)) };
         let receipt = Receipt {
             epoch: key.epoch,
@@ -152,9 +152,9 @@ impl ModelStream {
             closed_stream: append.close,
             had_body: !append.body.is_empty(),
         };
-        let of_producer = self.taken.iter().rfind(|t| t.key.id == key.id);
+        let of_producer = self.accepted.iter().rfind(|t| t.key.id == key.id);
         let at = of_producer.map_or(at, |t| t.at.max(at));
-        self.taken.push(Taken { key, receipt: receipt.clone(), at, below_floor });
+        self.accepted.push(AcceptedWrite { key, receipt: receipt.clone(), at, below_floor });
         Ok(Outcome::Applied(receipt))
     }
 
@@ -168,11 +168,11 @@ impl ModelStream {
         key: &ProducerKey,
         conditional: bool,
         floor: Option<u64>,
-        taken: &[Taken],
+        accepted: &[AcceptedWrite],
         closes: &mut Option<ClosedEpoch>,
     ) -> Result<Option<Outcome>, StreamRejection> {
-        let mine: Vec<&Taken> = taken.iter().filter(|t| t.key.id == key.id).collect();
-        let Some(newest) = mine.last() else {
+        let producer_writes: Vec<&AcceptedWrite> = accepted.iter().filter(|t| t.key.id == key.id).collect();
+        let Some(newest) = producer_writes.last() else {
             return match floor {
                 Some(floor) if conditional && key.epoch <= floor => Err(StreamRejection::ProducerExpired { floor }),
                 _ if key.seq == 0 => Ok(None),
@@ -181,11 +181,11 @@ impl ModelStream {
         };
         let current = newest.key.epoch;
         // The record stays below the floor as long as every write since its first was.
-        let forbids = floor.filter(|_| conditional && self.opened_below_floor(&mine));
+        let forbids = floor.filter(|_| conditional && self.opened_below_floor(&producer_writes));
         if let Some(floor) = forbids.filter(|floor| key.seq != 0 || key.epoch <= current.max(*floor)) {
             return Err(StreamRejection::ProducerExpired { floor });
         }
-        let claim = mine.iter().rfind(|t| t.key.seq == 0).expect("a producer begins with a claim");
+        let claim = producer_writes.iter().rfind(|t| t.key.seq == 0).expect("a producer begins with a claim");
         let ended = claim.receipt.closed_epoch;
         if key.epoch < current {
             return Err(match ended.filter(|ended| ended.epoch == key.epoch) {
@@ -204,7 +204,7 @@ impl ModelStream {
         if is_newest {
             return Ok(Some(Outcome::Repeated(newest.receipt.clone())));
         }
-        if mine.iter().any(|t| (t.key.epoch, t.key.seq) == (key.epoch, key.seq)) {
+        if producer_writes.iter().any(|t| (t.key.epoch, t.key.seq) == (key.epoch, key.seq)) {
             let (epoch, seq, closed) = (current, newest.key.seq, ended.filter(|_| key.seq == 0));
             return Ok(Some(Outcome::Evicted { epoch, seq, incarnation: self.incarnation, closed }));
         }
@@ -214,8 +214,8 @@ impl ModelStream {
         }
     }
 
-    fn opened_below_floor(&self, mine: &[&Taken]) -> bool {
-        mine.first().is_some_and(|first| first.below_floor) && mine.iter().all(|t| t.below_floor)
+    fn opened_below_floor(&self, producer_writes: &[&AcceptedWrite]) -> bool {
+        producer_writes.first().is_some_and(|first| first.below_floor) && producer_writes.iter().all(|t| t.below_floor)
     }
 
     fn content(&self, append: &Append) -> Result<(), StreamRejection> {
@@ -245,18 +245,18 @@ impl ModelStream {
 /// Evicts producers idle for an hour if a new one finds the stream full.
 fn evict_producer(
     floor: Option<u64>,
-    taken: Vec<Taken>,
+    accepted: Vec<AcceptedWrite>,
     at: Millis,
-) -> Result<(Option<u64>, Vec<Taken>), StreamRejection> {
-    let newest: BTreeMap<String, Taken> = taken.iter().map(|t| (t.key.id.clone(), t.clone())).collect();
+) -> Result<(Option<u64>, Vec<AcceptedWrite>), StreamRejection> {
+    let newest: BTreeMap<String, AcceptedWrite> = accepted.iter().map(|t| (t.key.id.clone(), t.clone())).collect();
     if newest.len() < PRODUCERS_MAX {
-        return Ok((floor, taken));
+        return Ok((floor, accepted));
     }
     let idle = |id: &str| newest.get(id).is_some_and(|t| at.since(t.at) >= HOUR_MS);
     let highest = newest.values().filter(|t| idle(&t.key.id)).map(|t| t.key.epoch).max();
     match highest {
         None => Err(StreamRejection::ProducerLimit),
-        Some(_) => Ok((floor.max(highest), taken.into_iter().filter(|t| !idle(&t.key.id)).collect())),
+        Some(_) => Ok((floor.max(highest), accepted.into_iter().filter(|t| !idle(&t.key.id)).collect())),
     }
 }
 
@@ -375,13 +375,13 @@ pub fn machine_after(commands: &[Command]) -> Machine {
 }
 
 /// Applies effects as a store would.
-fn keep(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effects: &[Effect]) {
+fn apply_effects(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effects: &[Effect]) {
     for effect in effects {
-        keep_one(bytes, command, *effect);
+        apply_effect(bytes, command, *effect);
     }
 }
 
-fn keep_one(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effect: Effect) {
+fn apply_effect(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effect: Effect) {
     match effect {
         Effect::Created { object, length } => {
             assert_eq!(command.body().len() as u64, length);
@@ -431,7 +431,7 @@ proptest! {
             if applied.effects.is_empty() {
                 prop_assert_eq!(before.fingerprint(), machine.fingerprint(), "{:?} changed the state without an effect", command);
             }
-            keep(&mut bytes, &command, &applied.effects);
+            apply_effects(&mut bytes, &command, &applied.effects);
         }
         for (path, stream) in &model.streams {
             let head = machine.head(path, Millis(0));

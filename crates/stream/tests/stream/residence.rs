@@ -12,7 +12,7 @@ const NUMBERS: u64 = 6;
 const PATHS: [&str; 6] = ["a", "b", "bucket/a", "bucket/b", "bucket/c", "other/a"];
 
 /// A machine whose store index has false positives.
-struct Partial {
+struct EvictingMachine {
     machine: Machine,
     stored: BTreeMap<u64, Bytes>,
     /// Keys that the index reported but the store did not have.
@@ -20,7 +20,7 @@ struct Partial {
     loads: u64,
 }
 
-impl Partial {
+impl EvictingMachine {
     fn new() -> Self {
         Self { machine: Machine::new(options()), stored: BTreeMap::new(), absent: BTreeSet::new(), loads: 0 }
     }
@@ -48,8 +48,8 @@ impl Partial {
     fn ready(&mut self, missing: impl Fn(&Machine, &dyn Fn(u64) -> bool) -> Vec<u64>) {
         loop {
             let (stored, absent) = (&self.stored, &self.absent);
-            let says = |key: u64| (stored.contains_key(&key) || key.is_multiple_of(5)) && !absent.contains(&key);
-            let keys = missing(&self.machine, &says);
+            let may_be_stored = |key: u64| (stored.contains_key(&key) || key.is_multiple_of(5)) && !absent.contains(&key);
+            let keys = missing(&self.machine, &may_be_stored);
             if keys.is_empty() {
                 return;
             }
@@ -223,7 +223,7 @@ proptest! {
     #[test]
     fn eviction_changes_no_result(steps in steps(100)) {
         let mut whole = Machine::new(options());
-        let mut partial = Partial::new();
+        let mut partial = EvictingMachine::new();
         let mut at = Millis(0);
         for step in steps {
             match step {
@@ -272,7 +272,7 @@ fn create(path: &str, n: u64) -> Command {
 /// A stream in use outlives unused ones, however often eviction runs.
 #[test]
 fn stream_in_use_stays_in_memory() {
-    let mut partial = Partial::new();
+    let mut partial = EvictingMachine::new();
     for n in 0..100 {
         assert!(partial.apply(&create(&format!("bucket/{n}"), n)).result.is_ok());
     }
@@ -294,7 +294,7 @@ fn stream_in_use_stays_in_memory() {
 
 #[test]
 fn names_outlive_streams_but_yield_to_the_working_set() {
-    let mut partial = Partial::new();
+    let mut partial = EvictingMachine::new();
     for n in 0..1_000 {
         assert!(partial.apply(&create(&format!("bucket/{n}"), n)).result.is_ok());
     }
@@ -320,7 +320,7 @@ fn names_outlive_streams_but_yield_to_the_working_set() {
 /// A record with unsaved changes is neither evicted nor overwritten by its stored version.
 #[test]
 fn dirty_records_are_not_evicted() {
-    let mut partial = Partial::new();
+    let mut partial = EvictingMachine::new();
     assert!(partial.apply(&create("a", 1)).result.is_ok());
     partial.checkpoint();
     let before = partial.stored.clone();

@@ -45,7 +45,7 @@ fn name(token: Incarnation) -> String {
     }
 }
 
-fn named(text: &str) -> Incarnation {
+fn parse_incarnation(text: &str) -> Incarnation {
     let small = text.strip_prefix('t').map(|n| token(n.parse().expect("a number")));
     small.or_else(|| Incarnation::parse(text)).expect("a token is tN or a number")
 }
@@ -119,11 +119,11 @@ impl Session {
 
     /// Expires every stream that is due.
     fn sweep(&mut self) -> String {
-        let mut said = Vec::new();
+        let mut reports = Vec::new();
         for Due { path, incarnation } in self.machine.take_due(self.at, 100, &|_| false, &mut Vec::new()) {
-            said.push(format!("{path} {}", self.apply(&path, Operation::Expire { incarnation })));
+            reports.push(format!("{path} {}", self.apply(&path, Operation::Expire { incarnation })));
         }
-        if said.is_empty() { "nothing due".to_owned() } else { said.join(", ") }
+        if reports.is_empty() { "nothing due".to_owned() } else { reports.join(", ") }
     }
 
     fn usage(&self, bucket: &str) -> String {
@@ -191,7 +191,7 @@ impl Session {
             "publish" => {
                 let digest = Digest::of(arguments.get("digest").unwrap_or("snapshot").as_bytes());
                 let source = match arguments.get("parts") {
-                    Some(parts) => SnapshotSource::Parts(parts.split(',').map(named).collect()),
+                    Some(parts) => SnapshotSource::Parts(parts.split(',').map(parse_incarnation).collect()),
                     None => SnapshotSource::Body { part: arguments.token("part").expect("or a part"), body },
                 };
                 Operation::PublishSnapshot(PublishSnapshot {
@@ -264,7 +264,7 @@ impl<'a> Arguments<'a> {
     }
 
     fn token(&self, name: &str) -> Option<Incarnation> {
-        self.get(name).map(named)
+        self.get(name).map(parse_incarnation)
     }
 
     fn key(&self, body: &Bytes) -> Option<ProducerKey> {

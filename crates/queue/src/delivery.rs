@@ -50,7 +50,7 @@ impl Lease {
 pub(crate) type Rank = (Reverse<u8>, u64);
 
 /// A time and a message ID.
-type Timed = BTreeSet<(u64, u64)>;
+type IdsByTime = BTreeSet<(u64, u64)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryIndex {
@@ -59,21 +59,21 @@ pub(crate) struct DeliveryIndex {
     /// Deliverable messages: in order, in order within their group, and by the start of their retention.
     pub ready: BTreeSet<Rank>,
     pub ready_by_group: BTreeSet<(Box<str>, Rank)>,
-    pub ready_by_age: Timed,
+    pub ready_by_age: IdsByTime,
     /// Due messages that wait for an earlier one of their ordered group, by the time they became due.
-    pub blocked: Timed,
+    pub blocked: IdsByTime,
     /// Dead messages, by the start of their retention.
-    pub dead_by_age: Timed,
+    pub dead_by_age: IdsByTime,
     /// Deliverable and blocked messages, by the end of their time to live.
-    pub by_ttl: Timed,
+    pub by_ttl: IdsByTime,
     /// Messages stored as a `Detail` that are not due yet, by their due time.
-    pub delayed: Timed,
+    pub delayed: IdsByTime,
     pub delayed_chunks: DelayedChunks,
     pub leases: BTreeMap<u64, Lease>,
     /// The number of leases for which `Hold::counts_as_leased` is true.
     pub leased: usize,
     /// The unexpired leases, by their monotonic end.
-    pub deadlines: Timed,
+    pub deadlines: IdsByTime,
     /// How many messages of each ordered group are leased.
     pub leased_by_group: BTreeMap<Box<str>, usize>,
     /// Attempts that are not yet in the log, by message.

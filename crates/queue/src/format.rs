@@ -54,15 +54,15 @@ thread_local! {
 
 /// Runs an encoder or a decoder that leaves out the fields of version 2.
 pub(crate) fn with_version_1<R>(run: impl FnOnce() -> R) -> R {
-    struct Restore(bool);
+    struct VersionGuard(bool);
 
-    impl Drop for Restore {
+    impl Drop for VersionGuard {
         fn drop(&mut self) {
             IN_VERSION_1.set(self.0);
         }
     }
 
-    let _restore = Restore(IN_VERSION_1.replace(true));
+    let _restore = VersionGuard(IN_VERSION_1.replace(true));
     run()
 }
 

@@ -81,7 +81,7 @@ pub(super) struct Session {
     cursors: Cursors,
     unconfirmed: Option<Unconfirmed>,
     /// Monotonic time of the mover's last request.
-    heard_at: u64,
+    last_request_at: u64,
 }
 
 impl Session {
@@ -133,7 +133,7 @@ impl PageBuilder {
     }
 }
 
-fn ended() -> Error {
+fn attempt_ended_error() -> Error {
     conflict("this attempt to copy the queue has ended")
 }
 
@@ -191,7 +191,7 @@ impl Machine {
             }
             ExportStep::Switch(attempt) => {
                 if self.session(attempt)?.phase != Phase::Complete {
-                    return Err(ended());
+                    return Err(attempt_ended_error());
                 }
                 Ok(Handled::Propose(self.record("", Operation::Switch(attempt))))
             }
@@ -210,11 +210,11 @@ impl Machine {
 
     /// The session of an attempt that still takes requests.
     fn session(&mut self, attempt: Attempt) -> Result<&mut Session, Error> {
-        let session = self.exports.get_mut(&attempt.task).ok_or_else(ended)?;
+        let session = self.exports.get_mut(&attempt.task).ok_or_else(attempt_ended_error)?;
         if session.attempt != attempt || session.phase == Phase::Switching {
-            return Err(ended());
+            return Err(attempt_ended_error());
         }
-        session.heard_at = self.monotonic;
+        session.last_request_at = self.monotonic;
         Ok(session)
     }
 
@@ -223,7 +223,7 @@ impl Machine {
         let is_switching = self.exports.get(&task).is_some_and(|session| session.phase == Phase::Switching);
         let queues = self.moving_queues(task);
         if !is_running || is_switching || queues.is_empty() {
-            return Err(ended());
+            return Err(attempt_ended_error());
         }
         self.attempts_started += 1;
         let attempt = Attempt { spool, task, epoch: self.epoch, number: self.attempts_started };
@@ -244,7 +244,7 @@ impl Machine {
             copied: BTreeMap::new(),
             cursors: Cursors::default(),
             unconfirmed: None,
-            heard_at: self.monotonic,
+            last_request_at: self.monotonic,
         };
         self.exports.insert(task, session);
         Ok(reply(ReplyKind::Manifest(attempt, manifest)))
@@ -252,7 +252,7 @@ impl Machine {
 
     fn read_page(&self, session: &mut Session, translation: &Translation, number: u64) -> Result<Handled, Error> {
         if self.meta.last_id + MESSAGES_MAX as u64 >= session.ids_end {
-            return Err(ended());
+            return Err(attempt_ended_error());
         }
         session.prepare_for(number);
         let mut builder = PageBuilder::default();
@@ -416,7 +416,7 @@ impl Machine {
         let now = self.monotonic;
         self.exports.retain(|_, session| {
             let may_end = matches!(session.phase, Phase::Frozen | Phase::Complete);
-            !may_end || now < session.heard_at + FROZEN_IDLE_MS
+            !may_end || now < session.last_request_at + FROZEN_IDLE_MS
         });
     }
 }

@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// Resolves the queue name in a request's field. The queue must be in this spool and not moving away.
-    pub(super) fn staying_queue(&self, field: &str, name: &str) -> Result<u64, Error> {
+    pub(super) fn resolve_local_queue(&self, field: &str, name: &str) -> Result<u64, Error> {
         match self.writable(name) {
             Ok(number) if self.check_not_moving(number).is_ok() => Ok(number),
             _ => Err(Error::OtherSpool(field.to_owned())),
@@ -99,13 +99,13 @@ impl Machine {
             if target == name {
                 return Err(invalid("deadLetter", "must not lead back to this queue"));
             }
-            let number = self.staying_queue("deadLetter", target)?;
+            let number = self.resolve_local_queue("deadLetter", target)?;
             next = &self.queues[&number].stored.settings.dead_letter;
         }
         Ok(())
     }
 
-    fn described(&self, number: u64, created: bool) -> Response {
+    fn description_response(&self, number: u64, created: bool) -> Response {
         Response::Queue(Box::new(self.describe(number)), created)
     }
 
@@ -126,7 +126,7 @@ impl Machine {
                 self.check_not_moving(number)?;
             }
             if !queue.is_staged() && queue.stored.settings.same_native_settings(&settings) {
-                return Ok(self.described(number, false));
+                return Ok(self.description_response(number, false));
             }
             let is_orphan = queue.stored.messages == 0 && self.meta.time >= queue.stored.created + ORPHAN_MS;
             if !unlisted || !(is_orphan || queue.is_staged()) {
@@ -135,7 +135,7 @@ impl Machine {
             self.delete(number);
         }
         let number = self.create(Stored { name, settings, created: self.meta.time, ..Stored::default() });
-        Ok(self.described(number, true))
+        Ok(self.description_response(number, true))
     }
 
     pub(super) fn create(&mut self, stored: Stored) -> u64 {
@@ -162,7 +162,7 @@ impl Machine {
         let stored = &mut self.edit(number).stored;
         stored.settings = settings;
         stored.modified = now;
-        Ok(self.described(number, false))
+        Ok(self.description_response(number, false))
     }
 
     fn set_paused(&mut self, number: u64, paused: bool) -> Response {
@@ -172,7 +172,7 @@ impl Machine {
             stored.resumed_at = now;
         }
         stored.paused = paused;
-        self.described(number, false)
+        self.description_response(number, false)
     }
 
     fn tag(&mut self, number: u64, changes: BTreeMap<String, Option<String>>) -> Result<Response, Error> {

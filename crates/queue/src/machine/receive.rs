@@ -2,7 +2,7 @@
 //! time. Only the primary has leases; nothing here is logged.
 
 use super::Machine;
-use super::tokens::Delivered;
+use super::tokens::DeliveryId;
 use crate::api::{Delivery, Receive};
 use crate::chunk::Detail;
 use crate::delivery::{Hold, Lease};
@@ -52,16 +52,16 @@ impl Machine {
         let mut deliveries = Vec::new();
         let mut delivered = Vec::new();
         let mut response_bytes = 0;
-        let mut follower = None;
+        let mut next_in_group = None;
         while deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES {
-            let Some((id, detail)) = follower.take().or_else(|| self.take_next(number, &receive.groups)) else { break };
+            let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else { break };
             let lease = self.lease(id, &detail, end);
             let delivery = self.leased(number, lease).expect("it was leased just now");
             response_bytes += delivery.stored_bytes();
             deliveries.push(delivery);
             delivered.push(lease);
             if receive.sqs {
-                follower = self.follower(id, &detail);
+                next_in_group = self.next_in_group(id, &detail);
             }
         }
         if let Some(receive_id) = receive.receive_id.as_ref().filter(|_| !delivered.is_empty()) {
@@ -97,7 +97,7 @@ impl Machine {
     }
 
     /// The next message of an ordered group, if only the earlier messages of that group keep it from being delivered.
-    fn follower(&self, id: u64, detail: &Detail) -> Option<(u64, Detail)> {
+    fn next_in_group(&self, id: u64, detail: &Detail) -> Option<(u64, Detail)> {
         let queue = &self.queues[&detail.queue];
         let next = queue.members(queue.ordered_group(detail)?, id + 1).next()?;
         let detail = self.chunks.detail(next)?;
@@ -105,7 +105,7 @@ impl Machine {
         (is_due && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
-    fn lease(&mut self, id: u64, detail: &Detail, end: u64) -> Delivered {
+    fn lease(&mut self, id: u64, detail: &Detail, end: u64) -> DeliveryId {
         let delivery = self.tokens.next_delivery();
         let now = self.now;
         let queue = self.volatile(detail.queue).0;
@@ -121,7 +121,7 @@ impl Machine {
     }
 
     /// A message with its token, if this delivery's lease still runs.
-    fn leased(&self, number: u64, (id, delivery): Delivered) -> Option<Delivery> {
+    fn leased(&self, number: u64, (id, delivery): DeliveryId) -> Option<Delivery> {
         let lease = self.queues[&number].delivery.leases.get(&id).filter(|lease| lease.delivery == delivery)?;
         let Hold::Until(end) = lease.hold else { return None };
         let token = self.tokens.sign(number, (id, delivery));

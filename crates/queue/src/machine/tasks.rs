@@ -45,7 +45,7 @@ impl Machine {
         let mut moving = BTreeSet::new();
         if let TaskKind::Redrive { to, max, ids, .. } = &mut kind {
             if let Some(to) = to {
-                self.staying_queue("to", to)?;
+                self.resolve_local_queue("to", to)?;
             }
             for id in ids.iter_mut() {
                 *id = self.find_dead_letter(number, *id)?;

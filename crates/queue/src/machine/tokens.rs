@@ -11,7 +11,7 @@ const VOID_MAX: usize = 200_000;
 const RECEIVES_MAX: usize = 20_000;
 
 /// A message ID and the number of one of its deliveries.
-pub(super) type Delivered = (u64, u64);
+pub(super) type DeliveryId = (u64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
@@ -21,9 +21,9 @@ pub(super) struct Tokens {
     /// Deliveries up to here may have been forgotten from `void`.
     forgotten: u64,
     /// For each queue that moved here, the tokens that the other spool had issued.
-    adopted: BTreeMap<u64, BTreeMap<String, Delivered>>,
+    adopted: BTreeMap<u64, BTreeMap<String, DeliveryId>>,
     /// What each queue's recent receive IDs returned.
-    receives: BTreeMap<(u64, String), Vec<Delivered>>,
+    receives: BTreeMap<(u64, String), Vec<DeliveryId>>,
     receives_by_age: VecDeque<(u64, String)>,
 }
 
@@ -37,17 +37,17 @@ impl Tokens {
         self.last_delivery
     }
 
-    fn signature(&self, queue: u64, (id, delivery): Delivered) -> u128 {
+    fn signature(&self, queue: u64, (id, delivery): DeliveryId) -> u128 {
         let hash = blake3::keyed_hash(&self.key, [queue, id, delivery].map(u64::to_le_bytes).as_flattened());
         u128::from_le_bytes(hash.as_bytes().as_chunks().0[0])
     }
 
-    pub fn sign(&self, queue: u64, (id, delivery): Delivered) -> String {
+    pub fn sign(&self, queue: u64, (id, delivery): DeliveryId) -> String {
         format!("{id:x}-{delivery:x}-{:032x}", self.signature(queue, (id, delivery)))
     }
 
     /// The contents of a valid token.
-    pub fn verify(&self, queue: u64, token: &str) -> Option<Delivered> {
+    pub fn verify(&self, queue: u64, token: &str) -> Option<DeliveryId> {
         let token = token.trim();
         if let Some(delivered) = self.adopted.get(&queue).and_then(|adopted| adopted.get(token)) {
             return Some(*delivered);
@@ -60,12 +60,12 @@ impl Tokens {
     }
 
     /// The tokens that a queue adopted, by what they stand for.
-    pub fn adopted_by(&self, queue: u64) -> BTreeMap<Delivered, &String> {
+    pub fn adopted_by(&self, queue: u64) -> BTreeMap<DeliveryId, &String> {
         let adopted = self.adopted.get(&queue).into_iter().flatten();
         adopted.map(|(token, delivered)| (*delivered, token)).collect()
     }
 
-    pub fn adopt(&mut self, queue: u64, token: String, delivered: Delivered) {
+    pub fn adopt(&mut self, queue: u64, token: String, delivered: DeliveryId) {
         self.adopted.entry(queue).or_default().insert(token, delivered);
     }
 
@@ -88,11 +88,11 @@ impl Tokens {
         delivery > self.forgotten && !self.void.contains(&delivery)
     }
 
-    pub fn earlier_receive(&self, queue: u64, receive_id: &str) -> &[Delivered] {
+    pub fn earlier_receive(&self, queue: u64, receive_id: &str) -> &[DeliveryId] {
         self.receives.get(&(queue, receive_id.to_owned())).map_or(&[], Vec::as_slice)
     }
 
-    pub fn remember_receive(&mut self, queue: u64, receive_id: &str, delivered: Vec<Delivered>) {
+    pub fn remember_receive(&mut self, queue: u64, receive_id: &str, delivered: Vec<DeliveryId>) {
         let name = (queue, receive_id.to_owned());
         let is_new = self.receives.insert(name.clone(), delivered).is_none();
         if is_new {

@@ -3,12 +3,12 @@
 use super::*;
 use crate::api::Failure;
 
-fn brief() -> Settings {
+fn short_retention() -> Settings {
     Settings { retention_seconds: 60, lease_seconds: 600, ..Settings::default() }
 }
 
 fn with_dead_letter_queue() -> Settings {
-    Settings { dead_letter: Some("dead".into()), ..brief() }
+    Settings { dead_letter: Some("dead".into()), ..short_retention() }
 }
 
 fn nack_for(seconds: u64) -> Settle {
@@ -17,12 +17,12 @@ fn nack_for(seconds: u64) -> Settle {
 
 #[test]
 fn leased_message_does_not_expire() {
-    let mut spool = Spool::new(brief());
+    let mut spool = Spool::new(short_retention());
     spool
         .send(&[Message::default(), Message { ttl_seconds: Some(5), ..Message::default() }, Message::default()])
         .expect("sent");
     let leased = spool.receive("q", 2);
-    spool.pass(100);
+    spool.advance_and_commit(100);
     assert_eq!((spool.counts("q"), spool.describe("q").expired), ([0, 0, 2, 0], 1));
     assert!(leased.iter().all(|message| spool.settle(message, Settle::Ack)));
     assert_eq!(spool.describe("q").acked, 2);
@@ -30,7 +30,7 @@ fn leased_message_does_not_expire() {
 
 #[test]
 fn message_is_not_delivered_while_its_expiry_is_in_the_log() {
-    let mut spool = Spool::new(brief());
+    let mut spool = Spool::new(short_retention());
     spool.fill(2);
     let longer =
         spool.propose("q", Request::Manage(Manage::Patch(vec![Setting::RetentionSeconds(600)]))).expect("valid");
@@ -44,28 +44,28 @@ fn message_is_not_delivered_while_its_expiry_is_in_the_log() {
 
 #[test]
 fn accepted_retry_is_delivered() {
-    let mut spool = Spool::new(brief());
+    let mut spool = Spool::new(short_retention());
     spool.send(&[Message::default(), Message { ttl_seconds: Some(30), ..Message::default() }]).expect("sent");
     for message in spool.receive("q", 2) {
         assert!(spool.settle(&message, nack_for(200)));
     }
-    spool.pass(199);
+    spool.advance_and_commit(199);
     spool.fail_over();
-    spool.pass(20);
+    spool.advance_and_commit(20);
     assert_eq!(spool.ids("q"), [1, 2]);
 }
 
 #[test]
 fn ordered_group_keeps_messages_behind_a_slow_one() {
-    let mut spool = Spool::new(Settings { ordered: true, ..brief() });
+    let mut spool = Spool::new(Settings { ordered: true, ..short_retention() });
     spool.fill(3);
     let first = spool.receive("q", 1);
     assert!(spool.settle(&first[0], nack_for(500)));
-    spool.pass(499);
+    spool.advance_and_commit(499);
     let stuck = spool.describe("q");
     assert_eq!((stuck.ready, stuck.blocked, stuck.delayed, stuck.oldest_ready_seconds), (2, 2, 1, 499));
     for id in 1..=3 {
-        spool.pass(30);
+        spool.advance_and_commit(30);
         let next = spool.receive("q", 1);
         assert!(next[0].id == id && spool.settle(&next[0], Settle::Ack));
     }
@@ -73,32 +73,32 @@ fn ordered_group_keeps_messages_behind_a_slow_one() {
 
 #[test]
 fn abandoned_ordered_group_expires_whole() {
-    let mut spool = Spool::new(Settings { ordered: true, ..brief() });
+    let mut spool = Spool::new(Settings { ordered: true, ..short_retention() });
     spool.fill(100);
-    spool.pass(30);
+    spool.advance_and_commit(30);
     spool.fill(1);
-    spool.pass(31);
+    spool.advance_and_commit(31);
     assert_eq!((spool.describe("q").expired, spool.ids("q")), (100, vec![101]));
 }
 
 #[test]
 fn expired_message_can_become_a_dead_letter() {
-    for (settings, holder) in [(with_dead_letter_queue(), "dead"), (brief(), "q")] {
+    for (settings, holder) in [(with_dead_letter_queue(), "dead"), (short_retention(), "q")] {
         let mut spool = Spool::new(Settings { dead_letter_expired: true, ..settings });
         spool.fill(1);
-        spool.pass(61);
+        spool.advance_and_commit(61);
         let dead = spool.browse(holder, None).remove(0);
         assert_eq!(dead.reason.as_deref(), Some("retention ended"));
         assert_eq!(dead.failure.as_deref(), Some(&Failure { queue: "q".into(), attempts: Some(0) }));
         assert_eq!(spool.describe("q").expired, 1);
-        spool.pass(5 * 86_400);
+        spool.advance_and_commit(5 * 86_400);
         assert_eq!(spool.counts(holder), [0; 4], "dead letters have a retention too");
     }
 }
 
 #[test]
 fn dead_messages_do_not_fill_max_messages() {
-    let mut spool = Spool::new(Settings { max_messages: Some(1), ..brief() });
+    let mut spool = Spool::new(Settings { max_messages: Some(1), ..short_retention() });
     spool.fill(1);
     let message = spool.receive("q", 1);
     assert!(spool.settle(&message[0], Settle::DeadLetter(None)));
@@ -133,16 +133,16 @@ fn redrive_finds_the_source_by_name_or_says_why_not() {
 
 #[test]
 fn pause_stops_deliveries_and_retention() {
-    let mut spool = Spool::new(brief());
+    let mut spool = Spool::new(short_retention());
     spool.manage("q", Manage::SetPaused(true)).expect("paused");
     spool.fill(2);
-    spool.pass(600);
+    spool.advance_and_commit(600);
     spool.fail_over();
-    spool.create("q", brief());
+    spool.create("q", short_retention());
     assert_eq!((spool.ids("q"), spool.counts("q")), (vec![], [2, 0, 0, 0]));
     spool.manage("q", Manage::SetPaused(false)).expect("resumed");
-    spool.pass(59);
+    spool.advance_and_commit(59);
     assert_eq!(ids_of(&spool.receive("q", 1)), [1]);
-    spool.pass(2);
+    spool.advance_and_commit(2);
     assert_eq!(spool.describe("q").expired, 1);
 }

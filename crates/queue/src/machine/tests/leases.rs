@@ -20,7 +20,7 @@ fn token_is_valid_until_redelivery() {
     spool.fill(4);
     let old = spool.receive("q", 4);
     assert!(spool.settle(&old[2], Settle::Extend(60)) && spool.settle(&old[3], Settle::Release));
-    spool.pass(31);
+    spool.advance_and_commit(31);
     assert!(spool.settle(&old[0], Settle::Ack));
     let new = spool.receive("q", 4);
     assert_eq!(Vec::from_iter(new.iter().map(|one| (one.id, one.attempts))), [(2, 2), (4, 1)]);
@@ -35,7 +35,7 @@ fn purge_covers_leased_messages_but_not_later_sends() {
     assert!(matches!(spool.manage("q", Manage::Purge { clear_dedup: false }), Ok(Response::Purged(3_000, _))));
     spool.fill(5);
     assert!(!spool.settle(&leased[0], Settle::Release) && !spool.settle(&leased[1], Settle::Ack));
-    spool.pass(60);
+    spool.advance_and_commit(60);
     assert_eq!((spool.ids("q").len(), spool.primary.chunks.by_key.len()), (5, 1));
 }
 
@@ -53,7 +53,7 @@ fn dedup_key_outlives_its_message() {
     assert_eq!(send(&mut spool), Ok(Response::Sent(vec![(1, true)])));
     assert_eq!(spool.send(&[keyed("other", "a"), keyed("k", "b")]), Err(Error::Item(1, ItemError::DedupKeyMismatch)));
     assert_eq!(spool.counts("q"), [0; 4], "a batch is atomic");
-    spool.pass(60);
+    spool.advance_and_commit(60);
     assert!(spool.primary.queues.values().all(|queue| queue.keys.len() == 0));
     assert_eq!(send(&mut spool), Ok(Response::Sent(vec![(2, false)])));
 }
@@ -64,12 +64,12 @@ fn delays_and_leases_survive_clock_steps() {
     spool.send(&[Message { delay_ms: Some(20_000), ..Message::default() }]).expect("sent");
     spool.wall -= 5 * HOUR_MS;
     spool.fail_over();
-    spool.pass(19);
+    spool.advance_and_commit(19);
     assert_eq!((spool.ids("q"), spool.counts("q")), (vec![], [0, 1, 0, 0]));
-    spool.pass(1);
+    spool.advance_and_commit(1);
     assert_eq!(spool.ids("q"), [1]);
     spool.wall += 10 * HOUR_MS;
-    spool.pass(29);
+    spool.advance_and_commit(29);
     assert_eq!(spool.counts("q"), [0, 0, 1, 0]);
 }
 
@@ -80,14 +80,14 @@ fn poison_message_dies_and_can_be_redriven() {
         spool.fill(2);
         for _ in 0..2 {
             assert_eq!(spool.ids("q"), [1]);
-            spool.pass(30);
+            spool.advance_and_commit(30);
             spool.fail_over();
         }
         let next = spool.receive("q", 2);
         assert!(next[0].id == 2 && spool.settle(&next[0], Settle::Ack));
         assert_eq!(spool.counts(holder), counts);
         spool.manage(holder, redrive(Some(1))).expect("started");
-        spool.pass(1);
+        spool.advance_and_commit(1);
         assert_eq!(Vec::from_iter(spool.primary.tasks().map(|task| (task.state, task.moved))), [(TaskState::Done, 1)]);
         assert_eq!(spool.receive("q", 1)[0].attempts, 1);
     }
@@ -102,13 +102,13 @@ fn priority_retry_delay_and_expiry_set_the_order() {
     for delay in [2, 3] {
         let first = spool.receive("q", 1);
         assert!(first[0].id == 3 && spool.settle(&first[0], NACK));
-        spool.pass(delay - 1);
+        spool.advance_and_commit(delay - 1);
         assert_eq!(spool.counts("q"), [1, 1, 0, 0]);
-        spool.pass(1);
+        spool.advance_and_commit(1);
     }
-    spool.pass(56);
+    spool.advance_and_commit(56);
     assert_eq!(spool.counts("q"), [1, 0, 0, 0], "retention counts again from the retry");
-    spool.pass(5);
+    spool.advance_and_commit(5);
     assert_eq!((spool.counts("q"), spool.describe("q").expired), ([0; 4], 3));
 }
 
@@ -143,12 +143,12 @@ fn delayed_messages_need_no_detail_and_come_when_due() {
     let delays = [30, 10, 20, 10].map(|seconds| Message { delay_ms: Some(seconds * 1_000), ..Message::default() });
     spool.send(&delays).expect("sent");
     assert!(spool.primary.queues.values().all(|queue| queue.detailed.is_empty() && queue.delivery.delayed.is_empty()));
-    spool.pass(10);
+    spool.advance_and_commit(10);
     assert_eq!((spool.counts("q"), spool.ids("q")), ([2, 2, 0, 0], vec![2, 4]));
     spool.manage("q", Manage::DeleteMessage(3)).expect("deleted");
     assert_eq!(spool.counts("q"), [0, 1, 2, 0]);
     spool.fail_over();
-    spool.pass(20);
+    spool.advance_and_commit(20);
     assert_eq!(spool.ids("q"), [1, 2, 4]);
 }
 
@@ -164,7 +164,7 @@ fn watermark_drops_repeats_permanently() {
         Ok(Response::Sent(vec![(1, false), (2, false), (0, true)]))
     );
     spool.manage("q", Manage::Purge { clear_dedup: true }).expect("purged");
-    spool.pass(30 * 86_400);
+    spool.advance_and_commit(30 * 86_400);
     spool.fail_over();
     spool.send(&[row("a", 1), row("a", 2), row("a", 3), row("b", 1)]).expect("sent");
     assert_eq!((spool.counts("q"), spool.describe("q").sources), ([2, 0, 0, 0], 2));
@@ -210,9 +210,9 @@ fn outage_without_acks_costs_one_attempt() {
     spool.primary.hold_leases(true);
     for id in 1..=3 {
         assert_eq!(ids_of(&spool.receive("q", 1)), [id]);
-        spool.pass(100);
+        spool.advance_and_commit(100);
     }
     spool.primary.hold_leases(false);
-    spool.pass(1);
+    spool.advance_and_commit(1);
     assert_eq!(Vec::from_iter(spool.receive("q", 3).iter().map(|message| message.attempts)), [2, 2, 2]);
 }

@@ -209,7 +209,7 @@ impl Spool {
         records.into_iter().map(Handled::Propose).collect()
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance_and_commit(&mut self, seconds: u64) {
         for record in self.advance(seconds) {
             drop(self.commit(record));
         }
@@ -228,7 +228,7 @@ impl Spool {
     /// Starts a task, and returns it after one step.
     fn run_task(&mut self, queue: &str, start: Manage) -> Task {
         let Ok(Response::Task(task)) = self.manage(queue, start) else { panic!("not started") };
-        self.pass(1);
+        self.advance_and_commit(1);
         self.primary.describe_task(task.id).expect("remembered")
     }
 }

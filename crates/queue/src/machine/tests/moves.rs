@@ -155,7 +155,7 @@ fn move_carries_delays_keys_and_leases() {
     for _ in 0..400 {
         world.source.fill(100);
     }
-    world.source.pass(40);
+    world.source.advance_and_commit(40);
     let leased = world.source.receive("q", 1);
     world.start();
     world.finish();
@@ -166,9 +166,9 @@ fn move_carries_delays_keys_and_leases() {
     assert_eq!(target.send(&[keyed("k", "leased")]), Ok(Response::Sent(vec![(1, true)])));
     assert_eq!(target.receive("q", 1)[0].id, 3);
     assert_eq!(target.manage("q", Manage::DeleteMessage(4)), Ok(Response::Done));
-    target.pass(59);
+    target.advance_and_commit(59);
     assert_eq!(target.describe("q").delayed, 1);
-    target.pass(1);
+    target.advance_and_commit(1);
     assert_eq!(target.describe("q").delayed, 0);
     assert!(world.source.primary.queues.is_empty() && world.source.payloads.is_empty());
 }
@@ -207,7 +207,7 @@ fn silent_mover_does_not_keep_the_queue_frozen() {
     let mut world = World::new(1, false);
     world.start();
     world.step_until(World::is_frozen);
-    world.source.pass(6);
+    world.source.advance_and_commit(6);
     world.source.fill(1);
     world.finish();
     assert_eq!(world.target.counts("q"), [1, 0, 0, 0]);
@@ -285,9 +285,9 @@ fn target_equals_source_after_any_faults() {
         assert_eq!((target.messages, target.counters), (source.messages, source.counters), "seed {seed}");
         // The time that the first request takes to reach the target is added to every window and delay.
         assert!(target.keys.is_superset(&source.keys), "seed {seed}");
-        world.target.pass(31);
+        world.target.advance_and_commit(31);
         while world.target.describe("q").delayed + world.target.describe("dead").delayed > 0 {
-            world.target.pass(10);
+            world.target.advance_and_commit(10);
         }
         check_counts_and_drain(&mut world.target, seed);
     }

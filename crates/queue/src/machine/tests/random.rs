@@ -108,8 +108,8 @@ pub(super) fn random_run(seed: u64, steps: usize) -> Spool {
 
 /// Checks the counts, and then that every ready message can be received and acked.
 pub(super) fn check_counts_and_drain(spool: &mut Spool, seed: u64) {
-    spool.pass(31);
-    spool.pass(0);
+    spool.advance_and_commit(31);
+    spool.advance_and_commit(0);
     for queue in ["q", "dead"] {
         let states = [State::Ready, State::Delayed, State::Leased, State::Dead];
         let listed = states.map(|state| spool.browse(queue, Some(state)).len() as u64);

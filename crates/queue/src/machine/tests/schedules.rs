@@ -30,27 +30,27 @@ fn each_tick_is_sent_once_across_failovers() {
     assert_eq!(lost.len(), 1);
     spool.fail_over();
     put_hourly(&mut spool);
-    spool.pass(0);
+    spool.advance_and_commit(0);
     for late_copy in lost {
         spool.commit(late_copy).expect("no effect");
     }
     spool.wall -= 2_000;
     spool.fail_over();
-    spool.pass(10);
-    spool.pass(3_600);
+    spool.advance_and_commit(10);
+    spool.advance_and_commit(3_600);
     assert_eq!(hours(&spool), ["05", "06"]);
 }
 
 #[test]
 fn missed_ticks_give_one_message() {
     let mut spool = hourly(Settings { max_messages: Some(1), ..Settings::default() });
-    spool.pass(5 * 3_600);
-    spool.pass(3_600);
-    spool.pass(10);
+    spool.advance_and_commit(5 * 3_600);
+    spool.advance_and_commit(3_600);
+    spool.advance_and_commit(10);
     assert_eq!(hours(&spool), ["05"], "the next tick waits for room");
     assert_eq!(spool.describe("q").overdue_schedules, 1);
     spool.manage("q", Manage::DeleteMessage(1)).expect("deleted");
-    spool.pass(1);
+    spool.advance_and_commit(1);
     assert_eq!(hours(&spool), ["10"]);
 }
 
@@ -58,9 +58,9 @@ fn missed_ticks_give_one_message() {
 fn schedule_recovers_from_a_clock_that_was_ahead() {
     let mut spool = hourly(Settings::default());
     spool.wall += 48 * HOUR_MS;
-    spool.pass(1);
+    spool.advance_and_commit(1);
     spool.wall -= 47 * HOUR_MS;
-    spool.pass(1);
-    spool.pass(3_600);
+    spool.advance_and_commit(1);
+    spool.advance_and_commit(3_600);
     assert_eq!(hours(&spool), ["05", "06"]);
 }

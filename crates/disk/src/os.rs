@@ -113,7 +113,7 @@ impl Disk for OsDisk {
             // file.
             OpenMode::Create if self.owner.is_some() => match self.create_new_file(path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.options().write(true).open(path)?,
-                made => made?,
+                created => created?,
             },
             OpenMode::Create => self.options().write(true).create(true).truncate(false).open(path)?,
         };
@@ -220,10 +220,10 @@ impl File for OsFile {
     /// The device number is left out: it depends on the order in which disks are detected.
     fn identity(&self) -> io::Result<Option<u64>> {
         let metadata = self.0.metadata()?;
-        let made = metadata.created().ok().and_then(|made| made.duration_since(std::time::UNIX_EPOCH).ok());
-        let made_ns = made.map_or(0, |made| u64::try_from(made.as_nanos()).unwrap_or(u64::MAX));
+        let created = metadata.created().ok().and_then(|created| created.duration_since(std::time::UNIX_EPOCH).ok());
+        let created_ns = created.map_or(0, |created| u64::try_from(created.as_nanos()).unwrap_or(u64::MAX));
         // The odd factor spreads the inode number over all bits, so that the two values do not cancel out.
-        Ok(Some(metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ made_ns))
+        Ok(Some(metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ created_ns))
     }
 
     #[cfg(target_os = "linux")]

@@ -21,7 +21,7 @@ struct Changed {
     /// The files that were opened for writing; `None` for a removed file.
     files: BTreeMap<PathBuf, Option<Arc<Layer>>>,
     /// The directories that were created.
-    made: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
 }
 
 impl OverlayDisk {
@@ -46,14 +46,14 @@ impl OverlayDisk {
         let length = below.length()?;
         let layer = Arc::new(Layer {
             below: Some(below),
-            kept: Mutex::new(LayerState { length, below: length, ..LayerState::default() }),
+            state: Mutex::new(LayerState { length, below: length, ..LayerState::default() }),
         });
         changed.files.insert(path.to_path_buf(), Some(Arc::clone(&layer)));
         Ok(layer)
     }
 
     fn is_directory(&self, changed: &Changed, path: &Path) -> bool {
-        changed.made.contains(path) || self.below.list(path).is_ok()
+        changed.directories.contains(path) || self.below.list(path).is_ok()
     }
 }
 
@@ -69,7 +69,7 @@ impl Disk for OverlayDisk {
                 if !path.parent().is_none_or(|parent| self.is_directory(&changed, parent)) {
                     return Err(error);
                 }
-                let layer = Arc::new(Layer { below: None, kept: Mutex::default() });
+                let layer = Arc::new(Layer { below: None, state: Mutex::default() });
                 changed.files.insert(path.to_path_buf(), Some(Arc::clone(&layer)));
                 Ok(layer)
             }
@@ -83,7 +83,7 @@ impl Disk for OverlayDisk {
             if self.is_directory(&changed, directory) {
                 break;
             }
-            changed.made.insert(directory.to_path_buf());
+            changed.directories.insert(directory.to_path_buf());
         }
         Ok(())
     }
@@ -110,12 +110,12 @@ impl Disk for OverlayDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let changed = self.changed();
         let mut names: BTreeSet<String> = match self.below.list(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && changed.made.contains(path) => BTreeSet::new(),
+            Err(error) if error.kind() == ErrorKind::NotFound && changed.directories.contains(path) => BTreeSet::new(),
             names => names?.into_iter().collect(),
         };
         let name = |child: &Path| child.file_name().map(|name| name.to_string_lossy().into_owned());
         let here = |child: &&PathBuf| child.parent() == Some(path);
-        names.extend(changed.made.iter().filter(here).filter_map(|child| name(child)));
+        names.extend(changed.directories.iter().filter(here).filter_map(|child| name(child)));
         for (child, layer) in changed.files.iter().filter(|(child, _)| child.parent() == Some(path)) {
             let Some(name) = name(child) else { continue };
             match layer {
@@ -130,7 +130,7 @@ impl Disk for OverlayDisk {
         let changed = self.changed();
         match changed.files.get(path) {
             Some(layer) => Ok(layer.is_some()),
-            None if changed.made.contains(path) => Ok(true),
+            None if changed.directories.contains(path) => Ok(true),
             None => self.below.exists(path),
         }
     }
@@ -143,7 +143,7 @@ impl Disk for OverlayDisk {
 /// A file of the lower disk, with modified pages on top.
 struct Layer {
     below: Option<Arc<dyn File>>,
-    kept: Mutex<LayerState>,
+    state: Mutex<LayerState>,
 }
 
 #[derive(Default)]
@@ -156,18 +156,18 @@ struct LayerState {
 }
 
 impl Layer {
-    fn kept(&self) -> MutexGuard<'_, LayerState> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, LayerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A page's current contents, padded with zeros.
-    fn page(&self, kept: &LayerState, number: u64) -> io::Result<Box<[u8; PAGE]>> {
-        if let Some(page) = kept.pages.get(&number) {
+    fn page(&self, state: &LayerState, number: u64) -> io::Result<Box<[u8; PAGE]>> {
+        if let Some(page) = state.pages.get(&number) {
             return Ok(page.clone());
         }
         let mut page = Box::new([0; PAGE]);
         let offset = number * PAGE as u64;
-        let shown = kept.below.saturating_sub(offset).min(PAGE as u64) as usize;
+        let shown = state.below.saturating_sub(offset).min(PAGE as u64) as usize;
         if let Some(below) = self.below.as_ref().filter(|_| shown > 0) {
             below.read_exact_at(&mut page[..shown], offset)?;
         }
@@ -193,31 +193,31 @@ fn page_spans(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, s
 
 impl File for Layer {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let kept = self.kept();
-        let length = kept.length.saturating_sub(offset).min(buffer.len() as u64) as usize;
+        let state = self.state();
+        let length = state.length.saturating_sub(offset).min(buffer.len() as u64) as usize;
         // The common case: the file is unmodified.
-        if kept.pages.is_empty() && offset + length as u64 <= kept.below {
+        if state.pages.is_empty() && offset + length as u64 <= state.below {
             return self.below.as_ref().map_or(Ok(0), |below| below.read_at(&mut buffer[..length], offset));
         }
         for (number, within, range) in page_spans(offset, length) {
-            let page = self.page(&kept, number)?;
+            let page = self.page(&state, number)?;
             buffer[range.clone()].copy_from_slice(&page[within..within + range.len()]);
         }
         Ok(length)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut kept = self.kept();
+        let mut state = self.state();
         for (number, within, range) in page_spans(offset, bytes.len()) {
-            let mut page = self.page(&kept, number)?;
+            let mut page = self.page(&state, number)?;
             let there = &mut page[within..within + range.len()];
             // WAL recovery rewrites its tail unchanged, which need not take memory.
             if *there != bytes[range.clone()] {
                 there.copy_from_slice(&bytes[range]);
-                kept.pages.insert(number, page);
+                state.pages.insert(number, page);
             }
         }
-        kept.length = kept.length.max(offset + bytes.len() as u64);
+        state.length = state.length.max(offset + bytes.len() as u64);
         Ok(())
     }
 
@@ -230,21 +230,21 @@ impl File for Layer {
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        let mut kept = self.kept();
-        if length < kept.length {
-            kept.below = kept.below.min(length);
+        let mut state = self.state();
+        if length < state.length {
+            state.below = state.below.min(length);
             let (last, within) = (length / PAGE as u64, (length % PAGE as u64) as usize);
-            drop(kept.pages.split_off(&(last + u64::from(within > 0))));
-            if let Some(page) = kept.pages.get_mut(&last) {
+            drop(state.pages.split_off(&(last + u64::from(within > 0))));
+            if let Some(page) = state.pages.get_mut(&last) {
                 page[within..].fill(0);
             }
         }
-        kept.length = length;
+        state.length = length;
         Ok(())
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.kept().length)
+        Ok(self.state().length)
     }
 
     fn reserve(&self, _offset: u64, _length: u64) -> io::Result<()> {

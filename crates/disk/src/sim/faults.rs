@@ -93,6 +93,6 @@ impl Faults {
 }
 
 /// The error of every call after the machine has crashed.
-pub(super) fn dead() -> io::Error {
+pub(super) fn crashed_error() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the machine is down")
 }

@@ -18,11 +18,11 @@ static ZEROS: LazyLock<Page> = LazyLock::new(|| Arc::new([0; PAGE]));
 
 /// What a power loss does to unsynced changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum PowerLossOutcome {
     /// All are lost.
     Lost,
     /// All survive.
-    Kept,
+    Persisted,
     /// Each page, sector and directory entry survives or not independently.
     Mixed,
 }
@@ -49,7 +49,7 @@ pub(super) struct Inode {
     pub links: u32,
     /// The number of open handles since the last crash.
     pub handles: u32,
-    pub sharing: super::sharing::Sharing,
+    pub sharing: super::sharing::LocksAndMaps,
     length: u64,
     pages: Vec<Option<Page>>,
     durable_length: u64,
@@ -140,7 +140,7 @@ impl Inode {
             let at = offset as usize + done;
             let (page, within) = (at / PAGE, at % PAGE);
             let length = (PAGE - within).min(bytes.len() - done);
-            self.remember(page, random);
+            self.save_old_version(page, random);
             if self.pages.len() <= page {
                 self.pages.resize(page + 1, None);
             }
@@ -163,7 +163,7 @@ impl Inode {
     }
 
     /// Saves a page's version before it changes.
-    fn remember(&mut self, page: usize, random: &mut SplitMix) {
+    fn save_old_version(&mut self, page: usize, random: &mut SplitMix) {
         let now = self.pages.get(page).cloned().flatten();
         match self.before.get_mut(&page) {
             None => {
@@ -184,11 +184,11 @@ impl Inode {
         if length < self.length {
             let keep = length.div_ceil(PAGE as u64) as usize;
             for page in keep..self.pages.len() {
-                self.remember(page, random);
+                self.save_old_version(page, random);
             }
             let cut = length as usize % PAGE;
             if cut != 0 && self.pages.get(keep - 1).is_some_and(Option::is_some) {
-                self.remember(keep - 1, random);
+                self.save_old_version(keep - 1, random);
                 if let Some(Some(page)) = self.pages.get_mut(keep - 1) {
                     Arc::make_mut(page)[cut..].fill(0);
                 }
@@ -223,16 +223,16 @@ impl Inode {
         self.length_forgotten = self.durable_length != self.length;
     }
 
-    /// Drops the page cache. `fate` and `random` decide which changes reached the device.
-    pub(super) fn lose_power(&mut self, fate: Fate, random: &mut SplitMix) {
-        let length = self.length_after(fate, random);
+    /// Drops the page cache. `outcome` and `random` decide which changes reached the device.
+    pub(super) fn lose_power(&mut self, outcome: PowerLossOutcome, random: &mut SplitMix) {
+        let length = self.length_after(outcome, random);
         let cached = std::mem::take(&mut self.before);
         for (page, before) in cached {
             let now = self.pages.get(page).cloned().flatten();
-            let survivor = match fate {
-                Fate::Lost => before.durable,
-                Fate::Kept => now,
-                Fate::Mixed => mixed(before, now, random),
+            let survivor = match outcome {
+                PowerLossOutcome::Lost => before.durable,
+                PowerLossOutcome::Persisted => now,
+                PowerLossOutcome::Mixed => surviving_version(before, now, random),
             };
             if self.pages.len() <= page {
                 self.pages.resize(page + 1, None);
@@ -254,12 +254,12 @@ impl Inode {
         self.recount();
     }
 
-    fn length_after(&self, fate: Fate, random: &mut SplitMix) -> u64 {
+    fn length_after(&self, outcome: PowerLossOutcome, random: &mut SplitMix) -> u64 {
         let (low, high) = (self.durable_length.min(self.length), self.durable_length.max(self.length));
-        match fate {
-            Fate::Lost => self.durable_length,
-            Fate::Kept => self.length,
-            Fate::Mixed => match random.below(4) {
+        match outcome {
+            PowerLossOutcome::Lost => self.durable_length,
+            PowerLossOutcome::Persisted => self.length,
+            PowerLossOutcome::Mixed => match random.below(4) {
                 0 => self.durable_length,
                 1 if self.length > self.durable_length => low + random.below(high - low + 1),
                 _ => self.length,
@@ -291,7 +291,7 @@ impl Inode {
 }
 
 /// Chooses a page's version after a power loss, sector by sector if it is torn.
-fn mixed(before: DirtyPage, now: Option<Page>, random: &mut SplitMix) -> Option<Page> {
+fn surviving_version(before: DirtyPage, now: Option<Page>, random: &mut SplitMix) -> Option<Page> {
     match random.below(8) {
         0..=2 => before.durable,
         3..=4 => now,

@@ -15,11 +15,11 @@ mod tests;
 
 pub use faults::{EIO, ENOSPC, Operation};
 
-use faults::{Faults, dead};
+use faults::{Faults, crashed_error};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
-use inode::{Fate, Inode};
-use names::{Entry, Names, Shared, normal};
+use inode::{PowerLossOutcome, Inode};
+use names::{Entry, Names, Shared, normalize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -62,46 +62,46 @@ enum Outcome {
 }
 
 impl State {
-    fn alive(&self, boot: u64) -> io::Result<()> {
-        if self.faults.stopped || self.boot != boot { Err(dead()) } else { Ok(()) }
+    fn check_running(&self, boot: u64) -> io::Result<()> {
+        if self.faults.stopped || self.boot != boot { Err(crashed_error()) } else { Ok(()) }
     }
 
     /// Counts a mutating operation, adds it to the trace, and decides its outcome.
     fn begin(&mut self, operation: Operation, paths: &[&Path], numbers: [u64; 3]) -> io::Result<Outcome> {
         if self.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         self.operations += 1;
-        self.note(operation as u64);
-        numbers.into_iter().for_each(|number| self.note(number));
-        paths.iter().for_each(|path| self.note_bytes(path.as_os_str().as_encoded_bytes()));
+        self.trace_value(operation as u64);
+        numbers.into_iter().for_each(|number| self.trace_value(number));
+        paths.iter().for_each(|path| self.trace_bytes(path.as_os_str().as_encoded_bytes()));
         if self.faults.stop_at.is_some_and(|stop| self.operations >= stop) {
             self.faults.stopped = true;
-            self.note(u64::MAX);
+            self.trace_value(u64::MAX);
             return Ok(Outcome::Died { happened: self.random.below(2) == 0 });
         }
         Ok(match self.faults.inject(operation, paths) {
             Ok(()) => Outcome::Done,
             Err(error) => {
-                self.note(u64::MAX - 1);
+                self.trace_value(u64::MAX - 1);
                 Outcome::Failed(error)
             }
         })
     }
 
-    fn note(&mut self, value: u64) {
+    fn trace_value(&mut self, value: u64) {
         let mixed = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.trace = mixed ^ (mixed >> 29);
     }
 
-    fn note_bytes(&mut self, bytes: &[u8]) {
-        self.note(bytes.len() as u64);
+    fn trace_bytes(&mut self, bytes: &[u8]) {
+        self.trace_value(bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
-        words.iter().for_each(|word| self.note(u64::from_le_bytes(*word)));
-        rest.iter().for_each(|byte| self.note(u64::from(*byte)));
+        words.iter().for_each(|word| self.trace_value(u64::from_le_bytes(*word)));
+        rest.iter().for_each(|byte| self.trace_value(u64::from(*byte)));
     }
 
-    fn claim(&mut self, bytes: u64) -> io::Result<()> {
+    fn allocate_space(&mut self, bytes: u64) -> io::Result<()> {
         if self.capacity.is_some_and(|capacity| bytes > 0 && self.used + bytes > capacity) {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
@@ -110,7 +110,7 @@ impl State {
     }
 
     /// Frees a file's space once it has no name and no handle.
-    fn free_if_gone(&mut self, inode: &Inode) {
+    fn free_if_unreferenced(&mut self, inode: &Inode) {
         if inode.links == 0 && inode.handles == 0 {
             self.used = self.used.saturating_sub(inode.charged_bytes());
         }
@@ -142,7 +142,7 @@ impl State {
     fn unlink(&mut self, file: &Shared) {
         let mut inode = lock(file);
         inode.links = inode.links.saturating_sub(1);
-        self.free_if_gone(&inode);
+        self.free_if_unreferenced(&inode);
     }
 }
 
@@ -189,14 +189,14 @@ impl SimDisk {
     pub fn power_loss(&self) {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
-        let fate = match state.random.below(8) {
-            0..=1 => Fate::Lost,
-            2 => Fate::Kept,
-            _ => Fate::Mixed,
+        let outcome = match state.random.below(8) {
+            0..=1 => PowerLossOutcome::Lost,
+            2 => PowerLossOutcome::Persisted,
+            _ => PowerLossOutcome::Mixed,
         };
-        state.names.lose_power(fate, &mut state.random);
+        state.names.lose_power(outcome, &mut state.random);
         for (file, _) in state.names.files().into_values() {
-            lock(&file).lose_power(fate, &mut state.random);
+            lock(&file).lose_power(outcome, &mut state.random);
         }
         state.restart();
     }
@@ -257,7 +257,7 @@ impl SimDisk {
     /// `NotFound` if there is no such file, `UnexpectedEof` if it is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64) -> io::Result<()> {
         let mut state = lock(&self.state);
-        let file = state.file(&normal(path))?;
+        let file = state.file(&normalize(path))?;
         let bit = state.random.below(8) as u32;
         let flipped = lock(&file).flip(offset, bit);
         if flipped { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }

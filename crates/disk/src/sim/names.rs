@@ -1,6 +1,6 @@
 //! The simulated disk's directory entries: the current ones and the durable ones.
 
-use super::inode::{Fate, Inode};
+use super::inode::{PowerLossOutcome, Inode};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use std::collections::BTreeMap;
@@ -29,14 +29,14 @@ enum Change {
 /// Every name, by full path.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
-    seen: BTreeMap<PathBuf, Entry>,
+    visible: BTreeMap<PathBuf, Entry>,
     durable: BTreeMap<PathBuf, Entry>,
     /// Unsynced changes by directory, in order.
     pending: BTreeMap<PathBuf, Vec<Change>>,
 }
 
 /// The path without `.` and `..`, so that one file has one name.
-pub(super) fn normal(path: &Path) -> PathBuf {
+pub(super) fn normalize(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for component in path.components() {
         match component {
@@ -60,7 +60,7 @@ fn parent(path: &Path) -> PathBuf {
 
 impl Names {
     pub(super) fn get(&self, path: &Path) -> Option<Entry> {
-        if is_root(path) { Some(Entry::Directory) } else { self.seen.get(path).cloned() }
+        if is_root(path) { Some(Entry::Directory) } else { self.visible.get(path).cloned() }
     }
 
     pub(super) fn is_directory(&self, path: &Path) -> bool {
@@ -72,25 +72,25 @@ impl Names {
     }
 
     pub(super) fn add(&mut self, path: &Path, entry: Entry) {
-        self.seen.insert(path.to_path_buf(), entry.clone());
-        self.pend(&parent(path), Change::Add { path: path.to_path_buf(), entry });
+        self.visible.insert(path.to_path_buf(), entry.clone());
+        self.add_pending(&parent(path), Change::Add { path: path.to_path_buf(), entry });
     }
 
     pub(super) fn remove(&mut self, path: &Path) {
-        self.seen.remove(path);
-        self.pend(&parent(path), Change::Remove { path: path.to_path_buf() });
+        self.visible.remove(path);
+        self.add_pending(&parent(path), Change::Remove { path: path.to_path_buf() });
     }
 
     /// Renames a file. That is durable once the new name's directory is synced.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) {
-        if let Some(entry) = self.seen.remove(from) {
-            self.seen.insert(to.to_path_buf(), entry.clone());
+        if let Some(entry) = self.visible.remove(from) {
+            self.visible.insert(to.to_path_buf(), entry.clone());
             let change = Change::Rename { from: from.to_path_buf(), to: to.to_path_buf(), entry };
-            self.pend(&parent(to), change);
+            self.add_pending(&parent(to), change);
         }
     }
 
-    fn pend(&mut self, directory: &Path, change: Change) {
+    fn add_pending(&mut self, directory: &Path, change: Change) {
         self.pending.entry(directory.to_path_buf()).or_default().push(change);
     }
 
@@ -102,7 +102,7 @@ impl Names {
 
     /// The entries of this directory.
     pub(super) fn list(&self, directory: &Path) -> Vec<String> {
-        let below = self.seen.range(directory.to_path_buf()..).take_while(|(path, _)| path.starts_with(directory));
+        let below = self.visible.range(directory.to_path_buf()..).take_while(|(path, _)| path.starts_with(directory));
         let direct = below.filter(|(path, _)| parent(path) == directory && !is_root(path));
         let mut names: Vec<_> =
             direct.filter_map(|(path, _)| path.file_name().map(|name| name.to_string_lossy().into_owned())).collect();
@@ -110,17 +110,17 @@ impl Names {
         names
     }
 
-    /// Keeps the durable entries, and the unsynced changes that `fate` and `random` choose.
-    pub(super) fn lose_power(&mut self, fate: Fate, random: &mut SplitMix) {
+    /// Keeps the durable entries, and the unsynced changes that `outcome` and `random` choose.
+    pub(super) fn lose_power(&mut self, outcome: PowerLossOutcome, random: &mut SplitMix) {
         for changes in std::mem::take(&mut self.pending).into_values() {
             // A file system with an ordered journal keeps a prefix, but even that is not guaranteed.
             let prefix = (random.below(2) == 0).then(|| random.below(changes.len() as u64 + 1));
             for (index, change) in changes.into_iter().enumerate() {
-                let survives = match (fate, prefix) {
-                    (Fate::Lost, _) => false,
-                    (Fate::Kept, _) => true,
-                    (Fate::Mixed, Some(prefix)) => (index as u64) < prefix,
-                    (Fate::Mixed, None) => random.below(2) == 0,
+                let survives = match (outcome, prefix) {
+                    (PowerLossOutcome::Lost, _) => false,
+                    (PowerLossOutcome::Persisted, _) => true,
+                    (PowerLossOutcome::Mixed, Some(prefix)) => (index as u64) < prefix,
+                    (PowerLossOutcome::Mixed, None) => random.below(2) == 0,
                 };
                 if survives {
                     apply(&mut self.durable, change);
@@ -129,7 +129,7 @@ impl Names {
         }
         let orphans: Vec<_> = self.durable.keys().filter(|path| !self.reachable(path)).cloned().collect();
         orphans.iter().for_each(|path| drop(self.durable.remove(path)));
-        self.seen = self.durable.clone();
+        self.visible = self.durable.clone();
     }
 
     /// Whether all directories above a durable name are durable themselves.
@@ -141,7 +141,7 @@ impl Names {
     /// The named files by inode number, each with its link count.
     pub(super) fn files(&self) -> BTreeMap<u64, (Shared, u32)> {
         let mut files = BTreeMap::new();
-        for entry in self.seen.values() {
+        for entry in self.visible.values() {
             if let Entry::File(file) = entry {
                 files.entry(super::lock(file).number).or_insert_with(|| (file.clone(), 0)).1 += 1;
             }
@@ -151,7 +151,7 @@ impl Names {
 
     /// Every file with a name, by path.
     pub(super) fn all_files(&self) -> Vec<(PathBuf, Shared)> {
-        let files = self.seen.iter().filter_map(|(path, entry)| match entry {
+        let files = self.visible.iter().filter_map(|(path, entry)| match entry {
             Entry::File(file) => Some((path.clone(), file.clone())),
             Entry::Directory => None,
         });
@@ -168,7 +168,7 @@ impl Names {
                 Entry::File(copies.entry(inode.number).or_insert_with(|| Arc::new(Mutex::new(inode))).clone())
             }
         };
-        let seen = self.seen.iter().map(|(path, entry)| (path.clone(), copy(entry))).collect();
+        let visible = self.visible.iter().map(|(path, entry)| (path.clone(), copy(entry))).collect();
         let durable = self.durable.iter().map(|(path, entry)| (path.clone(), copy(entry))).collect();
         let mut pending: BTreeMap<PathBuf, Vec<Change>> = BTreeMap::new();
         for (directory, changes) in &self.pending {
@@ -181,7 +181,7 @@ impl Names {
             });
             pending.insert(directory.clone(), changes.collect());
         }
-        Self { seen, durable, pending }
+        Self { visible, durable, pending }
     }
 }
 

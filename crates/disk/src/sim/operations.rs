@@ -1,8 +1,8 @@
 //! The simulated disk's implementation of `Disk` and `File`.
 
-use super::faults::{Operation, dead};
+use super::faults::{Operation, crashed_error};
 use super::inode::{Inode, SECTOR};
-use super::names::{Entry, Shared, normal};
+use super::names::{Entry, Shared, normalize};
 use super::{ENDLESS, Outcome, SimDisk, State, lock};
 use crate::memory::Memory;
 use crate::traits::{Disk, File, OpenMode};
@@ -47,7 +47,7 @@ impl SimDisk {
             state.names.add(path, Entry::File(Arc::new(Mutex::new(inode))));
         }
         if let Outcome::Died { .. } = planned {
-            return Err(dead());
+            return Err(crashed_error());
         }
         let file = state.file(path)?;
         Ok(self.handle(state, file, mode))
@@ -56,10 +56,10 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         match (state.names.get(&path), mode) {
             (Some(_), OpenMode::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
@@ -74,10 +74,10 @@ impl Disk for SimDisk {
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         let mut missing: Vec<_> = path.ancestors().filter(|path| state.names.get(path).is_none()).collect();
         missing.reverse();
@@ -95,7 +95,7 @@ impl Disk for SimDisk {
                     if happened {
                         state.names.add(directory, Entry::Directory);
                     }
-                    return Err(dead());
+                    return Err(crashed_error());
                 }
                 Outcome::Done => state.names.add(directory, Entry::Directory),
             }
@@ -104,10 +104,10 @@ impl Disk for SimDisk {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         if !state.names.is_directory(&path) {
             return Err(io::ErrorKind::NotFound.into());
@@ -118,7 +118,7 @@ impl Disk for SimDisk {
                 if happened {
                     state.names.sync(&path);
                 }
-                Err(dead())
+                Err(crashed_error())
             }
             Outcome::Done => {
                 state.names.sync(&path);
@@ -128,10 +128,10 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (normal(from), normal(to));
+        let (from, to) = (normalize(from), normalize(to));
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         let file = state.file(&from)?;
         if !state.names.has_parent(&to) {
@@ -153,10 +153,10 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         let file = state.file(&path)?;
         let planned = state.begin(Operation::Remove, &[&path], [0; 3])?;
@@ -169,10 +169,10 @@ impl Disk for SimDisk {
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         if !state.names.is_directory(&path) {
             return Err(io::ErrorKind::NotFound.into());
@@ -189,10 +189,10 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let path = normal(path);
+        let path = normalize(path);
         let state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
         if !state.names.is_directory(&path) {
             return Err(io::ErrorKind::NotFound.into());
@@ -203,17 +203,17 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
-        Ok(state.names.get(&normal(path)).is_some())
+        Ok(state.names.get(&normalize(path)).is_some())
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let state = lock(&self.state);
         if state.faults.stopped {
-            return Err(dead());
+            return Err(crashed_error());
         }
-        state.names.get(&normal(path)).ok_or(io::ErrorKind::NotFound)?;
+        state.names.get(&normalize(path)).ok_or(io::ErrorKind::NotFound)?;
         Ok(state.capacity.map_or(ENDLESS, |capacity| capacity.saturating_sub(state.used)))
     }
 }
@@ -223,7 +223,7 @@ fn outcome(planned: Outcome) -> (bool, io::Result<()>) {
     match planned {
         Outcome::Done => (true, Ok(())),
         Outcome::Failed(error) => (false, Err(error)),
-        Outcome::Died { happened } => (happened, Err(dead())),
+        Outcome::Died { happened } => (happened, Err(crashed_error())),
     }
 }
 
@@ -245,7 +245,7 @@ impl SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = lock(&self.state);
-        state.alive(self.boot)?;
+        state.check_running(self.boot)?;
         let mut inode = lock(&self.inode);
         match state.begin(Operation::Sync, &[&inode.path], [inode.number, 0, 0])? {
             Outcome::Done => {
@@ -260,7 +260,7 @@ impl SimFile {
                 if happened {
                     inode.sync();
                 }
-                Err(dead())
+                Err(crashed_error())
             }
         }
     }
@@ -269,7 +269,7 @@ impl SimFile {
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = lock(&self.state);
-        state.alive(self.boot)?;
+        state.check_running(self.boot)?;
         let inode = lock(&self.inode);
         state.faults.inject(Operation::Read, &[&inode.path])?;
         Ok(inode.read(buffer, offset))
@@ -279,19 +279,19 @@ impl File for SimFile {
         self.writable()?;
         let mut guard = lock(&self.state);
         let state = &mut *guard;
-        state.alive(self.boot)?;
+        state.check_running(self.boot)?;
         let mut inode = lock(&self.inode);
         let planned = state.begin(Operation::Write, &[&inode.path], [inode.number, offset, bytes.len() as u64])?;
-        state.note_bytes(bytes);
+        state.trace_bytes(bytes);
         let (length, result) = match planned {
             Outcome::Done => (bytes.len(), Ok(())),
             Outcome::Failed(error) => (state.random.below(bytes.len() as u64 + 1) as usize, Err(error)),
-            Outcome::Died { happened: true } => (bytes.len(), Err(dead())),
-            Outcome::Died { happened: false } => (torn_length(offset, bytes.len(), &mut state.random), Err(dead())),
+            Outcome::Died { happened: true } => (bytes.len(), Err(crashed_error())),
+            Outcome::Died { happened: false } => (torn_length(offset, bytes.len(), &mut state.random), Err(crashed_error())),
         };
-        if let Err(full) = state.claim(inode.growth_of_write(offset, length)) {
+        if let Err(full) = state.allocate_space(inode.growth_of_write(offset, length)) {
             let part = state.random.below(length as u64) as usize;
-            if state.claim(inode.growth_of_write(offset, part)).is_ok() {
+            if state.allocate_space(inode.growth_of_write(offset, part)).is_ok() {
                 inode.write(&bytes[..part], offset, &mut state.random);
             }
             return Err(full);
@@ -312,7 +312,7 @@ impl File for SimFile {
         self.writable()?;
         let mut guard = lock(&self.state);
         let state = &mut *guard;
-        state.alive(self.boot)?;
+        state.check_running(self.boot)?;
         let mut inode = lock(&self.inode);
         let planned = state.begin(Operation::SetLength, &[&inode.path], [inode.number, length, 0])?;
         let (happens, result) = outcome(planned);
@@ -325,19 +325,19 @@ impl File for SimFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).length())
     }
 
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
         self.writable()?;
         let mut state = lock(&self.state);
-        state.alive(self.boot)?;
+        state.check_running(self.boot)?;
         let mut inode = lock(&self.inode);
         let planned = state.begin(Operation::Reserve, &[&inode.path], [inode.number, offset, length])?;
         let (happens, result) = outcome(planned);
         if happens {
-            state.claim(inode.growth_of_reserve(offset + length))?;
+            state.allocate_space(inode.growth_of_reserve(offset + length))?;
             inode.reserve(offset + length);
         }
         result
@@ -349,22 +349,22 @@ impl File for SimFile {
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).sharing.lock(self.number, true))
     }
 
     fn try_lock_shared(&self) -> io::Result<bool> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).sharing.lock(self.number, false))
     }
 
     fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).sharing.lock_range(self.number, offset..offset + length))
     }
 
     fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).sharing.is_range_locked(self.number, &(offset..offset + length)))
     }
 
@@ -373,7 +373,7 @@ impl File for SimFile {
     }
 
     fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
-        lock(&self.state).alive(self.boot)?;
+        lock(&self.state).check_running(self.boot)?;
         Ok(lock(&self.inode).sharing.map(offset, bytes))
     }
 }
@@ -387,6 +387,6 @@ impl Drop for SimFile {
         let mut inode = lock(&self.inode);
         inode.handles = inode.handles.saturating_sub(1);
         inode.sharing.release(self.number);
-        state.free_if_gone(&inode);
+        state.free_if_unreferenced(&inode);
     }
 }

@@ -7,14 +7,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 #[derive(Clone, Default)]
-pub(super) struct Sharing {
+pub(super) struct LocksAndMaps {
     /// Whole-file locks by handle; `true` is exclusive.
     file: BTreeMap<u64, bool>,
     ranges: Vec<(u64, Range<u64>)>,
     memory: BTreeMap<u64, Arc<dyn Memory>>,
 }
 
-impl Sharing {
+impl LocksAndMaps {
     pub fn lock(&mut self, handle: u64, exclusive: bool) -> bool {
         self.file.remove(&handle);
         let free = !self.file.values().any(|other| exclusive || *other);
@@ -42,7 +42,7 @@ impl Sharing {
     }
 }
 
-impl fmt::Debug for Sharing {
+impl fmt::Debug for LocksAndMaps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         (&self.file, &self.ranges).fmt(f)
     }

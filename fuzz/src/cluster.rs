@@ -4,7 +4,7 @@ use bytes::Bytes;
 use highwater_base::wire;
 use highwater_cluster::{Change, Topology, topology};
 use highwater_disk::SimDisk;
-use highwater_node::member::Member;
+use highwater_node::data_dir::member::Member;
 use highwater_node::shard::Packet;
 use highwater_peer::Hello;
 use highwater_queue::{Machine, Record};

@@ -64,8 +64,8 @@ pub fn sqlite_folder(script: &[u8]) {
     ];
     let disk = corrupted_disk(&files, script);
     let kept = |disk: &SimDisk| {
-        let of_it = |name: &Path| files.iter().any(|(path, _)| path == name);
-        disk.files().into_iter().filter(|(name, _)| of_it(name)).collect::<Vec<_>>()
+        let is_golden = |name: &Path| files.iter().any(|(path, _)| path == name);
+        disk.files().into_iter().filter(|(name, _)| is_golden(name)).collect::<Vec<_>>()
     };
     let before = kept(&disk);
     let options = OpenOptions { timer: false, ..OpenOptions::default() };

@@ -26,9 +26,9 @@ use highwater_consensus::{Base, Entry, HardState, Message};
 use highwater_consumer::{Follower, Frame, Input};
 use highwater_disk::{Disk as _, OpenMode, SimDisk};
 use highwater_node::backup::{BackupPlan, Manifest, Source};
-use highwater_node::cluster_file::ClusterFile;
+use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::data_dir::clock_jump::ClockJump;
-use highwater_node::restored::{Mark, Place};
+use highwater_node::data_dir::restore_marker::{DirectoryIdentity, Mark};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_sqlite::batch::{Sink, StreamReader};
 use highwater_sqlite::engine::decode_checksum_cache;
@@ -316,7 +316,7 @@ pub fn node_restored(data: &[u8]) {
         let disk = disk_with("/data/restored", &[data, digest].concat());
         drop(Mark::read(&disk, Path::new("/data")));
         let disk = disk_with("/data/place", &[data, digest].concat());
-        drop(Place::check(&disk, Path::new("/data")));
+        drop(DirectoryIdentity::check(&disk, Path::new("/data")));
         let disk = disk_with("/data/clock-jump", &[data, digest].concat());
         drop(ClockJump::read(&disk, Path::new("/data")));
     }
@@ -324,8 +324,8 @@ pub fn node_restored(data: &[u8]) {
 
 /// A database's stream: claims and batches.
 pub fn stream_batches(data: &[u8]) {
-    struct Nowhere;
-    impl Sink for Nowhere {
+    struct NullSink;
+    impl Sink for NullSink {
         fn record_bytes(&mut self, _: &[u8]) -> io::Result<()> {
             Ok(())
         }
@@ -334,7 +334,7 @@ pub fn stream_batches(data: &[u8]) {
             Ok(())
         }
     }
-    drop(StreamReader::new().push(&Bytes::copy_from_slice(data), &mut Nowhere));
+    drop(StreamReader::new().push(&Bytes::copy_from_slice(data), &mut NullSink));
 }
 
 /// A request: its target in the first line, header fields in the others.
@@ -452,7 +452,7 @@ pub fn xrpc_request(data: &[u8]) {
 
 /// A key file, and an encrypted secret.
 pub fn host_secret(data: &[u8]) {
-    use highwater_host::Sealer as _;
+    use highwater_host::SecretCipher as _;
     use highwater_host::key_file::KeyFile;
     const KEY: &[u8] = include_bytes!("../corpus/host_secret/key");
     let key = KeyFile::parse(data).or_else(|| KeyFile::parse(KEY));

@@ -51,14 +51,14 @@ impl LogSource for Memory {
 struct Object {
     bytes: Vec<u8>,
     /// Bytes below this offset are no longer read.
-    front: usize,
+    start_offset: usize,
     /// The step that touched it last.
     touched: usize,
 }
 
 impl Object {
     fn state(&self) -> Bytes {
-        format!("{} bytes from {} touched by {}", self.bytes.len(), self.front, self.touched).into()
+        format!("{} bytes from {} touched by {}", self.bytes.len(), self.start_offset, self.touched).into()
     }
 }
 
@@ -116,7 +116,7 @@ impl World {
         assert_eq!(found.state(), expected.as_ref(), "object {}", found.key());
     }
 
-    fn warm(&mut self, key: u64) {
+    fn ensure_resident(&mut self, key: u64) {
         if self.store.residence(key) == Residence::Stored {
             let found = self.store.lookup().find(&[key]).expect("a sound base");
             assert!(self.store.admit(&found[0]), "nothing happened in between");
@@ -125,12 +125,12 @@ impl World {
     }
 
     fn check(&mut self, key: u64) {
-        self.warm(key);
+        self.ensure_resident(key);
         let Some(object) = self.model.get(&key) else {
             return assert_eq!(self.store.residence(key), Residence::Absent, "object {key}");
         };
         let reader = self.store.reader(Arc::clone(&self.log));
-        let mut at = object.front;
+        let mut at = object.start_offset;
         while at < object.bytes.len() {
             let plan = self.store.plan_read(key, at as u64, u64::MAX);
             let bytes = reader.read(&plan).expect("sound");
@@ -140,7 +140,7 @@ impl World {
     }
 
     fn append(&mut self, key: u64, length: usize) {
-        self.warm(key);
+        self.ensure_resident(key);
         let fill = (self.step as u8).wrapping_mul(37).wrapping_add(key as u8);
         let bytes = vec![fill; length];
         let source = self.log.append(bytes.clone());
@@ -152,18 +152,18 @@ impl World {
     }
 
     fn remove(&mut self, key: u64) {
-        self.warm(key);
+        self.ensure_resident(key);
         self.store.remove(key);
         self.model.remove(&key);
         self.changed.insert(key);
     }
 
     fn release(&mut self, key: u64, part: usize) {
-        self.warm(key);
+        self.ensure_resident(key);
         if let Some(object) = self.model.get_mut(&key) {
-            object.front += (object.bytes.len() - object.front) * part / 255;
+            object.start_offset += (object.bytes.len() - object.start_offset) * part / 255;
             object.touched = self.step;
-            self.store.release_prefix(key, object.front as u64);
+            self.store.release_prefix(key, object.start_offset as u64);
             self.changed.insert(key);
         }
     }

@@ -246,7 +246,8 @@ impl Queues {
     /// # Errors
     /// After `Unconfirmed`, sending again can create duplicates.
     pub fn send(&self, queue: &str, messages: &[NewMessage]) -> Result<Vec<Sent>, QueueError> {
-        let repeat = if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
+        let repeat =
+            if messages.iter().all(|one| one.key.is_some()) { RetryPolicy::Keyed(queue) } else { RetryPolicy::Never };
         let sent =
             self.retry(&Method::POST, &path(queue, "/messages/batch"), &json!({"messages": messages}), &repeat)?;
         let (ids, duplicates): (Vec<_>, Vec<_>) = (decode(&sent["ids"])?, decode(&sent["duplicates"])?);
@@ -302,7 +303,13 @@ impl Queues {
         (self.client.timeout().as_secs() / 2).max(1)
     }
 
-    fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &RetryPolicy<'_>) -> Result<Value, QueueError> {
+    fn retry(
+        &self,
+        method: &Method,
+        target: &str,
+        body: &Value,
+        repeat: &RetryPolicy<'_>,
+    ) -> Result<Value, QueueError> {
         let (begun, mut unconfirmed) = (Instant::now(), None);
         let encoded = (!body.is_null()).then(|| body.to_string());
         let may_repeat = || match repeat {

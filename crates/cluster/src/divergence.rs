@@ -40,7 +40,8 @@ impl Comparison<'_> {
         };
         let conflicting = voters.iter().filter(|id| conflicts.contains(id));
         let conflicting = Vec::from_iter(conflicting.filter_map(|id| peers.live(*id, partition)));
-        let all_agree = conflicting.iter().all(|one| conflicting.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
+        let all_agree =
+            conflicting.iter().all(|one| conflicting.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
         // Two copies have no majority. The control group's election of the primary decides.
         let loses_tie = self.spool && voters.len() == 2 && leader.is_some_and(|leader| conflicts.contains(&leader.id));
         all_agree && conflicting.len() > voters.len() / 2 || loses_tie

@@ -43,7 +43,8 @@ impl Monitor {
         if fault != self.link_fault.map(|(known, _)| known) {
             self.link_fault = fault.map(|fault| (fault, now));
         }
-        let persistent_fault = self.link_fault.filter(|(_, since)| now >= since + LINK_FAULT_MS).map(|(fault, _)| fault);
+        let persistent_fault =
+            self.link_fault.filter(|(_, since)| now >= since + LINK_FAULT_MS).map(|(fault, _)| fault);
         let impairment = match persistent_fault {
             _ if stalled && !disk_full => Some(Impairment::DiskStalled),
             Some(Impairment::Isolated) => persistent_fault,

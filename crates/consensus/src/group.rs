@@ -451,7 +451,8 @@ impl Group {
         // A leader keeps the entries that a follower still lacks.
         let progress = self.raw.raft.prs().iter();
         let needed = progress.filter(|(id, _)| **id != self.node.0).map(|(_, p)| p.matched).min();
-        let needed = needed.filter(|_| self.leader_term.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
+        let needed =
+            needed.filter(|_| self.leader_term.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
         self.raw.mut_store().compact(needed.clamp(index.saturating_sub(LAG_ENTRIES_MAX), index));
     }
 

@@ -309,8 +309,9 @@ fn queue_sizes(replay: &mut Replay) -> BTreeMap<String, u64> {
 
 /// Finds the queues whose creation or move is in a surviving spool, but reached only lost replicas of the control group.
 fn find_unlisted(survivors: &[Survivor], spools: &Spools, groups: u32) -> Vec<Relisted> {
-    let queues_in =
-        |spool: u32| best_replica(survivors, PartitionId::Spool(spool).number(groups)).map(|(_, replica)| &replica.queues);
+    let queues_in = |spool: u32| {
+        best_replica(survivors, PartitionId::Spool(spool).number(groups)).map(|(_, replica)| &replica.queues)
+    };
     let mut largest = BTreeMap::<(&str, &str), (u64, Relisted)>::new();
     for (number, spool) in spools.active() {
         for (queue, &bytes) in queues_in(number).into_iter().flatten() {

@@ -208,7 +208,8 @@ pub(crate) fn finish_snapshot_installs(stores: &Stores, log: &mut Log, retire: b
 pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let names = highwater_disk::create_directory_durably(disk, data).and_then(|()| disk.list(data));
     let names = names.map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
-    let other = names.into_iter().find(|name| !ALLOWED_NAMES.contains(&name.as_str()) && !name.starts_with(member::NAME));
+    let other =
+        names.into_iter().find(|name| !ALLOWED_NAMES.contains(&name.as_str()) && !name.starts_with(member::NAME));
     other.map_or(Ok(()), |name| Err(OpenError::NotEmpty { directory: data.to_owned(), name }))
 }
 

@@ -188,7 +188,9 @@ fn rejection_response(rejection: &StreamRejection) -> HttpResponse {
         StreamRejection::EpochStale { current } => fence("PRODUCER_EPOCH_STALE", *current, "stale-epoch"),
         StreamRejection::KeyConflict { current } => fence("PRODUCER_KEY_CONFLICT", *current, "key-conflict"),
         StreamRejection::ProducerExpired { floor } => fence("PRODUCER_EXPIRED", *floor, "producer-expired"),
-        StreamRejection::EpochNotClaimed => HttpResponse::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
+        StreamRejection::EpochNotClaimed => {
+            HttpResponse::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0)
+        }
         StreamRejection::SeqGap { expected, received } => HttpResponse::rejection(409, "PRODUCER_SEQ_CONFLICT")
             .with("producer-expected-seq", expected)
             .with("producer-received-seq", received),
@@ -253,7 +255,9 @@ fn unavailable_response(unavailable: &Unavailable) -> HttpResponse {
         Unavailable::HistoryPending => again("HISTORY_PENDING"),
         Unavailable::GroupRestarting => again("GROUP_RESTARTING"),
         Unavailable::ApplyStopped => HttpResponse::rejection(503, "APPLY_STOPPED"),
-        Unavailable::ReadBytesExhausted => HttpResponse::rejection(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1),
+        Unavailable::ReadBytesExhausted => {
+            HttpResponse::rejection(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1)
+        }
         Unavailable::ColdStoreUnreachable | Unavailable::ColdReadsExhausted => again("COLD_BACKPRESSURE"),
         Unavailable::LiveReadsExhausted => HttpResponse::rejection(429, "LIVE_READS_EXHAUSTED").with("retry-after", 1),
         Unavailable::SnapshotCommitsBusy => again("SNAPSHOT_COMMITS_BUSY"),

@@ -206,7 +206,12 @@ impl Machine {
         Ok((outcome, vec![Effect::Append { object, start, length, closed }]))
     }
 
-    fn delete(&mut self, path: &str, at: Millis, requested: Option<Incarnation>) -> Result<Transition, StreamRejection> {
+    fn delete(
+        &mut self,
+        path: &str,
+        at: Millis,
+        requested: Option<Incarnation>,
+    ) -> Result<Transition, StreamRejection> {
         let (object, _) = self.find_checked(path, at, requested)?;
         let effects = self.retire(object, at);
         let cleanup = self.release_step(object).map(|step| Outcome::Fork(Progress::Cleanup(vec![step])));

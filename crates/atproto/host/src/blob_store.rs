@@ -2,7 +2,7 @@
 
 use crate::blobs::{BlobError, BlobReader};
 use crate::error::CommitError;
-use crate::shared::{StoreReadError, Shared};
+use crate::shared::{Shared, StoreReadError};
 use bytes::Bytes;
 use highwater_node::pds::{Command, Space};
 use highwater_pds::AccountId;

@@ -6,7 +6,7 @@
 use crate::error::ReadError;
 use crate::index::{BlockLocation, Index};
 use crate::read_cache::ReadCache;
-use crate::shared::{StoreReadError, Shared, row_object};
+use crate::shared::{Shared, StoreReadError, row_object};
 use crate::slot::{PendingState, Slot, lock};
 use bytes::Bytes;
 use highwater_pds::Account;

@@ -98,7 +98,12 @@ pub(crate) fn remove_log(disk: &dyn Disk, paths: &Paths) -> Result<(), OpenError
 
 /// If the PDS last ran without a server, replays its own WAL into a checkpoint, so that the server in the directory
 /// `home` can adopt the store.
-pub(crate) fn checkpoint_standalone_wal(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, home: &Path) -> Result<(), OpenError> {
+pub(crate) fn checkpoint_standalone_wal(
+    disk: &Arc<dyn Disk>,
+    paths: &Paths,
+    options: &Options,
+    home: &Path,
+) -> Result<(), OpenError> {
     let store = store_directory(disk, &paths.directory).map_err(OpenError::io(&paths.directory))?;
     let Some(store) = store else { return Ok(()) };
     if !wal_matches_store(disk, paths, &paths.directory)? {

@@ -2,7 +2,7 @@
 //!
 //! Blocks that were written together are adjacent, so one disk read serves many of them.
 
-use crate::shared::{StoreReadError, Shared};
+use crate::shared::{Shared, StoreReadError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;

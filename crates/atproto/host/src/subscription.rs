@@ -5,8 +5,8 @@
 //! subscription has no thread and reads only when polled.
 
 use crate::error::CursorRefused;
-use crate::ring::{RingRead, Progress, RING_FRAMES_MAX};
-use crate::shared::{EVENTS, StoreReadError, Shared};
+use crate::ring::{Progress, RING_FRAMES_MAX, RingRead};
+use crate::shared::{EVENTS, Shared, StoreReadError};
 use bytes::Bytes;
 use highwater_base::codec::Reader;
 use highwater_base::limits::READ_BYTES_MAX;

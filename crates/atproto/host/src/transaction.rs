@@ -158,13 +158,15 @@ impl<'a> Transaction<'a> {
         // Load the generation first. Everything queued in an older generation is then either rejected or durable.
         let generation = slot.generation.load(Ordering::Acquire);
         let settled = slot.settled.load(Ordering::Acquire);
-        let fresh = transaction_state.pending.is_none() || transaction_state.generation != generation || slot.is_settled();
+        let fresh =
+            transaction_state.pending.is_none() || transaction_state.generation != generation || slot.is_settled();
         let at = shared.now();
         let state = shared.state();
         let rev_min = state.rev_min();
         if fresh {
             let row = state.accounts.get(&slot.id)?.clone();
-            transaction_state.pending = Some(PendingState { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
+            transaction_state.pending =
+                Some(PendingState { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
             transaction_state.generation = generation;
         } else if let Some(pending) = &mut transaction_state.pending {
             pending.settle(settled);

@@ -7,7 +7,7 @@ use crate::layout::{Paths, check_key, corrupt, decode_layout, read_floor};
 use crate::open::build_shared;
 use crate::options::{Dependencies, Options};
 use crate::read_cache::ReadCache;
-use crate::shared::{EVENTS, StoreReadError, Shared};
+use crate::shared::{EVENTS, Shared, StoreReadError};
 use crate::storage::Storage;
 use crate::transaction::key;
 use crate::witness::Witnesses;

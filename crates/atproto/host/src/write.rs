@@ -175,13 +175,16 @@ fn blob_changes(
     let corrupt = |error: data::DataError| ReadError::Damaged(format!("invalid record: {error}"));
     let mut values: Vec<(Option<Value>, Option<Value>)> = Vec::with_capacity(writes.len());
     for (write, operation) in writes.iter().zip(&prepared.operations) {
-        let after = record(write).filter(|record| may_reference_blob(record)).map(data::decode).transpose().map_err(invalid)?;
+        let after =
+            record(write).filter(|record| may_reference_blob(record)).map(data::decode).transpose().map_err(invalid)?;
         let before = match operation.previous.filter(|_| held) {
             None => None,
             Some(cid) => match blocks.block(&cid) {
-                Some(bytes) => {
-                    Some(bytes).filter(|bytes| may_reference_blob(bytes)).map(data::decode).transpose().map_err(corrupt)?
-                }
+                Some(bytes) => Some(bytes)
+                    .filter(|bytes| may_reference_blob(bytes))
+                    .map(data::decode)
+                    .transpose()
+                    .map_err(corrupt)?,
                 None => return Err(blocks.explain(highwater_repo::mst::TreeError::Missing(cid)).into()),
             },
         };

@@ -62,8 +62,10 @@ async fn write(mut upload: Upload, chunk: Bytes) -> Result<Upload> {
 
 /// `com.atproto.repo.uploadBlob`
 pub async fn upload_blob(mut call: Call) -> Result {
-    let access =
-        call.access_or_service(UPLOAD, RequiredScope::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")))?;
+    let access = call.access_or_service(
+        UPLOAD,
+        RequiredScope::Blob(call.media_type().as_deref().unwrap_or("application/octet-stream")),
+    )?;
     let context = Arc::clone(&call.context);
     let bytes_max = context.options.blob_bytes_max;
     call.check_uncompressed()?;

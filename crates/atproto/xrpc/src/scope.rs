@@ -213,7 +213,8 @@ impl Permission {
                     || range.strip_suffix('*').is_some_and(|kind| media_type.starts_with(kind))
             }),
             (Self::Email { .. }, RequiredScope::ReadEmail) | (Self::Identity { .. }, RequiredScope::Handle) => true,
-            (Self::Email { manage }, RequiredScope::ManageEmail) | (Self::Repository { manage }, RequiredScope::ImportRepo) => *manage,
+            (Self::Email { manage }, RequiredScope::ManageEmail)
+            | (Self::Repository { manage }, RequiredScope::ImportRepo) => *manage,
             (Self::Identity { all }, RequiredScope::Document) => *all,
             _ => false,
         }

@@ -210,7 +210,10 @@ mod tests {
         assert_rejected("cors_origins = \"https://a.example.com/path\"", &["no path"]);
         assert_rejected("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
         assert_rejected("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);
-        assert_rejected("[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]", &["console", "streams, admin and xrpc"]);
+        assert_rejected(
+            "[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]",
+            &["console", "streams, admin and xrpc"],
+        );
         assert_rejected("[[listener]]\naddress = \"a:1\"\nservices = []", &["services is empty"]);
         assert_rejected(
             "listen = \"127.0.0.1:1\"\n[[listener]]\naddress = \"a:1\"",

@@ -89,7 +89,8 @@ fn path() -> PathBuf {
 
 #[test]
 fn the_page_of_settings_has_every_key_of_the_table() {
-    let mut page = format!("{PREAMBLE}| key | flag | variable | default | meaning |\n| --- | --- | --- | --- | --- |\n");
+    let mut page =
+        format!("{PREAMBLE}| key | flag | variable | default | meaning |\n| --- | --- | --- | --- | --- |\n");
     for key in keys() {
         let (name, flag, variable, default, help) = (key.name, key.flag(), key.variable(), key.default, key.help);
         let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };

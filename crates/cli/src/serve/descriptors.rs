@@ -64,7 +64,8 @@ struct Budget {
 impl Budget {
     fn new(config: &Config, limit: u64) -> Self {
         // An existing directory keeps the number of groups that it was created with.
-        let existing = highwater_node::data_dir::cluster_file::ClusterFile::read(&highwater_disk::OsDisk::new(), &config.data);
+        let existing =
+            highwater_node::data_dir::cluster_file::ClusterFile::read(&highwater_disk::OsDisk::new(), &config.data);
         let groups = existing.ok().flatten().map_or(config.groups, |cluster| cluster.groups);
         let handles = config.store.handles_max as u64;
         // The control group and the PDS have a store each.

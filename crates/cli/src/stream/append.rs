@@ -2,7 +2,7 @@
 
 use super::batches::{Batches, PIPE_LINGER};
 use super::producer::{self, PROBE};
-use super::{into_result, fetch_head, is_json, is_transient};
+use super::{fetch_head, into_result, is_json, is_transient};
 use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_base::Incarnation;

@@ -1,7 +1,7 @@
 //! `highwater stream copy`: copies a stream's bytes or messages unchanged, also between servers.
 
 use super::append::Appender;
-use super::{into_result, fetch_head, is_json, is_transient};
+use super::{fetch_head, into_result, is_json, is_transient};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result, ensure};

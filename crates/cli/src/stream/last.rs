@@ -1,6 +1,6 @@
 //! Finds where the last messages or lines of a stream start, reading little more than those.
 
-use super::{into_result, fetch_head, is_json};
+use super::{fetch_head, into_result, is_json};
 use anyhow::{Context as _, Result};
 use highwater_client::{From, Head, Offset, Outcome, Read, Stream};
 use serde_json::value::RawValue;

@@ -157,7 +157,10 @@ fn key_lists_and_branches_only_what_it_may_read() {
     }
     highwater(["db", "branch", &server.url("mine/app"), "theirs/secret"]).ok();
     let with = |key: &str, arguments: &[&str]| {
-        ProcessOutput::of(program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key.trim()).args(arguments), b"")
+        ProcessOutput::of(
+            program(env!("CARGO_BIN_EXE_highwater")).env("HIGHWATER_TOKEN", key.trim()).args(arguments),
+            b"",
+        )
     };
     let admin = &with("", &["key", "create", "--scopes", "admin", "--url", base]).ok();
     with(admin, &["plan", "create", "p", "--url", base]).ok();

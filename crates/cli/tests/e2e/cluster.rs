@@ -1,6 +1,8 @@
 //! Tests that single-node features work on a cluster, and the runbooks for lost disks.
 
-use crate::fixture::{ProcessOutput, Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for,
+};
 use crate::lab::Lab;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -8,7 +10,8 @@ use std::path::Path;
 use ureq::http::{Request, Response};
 
 pub fn send(method: &str, url: &str, key: &str, body: &str) -> Response<ureq::Body> {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(crate::fixture::WAIT_TIMEOUT));
+    let config =
+        ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(crate::fixture::WAIT_TIMEOUT));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "text/plain");
     if !key.is_empty() {
         request = request.header("authorization", format!("Bearer {key}"));

@@ -77,7 +77,8 @@ sys.exit(subprocess.run(sys.argv[2:], stdin=terminal, stderr=terminal, timeout=3
     let purges = |answer: &str, flags: &[&str]| {
         at(&server, "queue send jobs work", "").ok();
         let purge = [env!("CARGO_BIN_EXE_highwater"), "queue", "purge", "jobs", "--url", &base(&server)];
-        let status = ProcessOutput::of(program(PYTHON).args(["-c", AT_TERMINAL, answer]).args(purge).args(flags), b"").status;
+        let status =
+            ProcessOutput::of(program(PYTHON).args(["-c", AT_TERMINAL, answer]).args(purge).args(flags), b"").status;
         let is_empty = at(&server, "queue show jobs --json", "").json()["stats"]["ready"] == 0;
         assert_eq!(status == 0, is_empty);
         is_empty

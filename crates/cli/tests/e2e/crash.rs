@@ -40,8 +40,10 @@ impl Writer {
         let (sender, output_text) = channel();
         thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
         let mut writer = Self { process, output_text, found: 0 };
-        let first =
-            writer.output_text.recv_timeout(crate::fixture::WAIT_TIMEOUT).expect("the writer opens the database and checks it");
+        let first = writer
+            .output_text
+            .recv_timeout(crate::fixture::WAIT_TIMEOUT)
+            .expect("the writer opens the database and checks it");
         writer.found = number(&first, "found");
         writer
     }

@@ -5,7 +5,9 @@
 //! takes over and fences (locks out) the previous owner.
 
 use crate::content::{SHELL, assert_same, stock};
-use crate::fixture::{ProcessOutput, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for,
+};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader, Write as _};

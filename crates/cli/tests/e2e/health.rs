@@ -1,6 +1,6 @@
 //! Tests what a server does and reports when its clock is wrong, it runs short of file descriptors, or its peers fail.
 
-use crate::fixture::{WAIT_TIMEOUT, Server, folder, highwater, text, wait_for};
+use crate::fixture::{Server, WAIT_TIMEOUT, folder, highwater, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::{self, Injected};
 use serde_json::{Value, json};

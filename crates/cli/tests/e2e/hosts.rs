@@ -1,7 +1,7 @@
 //! Runs the same database life cycle in each host, a program that loads Highwater's SQLite extension: Python's
 //! `sqlite3`, `apsw` and the SQLite shell.
 
-use crate::content::{SHELL, assert_same, assert_integrity, stock};
+use crate::content::{SHELL, assert_integrity, assert_same, stock};
 use crate::fixture::{ProcessOutput, Server, extension, folder, highwater, program, text};
 use crate::session::{PYTHON, Session, bound, uri};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Tests commands that are interrupted part way, and a server that runs out of file descriptors.
 
-use crate::fixture::{WAIT_TIMEOUT, Server, folder, highwater, highwater_with, program, wait_for};
+use crate::fixture::{Server, WAIT_TIMEOUT, folder, highwater, highwater_with, program, wait_for};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;

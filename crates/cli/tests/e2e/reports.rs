@@ -1,6 +1,6 @@
 //! Regression tests for failures reported against comparable servers, run on a real server.
 
-use crate::fixture::{WAIT_TIMEOUT, Server, folder, wait_for};
+use crate::fixture::{Server, WAIT_TIMEOUT, folder, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
 use highwater_client::{Append, From, Offset, Outcome, Read};
 use std::sync::atomic::{AtomicBool, Ordering};

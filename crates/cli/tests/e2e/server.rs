@@ -120,6 +120,7 @@ fn open_mode_refuses_a_public_address() {
     server.args(["serve", "--listen", "0.0.0.0:0", "--data"]).arg(folder.path().join("data"));
     ProcessOutput::of(&mut server, b"").fails(2, &["without TLS", "highwater key create", "127.0.0.1"]);
     server.args(["--behind-proxy", "192.0.2.7"]);
-    ProcessOutput::of(&mut server, b"").fails(2, &["no API keys", "reached from other machines", "highwater key create"]);
+    ProcessOutput::of(&mut server, b"")
+        .fails(2, &["no API keys", "reached from other machines", "highwater key create"]);
     assert!(!folder.path().join("data").exists(), "nothing was made");
 }

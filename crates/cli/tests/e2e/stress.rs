@@ -15,7 +15,8 @@ fn concurrent_writers_and_checkpoints_lose_no_page() {
     let url = &server.url("stress/reset");
     let file = &bound(folder.path(), url);
     let mut command = program(PYTHON);
-    let output_text = ProcessOutput::of(command.arg(script("stress.py")).arg(extension()).arg(file).arg(&seconds), b"").ok();
+    let output_text =
+        ProcessOutput::of(command.arg(script("stress.py")).arg(extension()).arg(file).arg(&seconds), b"").ok();
     println!("{output_text}");
     assert!(output_text.contains("nothing is missing"), "{output_text}");
     let restarts = output_text.split("WAL restarts ").nth(1).and_then(|rest| rest.lines().next());

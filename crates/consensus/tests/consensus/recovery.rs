@@ -92,8 +92,10 @@ fn committed_entries_can_be_taken_out_as_they_are_read() {
 
 #[test]
 fn an_older_hard_state_does_not_undo_a_later_vote() {
-    let mut log =
-        RecoveredLog::new(Base { hard_state: HardState { term: 7, vote: 3, commit: 1 }, ..Base::bootstrap(LOCAL_NODE) });
+    let mut log = RecoveredLog::new(Base {
+        hard_state: HardState { term: 7, vote: 3, commit: 1 },
+        ..Base::bootstrap(LOCAL_NODE)
+    });
     log.hard_state(HardState { term: 6, vote: 2, commit: 1 });
     assert_eq!(log.base().hard_state, HardState { term: 7, vote: 3, commit: 1 });
 }

@@ -91,7 +91,8 @@ impl Model {
                     return true;
                 }
                 let left = self.keys.iter().filter(|key| !key.revoked).count();
-                let needed = self.keys[index].scopes.contains(Scope::Admin) && !self.has_active_admin(at, Some(id.get()));
+                let needed =
+                    self.keys[index].scopes.contains(Scope::Admin) && !self.has_active_admin(at, Some(id.get()));
                 if !last && (left == 1 || needed) {
                     return false;
                 }

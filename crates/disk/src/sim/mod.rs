@@ -18,7 +18,7 @@ pub use faults::{EIO, ENOSPC, Operation};
 use faults::{Faults, crashed_error};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
-use inode::{PowerLossOutcome, Inode};
+use inode::{Inode, PowerLossOutcome};
 use names::{Entry, Names, Shared, normalize};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! The simulated disk's directory entries: the current ones and the durable ones.
 
-use super::inode::{PowerLossOutcome, Inode};
+use super::inode::{Inode, PowerLossOutcome};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use std::collections::BTreeMap;

@@ -287,7 +287,9 @@ impl File for SimFile {
             Outcome::Done => (bytes.len(), Ok(())),
             Outcome::Failed(error) => (state.random.below(bytes.len() as u64 + 1) as usize, Err(error)),
             Outcome::Died { happened: true } => (bytes.len(), Err(crashed_error())),
-            Outcome::Died { happened: false } => (torn_length(offset, bytes.len(), &mut state.random), Err(crashed_error())),
+            Outcome::Died { happened: false } => {
+                (torn_length(offset, bytes.len(), &mut state.random), Err(crashed_error()))
+            }
         };
         if let Err(full) = state.allocate_space(inode.growth_of_write(offset, length)) {
             let part = state.random.below(length as u64) as usize;

@@ -1,6 +1,6 @@
 //! `/v1/admin/cluster` and `/v1/admin/nodes`: cluster status, membership and metrics.
 
-use crate::admin::manage::{caller_label, json_response, with_allowed_methods, read};
+use crate::admin::manage::{caller_label, json_response, read, with_allowed_methods};
 use crate::context::Context;
 use crate::core::metrics::{family, label, number};
 use crate::error::{Code, Error};
@@ -101,7 +101,11 @@ async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     app.service.set_initial_zone(zone).await.map_err(rejected)?;
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
     app.service.init_cluster(node, peer_listen).await.map_err(rejected)?;
-    tracing::info!(event = "cluster_initialized", by = caller_label(&head), "this node is the first member of a cluster");
+    tracing::info!(
+        event = "cluster_initialized",
+        by = caller_label(&head),
+        "this node is the first member of a cluster"
+    );
     status(app).await
 }
 
@@ -116,7 +120,13 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     if let Some(zone) = zone {
         app.service.set_zone(invitation.node, zone).await.map_err(rejected)?;
     }
-    tracing::info!(event = "node_invited", node = invitation.node, replaces, by = caller_label(&head), "admitted a node");
+    tracing::info!(
+        event = "node_invited",
+        node = invitation.node,
+        replaces,
+        by = caller_label(&head),
+        "admitted a node"
+    );
     Ok(json_response(StatusCode::CREATED, &json!(invitation)))
 }
 
@@ -138,7 +148,12 @@ async fn set_zone(app: App, Path(id): Path<String>, head: Parts, body: Body) -> 
 async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let ReplaceAfter { seconds } = read(&app, &head, body).await?;
     app.service.set_replace_after(seconds.map(|seconds| seconds.saturating_mul(1_000))).await.map_err(rejected)?;
-    tracing::info!(event = "replace_after_changed", seconds, by = caller_label(&head), "the delay before re-replication changed");
+    tracing::info!(
+        event = "replace_after_changed",
+        seconds,
+        by = caller_label(&head),
+        "the delay before re-replication changed"
+    );
     status(app).await
 }
 
@@ -150,7 +165,12 @@ async fn rotate_secret(app: App, head: Parts) -> Result<Response, Error> {
 
 async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
     let spools = app.service.accept_single_copy().await.map_err(rejected)?;
-    tracing::warn!(event = "single_copy_accepted", spools, by = caller_label(&head), "spools confirm writes with one copy");
+    tracing::warn!(
+        event = "single_copy_accepted",
+        spools,
+        by = caller_label(&head),
+        "spools confirm writes with one copy"
+    );
     Ok(json_response(StatusCode::OK, &json!({ "spools": spools })))
 }
 
@@ -165,7 +185,12 @@ async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Res
 async fn cancel_drain(app: App, Path(id): Path<String>, head: Parts) -> Result<Response, Error> {
     let id = node_id(&id)?;
     app.service.cancel_drain(id).await.map_err(rejected)?;
-    tracing::info!(event = "drain_cancelled", node = id, by = caller_label(&head), "a draining node returns to service");
+    tracing::info!(
+        event = "drain_cancelled",
+        node = id,
+        by = caller_label(&head),
+        "a draining node returns to service"
+    );
     status(app).await
 }
 

@@ -95,6 +95,9 @@ mod tests {
         assert!(take("2001:db8:0:1::1", &[]).is_some());
         drop(of_a_network);
         drop(second);
-        assert!(permits.address_counts.held.lock().expect("whole").is_empty(), "no state remains for clients that left");
+        assert!(
+            permits.address_counts.held.lock().expect("whole").is_empty(),
+            "no state remains for clients that left"
+        );
     }
 }

@@ -3,8 +3,8 @@
 use super::call::{Call, Reply, reply};
 use super::input::Empty;
 use highwater_control::Resource;
-use highwater_node::handle::queues::REPLICAS_MAX;
 use highwater_node::api::usage::Count;
+use highwater_node::handle::queues::REPLICAS_MAX;
 use highwater_queue::limits as max;
 use serde::Serialize;
 use utoipa::ToSchema;

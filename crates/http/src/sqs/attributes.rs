@@ -121,7 +121,9 @@ impl Attribute<'_> {
             "FifoQueue" => return Err(SqsError::invalid("a queue is FIFO if and only if its name ends with .fifo")),
             "ContentBasedDeduplication" if fifo || !self.flag()? => Setting::ContentBasedDedup(self.flag()?),
             "DeduplicationScope" if fifo => Setting::DedupPerGroup(self.parse_choice("messageGroup", "queue")?),
-            "FifoThroughputLimit" if fifo => Setting::ThroughputPerGroup(self.parse_choice("perMessageGroupId", "perQueue")?),
+            "FifoThroughputLimit" if fifo => {
+                Setting::ThroughputPerGroup(self.parse_choice("perMessageGroupId", "perQueue")?)
+            }
             "Policy" => return self.unenforced(self.value.is_empty(), USE_KEYS),
             "RedriveAllowPolicy" => return self.unenforced(self.allows_all_redrives(), USE_KEYS),
             "KmsMasterKeyId" => return self.unenforced(self.value.is_empty(), ENCRYPT),

@@ -62,7 +62,13 @@ fn a_live_read_ends_with_its_key() {
 }
 
 /// Sends a request except for the last byte of its body, which the caller sends.
-fn send_partial_request(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[u8]) -> std::net::TcpStream {
+fn send_partial_request(
+    server: &Server,
+    key: Option<&str>,
+    method: &str,
+    target: &str,
+    body: &[u8],
+) -> std::net::TcpStream {
     let bearer = key.map(|key| format!("Bearer {key}"));
     let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).chain([TEXT]).collect();
     let mut stream = server.connect();
@@ -86,8 +92,10 @@ fn half_sent_request_fails_after_revocation() {
         ("PUT", &snapshot, b"late"),
         ("POST", &format!("{snapshot}/parts"), b"late"),
     ];
-    let mut begun: Vec<_> =
-        requests.iter().map(|(method, target, body)| send_partial_request(&keyed.server, Some(&key), method, target, body)).collect();
+    let mut begun: Vec<_> = requests
+        .iter()
+        .map(|(method, target, body)| send_partial_request(&keyed.server, Some(&key), method, target, body))
+        .collect();
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
     for (stream, (method, target, body)) in begun.iter_mut().zip(requests) {

@@ -182,7 +182,11 @@ fn split_character_is_sent_once_complete() {
     let euro = "\u{20ac}".as_bytes();
     server.request("POST", PATH, &[TEXT], &[b"a", &euro[..1]].concat());
     let (data, control) = events.pair();
-    assert_eq!((data.as_str(), control.control_fields()), ("a", (1, true, false)), "the offset is in front of the character");
+    assert_eq!(
+        (data.as_str(), control.control_fields()),
+        ("a", (1, true, false)),
+        "the offset is in front of the character"
+    );
     until(&fake, 1);
     server.request("POST", PATH, &[TEXT], &euro[1..2]);
     until(&fake, 1);
@@ -311,9 +315,15 @@ fn reader_with_future_cursor_shares_data_and_keeps_it() {
     until(&fake, 1);
     server.request("POST", PATH, &[TEXT], b"abc");
     let (data, control) = present.pair();
-    assert_eq!((data.as_str(), control.control_fields(), cursor(&control) < now + 1_000), ("abc", (3, true, false), true));
+    assert_eq!(
+        (data.as_str(), control.control_fields(), cursor(&control) < now + 1_000),
+        ("abc", (3, true, false), true)
+    );
     let (data, control) = future.pair();
-    assert_eq!((data.as_str(), control.control_fields(), cursor(&control) > now + 1_000), ("abc", (3, true, false), true));
+    assert_eq!(
+        (data.as_str(), control.control_fields(), cursor(&control) > now + 1_000),
+        ("abc", (3, true, false), true)
+    );
 }
 
 #[test]

@@ -45,7 +45,8 @@ fn created_at_once(real: &RealNode, method: &str, refused: u16, nth: impl Fn(usi
         connection.write_all(&sent).expect("sent");
         connections.push(connection);
     }
-    let statuses = Vec::from_iter(connections.iter_mut().map(|connection| RawResponse::read(connection, method).status));
+    let statuses =
+        Vec::from_iter(connections.iter_mut().map(|connection| RawResponse::read(connection, method).status));
     assert!(statuses.iter().all(|status| [201, refused].contains(status)), "{statuses:?}");
     statuses.iter().filter(|status| **status == 201).count()
 }

@@ -32,7 +32,11 @@ impl Server {
     }
 
     /// Runs a prebuilt server.
-    pub fn from_server<S: Service>(server: highwater_http::Server<S>, policy: ListenerPolicy, tls: Option<Tls>) -> Self {
+    pub fn from_server<S: Service>(
+        server: highwater_http::Server<S>,
+        policy: ListenerPolicy,
+        tls: Option<Tls>,
+    ) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");

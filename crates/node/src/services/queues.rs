@@ -193,7 +193,11 @@ impl<T: Token> Queues<T> {
     }
 
     fn queue_request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
-        let is_taken = if self.accepts_as_last_primary(queue, &request) { self.may_deliver(cx) } else { self.is_serving_primary(cx) };
+        let is_taken = if self.accepts_as_last_primary(queue, &request) {
+            self.may_deliver(cx)
+        } else {
+            self.is_serving_primary(cx)
+        };
         let answer = if !is_taken {
             FAILURE(self.partition.no_leader())
         } else if self.unapplied.is_full() && request.is_write() {

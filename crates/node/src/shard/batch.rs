@@ -1,6 +1,6 @@
 //! Group commit: one WAL batch at a time for all partitions, and what happens when the WAL is full or fails.
 
-use super::{WalFull, Now, Output, Pending, ShardCore, Slot, Token};
+use super::{Now, Output, Pending, ShardCore, Slot, Token, WalFull};
 use crate::api::Unavailable;
 use highwater_wal::{AppendError, Location};
 

@@ -1,8 +1,8 @@
 //! Tests that a very long stream is written and read in bounded memory.
 
-use crate::run_exclusively;
 use crate::counting::{held, peak_of};
 use crate::host::{CountingDisk, Host, request};
+use crate::run_exclusively;
 use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_node::shard::Answer;

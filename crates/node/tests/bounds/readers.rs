@@ -1,8 +1,8 @@
 //! Tests the memory cost of waiting readers, and the limit on their number.
 
-use crate::run_exclusively;
 use crate::counting::held;
 use crate::host::{CountingDisk, Host, read_error, request};
+use crate::run_exclusively;
 use bytes::Bytes;
 use highwater_node::shard::Answer;
 use highwater_stream::ReadFrom;

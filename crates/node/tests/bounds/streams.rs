@@ -1,8 +1,8 @@
 //! Tests memory use, append cost and restart reads with very many streams.
 
-use crate::run_exclusively;
 use crate::counting::{held, ran_ns};
 use crate::host::{CountingDisk, Host};
+use crate::run_exclusively;
 use bytes::Bytes;
 use highwater_node::ReadRequest;
 use highwater_node::shard::Answer;

@@ -104,7 +104,13 @@ fn data_file(sim: &SimDisk) -> std::path::PathBuf {
     sim.files().into_iter().map(|(path, _)| path).find(in_backup).expect("a data file")
 }
 
-fn take_backup(runtime: &Runtime, handle: &Handle, disk: &dyn Disk, to: &Path, since: Option<&Path>) -> (BackupPlan, u64) {
+fn take_backup(
+    runtime: &Runtime,
+    handle: &Handle,
+    disk: &dyn Disk,
+    to: &Path,
+    since: Option<&Path>,
+) -> (BackupPlan, u64) {
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
     let copied = copy(&plan, &Local { handle, id: &plan.id }, disk, to, since, &mut |_| {}).expect("copied");
     assert!(handle.end_backup(&plan.id) && !handle.end_backup(&plan.id));
@@ -148,7 +154,8 @@ fn online_backup_includes_all_acknowledged_writes() {
     runtime.block_on(fill(&handle));
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
     assert_eq!(handle.status().backups, 1);
-    let source = WritingSource { runtime: &runtime, local: Local { handle: &handle, id: &plan.id }, reads: Cell::new(0) };
+    let source =
+        WritingSource { runtime: &runtime, local: Local { handle: &handle, id: &plan.id }, reads: Cell::new(0) };
     let mut through = 0;
     let copied =
         copy(&plan, &source, &*disk, Path::new("/backup"), None, &mut |bytes| through = bytes).expect("copied");

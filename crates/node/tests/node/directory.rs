@@ -3,9 +3,9 @@
 use crate::harness::{Host, config};
 use highwater_base::random::SplitMix;
 use highwater_disk::{Disk, OpenMode};
+use highwater_node::Config;
 use highwater_node::GroupState;
 use highwater_node::OpenError;
-use highwater_node::Config;
 use highwater_node::threadless::ThreadlessNode;
 use std::path::Path;
 use std::sync::Arc;

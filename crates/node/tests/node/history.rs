@@ -24,7 +24,11 @@ fn has_restore_marker(host: &Host) -> bool {
     Mark::read(&host.disk, Path::new(DATA)).expect("readable").is_some()
 }
 
-fn append_with_incarnation(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Result<Outcome, StreamRejection> {
+fn append_with_incarnation(
+    host: &mut Host,
+    token: highwater_base::Incarnation,
+    seq: u64,
+) -> Result<Outcome, StreamRejection> {
     let Operation::Append(append) = keyed(Some(("owner", 1, seq)), format!("write {seq}").as_bytes(), false) else {
         panic!("an append")
     };

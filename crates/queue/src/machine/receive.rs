@@ -54,7 +54,9 @@ impl Machine {
         let mut response_bytes = 0;
         let mut next_in_group = None;
         while deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES {
-            let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else { break };
+            let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else {
+                break;
+            };
             let lease = self.lease(id, &detail, end);
             let delivery = self.leased(number, lease).expect("it was leased just now");
             response_bytes += delivery.stored_bytes();

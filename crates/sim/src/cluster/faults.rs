@@ -123,7 +123,8 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             cluster.disks.insert(node, old.clone());
             cluster.crash(node, true, 1);
             if marked {
-                highwater_node::data_dir::restore_marker::mark(&old, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+                highwater_node::data_dir::restore_marker::mark(&old, Path::new(DATA), &mut cluster.random)
+                    .expect("a stopped node");
                 if let Some(options) = &cluster.pds.options {
                     // As `mark-restored` does. It fails on a node that has never led the PDS, which needs no marker.
                     drop(highwater_host::mark_restored(
@@ -145,7 +146,8 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         }
         4 => {
             cluster.note("corruption found", node);
-            let numbers = Vec::from_iter(cluster.up[&node].threadless.core().states().map(|(number, _)| GroupId(number)));
+            let numbers =
+                Vec::from_iter(cluster.up[&node].threadless.core().states().map(|(number, _)| GroupId(number)));
             for (file, _) in cluster.disks[&node].files() {
                 numbers.iter().for_each(|number| _ = cluster.request(node, |_| Input::Corrupt(*number, file.clone())));
             }

@@ -228,10 +228,12 @@ fn is_restored(cluster: &Cluster, node: u64) -> bool {
 /// Checks that every node that may expire data has the true time, within the allowed skew.
 fn check_time(cluster: &Cluster) -> Checked {
     let now = EPOCH.plus(cluster.now());
-    cluster.up.iter().filter(|(_, process)| process.threadless.core().clock().may_expire()).try_for_each(|(node, process)| {
-        let time = process.threadless.time();
-        hold(Invariant::TimeIsKept, time.0.abs_diff(now.0) <= SKEW_MS_MAX, || {
-            format!("node {node} is at {time:?} at {now:?}")
-        })
-    })
+    cluster.up.iter().filter(|(_, process)| process.threadless.core().clock().may_expire()).try_for_each(
+        |(node, process)| {
+            let time = process.threadless.time();
+            hold(Invariant::TimeIsKept, time.0.abs_diff(now.0) <= SKEW_MS_MAX, || {
+                format!("node {node} is at {time:?} at {now:?}")
+            })
+        },
+    )
 }

@@ -163,7 +163,8 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
         Files::Volume(volume) => {
             let volume = volume.fork(cluster.random.next_u64());
             let disk = restore_volume(&cluster.disks[&node], volume, &options).expect("a healthy disk");
-            highwater_node::data_dir::restore_marker::mark(&disk, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+            highwater_node::data_dir::restore_marker::mark(&disk, Path::new(DATA), &mut cluster.random)
+                .expect("a stopped node");
             cluster.disks.insert(node, disk);
         }
         Files::Directory(files) => {

@@ -80,8 +80,10 @@ fn receive(max: usize) -> Request {
 
 /// The latest epoch of a spool that began with possible loss. Guarantees from earlier epochs no longer apply.
 fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
-    let spools =
-        cluster.up.values().filter_map(|process| process.threadless.core().routes().topology.spools.by_number.get(&spool));
+    let spools = cluster
+        .up
+        .values()
+        .filter_map(|process| process.threadless.core().routes().topology.spools.by_number.get(&spool));
     spools.flat_map(|spool| &spool.history).filter(|past| past.possible_loss).map(|past| past.epoch).max().unwrap_or(0)
 }
 
@@ -306,8 +308,10 @@ impl Workload for Queues {
                     known.ack_requested || left.contains(&number) || known.sent.is_none_or(|(_, epoch)| epoch < lossy);
                 hold(Invariant::AcknowledgedIsThere, kept, || format!("spool {id} lost message {number}: {known:?}"))?;
             }
-            let copies =
-                cluster.up.values().flat_map(|process| process.threadless.core().spools().filter(|(spool, ..)| *spool == id));
+            let copies = cluster
+                .up
+                .values()
+                .flat_map(|process| process.threadless.core().spools().filter(|(spool, ..)| *spool == id));
             let states = Vec::from_iter(copies.map(|(_, machine, _)| machine.fingerprint()));
             hold(Invariant::ReplicasAgree, states.iter().all(|state| *state == states[0]), || {
                 format!("spool {id}: {states:?}")

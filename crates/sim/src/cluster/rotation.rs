@@ -7,8 +7,8 @@ use super::faults::{grow, heal, provision_with_secrets, victim};
 use super::world::{Cluster, DATA, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
-use highwater_node::data_dir::rotation::{self, RotationStep};
 use highwater_node::data_dir::member::Member;
+use highwater_node::data_dir::rotation::{self, RotationStep};
 use std::collections::VecDeque;
 use std::path::Path;
 

@@ -119,7 +119,11 @@ impl Control {
         let (server_run, requested_changes) = (self.server_run, std::mem::take(&mut self.requested_changes));
         *self = earlier.clone();
         let later = requested_changes.into_iter().skip(earlier.requested_changes.len());
-        self.requested_changes.extend(later.map(|order| RequestedChange { undecided: false, just_succeeded: false, ..order }));
+        self.requested_changes.extend(later.map(|order| RequestedChange {
+            undecided: false,
+            just_succeeded: false,
+            ..order
+        }));
         self.server_run = server_run;
     }
 

@@ -337,7 +337,9 @@ impl Clients {
 
     /// Checks that a restart, a failover or a rebuilt replica sends nothing. After an idle session, it also signs nothing.
     fn check_restart_is_silent(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
-        let Some(previous) = self.previous.take().filter(|previous| !previous.may_have_unannounced_changes) else { return Ok(()) };
+        let Some(previous) = self.previous.take().filter(|previous| !previous.may_have_unannounced_changes) else {
+            return Ok(());
+        };
         hold(Invariant::StartTellsOnlyNews, boot.frames == 0, || format!("a start sent {} events", boot.frames))?;
         trace.cover("silent start");
         // With a witness (high-water-mark) file, a start logs its nonce. That changes the latest timestamp but adds no

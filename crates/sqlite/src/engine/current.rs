@@ -71,7 +71,12 @@ pub(super) enum PageLookup {
 
 impl Engine {
     /// Looks in memory, the `-wal` and the database file. The caller holds the commit lock.
-    pub(super) fn find_page(&self, recent: &RecentPages, number: PageNumber, page: &mut [u8]) -> io::Result<PageLookup> {
+    pub(super) fn find_page(
+        &self,
+        recent: &RecentPages,
+        number: PageNumber,
+        page: &mut [u8],
+    ) -> io::Result<PageLookup> {
         let hashes = self.hashes();
         let Some(hash) = hashes.known(number)? else {
             // The page has not changed since recovery, and reads of the file are verified.

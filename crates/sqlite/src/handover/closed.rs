@@ -68,7 +68,9 @@ pub(super) fn catch_up(
     }
     let (_, meta) = open_meta(&**disk, &layout).map_err(BindError::Open)?;
     let reason = match &meta.stop {
-        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => return Ok(CheckOutcome::Unchanged),
+        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => {
+            return Ok(CheckOutcome::Unchanged);
+        }
         Some(reason) => reason.clone(),
         None => {
             let mut quick = client().or_remembered(&**disk, &layout)?;

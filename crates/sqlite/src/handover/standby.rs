@@ -119,8 +119,13 @@ impl Standby {
         let mut epoch = 1;
         for _ in 0..CLAIMS_MAX {
             let lineage = self.engine.binding().lineage;
-            let body =
-                encode_claim(&Claim::with_random_nonce(epoch, lineage, progress.acknowledged_lsn, Some(note), &mut SystemRandom));
+            let body = encode_claim(&Claim::with_random_nonce(
+                epoch,
+                lineage,
+                progress.acknowledged_lsn,
+                Some(note),
+                &mut SystemRandom,
+            ));
             let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
             let incarnation = Some(head.incarnation);
             let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };

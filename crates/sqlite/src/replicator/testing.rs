@@ -191,7 +191,9 @@ impl ServerState {
         let at = Offset(number("offset").unwrap_or(0));
         match self.server.read(at, number("max_bytes").unwrap_or(8 << 20)).outcome {
             Outcome::Done(ReadResponse { body, next, up_to_date, .. }) => {
-                let raw = RawResponse::plain(200, "").with("stream-next-offset", next).with("stream-incarnation", INCARNATION);
+                let raw = RawResponse::plain(200, "")
+                    .with("stream-next-offset", next)
+                    .with("stream-incarnation", INCARNATION);
                 let raw = if up_to_date { raw.with("stream-up-to-date", true) } else { raw };
                 (raw, body.to_vec(), None)
             }

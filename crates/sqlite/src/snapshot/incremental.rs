@@ -81,7 +81,8 @@ impl Run<'_, '_> {
             let has_expired = self.attempt.input.has_expired(latest.restorable());
             add(&mut manifest, latest);
             if is_exact && !has_expired {
-                is_exact = ignore_corruption(self.repairs, self.add_window_start(&mut manifest, boundary.lsn))?.is_some();
+                is_exact =
+                    ignore_corruption(self.repairs, self.add_window_start(&mut manifest, boundary.lsn))?.is_some();
             }
         }
         let input = self.attempt.input;

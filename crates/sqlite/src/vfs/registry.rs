@@ -17,7 +17,7 @@ use crate::snapshot::Scheduler;
 use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
-use crate::vfs::notices::{self, Observation, NoticeTracker};
+use crate::vfs::notices::{self, NoticeTracker, Observation};
 use highwater_base::Clock;
 use highwater_client::{Options as ClientOptions, TokenSource};
 use highwater_disk::{Disk, SystemClock};

@@ -3,7 +3,7 @@
 //! the stream.
 
 use crate::fixture::{Fixture, integrity, path};
-use crate::mirror::{Mirror, Coverage};
+use crate::mirror::{Coverage, Mirror};
 use crate::script::{Random, Step, schema};
 use highwater_sqlite::batch::BATCH_BYTES_MAX;
 use highwater_sqlite::engine::Engine;

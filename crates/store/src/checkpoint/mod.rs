@@ -178,17 +178,17 @@ impl Checkpoint {
     /// The store on disk is unchanged. Whatever was written is removed or unreferenced.
     pub fn run(self, log: &dyn LogSource) -> Result<CheckpointDone, CheckpointError> {
         let mut writer = RunWriter::new(&self.files, self.options.file_bytes_max, self.active, self.next_file);
-        let WrittenPayload { records, new_extents, copied_bytes, uncompactable } = match self
-            .move_payload(log, &mut writer)
-        {
-            Ok(moved) => moved,
-            Err((fault, reusable)) => {
-                let next_file = writer.next_file();
-                let active = writer.undo(reusable);
-                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
-                return Err(CheckpointError { fault, after: Box::new(after) });
-            }
-        };
+        let WrittenPayload { records, new_extents, copied_bytes, uncompactable } =
+            match self.move_payload(log, &mut writer) {
+                Ok(moved) => moved,
+                Err((fault, reusable)) => {
+                    let next_file = writer.next_file();
+                    let active = writer.undo(reusable);
+                    let after =
+                        FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
+                    return Err(CheckpointError { fault, after: Box::new(after) });
+                }
+            };
         let head = Head { applied: self.applied, meta: self.meta.clone(), file_next: writer.next_file() };
         match self.write_index(records, &head) {
             Ok(index) => {
@@ -209,7 +209,8 @@ impl Checkpoint {
             Err(IndexFault { fault, index: None }) => {
                 let next_file = writer.next_file();
                 let active = writer.undo(true);
-                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
+                let after =
+                    FileState { index: self.index, active, next_file, orphans: Vec::new(), file_sizes: Vec::new() };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
         }

@@ -3,7 +3,7 @@
 //! To *recall* a file is to download it again, and to *erase* it is to delete its object. A *marker* is the local file
 //! that names the object. A *generation* identifies a data directory, and changes when a backup is restored.
 
-use crate::object_stores::{FakeObjectStore, GENERATION, Injected, corrupt_byte, folder, create_folder, names, with};
+use crate::object_stores::{FakeObjectStore, GENERATION, Injected, corrupt_byte, create_folder, folder, names, with};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;

@@ -1,7 +1,7 @@
 //! Crashes at every disk operation while data files are offloaded to an object store, downloaded again (recalled) or
 //! deleted there (erased). No data may be lost and no object orphaned.
 
-use crate::object_stores::{folder as folder_of, create_folder, names};
+use crate::object_stores::{create_folder, folder as folder_of, names};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_disk::{Disk, SimDisk};
 use highwater_store::Options;

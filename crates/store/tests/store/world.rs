@@ -125,8 +125,15 @@ impl ModelObject {
     }
 
     pub fn state(&self) -> Bytes {
-        format!("{}..{} from {} touched by {} {}", self.start, self.end, self.retained_from, self.touched, "x".repeat(200))
-            .into()
+        format!(
+            "{}..{} from {} touched by {} {}",
+            self.start,
+            self.end,
+            self.retained_from,
+            self.touched,
+            "x".repeat(200)
+        )
+        .into()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A *manifest* is a snapshot that refers to chunks. A *hold* is a stream's promise to keep data for one of its forks.
 
-use super::{Transition, Machine};
+use super::{Machine, Transition};
 use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};
 use crate::effect::Effect;
 use crate::fork::{ForkId, Layer};

@@ -39,7 +39,8 @@ impl Machine {
             swept.looked_at += 1;
             self.hands.visits += 1;
             let streams = self.streams.len();
-            let evicted = if self.name_is_due(bytes_max) { self.evict_name(try_evict) } else { self.evict_object(try_evict) };
+            let evicted =
+                if self.name_is_due(bytes_max) { self.evict_name(try_evict) } else { self.evict_object(try_evict) };
             if evicted {
                 self.mark_partial();
                 swept.records += 1;
@@ -60,7 +61,8 @@ impl Machine {
             return false;
         };
         self.hands.name = key.wrapping_add(1);
-        let needed = self.changed.contains(&key) || self.objects_named(key).any(|object| self.streams.contains_key(&object));
+        let needed =
+            self.changed.contains(&key) || self.objects_named(key).any(|object| self.streams.contains_key(&object));
         if needed || !try_evict(key) {
             return false;
         }

@@ -2,7 +2,7 @@
 //!
 //! Only commands change the state. An index says which streams are due, and the leader proposes their expiry.
 
-use super::{Transition, Machine};
+use super::{Machine, Transition};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, StreamRejection};
 use crate::state::{Lifetime, Stream};
@@ -79,7 +79,12 @@ impl Machine {
         stream.is_some_and(|stream| stream.slides())
     }
 
-    pub(super) fn touch(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Transition, StreamRejection> {
+    pub(super) fn touch(
+        &mut self,
+        path: &str,
+        at: Millis,
+        requested: Incarnation,
+    ) -> Result<Transition, StreamRejection> {
         let (object, _) = self.find_checked(path, at, Some(requested))?;
         let stream = self.streams.get_mut(&object).ok_or(StreamRejection::StreamNotFound)?;
         if !stream.touch(at) {
@@ -89,7 +94,12 @@ impl Machine {
         Ok((Outcome::Touched, vec![Effect::Touched { object }]))
     }
 
-    pub(super) fn expire(&mut self, path: &str, at: Millis, requested: Incarnation) -> Result<Transition, StreamRejection> {
+    pub(super) fn expire(
+        &mut self,
+        path: &str,
+        at: Millis,
+        requested: Incarnation,
+    ) -> Result<Transition, StreamRejection> {
         let object = self.object_at(path).ok_or(StreamRejection::StreamNotFound)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         crate::append::check_incarnation(stream, &self.group, Some(requested))?;

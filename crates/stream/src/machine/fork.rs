@@ -4,7 +4,7 @@
 //! of each hold that it still exists, so that stale holds are released.
 
 use super::chunk::set_manifest;
-use super::{Transition, Machine};
+use super::{Machine, Transition};
 use crate::append::check_incarnation;
 use crate::chunk::Chunks;
 use crate::effect::Effect;
@@ -48,7 +48,13 @@ impl Machine {
         layer.ok_or(StreamRejection::StreamNotFound)
     }
 
-    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Transition, StreamRejection> {
+    pub(super) fn fork(
+        &mut self,
+        path: &str,
+        at: Millis,
+        step: &Step,
+        length: u64,
+    ) -> Result<Transition, StreamRejection> {
         if let Step::Begin(_, request) | Step::Commit(_, request, _) | Step::CommitStaged(_, request, ..) = step
             && let Some(matched) = self.existing_fork(path, at, request)?
         {
@@ -84,7 +90,10 @@ impl Machine {
                     Some(Phase::Dropped) | None => Vec::new(),
                 };
                 Ok((
-                    cleanup_outcome([(source.clone(), Step::Release(ForkId { path: path.to_owned(), object: *object }))]),
+                    cleanup_outcome([(
+                        source.clone(),
+                        Step::Release(ForkId { path: path.to_owned(), object: *object }),
+                    )]),
                     effects,
                 ))
             }

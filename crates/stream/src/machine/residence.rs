@@ -119,7 +119,9 @@ impl Machine {
         let object = self.object_at(&command.path);
         let stream = object.and_then(|object| self.streams.get(&object)).map(Box::as_ref);
         let expired = stream.is_some_and(|stream| stream.ended(command.at, self.group.lead));
-        missing.extend(self.freeable_parts(command, stream, expired).into_iter().filter(|part| self.needs_load(*part, stored)));
+        missing.extend(
+            self.freeable_parts(command, stream, expired).into_iter().filter(|part| self.needs_load(*part, stored)),
+        );
         let candidate_key = match &command.operation {
             Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || expired => Some(*new_incarnation),
             Operation::Fork { step, .. } => match **step {

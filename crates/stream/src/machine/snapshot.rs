@@ -3,7 +3,7 @@
 //! A client sends a snapshot in one body, or first uploads (*stages*) it in parts. *Retention* discards the stream's
 //! bytes below an offset, which must not be past the latest snapshot.
 
-use super::{Transition, Machine};
+use super::{Machine, Transition};
 use crate::chunk::Chunks;
 use crate::command::{PublishSnapshot, SnapshotSource};
 use crate::effect::Effect;

@@ -48,7 +48,8 @@ impl EvictingMachine {
     fn ready(&mut self, missing: impl Fn(&Machine, &dyn Fn(u64) -> bool) -> Vec<u64>) {
         loop {
             let (stored, absent) = (&self.stored, &self.absent);
-            let may_be_stored = |key: u64| (stored.contains_key(&key) || key.is_multiple_of(5)) && !absent.contains(&key);
+            let may_be_stored =
+                |key: u64| (stored.contains_key(&key) || key.is_multiple_of(5)) && !absent.contains(&key);
             let keys = missing(&self.machine, &may_be_stored);
             if keys.is_empty() {
                 return;

@@ -22,9 +22,12 @@ impl Log {
     /// Quarantines the oldest segments that only abandoned owners need, and marks those owners. Called when the log is
     /// full.
     pub(super) fn quarantine_abandoned(&mut self) -> Result<Released, ReleaseError> {
-        let free = self.free(|log, segment| log.retaining_owners(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
+        let free =
+            self.free(|log, segment| log.retaining_owners(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
         let segments = &self.segments[..free];
-        let lost = segments.iter().flat_map(|segment| self.retaining_owners(segment).map(|(owner, _)| (owner, segment.number)));
+        let lost = segments
+            .iter()
+            .flat_map(|segment| self.retaining_owners(segment).map(|(owner, _)| (owner, segment.number)));
         let lost: Vec<_> = lost.collect();
         self.remove_oldest(free, &lost)
     }

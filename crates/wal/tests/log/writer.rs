@@ -10,7 +10,8 @@ use highwater_wal::{AppendError, Frame, Location, Log, LogReader, Writer, Writer
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-type ResultChannel = (mpsc::Sender<Result<Vec<Location>, AppendError>>, mpsc::Receiver<Result<Vec<Location>, AppendError>>);
+type ResultChannel =
+    (mpsc::Sender<Result<Vec<Location>, AppendError>>, mpsc::Receiver<Result<Vec<Location>, AppendError>>);
 
 #[test]
 fn queued_submissions_share_one_sync() {

@@ -243,7 +243,11 @@ fn misordered_or_invalid_fields_are_rejected() {
     ] {
         assert_rejected(&commit, &[(name, bytes)], expected);
     }
-    assert_rejected(&commit, &[("keys", b"\xab"), ("prevData", b"")], "field prevData: required except in the first commit");
+    assert_rejected(
+        &commit,
+        &[("keys", b"\xab"), ("prevData", b"")],
+        "field prevData: required except in the first commit",
+    );
 }
 
 #[test]
@@ -306,7 +310,11 @@ fn unknown_account_status_is_rejected() {
 fn protocol_size_limits_are_enforced() {
     let (largest, too_large) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
     Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", largest))])).expect("the largest");
-    assert_rejected(&sync(), &[("blocks", &long(b"\x66blocks", too_large))], "field blocks: 10001 exceeds the limit of 10000");
+    assert_rejected(
+        &sync(),
+        &[("blocks", &long(b"\x66blocks", too_large))],
+        "field blocks: 10001 exceeds the limit of 10000",
+    );
     let blocks = |length: usize| {
         [b"\x66blocks\x5a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![7; length]].concat()
     };

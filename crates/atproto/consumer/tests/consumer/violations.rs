@@ -113,7 +113,10 @@ fn missing_or_extra_blocks_are_detected() {
     let gone = record(50);
     let found = send_tampered(|event, _| event.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
     assert_violation(&found, &format!("is no longer at {}", path(50)));
-    assert_violation(&send_tampered(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(
+        &send_tampered(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")),
+        "does not match its CID",
+    );
 }
 
 #[test]
@@ -144,7 +147,10 @@ fn commit_with_wrong_signature_is_dropped() {
         "but the event says",
     );
     assert_violation(&send_tampered(|event, _| event.did = did("two")), "another account, did:web:one.example");
-    assert_violation(&send_tampered(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    assert_violation(
+        &send_tampered(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")),
+        "does not match its CID",
+    );
     assert_violation(&send_tampered(|event, _| event.root = event.blocks[1].0), "invalid commit");
     assert_violation(
         &send_tampered(|event, _| {

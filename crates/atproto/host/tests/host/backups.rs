@@ -1,6 +1,6 @@
 //! Tests that a backup of a running PDS is consistent, and that `verify` detects faults without changing any file.
 
-use crate::support::{DATA, Server, ManualClock, batch, options, put, seqs, try_open};
+use crate::support::{DATA, ManualClock, Server, batch, options, put, seqs, try_open};
 use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -129,7 +129,8 @@ fn newer_version_is_not_reported_as_corrupt() {
         let disk = disk.fork(1);
         files::replace(&disk, path, &later(bytes.clone())).expect("written");
         let verified = verify(options(), dependencies(&disk, None)).expect_err("it is later");
-        let mut refused = vec![verified, try_open(&disk, &ManualClock::new(), options(), 1).err().expect("it is later")];
+        let mut refused =
+            vec![verified, try_open(&disk, &ManualClock::new(), options(), 1).err().expect("it is later")];
         if *path == paths.layout() {
             match mark_restored(&disk, Path::new(DATA), 1, (None, None)) {
                 Err(highwater_host::MarkError::Open(error)) => refused.push(error),

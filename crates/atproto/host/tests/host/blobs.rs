@@ -1,6 +1,6 @@
 //! Tests when the PDS serves, expires and deletes blobs, and that blobs and refresh tokens survive power failures.
 
-use crate::support::{self, Server, ManualClock, options, write_of};
+use crate::support::{self, ManualClock, Server, options, write_of};
 use highwater_disk::SimDisk;
 use highwater_host::blobs::{BlobError, KeepError, Kept};
 use highwater_host::{Action, RecordWrite, WriteRefused};

@@ -1,6 +1,6 @@
 //! Tests that the PDS refuses to open, and deletes no file, if its latest checkpoint is corrupt.
 
-use crate::support::{DATA, Server, ManualClock, try_open};
+use crate::support::{DATA, ManualClock, Server, try_open};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options};

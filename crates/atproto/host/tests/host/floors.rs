@@ -4,7 +4,7 @@
 //! directory that records the highest numbers issued, so it survives a rollback of that directory. The *marker* is a
 //! file with which the operator tells startup that the directory was restored.
 
-use crate::support::{self, DATA, Server, ManualClock, exists, options, seqs, try_open};
+use crate::support::{self, DATA, ManualClock, Server, exists, options, seqs, try_open};
 use highwater_disk::{Disk as _, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options, files, forget, mark_restored};

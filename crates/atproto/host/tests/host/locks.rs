@@ -1,7 +1,7 @@
 //! Tests that the operator can lock (suspend) an account on a full disk, with a full WAL, and under heavy writes. The
 //! *reserve* is WAL space that ordinary writes may not use. See `docs/adr/0010-room-for-locks.md`.
 
-use crate::support::{Server, ManualClock, batch, join, open_node, options, put};
+use crate::support::{ManualClock, Server, batch, join, open_node, options, put};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_host::{Change, CommitError, Pending, WriteRefused, Written};

@@ -1,8 +1,8 @@
 //! Tests the upgrade of a PDS directory from layout (format version) 1. It must lose no data and send no firehose
 //! event, wherever the power is cut.
 
-use crate::blobs::{read, put_with_blob, upload};
-use crate::support::{DATA, Server, ManualClock, exists, join, open_node, options, record, try_open};
+use crate::blobs::{put_with_blob, read, upload};
+use crate::support::{DATA, ManualClock, Server, exists, join, open_node, options, record, try_open};
 use bytes::Bytes;
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, SimDisk, create_directory_durably};

@@ -1,6 +1,6 @@
 //! Cuts power at every disk operation and checks that nothing a client saw is lost.
 
-use crate::support::{self, Message, Server, ManualClock, batch, check_chains, put, record, seqs, try_open};
+use crate::support::{self, ManualClock, Message, Server, batch, check_chains, put, record, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::{Change, Options, Pending, Subscription};
@@ -117,7 +117,8 @@ fn acknowledged_writes_survive_power_loss() {
         run(&mut server, &mut seen);
         drop(server);
         disk.power_loss();
-        let mut server = try_open(&disk, &clock, small_options(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
+        let mut server =
+            try_open(&disk, &clock, small_options(), stop).unwrap_or_else(|error| panic!("stop {stop}: {error}"));
         assert_eq!(server.boot.frames, 0, "stop {stop}: startup after a crash sends no event");
         check(&mut server, &seen);
     }

@@ -3,7 +3,7 @@
 //! The operator signals a restore with a *marker* file. The *lost run* is what the server did after the backup was
 //! taken. A *fresh commit* has the same data at a new revision.
 
-use crate::support::{self, DATA, Message, Server, ManualClock, check_chains, exists, options, seqs, try_open};
+use crate::support::{self, DATA, ManualClock, Message, Server, check_chains, exists, options, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::files;

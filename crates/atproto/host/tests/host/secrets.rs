@@ -1,6 +1,6 @@
 //! Tests that signing keys and the session secret are encrypted on disk, and that a wrong or missing key is rejected.
 
-use crate::support::{Server, ManualClock, options};
+use crate::support::{ManualClock, Server, options};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
 use highwater_host::key_file::KeyFile;

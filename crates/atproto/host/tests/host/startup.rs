@@ -4,7 +4,7 @@
 //! *zone* is the domain that accounts are named under. A *witness* is a file outside the PDS directory that records the
 //! highest numbers issued, so that a rollback can be detected.
 
-use crate::support::{self, Message, Server, ManualClock, options, put, try_open};
+use crate::support::{self, ManualClock, Message, Server, options, put, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::files;
 use highwater_host::{Change, Options};

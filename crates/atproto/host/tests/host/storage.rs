@@ -1,6 +1,6 @@
 //! Tests PDS storage: full disks, I/O errors, corruption, compaction, repository exports and backups.
 
-use crate::support::{self, DATA, Message, Server, ManualClock, batch, options, put, record, try_open, write_of};
+use crate::support::{self, DATA, ManualClock, Message, Server, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::export::ExportRequest;

@@ -1,7 +1,7 @@
 //! Tests firehose subscriptions: replay from a cursor, lag and memory limits, expired events and erased accounts. The
 //! *ring* is the in-memory buffer of the latest frames.
 
-use crate::support::{self, Message, Server, ManualClock, batch, drain, put, seqs};
+use crate::support::{self, ManualClock, Message, Server, batch, drain, put, seqs};
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;

@@ -4,7 +4,7 @@
 #[path = "../../../../disk/tests/shared/tamper.rs"]
 mod tamper;
 
-use crate::support::{Server, ManualClock, options, try_open};
+use crate::support::{ManualClock, Server, options, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::Options;
 

@@ -104,7 +104,8 @@ fn names_are_never_reused() {
     allocator.allocate(&zone, Some("my-bot.pds.example"), || random.next_u64()).expect("free");
     let taken = allocator.allocate(&zone, Some("my-bot.pds.example"), || random.next_u64());
     assert_eq!(taken, Err(NameError::Taken("my-bot.pds.example".to_owned())));
-    let host = allocator.0.borrow().iter().find_map(|name| name.strip_prefix("did:web:").map(str::to_owned)).expect("one");
+    let host =
+        allocator.0.borrow().iter().find_map(|name| name.strip_prefix("did:web:").map(str::to_owned)).expect("one");
     assert_eq!(allocator.allocate(&zone, Some(&host), || random.next_u64()), Err(NameError::Taken(host)));
     for handle in ["my.bot.pds.example", "bot.example", "pds.example", "-bot.pds.example", "Bot.pds.example", "bot"] {
         assert!(matches!(allocator.allocate(&zone, Some(handle), || 0), Err(NameError::Handle { .. })), "{handle}");

@@ -53,7 +53,9 @@ pub(super) fn value(all: &Definitions, schema: &Schema, data: &Value) -> Checked
         }
         (Schema::Array { items, min_length, max_length }, Value::List(list)) => {
             between(list.len(), *min_length, *max_length, " items")?;
-            list.iter().enumerate().try_for_each(|(at, item)| value(all, items, item).map_err(|error| error.prefix_path(at)))
+            list.iter()
+                .enumerate()
+                .try_for_each(|(at, item)| value(all, items, item).map_err(|error| error.prefix_path(at)))
         }
         (Schema::Blob { accept, max_size }, Value::Map(map)) if is_blob(map) => blob(map, accept.as_deref(), *max_size),
         (Schema::Unknown, Value::Map(map)) if !is_blob(map) => Ok(()),

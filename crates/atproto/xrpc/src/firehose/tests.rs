@@ -29,7 +29,8 @@ const BUFFER_BYTES: usize = 16 << 10;
 fn start() -> (mpsc::UnboundedSender<Vec<Bytes>>, DuplexStream, JoinHandle<Ended>) {
     let (send, frames) = mpsc::unbounded_channel();
     let (ours, peer) = duplex(BUFFER_BYTES);
-    let serving = tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), pending()).await });
+    let serving =
+        tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), pending()).await });
     (send, peer, serving)
 }
 
@@ -183,7 +184,8 @@ async fn shutdown_sends_no_close_frame() {
         sleep(Duration::from_secs(1)).await;
         "the server is shutting down"
     };
-    let serving = tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), stop).await });
+    let serving =
+        tokio::spawn(async move { serve(ours, ScriptedFrames(frames), &StreamOptions::default(), stop).await });
     let mut sent = Vec::new();
     peer.read_to_end(&mut sent).await.expect("the end");
     assert_eq!(sent, b"");

@@ -47,7 +47,10 @@ pub(crate) async fn revoke(context: &Context, account: AccountId, session: &str)
     let row = context.account(account)?;
     let id = SessionId::parse(session.trim()).filter(|id| row.credentials.sessions.contains_key(id));
     context
-        .commit_credentials(account, [Change::SessionClosed(id.ok_or_else(|| Error::invalid("the account has no such session"))?)])
+        .commit_credentials(
+            account,
+            [Change::SessionClosed(id.ok_or_else(|| Error::invalid("the account has no such session"))?)],
+        )
         .await
 }
 

@@ -68,7 +68,10 @@ pub async fn delete_record(mut call: Call) -> Result {
     let access = call.access_for(RequiredScope::Session)?;
     let request = read(&mut call, DeleteRecord::into_request).await?;
     let (_, written, rate) = commit(&call.context, &access, request).await?;
-    with_rate_headers(&if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) }, rate)
+    with_rate_headers(
+        &if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) },
+        rate,
+    )
 }
 
 /// `com.atproto.repo.applyWrites`

@@ -25,7 +25,8 @@ fn session_json(call: &Call, account: &Account) -> Json {
         "didDoc": names::document(account, &call.context.options),
         "active": is_active,
     });
-    if let Some(email) = call.context.private_text(account.id, EMAIL).filter(|_| call.require(RequiredScope::ReadEmail).is_ok())
+    if let Some(email) =
+        call.context.private_text(account.id, EMAIL).filter(|_| call.require(RequiredScope::ReadEmail).is_ok())
     {
         body["email"] = email.into();
         body["emailConfirmed"] = call.context.private_text(account.id, EMAIL_CONFIRMED).is_some().into();

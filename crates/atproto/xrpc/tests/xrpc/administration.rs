@@ -133,13 +133,20 @@ fn admin_can_take_down_restore_and_erase() {
     let session = home.login(account.handle.as_str(), PASSWORD);
     let input = json!({ "did": did, "password": "another horse" });
     assert_eq!(home.admin("com.atproto.admin.updateAccountPassword", Some(input)).status, 200);
-    assert_eq!(home.post(&account, &session.access).error_code(), error_code(400, "ExpiredToken"), "sessions end with it");
+    assert_eq!(
+        home.post(&account, &session.access).error_code(),
+        error_code(400, "ExpiredToken"),
+        "sessions end with it"
+    );
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 401);
     home.login(account.handle.as_str(), "another horse");
     assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(json!({ "did": did }))).status, 200);
     assert_eq!(repo()["status"], "deleted");
     let unknown = json!({ "did": "did:web:none.pds.test" });
-    assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(unknown)).error_code(), error_code(400, "RepoNotFound"));
+    assert_eq!(
+        home.admin("com.atproto.admin.deleteAccount", Some(unknown)).error_code(),
+        error_code(400, "RepoNotFound")
+    );
 }
 
 #[test]

@@ -22,10 +22,17 @@ fn invalid_body_is_rejected_with_a_reason() {
     for body in
         ["", "{", "null", "[]", "{\"repo\":1}", "\u{fffd}", &deep, &format!("{good}x"), "{\"repo\":\"\\ud800\"}"]
     {
-        assert_eq!(send(&server, &json, body.as_bytes()).error_code(), (400, "InvalidRequest".to_owned()), "{body:.40}");
+        assert_eq!(
+            send(&server, &json, body.as_bytes()).error_code(),
+            (400, "InvalidRequest".to_owned()),
+            "{body:.40}"
+        );
     }
     assert_eq!(send(&server, &json, &[0xff, 0xfe]).error_code().0, 400);
-    assert_eq!(send(&server, &with("text/plain"), good.as_bytes()).error_code(), (415, "UnsupportedMediaType".to_owned()));
+    assert_eq!(
+        send(&server, &with("text/plain"), good.as_bytes()).error_code(),
+        (415, "UnsupportedMediaType".to_owned())
+    );
     let compressed = [json.as_slice(), &[("content-encoding", "gzip")]].concat();
     assert_eq!(send(&server, &compressed, good.as_bytes()).error_code().0, 415);
     assert_eq!(send(&server, &with("application/json; charset=utf-8"), good.as_bytes()).status, 200);

@@ -142,7 +142,10 @@ fn arrival_needs_a_token_of_the_did_for_this_method() {
     let (alice, bob) = (old.sign_up("alice"), old.sign_up("bob"));
     let method = "com.atproto.server.createAccount";
     assert_eq!(try_migrate_in(&old, &new, &bob, &alice.did, method).status, 401);
-    assert_eq!(try_migrate_in(&old, &new, &alice, &alice.did, "com.example.other").error_code(), error_code(400, "InvalidToken"));
+    assert_eq!(
+        try_migrate_in(&old, &new, &alice, &alice.did, "com.example.other").error_code(),
+        error_code(400, "InvalidToken")
+    );
     network.edit(&alice.did, |document| {
         document["verificationMethods"]["atproto"] = rotation_key(9).public().did_key().into()
     });

@@ -143,7 +143,10 @@ fn every_part_of_a_proof_is_checked() {
     assert_eq!(stale.error_code(), error_code(401, "use_dpop_nonce"));
     assert!(stale.header("www-authenticate").is_some_and(|value| value.starts_with(r#"DPoP error="use_dpop_nonce""#)));
     assert!(stale.header("dpop-nonce").is_some());
-    assert_eq!(Client { dpop: key(2), ..client.clone() }.session(&tokens).error_code(), error_code(401, "invalid_token"));
+    assert_eq!(
+        Client { dpop: key(2), ..client.clone() }.session(&tokens).error_code(),
+        error_code(401, "invalid_token")
+    );
     assert_eq!(home.call(SESSION, &token, None).error_code(), error_code(400, "InvalidToken"), "as a bearer token");
     home.clock.advance_seconds(540);
     assert_eq!(client.session(&tokens).error_code(), error_code(401, "invalid_token"), "after 15 minutes");

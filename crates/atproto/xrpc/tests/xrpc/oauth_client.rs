@@ -153,7 +153,10 @@ impl<'a> Client<'a> {
     }
 
     pub fn refresh(&self, tokens: &Value) -> Response {
-        self.post_with_proof("/oauth/token", &json!({ "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"] }))
+        self.post_with_proof(
+            "/oauth/token",
+            &json!({ "grant_type": "refresh_token", "refresh_token": tokens["refresh_token"] }),
+        )
     }
 
     /// Calls an XRPC method. A null input makes it a query.

@@ -128,10 +128,14 @@ fn a_proxied_request_carries_a_service_token_and_no_credentials() {
     let head = fixture.heads.try_iter().last().expect("a request");
     assert!(head.starts_with("POST /xrpc/com.example.echo?q=a%20b ") && head.contains("accept-language: nb"), "{head}");
     assert!(!head.contains("secret") && !head.contains("atproto-proxy") && !head.contains(&fixture.token), "{head}");
-    let expected =
-        ServiceExpected { audience: "did:web:service.test", method: "com.example.echo", now: fixture.home.clock.seconds() };
+    let expected = ServiceExpected {
+        audience: "did:web:service.test",
+        method: "com.example.echo",
+        now: fixture.home.clock.seconds(),
+    };
     let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
-    let claims = token.verify(&PublicKey::parse(&fixture.account.key.public).expect("a key"), &expected).expect("valid");
+    let claims =
+        token.verify(&PublicKey::parse(&fixture.account.key.public).expect("a key"), &expected).expect("valid");
     assert_eq!(claims.exp, expected.now + 60);
 }
 
@@ -167,7 +171,10 @@ fn upstream_faults_and_limits_become_xrpc_errors() {
     }
     assert!(fixture.heads.try_iter().all(|head| !head.contains("echo")));
     let short_timeout = Fixture::new(&Network::LOOPBACK, Duration::from_millis(100));
-    assert_eq!(short_timeout.call(SERVICE, "com.example.silent", None).error_code(), error_code(504, "UpstreamTimeout"));
+    assert_eq!(
+        short_timeout.call(SERVICE, "com.example.silent", None).error_code(),
+        error_code(504, "UpstreamTimeout")
+    );
 }
 
 #[test]
@@ -177,7 +184,10 @@ fn nothing_is_proxied_without_permission() {
         fixture.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).error_code(),
         error_code(401, "AuthMissing")
     );
-    assert_eq!(fixture.call(SERVICE, "com.atproto.server.unknownMethod", None).error_code(), error_code(400, "InvalidToken"));
+    assert_eq!(
+        fixture.call(SERVICE, "com.atproto.server.unknownMethod", None).error_code(),
+        error_code(400, "InvalidToken")
+    );
     assert_eq!(fixture.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
     assert_eq!(fixture.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], fixture.account.did.as_str());
     fixture.token = fixture.home.app_token(&fixture.account, &fixture.token);
@@ -229,7 +239,11 @@ fn an_error_without_json_keeps_its_status() {
 fn a_remote_record_is_read_from_the_requested_service_without_a_token() {
     let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     let get = |repo: &str| {
-        fixture.call(SERVICE, &format!("com.atproto.repo.getRecord?repo={repo}&collection=com.example.note&rkey=far"), None)
+        fixture.call(
+            SERVICE,
+            &format!("com.atproto.repo.getRecord?repo={repo}&collection=com.example.note&rkey=far"),
+            None,
+        )
     };
     assert_eq!(get("did:web:far.test").ok()["value"], "far");
     assert!(fixture.heads.try_iter().all(|head| !head.contains("authorization")));

@@ -144,7 +144,10 @@ fn restore_follows_the_directory_before_announcing() {
     let restored = network.server_in(backup);
     assert_eq!(restored.events(&same.did).len(), 3, "nothing is announced yet");
     assert_eq!(restored.unannounced(), 4);
-    assert_eq!(restored.call_as(&same, "server.activateAccount", json!({})).error_code(), error_code(502, "UpstreamFailure"));
+    assert_eq!(
+        restored.call_as(&same, "server.activateAccount", json!({})).error_code(),
+        error_code(502, "UpstreamFailure")
+    );
     assert_waits(&restored, &same);
     assert_eq!(restored.try_login(&resting.did, PASSWORD).ok()["status"], "deactivated");
 

@@ -165,7 +165,11 @@ fn app_password_revocation_rejects_only_its_requests() {
         let bot = home.login(account.did.as_str(), created["password"].as_str().expect("a password"));
         let revoke = credentials(|_| credentials::Change::AppPasswordRevoked("bot".into()));
         *after_auth.lock().expect("no panic") = Some(revoke(&account));
-        assert_eq!(send_request(&home, &account, &bot, method).error_code(), error_code(400, "ExpiredToken"), "{method}");
+        assert_eq!(
+            send_request(&home, &account, &bot, method).error_code(),
+            error_code(400, "ExpiredToken"),
+            "{method}"
+        );
         assert_eq!(send_request(&home, &account, &owner, method).status, 200, "{method}");
     }
 }

@@ -101,8 +101,11 @@ impl Server {
         // Tests send many requests from one address.
         options.rates.enabled = false;
         change(&mut options);
-        let dependencies =
-            Dependencies { clock, random: Box::new(SplitMix::new(host.random_u64())), gatekeeper: authenticator(&host) };
+        let dependencies = Dependencies {
+            clock,
+            random: Box::new(SplitMix::new(host.random_u64())),
+            gatekeeper: authenticator(&host),
+        };
         let context = Arc::new(Context::new(host.clone(), options, dependencies).with_services(services));
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");

@@ -256,8 +256,12 @@ fn activation_changes_cost_points() {
     );
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
-    let call_status_method = |what: &str| home.call(&format!("com.atproto.server.{what}"), &session.access, Some(json!({})));
-    assert_eq!((call_status_method("deactivateAccount").status, call_status_method("activateAccount").status), (200, 200));
+    let call_status_method =
+        |what: &str| home.call(&format!("com.atproto.server.{what}"), &session.access, Some(json!({})));
+    assert_eq!(
+        (call_status_method("deactivateAccount").status, call_status_method("activateAccount").status),
+        (200, 200)
+    );
     let before = home.server.host.status().seq;
     assert_eq!(call_status_method("deactivateAccount").error_code(), error_code(429, "RateLimitExceeded"));
     assert_eq!(home.server.host.status().seq, before, "no event is sent");
@@ -276,7 +280,10 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
     assert_eq!(home.post(&account, &session.access).error_code(), error_code(400, "RepoDeactivated"));
     let deactivated = error_code(401, "AccountDeactivated");
     let create = json!({ "name": "bot" });
-    assert_eq!(home.call("com.atproto.server.createAppPassword", &session.access, Some(create)).error_code(), deactivated);
+    assert_eq!(
+        home.call("com.atproto.server.createAppPassword", &session.access, Some(create)).error_code(),
+        deactivated
+    );
     let service = "com.atproto.server.getServiceAuth?aud=did:web:a.example&lxm=com.example.method";
     assert_eq!(home.call(service, &session.access, None).error_code(), deactivated);
     let status = home.call("com.atproto.server.checkAccountStatus", &session.access, None).ok();
@@ -357,7 +364,11 @@ fn app_passwords_and_sessions_are_limited() {
         home.login(account.handle.as_str(), &last);
     }
     assert_eq!(home.row(account.did.as_str()).credentials.sessions.len(), SESSIONS_MAX);
-    assert_eq!(home.post(&account, &owner.access).error_code(), error_code(400, "ExpiredToken"), "refreshed longest ago");
+    assert_eq!(
+        home.post(&account, &owner.access).error_code(),
+        error_code(400, "ExpiredToken"),
+        "refreshed longest ago"
+    );
 }
 
 #[test]

@@ -213,7 +213,11 @@ fn service_token_authorizes_only_uploads() {
     ] {
         assert_eq!(upload(&token).error_code(), error_code(400, name), "{token}");
     }
-    assert_eq!(home.post(&account, &mint_service(&own, &good)).error_code(), error_code(400, "InvalidToken"), "nowhere else");
+    assert_eq!(
+        home.post(&account, &mint_service(&own, &good)).error_code(),
+        error_code(400, "InvalidToken"),
+        "nowhere else"
+    );
     home.change(&account, Change::Lock);
     assert_eq!(upload(&mint_service(&own, &good)).error_code(), error_code(401, "AccountTakedown"));
     home.change(&account, Change::Lift);

@@ -255,7 +255,11 @@ impl PdsNode {
     }
 
     /// Serves whenever this node leads, until `stopping` is set.
-    async fn supervise(self: Arc<Self>, mut open: Option<LeaderSession>, stopping: watch::Receiver<bool>) -> Result<()> {
+    async fn supervise(
+        self: Arc<Self>,
+        mut open: Option<LeaderSession>,
+        stopping: watch::Receiver<bool>,
+    ) -> Result<()> {
         let mut attempted = Instant::now();
         let mut witnessed = Instant::now();
         let mut was_replicated = false;

@@ -122,7 +122,14 @@ impl Clients {
     }
 
     /// Repeats a request until it succeeds.
-    pub fn send_until_ok(&self, client: usize, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+    pub fn send_until_ok(
+        &self,
+        client: usize,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         wait_for(&format!("{method} {path}"), || {
             let response = self.send(client, method, path, headers, body);
             assert!(!(400..500).contains(&response.status), "{method} {path}: {response:?}");

@@ -79,7 +79,9 @@ impl Machine {
     fn run(&self, arguments: &[&str]) -> ProcessOutput {
         let mut command = program(env!("CARGO_BIN_EXE_highwater"));
         command.args(arguments).envs(self.environment());
-        wait_for(&arguments.join(" "), || Some(ProcessOutput::of(&mut command, b"")).filter(|ran| ran.status != UNAVAILABLE))
+        wait_for(&arguments.join(" "), || {
+            Some(ProcessOutput::of(&mut command, b"")).filter(|ran| ran.status != UNAVAILABLE)
+        })
     }
 
     /// Binds, restores or catches up the file, and opens it.

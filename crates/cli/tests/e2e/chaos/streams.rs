@@ -87,8 +87,9 @@ fn read(clients: &Clients, client: usize, history: &Mutex<History>) {
 fn content(clients: &Clients, client: usize, stream: usize) -> String {
     let (mut content, end) = (String::new(), clients.send_until_ok(client, "HEAD", &path(stream), &[], "").next_offset);
     crate::fixture::wait_for("the end of the stream", || {
-        content +=
-            &clients.send_until_ok(client, "GET", &format!("{}?offset={:020}", path(stream), content.len()), &[], "").body;
+        content += &clients
+            .send_until_ok(client, "GET", &format!("{}?offset={:020}", path(stream), content.len()), &[], "")
+            .body;
         (content.len() >= end).then_some(())
     });
     content

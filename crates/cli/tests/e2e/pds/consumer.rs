@@ -1,7 +1,7 @@
 //! A verifying firehose consumer that keeps its state across connections.
 
 use super::base;
-use crate::fixture::{WAIT_TIMEOUT, Server};
+use crate::fixture::{Server, WAIT_TIMEOUT};
 use bytes::Bytes;
 use highwater_base::Millis;
 use highwater_client::websocket::{Message, WebSocket, WebSocketOptions};

@@ -76,7 +76,8 @@ fn command_waits_for_a_starting_server() {
     let ran = ProcessOutput::of(&mut command(&format!("http://127.0.0.1:{}", free_port())), b"");
     ran.fails(5, &["nothing was sent", "is the server running?"]);
     assert!(!ran.stderr.contains("outcome is unknown"), "{}", ran.stderr);
-    ProcessOutput::of(&mut command(&base(&server).replace("http:", "ftp:")), b"").fails(2, &["must start with http://"]);
+    ProcessOutput::of(&mut command(&base(&server).replace("http:", "ftp:")), b"")
+        .fails(2, &["must start with http://"]);
     let file = text(&folder.path().join("none")).to_owned();
     let mut without = command(&base(&server));
     ProcessOutput::of(without.env("HIGHWATER_TOKEN_FILE", &file), b"")

@@ -79,6 +79,8 @@ fn the_tutorial_runs_against_a_lab() {
     let script = script.replace("highwater lab", "highwater lab --dir lab").replace("highwater ", "\"$0\" ");
     let arguments = ["90", "bash", "-euxo", "pipefail", "-c", &script, env!("CARGO_BIN_EXE_highwater")];
     assert!(
-        ProcessOutput::of(program("timeout").args(arguments).current_dir(folder.path()), b"").ok().contains("\"duplicate\":true")
+        ProcessOutput::of(program("timeout").args(arguments).current_dir(folder.path()), b"")
+            .ok()
+            .contains("\"duplicate\":true")
     );
 }

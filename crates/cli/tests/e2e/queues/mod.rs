@@ -7,7 +7,7 @@ mod outbox;
 mod replication;
 mod work;
 
-use crate::fixture::{WAIT_TIMEOUT, Server, wait_for};
+use crate::fixture::{Server, WAIT_TIMEOUT, wait_for};
 use serde_json::{Value, json};
 use ureq::http::{HeaderMap, Request};
 

@@ -62,7 +62,12 @@ pub(crate) async fn change<S: Service>(
 ) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let Changes { plan, buckets, revoked } = read(&app, &head, body).await?;
-    commit_and_respond(&app, Operation::PatchAccount(PatchAccount { name, plan, buckets, revoked }), caller_label(&head)).await
+    commit_and_respond(
+        &app,
+        Operation::PatchAccount(PatchAccount { name, plan, buckets, revoked }),
+        caller_label(&head),
+    )
+    .await
 }
 
 /// DELETE `/v1/accounts/{name}`: removes an unused account.

@@ -36,7 +36,10 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
         .route("/v1/keys", with_allowed_methods("GET, POST", get(keys::list::<S>).post(keys::create::<S>)))
         .route(
             "/v1/keys/{id}",
-            with_allowed_methods("GET, PATCH, DELETE", get(keys::one::<S>).patch(keys::change::<S>).delete(keys::revoke::<S>)),
+            with_allowed_methods(
+                "GET, PATCH, DELETE",
+                get(keys::one::<S>).patch(keys::change::<S>).delete(keys::revoke::<S>),
+            ),
         )
         .route("/v1/keys/{id}/sqs", with_allowed_methods("POST", post(keys::create_sqs::<S>)))
         .route("/v1/accounts", with_allowed_methods("GET, POST", get(accounts::list::<S>).post(accounts::create::<S>)))
@@ -50,12 +53,18 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
         .route("/v1/plans", with_allowed_methods("GET, POST", get(plans::list::<S>).post(plans::create::<S>)))
         .route(
             "/v1/plans/{name}",
-            with_allowed_methods("GET, PATCH, DELETE", get(plans::one::<S>).patch(plans::change::<S>).delete(plans::remove::<S>)),
+            with_allowed_methods(
+                "GET, PATCH, DELETE",
+                get(plans::one::<S>).patch(plans::change::<S>).delete(plans::remove::<S>),
+            ),
         )
 }
 
 /// Adds a 405 response that lists the allowed methods.
-pub(super) fn with_allowed_methods<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
+pub(super) fn with_allowed_methods<S: Clone + Send + Sync + 'static>(
+    allow: &'static str,
+    methods: MethodRouter<S>,
+) -> MethodRouter<S> {
     methods.fallback(async move || Error::method_not_allowed(allow))
 }
 

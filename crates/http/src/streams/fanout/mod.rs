@@ -199,7 +199,8 @@ impl<S: Service> FanoutTask<S> {
                 continue;
             }
             // Reserve memory once for all readers, before encoding.
-            let Some(reservation) = self.app.response_budget.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else {
+            let Some(reservation) = self.app.response_budget.wait(reserved_bytes(&answer), ClientId::UNMETERED).await
+            else {
                 return;
             };
             let before = self.encoder.clone();

@@ -45,7 +45,13 @@ impl InternalProposals {
 
 impl<T> Streams<T> {
     /// Proposes an internal command, which has no caller.
-    fn propose_internal(&mut self, path: String, operation: Operation, at: Millis, uncommitted: &mut u64) -> Option<u64> {
+    fn propose_internal(
+        &mut self,
+        path: String,
+        operation: Operation,
+        at: Millis,
+        uncommitted: &mut u64,
+    ) -> Option<u64> {
         let record = Command { at, path, operation }.encode_behind(&[0; ENTRY_HEADER_BYTES]);
         self.partition.propose(record, &mut None, uncommitted)
     }

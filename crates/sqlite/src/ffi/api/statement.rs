@@ -137,7 +137,17 @@ impl OwnConnection {
             let metadata = routine!(
                 self.api,
                 index::TABLE_COLUMN_METADATA,
-                fn(*mut Connection, *const c_char, *const c_char, OutPointer, OutPointer, OutPointer, OutPointer, OutPointer, OutPointer) -> c_int
+                fn(
+                    *mut Connection,
+                    *const c_char,
+                    *const c_char,
+                    OutPointer,
+                    OutPointer,
+                    OutPointer,
+                    OutPointer,
+                    OutPointer,
+                    OutPointer,
+                ) -> c_int
             );
             let schemas = (FIRST_ATTACHED..).map(|at| name(self.connection, at)).take_while(|name| !name.is_null());
             let mut written = schemas.filter(|schema| state(self.connection, *schema) == code::TXN_WRITE);

@@ -171,7 +171,11 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                 Some(Key::Wraps(what)) if entries.is_empty() => {
                     let value = access.next_value_seed(Wrapped { what, reading: self })?;
                     let alone = access.next_key::<IgnoredAny>()?.is_none();
-                    return if alone { value.map_err(A::Error::custom) } else { Err(A::Error::custom(INVALID_WRAPPER)) };
+                    return if alone {
+                        value.map_err(A::Error::custom)
+                    } else {
+                        Err(A::Error::custom(INVALID_WRAPPER))
+                    };
                 }
                 Some(Key::Wraps(_)) => return Err(A::Error::custom(INVALID_WRAPPER)),
             }

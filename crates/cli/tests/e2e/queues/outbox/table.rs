@@ -4,7 +4,9 @@
 use super::proxy::Link;
 use super::{Shop, column, drained, held, jobs, messages, order, order_many, outbox_until};
 use crate::content::{SHELL, assert_integrity, stock};
-use crate::fixture::{ProcessOutput, WAIT_TIMEOUT, Server, copy_folder, extension, folder, highwater, program, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, WAIT_TIMEOUT, copy_folder, extension, folder, highwater, program, text, wait_for,
+};
 use crate::queues::Api;
 use crate::session::{PYTHON, Session, bound, uri};
 use serde_json::json;
@@ -223,7 +225,11 @@ fn a_key_without_the_send_scope_holds_the_rows_until_it_is_replaced() {
     let (token, file) = (folder.path().join("token"), folder.path().join("app.db"));
     std::fs::write(&token, without_send).expect("written");
     let mut bind = program(env!("CARGO_BIN_EXE_highwater"));
-    ProcessOutput::of(bind.env("HIGHWATER_TOKEN", &admin).args(["db", "bind", text(&file), &server.url("shops/one")]), b"").ok();
+    ProcessOutput::of(
+        bind.env("HIGHWATER_TOKEN", &admin).args(["db", "bind", text(&file), &server.url("shops/one")]),
+        b"",
+    )
+    .ok();
     let mut session = Session::start(PYTHON, "sqlite3", &[("HIGHWATER_TOKEN_FILE", text(&token))]);
     session.open("main", &uri(&file)).expect("it opens");
     super::create_tables(&mut session);

@@ -84,7 +84,11 @@ fn text_is_sent_as_lines_without_extra_spaces() {
         (" a\n  b", "event: data\ndata:  a\ndata:   b\n\n"),
         ("a\n\nevent: control\ndata:{}", "event: data\ndata:a\ndata:\ndata:event: control\ndata:data:{}\n\n"),
     ] {
-        assert_eq!(String::from_utf8_lossy(&encode(EventFormat::Text, &[text.as_bytes()], false)[0]), event, "{text:?}");
+        assert_eq!(
+            String::from_utf8_lossy(&encode(EventFormat::Text, &[text.as_bytes()], false)[0]),
+            event,
+            "{text:?}"
+        );
     }
 }
 

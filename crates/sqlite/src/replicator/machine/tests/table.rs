@@ -174,8 +174,9 @@ fn applied_batch_is_acknowledged_before_fencing() {
 
 #[test]
 fn gap_below_the_acknowledged_position_is_server_data_loss() {
-    let raw =
-        RawResponse::plain(409, "PRODUCER_SEQ_CONFLICT").with("producer-expected-seq", 1).with("producer-received-seq", 2);
+    let raw = RawResponse::plain(409, "PRODUCER_SEQ_CONFLICT")
+        .with("producer-expected-seq", 1)
+        .with("producer-received-seq", 2);
     let mut owner = after(Fault::Refused(raw));
     owner.wait(25);
     assert_eq!(owner.condition(), Some("rejected"));

@@ -1,7 +1,7 @@
 //! A quick check for use while editing: formats, lints and tests only the crates that a change touches.
 
 use crate::process::{checked, command, root, run};
-use crate::{gate, tools, workspace};
+use crate::{tools, workspace};
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -31,13 +31,11 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     for name in touched {
         selection.extend(["--package", name]);
     }
-    tools::check(&["format", "lints", "build"])?;
+    tools::check(&["format", "build"])?;
     run("cargo", &["fmt", "--all", "--check"])?;
-    let mut clippy = [&["clippy", "--all-targets"], &selection[..]].concat();
     if selection.contains(&"highwater-fuzz") {
-        clippy.push(gate::FUZZ_TARGETS);
+        selection.push(workspace::FUZZ_TARGETS);
     }
-    run("cargo", &[&clippy[..], &["--", "-D", "warnings"]].concat())?;
     // The tidy tests are in xtask, and apply to every crate.
     selection.extend(["--package", "xtask"]);
     // Tests load the extension, which cargo puts in place only when its library is selected.
@@ -47,7 +45,7 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     if selection.contains(&"highwater-sqlite") {
         selection.push("--lib");
     }
-    workspace::test_selection(&selection)
+    workspace::check_selection(&selection)
 }
 
 /// The workspace's crates, each with its directory relative to the root.

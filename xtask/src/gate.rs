@@ -3,13 +3,11 @@
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
+use crate::workspace::Linter;
 use crate::{console, dist, interop, packages, sqlite, tools, workspace};
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::Value;
-use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -21,8 +19,7 @@ const ERROR_LINES_MAX: usize = 40;
 
 const BUILD: &[&str] = &["build"];
 
-/// Steps with the same concurrency start in this order, so the long ones come first. `lints`, `doctests` and `docs`
-/// wait for the build because cargo locks its target directory.
+/// Steps with the same concurrency start in this order, so the long ones come first.
 const STEPS: &[Step] = &[
     Step { name: "build", concurrency: Exclusive, needs: &[], run: workspace::build },
     Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },
@@ -35,13 +32,10 @@ const STEPS: &[Step] = &[
     Step { name: "bench", concurrency: Shared, needs: BUILD, run: bench },
     Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
-    Step { name: "lints", concurrency: Background, needs: BUILD, run: lints },
-    Step { name: "docs", concurrency: Background, needs: BUILD, run: docs },
-    Step { name: "doctests", concurrency: Background, needs: BUILD, run: doctests },
+    Step { name: "lints", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Clippy) },
+    Step { name: "docs", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Rustdoc) },
+    Step { name: "doctests", concurrency: Background, needs: BUILD, run: workspace::doctests },
 ];
-
-/// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
-pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// Runs every step, or those named. `--install` first installs the system packages that are missing.
 pub fn test(arguments: &[&str]) -> Result<()> {
@@ -83,14 +77,11 @@ fn find(name: &str) -> Result<&'static Step> {
     Ok(step)
 }
 
-/// The named steps and those whose output they run; all steps if none is named.
+/// The named steps and those that they need; all steps if none is named.
 fn select(names: &[&str]) -> Result<Vec<&'static Step>> {
     let mut wanted = names.to_vec();
     for name in names {
-        let step = find(name)?;
-        if step.concurrency != Background {
-            wanted.extend(step.needs);
-        }
+        wanted.extend(find(name)?.needs);
     }
     Ok(STEPS.iter().filter(|step| names.is_empty() || wanted.contains(&step.name)).collect())
 }
@@ -148,45 +139,6 @@ fn downloads() -> Result<()> {
     dist::python().map(drop)
 }
 
-/// Fails on any warning. `-D warnings` would stop at the first crate that has one, and hide those of its dependents.
-fn lints() -> Result<()> {
-    let arguments = ["clippy", "--workspace", "--all-targets", FUZZ_TARGETS, "--locked", "--keep-going", "--quiet"];
-    let output =
-        process::command("cargo").args(arguments).arg("--message-format=json").stderr(Stdio::inherit()).output()?;
-    let findings = diagnostics(&output.stdout)?;
-    ensure!(findings.is_empty(), "clippy has {} findings\n{}", findings.len(), String::from_iter(findings));
-    ensure!(output.status.success(), "cargo clippy ended with {}", output.status);
-    Ok(())
-}
-
-/// The distinct warnings and errors in cargo's JSON messages.
-fn diagnostics(messages: &[u8]) -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
-    for message in serde_json::Deserializer::from_slice(messages).into_iter::<Value>() {
-        found.extend(message?["message"]["rendered"].as_str().map(str::to_owned));
-    }
-    Ok(found)
-}
-
-/// Rustdoc needs every crate checked first. With the features (`--examples` adds those of the tests) and the compiler
-/// wrapper of `lints`, cargo reuses that step's work.
-fn docs() -> Result<()> {
-    let sysroot = process::checked(process::command("rustc").arg("--print=sysroot"))?;
-    let clippy = Path::new(sysroot.trim()).join("bin/clippy-driver");
-    let mut cargo = process::command("cargo");
-    cargo.args("doc --workspace --lib --bins --examples --no-deps --locked --keep-going --quiet".split(' '));
-    if clippy.exists() {
-        cargo.env("RUSTC_WORKSPACE_WRAPPER", clippy).env("CLIPPY_ARGS", "");
-    }
-    let status = cargo.env("RUSTDOCFLAGS", "-D warnings").status()?;
-    ensure!(status.success(), "cargo doc ended with {status}");
-    Ok(())
-}
-
-fn doctests() -> Result<()> {
-    run("cargo", &["test", "--locked", "--workspace", "--doc", "--quiet"])
-}
-
 fn bench() -> Result<()> {
     run(&interop::target().join("debug/highwater-bench").to_string_lossy(), &["smoke"])
 }
@@ -200,18 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn build_is_added_only_for_steps_that_run_its_output() {
+    fn build_is_added_only_for_steps_that_need_it() {
         assert_eq!(selected(&["demo"]), ["build", "demo"]);
-        assert_eq!(selected(&["lints", "format"]), ["format", "lints"]);
+        assert_eq!(selected(&["downloads", "format"]), ["format", "downloads"]);
         assert_eq!(selected(&[]).len(), STEPS.len());
         assert!(select(&["typo"]).is_err());
-    }
-
-    #[test]
-    fn warning_of_two_targets_is_one_finding() {
-        let warning = r#"{"reason": "compiler-message", "message": {"level": "warning", "rendered": "unused"}}"#;
-        let messages = [warning, r#"{"reason": "compiler-artifact"}"#, warning].join("\n");
-        assert_eq!(diagnostics(messages.as_bytes()).expect("JSON"), BTreeSet::from(["unused".to_owned()]));
     }
 
     #[test]

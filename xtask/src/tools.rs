@@ -23,8 +23,8 @@ use Source::{Debian, Rustup};
 /// A command that must succeed, what provides it, and the steps that need it.
 const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["cargo", "fmt", "--version"], Rustup("rustfmt"), &["format"]),
-    (&["cargo", "clippy", "--version"], Rustup("clippy"), &["lints"]),
-    (&["test", "-f", "/usr/include/sqlite3.h"], Debian("libsqlite3-dev"), &["build", "lints"]),
+    (&["cargo", "clippy", "--version"], Rustup("clippy"), &["build"]),
+    (&["test", "-f", "/usr/include/sqlite3.h"], Debian("libsqlite3-dev"), &["build"]),
     (&["curl", "--version"], Debian("curl"), &["tests"]),
     (&["git", "--version"], Debian("git"), &["tests"]),
     (&["kill", "-l"], Debian("procps"), &["tests"]),

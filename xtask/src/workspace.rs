@@ -1,9 +1,10 @@
-//! Builds the workspace once for all steps of `cargo xtask test`, and runs its test binaries in parallel.
+//! Builds and lints the workspace once for all steps of `cargo xtask test`, and runs its test binaries in parallel.
 
 use crate::interop::target;
 use crate::process::{command, root};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -14,6 +15,20 @@ const PARALLEL_BINARIES: usize = 2;
 
 /// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
 const END_TO_END: &str = "e2e";
+
+/// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
+pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
+
+/// What the gate builds. Any other selection resolves other features and compiles again.
+const WORKSPACE: [&str; 3] = ["--locked", "--workspace", FUZZ_TARGETS];
+
+/// A tool whose warnings the build collects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Linter {
+    /// Includes the compiler's own warnings.
+    Clippy,
+    Rustdoc,
+}
 
 /// A compiled test harness.
 struct TestBinary {
@@ -51,60 +66,103 @@ impl TestBinary {
     }
 }
 
-/// Builds programs, extension and tests together. Any other selection resolves other features and compiles again.
+/// Builds programs, extension and tests together.
 pub fn build() -> Result<()> {
-    let messages = compile(&["--locked", "--workspace", "--lib"])?;
-    Ok(std::fs::write(messages_path(), messages)?)
+    let messages = compile(&[&WORKSPACE[..], &["--lib"]].concat())?;
+    Ok(std::fs::write(messages_path(), serde_json::to_vec(&messages)?)?)
+}
+
+/// Fails if `linter` had warnings in the last [`build`].
+pub fn report_warnings(linter: Linter) -> Result<()> {
+    ensure_no_warnings(&last_messages()?, linter)
+}
+
+pub fn doctests() -> Result<()> {
+    let status = cargo().args(["test", "--doc", "--quiet"]).args(WORKSPACE).status()?;
+    ensure!(status.success(), "the doctests ended with {status}");
+    Ok(())
 }
 
 /// Runs the test binaries of the last [`build`]. It does not call cargo, which another step may have locked.
 pub fn test() -> Result<()> {
-    run_tests(&std::fs::read(messages_path()).context("run the step `build` first")?)
+    run_tests(&last_messages()?)
 }
 
 /// The command that runs one integration test binary of the last [`build`].
 pub fn test_command(name: &str) -> Result<Command> {
-    let messages = std::fs::read(messages_path()).context("run the step `build` first")?;
-    let binaries = test_binaries(&messages)?;
+    let binaries = test_binaries(&last_messages()?);
     let binary = binaries.iter().find(|binary| binary.name == name).with_context(|| format!("{name} was not built"))?;
     let mut test = command(&binary.executable);
     test.current_dir(&binary.package);
     Ok(test)
 }
 
-fn test_binaries(messages: &[u8]) -> Result<Vec<TestBinary>> {
-    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(messages).into_iter().collect();
-    Ok(messages?.iter().filter_map(TestBinary::of).collect())
+fn test_binaries(messages: &[Value]) -> Vec<TestBinary> {
+    messages.iter().filter_map(TestBinary::of).collect()
 }
 
-/// Builds and runs the tests of the crates that these cargo arguments select.
-pub fn test_selection(selection: &[&str]) -> Result<()> {
-    run_tests(&compile(selection)?)
+/// Builds, lints and tests the crates that these cargo arguments select.
+pub fn check_selection(selection: &[&str]) -> Result<()> {
+    let messages = compile(selection)?;
+    ensure_no_warnings(&messages, Linter::Clippy)?;
+    ensure_no_warnings(&messages, Linter::Rustdoc)?;
+    run_tests(&messages)
 }
 
 fn messages_path() -> PathBuf {
     root().join(target()).join("debug/build-messages.json")
 }
 
-/// Returns cargo's JSON messages, which name the test binaries.
-fn compile(selection: &[&str]) -> Result<Vec<u8>> {
+fn last_messages() -> Result<Vec<Value>> {
+    let stored = std::fs::read(messages_path()).context("run the step `build` first")?;
+    Ok(serde_json::from_slice(&stored)?)
+}
+
+/// Cargo, with the compiler wrapper that runs clippy and rustdoc.
+fn cargo() -> Command {
     let mut cargo = command("cargo");
-    if std::env::var_os("RUSTC_WRAPPER").is_none() {
-        cargo.env("RUSTC_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
-    }
-    let output = cargo
-        .args(["build", "--bins", "--tests", "--message-format=json-render-diagnostics"])
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
+    cargo
+}
+
+/// Returns cargo's JSON messages, which name the test binaries and hold the warnings, also of unchanged crates.
+fn compile(selection: &[&str]) -> Result<Vec<Value>> {
+    let output = cargo()
+        .args(["build", "--bins", "--tests", "--examples", "--keep-going", "--message-format=json"])
         .args(selection)
         .stderr(Stdio::inherit())
         .output()
         .context("cargo could not be started")?;
-    ensure!(output.status.success(), "the build failed");
-    Ok(output.stdout)
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<Vec<_>, _>>()?;
+    ensure!(output.status.success(), "the build failed\n{}", String::from_iter(diagnostics(&messages, Linter::Clippy)));
+    Ok(messages)
+}
+
+fn ensure_no_warnings(messages: &[Value], linter: Linter) -> Result<()> {
+    let warnings = diagnostics(messages, linter);
+    ensure!(warnings.is_empty(), "{linter:?} has {} warnings\n{}", warnings.len(), String::from_iter(warnings));
+    Ok(())
+}
+
+/// The distinct warnings and errors of `linter` in cargo's messages.
+fn diagnostics(messages: &[Value], linter: Linter) -> BTreeSet<&str> {
+    let mut found = BTreeSet::new();
+    for message in messages {
+        let diagnostic = &message["message"];
+        let code = diagnostic["code"]["code"].as_str().unwrap_or_default();
+        let source = if code.starts_with("rustdoc::") { Linter::Rustdoc } else { Linter::Clippy };
+        if source == linter
+            && let Some(text) = diagnostic["rendered"].as_str()
+        {
+            found.insert(text);
+        }
+    }
+    found
 }
 
 /// Runs all test binaries, even after a failure.
-fn run_tests(messages: &[u8]) -> Result<()> {
-    let mut binaries = test_binaries(messages)?;
+fn run_tests(messages: &[Value]) -> Result<()> {
+    let mut binaries = test_binaries(messages);
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
     binaries.sort_by_key(|binary| (binary.name != END_TO_END, !binary.integration, binary.name.clone()));
@@ -128,6 +186,33 @@ fn run_all(binaries: &[TestBinary]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn warning_of_two_targets_is_reported_once() {
+        let warning = json!({"reason": "compiler-message", "message": {"level": "warning", "rendered": "unused"}});
+        let messages = [warning.clone(), json!({"reason": "compiler-artifact"}), warning];
+        assert_eq!(diagnostics(&messages, Linter::Clippy), BTreeSet::from(["unused"]));
+    }
+
+    #[test]
+    fn build_reports_warnings_of_clippy_and_rustdoc_even_for_an_unchanged_crate() {
+        let package = tempfile::tempdir().expect("a directory");
+        let manifest = package.path().join("Cargo.toml");
+        let settings = "[package]\nname = 'planted'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n[workspace]\n";
+        std::fs::write(&manifest, settings).expect("the manifest is written");
+        let source = "/// See [`Missing`].\npub fn same(a: u8) -> bool { a == a }\n#[test]\nfn t() { let unused = 1; }";
+        std::fs::write(package.path().join("lib.rs"), source).expect("the source is written");
+        let manifest = format!("--manifest-path={}", manifest.display());
+        let target = format!("--target-dir={}", package.path().join("target").display());
+        for _ in 0..2 {
+            let messages = compile(&[&manifest, &target, "--lib", "--quiet"]).expect("lints do not stop the build");
+            let error = |linter| ensure_no_warnings(&messages, linter).expect_err("warnings").to_string();
+            assert!(error(Linter::Clippy).contains("eq_op"), "{}", error(Linter::Clippy));
+            assert!(error(Linter::Clippy).contains("unused variable"), "{}", error(Linter::Clippy));
+            assert!(error(Linter::Rustdoc).contains("unresolved link"), "{}", error(Linter::Rustdoc));
+        }
+    }
 
     #[test]
     fn every_binary_that_fails_or_cannot_start_is_reported() {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 /// A hash that identifies a token without revealing it. 0 means no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -12,15 +12,21 @@ pub struct TokenId(pub u64);
 /// The source of the bearer token: a file, a fixed string, or none.
 ///
 /// A file is reread when its modification time or length changes, so a token can be rotated without a restart.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct TokenSource {
     file: Option<PathBuf>,
     fixed: Option<String>,
-    seen: Mutex<Option<Seen>>,
+    cached: Mutex<Option<CachedToken>>,
 }
 
-#[derive(Debug, Clone)]
-struct Seen {
+/// Leaves out the token, so that logging the source does not reveal it.
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("TokenSource").field("file", &self.file).finish_non_exhaustive()
+    }
+}
+
+struct CachedToken {
     modified: Option<SystemTime>,
     length: u64,
     token: Option<String>,
@@ -63,21 +69,21 @@ impl TokenSource {
         let Some(path) = &self.file else { return Ok(self.fixed.clone()) };
         let metadata = fs::metadata(path)?;
         let (modified, length) = (metadata.modified().ok(), metadata.len());
-        let mut seen = self.seen.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if let Some(seen) = &*seen
-            && (seen.modified, seen.length) == (modified, length)
+        let mut cached = self.cached.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        if let Some(cached) = &*cached
+            && (cached.modified, cached.length) == (modified, length)
         {
-            return Ok(seen.token.clone());
+            return Ok(cached.token.clone());
         }
         let text = highwater_base::text::decode(fs::read(path)?)?;
         let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
-        *seen = Some(Seen { modified, length, token: token.clone() });
+        *cached = Some(CachedToken { modified, length, token: token.clone() });
         Ok(token)
     }
 
     /// Drops the cached token, so that the next request reads the file even if it looks unchanged.
     pub fn reread(&self) {
-        *self.seen.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = None;
+        *self.cached.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = None;
     }
 }
 
@@ -108,6 +114,11 @@ mod tests {
         assert_eq!(source.current().expect("a file").as_deref(), Some("second, but other!"));
         fs::remove_file(&path).expect("the file is there");
         assert!(source.current().is_err());
+    }
+
+    #[test]
+    fn debug_output_does_not_reveal_the_token() {
+        assert!(!format!("{:?}", TokenSource::fixed("hunter2")).contains("hunter2"));
     }
 
     #[test]

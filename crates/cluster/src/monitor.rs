@@ -38,7 +38,7 @@ impl Monitor {
     pub fn assess(&mut self, symptoms: &Symptoms<'_>) -> Health {
         let Symptoms { node, peers, stalled, disk_full, now, .. } = *symptoms;
         let hears = Vec::from_iter(peers.up().map(|(other, _)| other).filter(|other| *other != node));
-        let linked = Vec::from_iter(hears.iter().copied().filter(|other| peers.hears(*other, node)));
+        let linked = Vec::from_iter(hears.iter().copied().filter(|other| peers.receives_from(*other, node)));
         let fault = link_fault(symptoms, &linked);
         if fault != self.link_fault.map(|(known, _)| known) {
             self.link_fault = fault.map(|fault| (fault, now));

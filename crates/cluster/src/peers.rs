@@ -155,7 +155,7 @@ impl Peers {
 
     /// Whether `listener` is up and hears `speaker`, as far as it says.
     #[must_use]
-    pub fn hears(&self, listener: u64, speaker: u64) -> bool {
+    pub fn receives_from(&self, listener: u64, speaker: u64) -> bool {
         let hears = |health: &Health| listener == speaker || health.hears.contains(&speaker);
         self.is_up(listener) && self.health(listener).is_none_or(hears)
     }
@@ -175,7 +175,7 @@ impl Peers {
     pub fn may_take_over(&self, from: u64, to: u64, now: u64) -> bool {
         let settled = self.get(to).and_then(|peer| peer.up_since).is_some_and(|since| now >= since + SETTLE_MS);
         let fitness = self.fitness(to);
-        settled && self.hears(to, from) && (fitness <= Fitness::Recovering || fitness < self.fitness(from))
+        settled && self.receives_from(to, from) && (fitness <= Fitness::Recovering || fitness < self.fitness(from))
     }
 
     /// A node's replica of a partition, as last reported.

@@ -137,7 +137,7 @@ impl Network {
             waiting.len() > 2
         };
         let _pending = Pending(self, call);
-        if !self.transport.hears(node, Channel::Calls) || !self.send_request(call, request) {
+        if !self.transport.has_inbound(node, Channel::Calls) || !self.send_request(call, request) {
             return Err(CallError::NotSent);
         }
         if !self.flush_due.swap(true, Ordering::SeqCst) {

@@ -215,7 +215,7 @@ impl<T: Token> ThreadlessNode<T> {
         {
             tracing::debug!(%error, "no file was made");
         }
-        self.turn([Input::LogRoom(self.log.room())]);
+        self.turn([Input::LogRoom(self.log.free_bytes())]);
     }
 
     /// Batches that wait for [`Self::sync`].

@@ -187,8 +187,14 @@ impl Transport {
 
     /// Whether a node has a connection on which it can respond.
     #[must_use]
-    pub fn hears(&self, node: u64, channel: Channel) -> bool {
+    pub fn has_inbound(&self, node: u64, channel: Channel) -> bool {
         self.read().accepted.iter().any(|accepted| accepted.peer == Some((node, channel)))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hears(&self, node: u64, channel: Channel) -> bool {
+        self.has_inbound(node, channel)
     }
 
     /// The state of the links to each node.
@@ -383,7 +389,7 @@ mod tests {
         });
         let proxy = slow_return_path(pair[1].listener().local_addr().expect("bound").to_string());
         pair[0].set_peers(&[(2, proxy)].into()).expect("threads");
-        wait_for(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        wait_for(|| pair[1].has_inbound(1, Channel::Calls).then_some(()));
         assert!(pair[0].send(2, Channel::Calls, Bytes::from_static(b"response")));
         pair[0].flush(Channel::Calls);
         assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), Ok(Bytes::from_static(b"response")));
@@ -395,10 +401,10 @@ mod tests {
         let (pair, _inbox) = pair("a", 2, 9);
         pair[0].set_secrets(&[1; 32], &[[9; 32]]).expect("certificates");
         pair[1].set_secrets(&[9; 32], &[[1; 32]]).expect("certificates");
-        wait_for(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        wait_for(|| pair[1].has_inbound(1, Channel::Calls).then_some(()));
         pair[1].set_secrets(&[9; 32], &[]).expect("certificates");
         pair[1].reconnect();
-        wait_for(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].hears(1, Channel::Calls)));
+        wait_for(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].has_inbound(1, Channel::Calls)));
         stop(&pair);
     }
 
@@ -410,7 +416,9 @@ mod tests {
             let (pair, _inbox) = pair(cluster, node, secret);
             let error = wait_for(|| pair[0].status().remove(&2)?.error);
             assert!(error.contains(expected), "{error}");
-            assert!(!pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].hears(1, Channel::Calls));
+            assert!(
+                !pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].has_inbound(1, Channel::Calls)
+            );
             let own = pair[0].identity.lock().hello.clone();
             let later = Hello { version: VERSION + 1, newest: VERSION + 1, ..own.clone() };
             assert!(own.check(&later).expect_err("differs").to_string().contains("wrong version"));

@@ -72,7 +72,7 @@ pub fn adopt(
     if let Some(reason) = meta.stop {
         return Err(OpenError::Reset { reason, url: meta.binding.url }.into());
     }
-    let journal = layout.beside("-journal");
+    let journal = layout.sidecar("-journal");
     if is_hot(&**disk, &journal)? {
         if !journal_format::roll_back(&*disk.open(&journal, OpenMode::Read)?, &*file)? {
             return Err(BindError::HotJournal { journal: journal.display().to_string() }.into());
@@ -132,7 +132,7 @@ fn apply_leftover_wal(
     database: &dyn File,
     page_size: u32,
 ) -> Result<(), RepairError> {
-    let path = layout.beside("-wal");
+    let path = layout.sidecar("-wal");
     if disk.exists(&path)? {
         let wal = disk.open(&path, OpenMode::Read)?;
         if Chain::read(&*wal, 0)?.is_some_and(|chain| chain.page_size != page_size) {
@@ -141,7 +141,7 @@ fn apply_leftover_wal(
         wal_format::checkpoint(&*wal, database)?;
     }
     remove_if_exists(disk, &path)?;
-    remove_if_exists(disk, &layout.beside("-shm"))?;
+    remove_if_exists(disk, &layout.sidecar("-shm"))?;
     Ok(disk.sync_directory(&layout.parent())?)
 }
 

@@ -55,7 +55,7 @@ impl<T: Token> ShardCore<T> {
         let state = if let Some(Slot::Down(state)) = slot { state.clone() } else { GroupState::Starting };
         let mut status =
             slot.and_then(Slot::service).map_or(GroupStatus::down(number, state), |service| service.status());
-        let reachable = |leader: &u64| self.peers().hears(*leader, self.cluster.node);
+        let reachable = |leader: &u64| self.peers().receives_from(*leader, self.cluster.node);
         if self.is_member()
             && status.state == GroupState::Serving
             && !self.routes().leaders.get(&number).is_some_and(reachable)

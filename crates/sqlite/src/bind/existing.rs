@@ -28,7 +28,7 @@ pub(crate) struct FileGeometry {
 /// Rejects a database whose last transactions are still in a journal or `-wal`.
 pub(crate) fn reject_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     for suffix in ["-wal", "-journal"] {
-        let journal = layout.beside(suffix);
+        let journal = layout.sidecar(suffix);
         if is_hot(disk, &journal).map_err(BindError::io(layout))? {
             return Err(BindError::HotJournal { journal: journal.display().to_string() });
         }

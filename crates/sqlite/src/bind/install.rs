@@ -51,7 +51,7 @@ pub(crate) fn require_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), Bin
     if bytes_of(disk, &layout.database).map_err(&io_error)? > 0 {
         return Err(BindError::Exists { path: layout.database.display().to_string() });
     }
-    for path in [layout.meta.clone(), layout.beside("-wal"), layout.beside("-journal"), layout.beside("-shm")] {
+    for path in [layout.meta.clone(), layout.sidecar("-wal"), layout.sidecar("-journal"), layout.sidecar("-shm")] {
         if disk.exists(&path).map_err(&io_error)? {
             return Err(BindError::Leftover { path: path.display().to_string() });
         }

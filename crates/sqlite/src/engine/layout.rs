@@ -96,8 +96,14 @@ impl Layout {
 
     /// The file stock SQLite keeps beside the database: `-journal`, `-wal` or `-shm`.
     #[must_use]
-    pub fn beside(&self, suffix: &str) -> PathBuf {
+    pub fn sidecar(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beside(&self, suffix: &str) -> PathBuf {
+        self.sidecar(suffix)
     }
 
     /// The directory that holds the database.
@@ -148,6 +154,6 @@ mod tests {
     fn segments_sort_by_their_position() {
         let layout = Layout::of(Path::new("/nowhere/app.db"));
         assert_eq!(layout.segment(LogPosition(7)), layout.log.join("00000000000000000007.log"));
-        assert_eq!(layout.beside("-wal"), Path::new("/nowhere/app.db-wal"));
+        assert_eq!(layout.sidecar("-wal"), Path::new("/nowhere/app.db-wal"));
     }
 }

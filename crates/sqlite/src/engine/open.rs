@@ -90,10 +90,10 @@ fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), Op
 /// A journal next to a bound database comes from stock SQLite. Ours are inside the folder.
 fn reject_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     for suffix in ["-wal", "-journal"] {
-        if is_hot(disk, &layout.beside(suffix)).map_err(OpenError::io(layout))? {
+        if is_hot(disk, &layout.sidecar(suffix)).map_err(OpenError::io(layout))? {
             return Err(OpenError::Foreign {
                 path: layout.database.display().to_string(),
-                what: format!("it left {}", layout.beside(suffix).display()),
+                what: format!("it left {}", layout.sidecar(suffix).display()),
                 url: meta.binding.url.clone(),
             });
         }

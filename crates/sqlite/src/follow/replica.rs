@@ -68,7 +68,7 @@ impl<'a> Replica<'a> {
         }
         disk.create_directory(&layout.folder)?;
         let replica = Self { disk, layout, url: url.to_owned(), position: None, _lock: lock_process(&**disk, layout)? };
-        if disk.exists(&layout.beside("-journal"))? {
+        if disk.exists(&layout.sidecar("-journal"))? {
             replica.roll_back()?;
         }
         Ok(replica)
@@ -118,7 +118,7 @@ impl<'a> Replica<'a> {
 
     fn roll_back(&self) -> io::Result<()> {
         let file = self.lock_out_readers()?;
-        let path = self.layout.beside("-journal");
+        let path = self.layout.sidecar("-journal");
         // A reader may have rolled it back first.
         if !is_hot(&**self.disk, &path)? {
             return Ok(());
@@ -166,7 +166,7 @@ impl<'a> Replica<'a> {
         self.write_journal(&*file, changed.range(..=before).copied(), (page_size, before))?;
         let _exclusive = self.lock_out_readers()?;
         write(&*file, source, changed.range(..=pages).copied(), counters)?;
-        self.disk.remove(&self.layout.beside("-journal"))
+        self.disk.remove(&self.layout.sidecar("-journal"))
     }
 
     /// Records the position that the file is about to have.
@@ -211,7 +211,7 @@ impl<'a> Replica<'a> {
         journal.write_at(&header.encode(), 0)?;
         journal.set_length(header.bytes())?;
         journal.sync_data()?;
-        self.disk.rename(&self.layout.record_new, &self.layout.beside("-journal"))?;
+        self.disk.rename(&self.layout.record_new, &self.layout.sidecar("-journal"))?;
         self.disk.sync_directory(&self.layout.parent())
     }
 }

@@ -240,7 +240,9 @@ impl ClosedDatabase<'_> {
             }
             set_aside = Some(record);
         }
-        for path in [layout.database.clone(), layout.beside("-wal"), layout.beside("-shm"), layout.beside("-journal")] {
+        for path in
+            [layout.database.clone(), layout.sidecar("-wal"), layout.sidecar("-shm"), layout.sidecar("-journal")]
+        {
             remove_if_exists(disk, &path)?;
         }
         disk.sync_directory(&layout.parent())?;

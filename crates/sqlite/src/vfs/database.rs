@@ -177,15 +177,20 @@ impl Database {
     /// Call this before using the engine, whose locks may never be released in a forked child.
     /// # Errors
     /// `SQLITE_IOERR` in a process that only inherited the database.
-    pub fn ours(&self) -> Result<(), Failure> {
+    pub fn check_not_forked(&self) -> Result<(), Failure> {
         if self.is_ours() { Ok(()) } else { Err(Failure::new(code::IOERR, FORKED)) }
+    }
+
+    #[doc(hidden)]
+    pub fn ours(&self) -> Result<(), Failure> {
+        self.check_not_forked()
     }
 
     /// Called before every read, write and lock.
     /// # Errors
     /// `SQLITE_IOERR` with the reason why the database has stopped.
     pub fn usable(&self) -> Result<(), Failure> {
-        self.ours()?;
+        self.check_not_forked()?;
         match self.engine.stop_reason() {
             None => Ok(()),
             Some(reason) => Err(Failure::new(code::IOERR, reason.to_string())),

@@ -116,11 +116,11 @@ impl MainFile {
             return Ok(Some(self.database.last_error()));
         }
         if is("highwater_status") {
-            self.database.ours()?;
+            self.database.check_not_forked()?;
             return Ok(Some(status(self.api, &self.database.engine)));
         }
         if is("highwater_max_pending_bytes") {
-            self.database.ours()?;
+            self.database.check_not_forked()?;
             if let Some(value) = value {
                 let usage = |_| Failure::new(code::ERROR, "usage: highwater_max_pending_bytes takes a number of bytes");
                 self.database.engine.shared.set(Word::BacklogMax, value.parse().map_err(usage)?);
@@ -250,7 +250,7 @@ impl VfsFile for MainFile {
                 code::FCNTL_CKPT_DONE => self.copying.store(false, Ordering::Relaxed),
                 code::FCNTL_SIZE_HINT => {}
                 FCNTL_SELF => {
-                    self.database.ours()?;
+                    self.database.check_not_forked()?;
                     *argument.cast::<*const Self>() = self;
                 }
                 _ => return Err(Failure::code(code::NOTFOUND)),

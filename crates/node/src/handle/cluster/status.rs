@@ -180,7 +180,7 @@ impl<T: Token> ShardCore<T> {
             dropped_frames: link.dropped_frames,
             impairment: peers.health(id).and_then(|health| health.impairment),
             clock_skew_ms: self.clock().peer_skew_ms(peers, id).filter(|_| up),
-            unheard: members.filter(|other| up && !peers.hears(id, *other)).collect(),
+            unheard: members.filter(|other| up && !peers.receives_from(id, *other)).collect(),
             drain_blocked: if info.state == NodeState::Draining { self.drain_obstacle(id, groups) } else { None },
             divergent_copies: peers.get(id).map_or(0, |peer| peer.report.v3.divergent_copies),
             info,

@@ -23,13 +23,15 @@ pub(crate) fn is_xrpc(path: &str) -> bool {
 
 /// Whether a request is from an SQS client, which posts to the root or to a queue's URL.
 pub(crate) fn is_sqs(method: &Method, path: &str, headers: &HeaderMap) -> bool {
-    let is_queue_url = || {
-        let (account, name) = path.strip_prefix('/').and_then(|rest| rest.split_once('/')).unwrap_or_default();
-        account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit()) && !name.contains('/')
-    };
     method == Method::POST
-        && (path == "/" || is_queue_url())
+        && (path == "/" || is_sqs_queue_url(path))
         && (headers.contains_key("x-amz-target") || headers.contains_key("x-amz-date"))
+}
+
+/// Whether a path is `/ACCOUNT/NAME` with an account of 12 digits. Every request passes here, so it does not search.
+fn is_sqs_queue_url(path: &str) -> bool {
+    let Some((account, rest)) = path.strip_prefix('/').and_then(|rest| rest.split_at_checked(12)) else { return false };
+    account.bytes().all(|byte| byte.is_ascii_digit()) && rest.strip_prefix('/').is_some_and(|name| !name.contains('/'))
 }
 
 /// The action in an SQS request's `X-Amz-Target` header. The older Query protocol does not send that header.

@@ -125,11 +125,11 @@ pub fn run() -> Result<()> {
 /// Keeps the guard alive when a service manager signals every process of the service. It installs empty handlers,
 /// because the command would inherit an ignored signal.
 fn survive_signals() {
-    extern "C" fn ignore_signal(_: c_int) {}
+    extern "C" fn empty_handler(_: c_int) {}
     // SAFETY: the handler does nothing.
     unsafe {
         for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
-            libc::signal(signal, ignore_signal as extern "C" fn(c_int) as libc::sighandler_t);
+            libc::signal(signal, empty_handler as extern "C" fn(c_int) as libc::sighandler_t);
         }
         // If the parent left SIGCHLD ignored, the command's exit status would be discarded.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);

@@ -104,9 +104,7 @@ impl Host {
         };
         let key = (0..KEY_ATTEMPTS_MAX).find_map(|_| draw());
         key.ok_or_else(|| {
-            Refused::GenerationFailed(
-                "cannot generate a signing key: the system's random number generator is faulty".into(),
-            )
+            Refused::Undrawn("cannot generate a signing key: the system's random number generator is faulty".into())
         })
     }
 
@@ -129,14 +127,12 @@ impl Host {
                 Some(other) => ReserveError::TakenBy(other, Refused::Taken(handle)),
                 None => Refused::Taken(handle).into(),
             },
-            NameError::Exhausted => Refused::GenerationFailed(error.to_string()).into(),
+            NameError::Exhausted => Refused::Undrawn(error.to_string()).into(),
             other => Refused::Invalid(other.to_string()).into(),
         })?;
         let id = state.next_account().0.max(reserved_names.next);
         if id > AccountId::MAX {
-            return Err(
-                Refused::GenerationFailed("cannot create an account: account numbers are exhausted".into()).into()
-            );
+            return Err(Refused::Undrawn("cannot create an account: account numbers are exhausted".into()).into());
         }
         reserved_names.next = id + 1;
         let refused = Arc::<AtomicBool>::default();

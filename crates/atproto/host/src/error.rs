@@ -57,7 +57,7 @@ pub enum Refused {
     Read(ReadError),
     /// No key or name could be generated. This is a server error.
     #[error("{0}")]
-    GenerationFailed(String),
+    Undrawn(String),
     /// The handle is or was in use. Handles are never reused.
     #[error("the handle {0} is taken")]
     Taken(String),

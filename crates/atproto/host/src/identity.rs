@@ -46,7 +46,7 @@ impl Host {
     fn open_key(&self, key: &StoredKey) -> Result<SigningKey, Refused> {
         let secret = self.unseal(key.sealed, &key.secret).and_then(|secret| <[u8; 32]>::try_from(secret).ok());
         let key = secret.and_then(|secret| SigningKey::from_secret(key.curve, &secret).ok());
-        key.ok_or_else(|| Refused::GenerationFailed("cannot decrypt the new signing key".into()))
+        key.ok_or_else(|| Refused::Undrawn("cannot decrypt the new signing key".into()))
     }
 
     /// Checks that a handle is free, and generates a `did:web` for it.

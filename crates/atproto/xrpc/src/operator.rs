@@ -161,7 +161,7 @@ impl From<Refused> for Failure {
             Refused::Turn(highwater_pds::Refused::HeadBlock(_)) | Refused::Read(_) => corrupt(message),
             Refused::Turn(highwater_pds::Refused::Stale(_)) => Self::new("PDS_BUSY", message),
             Refused::Turn(_) | Refused::Withdrawn(_) => Self::new("ACCOUNT_STATE", message),
-            Refused::GenerationFailed(_) => Self::new("INTERNAL", message),
+            Refused::Undrawn(_) => Self::new("INTERNAL", message),
             Refused::Taken(_) => Self::new("ALREADY_EXISTS", message),
             Refused::Unsettled(why) => why.into(),
         }

@@ -136,7 +136,7 @@ impl From<host::Refused> for Error {
             host::Refused::Turn(refused) => refused.into(),
             host::Refused::Withdrawn(withdrawn) => withdrawn.into(),
             host::Refused::Read(error) => error.into(),
-            host::Refused::GenerationFailed(_) => {
+            host::Refused::Undrawn(_) => {
                 tracing::error!(event = "nothing_drawn", %refused, "cannot create the account");
                 Self::new(Name::InternalServerError, refused.to_string())
             }

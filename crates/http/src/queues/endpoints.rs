@@ -140,7 +140,7 @@ endpoints! {
     POST "/v1/spools" [Manage] spools::create_spool(spools::NewSpool) -> spools::Spool, 201;
     /// Read a spool's state, copies and elections.
     GET "/v1/spools/{spool}" [Send Receive Manage] spools::get_spool(Empty) -> spools::Spool, 200;
-    /// Returns 409 for either number: both are immutable.
+    /// Returns 409 for `numReplicas` or `numSync`: a spool cannot change them.
     PATCH "/v1/spools/{spool}" [Manage] spools::update_spool(spools::SpoolPatch) -> spools::Spool, 200;
     /// Delete a spool that has no queues.
     DELETE "/v1/spools/{spool}" [Manage] spools::delete_spool(Empty) -> Empty, 204;

@@ -66,7 +66,7 @@ pub(super) enum PageLookup {
     /// It is zero or does not exist. The database file may hold anything in its place.
     Zeros,
     /// Only the log has it.
-    Missing,
+    OnlyInLog,
 }
 
 impl Engine {
@@ -93,7 +93,7 @@ impl Engine {
             return Ok(PageLookup::Image);
         }
         self.read_published(number, page)?;
-        Ok(if page_hash(number, page) == hash { PageLookup::Image } else { PageLookup::Missing })
+        Ok(if page_hash(number, page) == hash { PageLookup::Image } else { PageLookup::OnlyInLog })
     }
 
     /// Reads a page as a new SQLite reader would.
@@ -117,14 +117,14 @@ impl Engine {
         };
         let mut found = find(page)?;
         // Without a wal-index no connection reads the file, and commits are only in the log.
-        if found == PageLookup::Missing && Index(self.shared.clone()).frame_max().is_none() {
+        if found == PageLookup::OnlyInLog && Index(self.shared.clone()).frame_max().is_none() {
             self.replay_log()?;
             found = find(page)?;
         }
         match found {
             PageLookup::Image => {}
             PageLookup::Zeros => page.fill(0),
-            PageLookup::Missing => return Err(io::Error::other(format!("page {number} does not match its hash"))),
+            PageLookup::OnlyInLog => return Err(io::Error::other(format!("page {number} does not match its hash"))),
         }
         Ok(())
     }

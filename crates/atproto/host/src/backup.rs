@@ -59,7 +59,7 @@ pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, 
 }
 
 /// If the directory is a backup, marks it as restored and removes its note. The first WAL record carries the backup's
-/// time, because the older the backup is, the more sequence numbers the restore skips.
+/// time. A restore skips the sequence numbers that the lost server may have used since then.
 pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let Some(note) = read_note(&*shared.disk, &shared.paths)? else { return Ok(()) };
@@ -154,13 +154,15 @@ impl Host {
         for folder in &folders {
             disk.sync_directory(folder).map_err(failed(folder))?;
         }
-        // In reverse order of names, the note that completes a backup comes last.
+        // The note marks the backup as complete, so it must be written last. Its name sorts first.
         for (name, bytes) in top.into_iter().rev() {
             let path = to.join(name);
             snapshot
                 .read(name, 0, bytes)
                 .and_then(|bytes| files::replace(disk, &path, &bytes))
                 .map_err(failed(&path))?;
+            done.bytes += bytes;
+            done.files += 1;
         }
         Ok(done)
     }

@@ -2,7 +2,7 @@
 
 use crate::blobs::{BlobError, BlobReader};
 use crate::error::CommitError;
-use crate::shared::{Shared, StoreReadError};
+use crate::shared::{NOT_SERVING, Shared, StoreReadError};
 use bytes::Bytes;
 use highwater_node::pds::{Command, Space};
 use highwater_pds::AccountId;
@@ -44,6 +44,7 @@ impl Shared {
             match self.propose(|| vec![command.entry(&buffer[..length])], self.ordinary_space()) {
                 Ok(()) => {}
                 Err(CommitError::Full) => return Err(BlobError::Full),
+                Err(CommitError::NotLeader) => return Err(BlobError::Unavailable(NOT_SERVING)),
                 Err(why) => return Err(BlobError::Io(io::Error::other(why))),
             }
             buffer.drain(..length);
@@ -69,15 +70,17 @@ impl Shared {
     ) -> Result<BlobReader, BlobError> {
         let shared = Arc::clone(self);
         let from_store = move |offset, length| shared.read_blob(account, cid, offset..offset + length);
-        if self.blob_object(account, &cid).is_some() {
+        let is_in_store = || {
+            let found = self.storage.inspect(|machine, _| machine.blob_object(account, &cid).is_some());
+            found.ok_or(BlobError::Unavailable(NOT_SERVING))
+        };
+        if is_in_store()? {
             return Ok(BlobReader::new(cid, bytes, from_store));
         }
         // The file may be imported at any moment.
         match self.blob_files.open(account, cid, bytes) {
             Ok(file) => Ok(file.with_fallback(from_store)),
-            Err(BlobError::Missing) if self.blob_object(account, &cid).is_some() => {
-                Ok(BlobReader::new(cid, bytes, from_store))
-            }
+            Err(BlobError::Missing) if is_in_store()? => Ok(BlobReader::new(cid, bytes, from_store)),
             Err(error) => Err(error),
         }
     }
@@ -86,10 +89,11 @@ impl Shared {
         // Uploading the same blob again gives it another object.
         for _ in 0..2 {
             let object = self.storage.inspect(|machine, _| machine.blob_object(account, &cid));
-            let object = object.ok_or_else(|| io::Error::other(CommitError::NotLeader))?;
+            let object = object.ok_or(BlobError::Unavailable(NOT_SERVING))?;
             match self.read(object.ok_or(BlobError::Missing)?, range.clone()) {
                 Ok(chunk) => return Ok(chunk),
                 Err(StoreReadError::Released) => {}
+                Err(StoreReadError::Unavailable(why)) => return Err(BlobError::Unavailable(why)),
                 Err(StoreReadError::Corrupt(_)) => break,
             }
         }

@@ -54,6 +54,9 @@ pub enum BlobError {
     /// An I/O error.
     #[error("blob file I/O failed: {0}")]
     Io(io::Error),
+    /// The store cannot be used at the moment, for example during a failover. Nothing is corrupt.
+    #[error("{0}: try again")]
+    Unavailable(&'static str),
 }
 
 impl From<io::Error> for BlobError {

@@ -30,13 +30,16 @@ const PAUSE: Duration = Duration::from_millis(10);
 enum CompactionError {
     Read(ReadError),
     Commit(CommitError),
-    /// The account was erased or compacted concurrently.
+    /// The account was erased or compacted concurrently, or the PDS moved to another node.
     Changed,
 }
 
 impl From<ReadError> for CompactionError {
     fn from(error: ReadError) -> Self {
-        Self::Read(error)
+        match error {
+            ReadError::Unavailable(_) => Self::Changed,
+            error => Self::Read(error),
+        }
     }
 }
 

@@ -127,6 +127,9 @@ pub enum ReadError {
     /// The repository tree is invalid or incomplete.
     #[error(transparent)]
     Tree(#[from] TreeError),
+    /// The data cannot be read at the moment, for example during a failover. Nothing is corrupt.
+    #[error("{0}: try again")]
+    Unavailable(&'static str),
 }
 
 impl ReadError {

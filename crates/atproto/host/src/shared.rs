@@ -97,11 +97,16 @@ pub(crate) struct Shared {
     pub last_unique_micros: AtomicU64,
 }
 
+/// Why a request fails on a node that stopped, or lost leadership, while the request ran.
+pub(crate) const NOT_SERVING: &str = "this node no longer serves the PDS";
+
 /// Why a store read failed.
 #[derive(Debug)]
 pub(crate) enum StoreReadError {
     /// The range has been released.
     Released,
+    /// The read may succeed later, or on another node.
+    Unavailable(&'static str),
     Corrupt(String),
 }
 
@@ -109,6 +114,7 @@ impl From<StoreReadError> for ReadError {
     fn from(fault: StoreReadError) -> Self {
         match fault {
             StoreReadError::Released => Self::Damaged("data listed in the index is missing".into()),
+            StoreReadError::Unavailable(why) => Self::Unavailable(why),
             StoreReadError::Corrupt(why) => Self::Damaged(why),
         }
     }
@@ -228,11 +234,11 @@ impl Shared {
     /// Reads up to `bytes_max` bytes of an object. The result is empty if there is no data at `from`.
     pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, StoreReadError> {
         for _ in 0..READ_ATTEMPTS {
-            // PDS objects are always resident, so any other match in the index's table belongs to another object.
+            // The PDS keeps all its objects in memory. `Stored` is therefore a false positive of the index.
             let plan = self.storage.inspect(|_, store| {
                 (store.residence(object) != Residence::Stored).then(|| store.plan_read(object, from, bytes_max))
             });
-            let plan = plan.ok_or_else(|| StoreReadError::Corrupt("this node no longer serves the PDS".into()))?;
+            let plan = plan.ok_or(StoreReadError::Unavailable(NOT_SERVING))?;
             let Some(plan) = plan.filter(|plan| !plan.is_empty()) else {
                 self.wait_for_commit();
                 return Ok(Bytes::new());
@@ -242,7 +248,7 @@ impl Shared {
                 other => return other.map_err(|error| StoreReadError::Corrupt(error.to_string())),
             }
         }
-        Err(StoreReadError::Corrupt("the data was relocated during every read attempt".into()))
+        Err(StoreReadError::Unavailable("the data was relocated during every read attempt"))
     }
 
     /// Encrypts a secret if a key is configured.

@@ -227,6 +227,7 @@ impl Subscription {
                 }
                 Ok(bytes) => bytes,
                 Err(StoreReadError::Released) => return Err("events expired during the replay".into()),
+                Err(StoreReadError::Unavailable(why)) => return Err(why.into()),
                 Err(StoreReadError::Corrupt(why)) => return Err(why),
             };
             let (mut input, mut frames) = (Reader::new(bytes), Vec::new());

@@ -160,7 +160,8 @@ fn frames(shared: &Shared, verified: &mut Verified) {
                 verified.faults.push(format!("events are missing from byte {offset} on"));
                 return;
             }
-            Err(StoreReadError::Corrupt(why)) => {
+            Err(error) => {
+                let why = ReadError::from(error);
                 verified.faults.push(format!("event store, byte {offset}: {why}"));
                 return;
             }

@@ -37,7 +37,7 @@ impl From<BlobError> for Error {
         match error {
             BlobError::TooLarge(_) => Self::new(Name::BlobTooLarge, error.to_string()),
             BlobError::Empty => Self::invalid(error.to_string()),
-            BlobError::Full => response::busy(error.to_string()),
+            BlobError::Full | BlobError::Unavailable(_) => response::busy(error.to_string()),
             BlobError::Missing => Self::new(Name::BlobNotFound, error.to_string()),
             BlobError::Damaged(_) | BlobError::Lost(_) => response::corrupt(&error),
             BlobError::Io(_) => response::internal(&error),

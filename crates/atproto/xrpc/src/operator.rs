@@ -18,7 +18,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
-use highwater_host::{BackupError, CommitError, Host, Refused};
+use highwater_host::{BackupError, CommitError, Host, ReadError, Refused};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -158,6 +158,7 @@ impl From<Refused> for Failure {
         match refused {
             Refused::NoAccount => Self::new("ACCOUNT_NOT_FOUND", message),
             Refused::Invalid(_) => Self::new("INVALID_REQUEST", message),
+            Refused::Read(ReadError::Unavailable(_)) => Self::new("PDS_BUSY", message),
             Refused::Turn(highwater_pds::Refused::HeadBlock(_)) | Refused::Read(_) => corrupt(message),
             Refused::Turn(highwater_pds::Refused::Stale(_)) => Self::new("PDS_BUSY", message),
             Refused::Turn(_) | Refused::Withdrawn(_) => Self::new("ACCOUNT_STATE", message),

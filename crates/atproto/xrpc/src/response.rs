@@ -96,7 +96,7 @@ impl From<ReadError> for Error {
             ReadError::NoBlock(cid) => {
                 Self::new(Name::BlockNotFound, format!("block {cid} is not part of the repository"))
             }
-            ReadError::Busy => busy(error.to_string()),
+            ReadError::Busy | ReadError::Unavailable(_) => busy(error.to_string()),
             ReadError::Damaged(_) | ReadError::Tree(_) => corrupt(&error),
         }
     }

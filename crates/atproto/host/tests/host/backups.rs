@@ -260,8 +260,11 @@ fn verify_detects_bit_flips_in_a_backup() {
     let clock = ManualClock::new();
     let Server { worker, host, .. } = try_open(&disk, &clock, options(), 1).expect("it opens");
     let running = worker.spawn().expect("threads");
-    host.backup(to).expect("copied");
+    let summary = host.backup(to).expect("copied");
     running.stop().expect("stopped");
+    let written = Vec::from_iter(disk.files().into_iter().filter(|(path, _)| path.starts_with(to)));
+    let bytes_written = written.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+    assert_eq!((summary.files, summary.bytes), (written.len() as u64, bytes_written));
     let kept = Options { directory: to.into(), ..options() };
     let mut random = SplitMix::new(7);
     let (mut seen, mut flips) = (0, 0);

@@ -61,6 +61,21 @@ fn stored_blob_bytes(server: &Server) -> u64 {
 }
 
 #[test]
+fn download_from_a_node_that_stopped_serving_can_be_retried() {
+    let mut server = Server::new(1);
+    let account = server.account();
+    upload(&mut server, account, b"picture").expect("kept");
+    server.write(account, vec![put_with_blob("a", b"picture")]);
+    let opened = server.host.open_blob(account, &Cid::of(Codec::Raw, b"picture")).expect("opened");
+    let (mut reader, ..) = opened.expect("a blob");
+    server.worker.stop().expect("stopped");
+    let read = reader.read();
+    assert!(matches!(read, Err(BlobError::Unavailable(_))), "{read:?}");
+    let reopened = server.host.open_blob(account, &Cid::of(Codec::Raw, b"picture")).err();
+    assert!(matches!(reopened, Some(BlobError::Unavailable(_))), "{reopened:?}");
+}
+
+#[test]
 fn blob_is_served_from_first_reference_to_last() {
     let mut server = Server::new(1);
     let account = server.account();

@@ -526,6 +526,17 @@ fn empty_segment_and_lost_floor_file_keep_numbers() {
 }
 
 #[test]
+fn read_on_a_node_that_stopped_serving_is_not_reported_as_corruption() {
+    let mut server = Server::new(10);
+    let account = server.account();
+    server.put(account, "a", "one");
+    let Server { host, worker, .. } = server.restart();
+    worker.stop().expect("stopped");
+    let read = host.record(account, "app.example.note/a");
+    assert!(matches!(read, Err(ReadError::Unavailable(_))), "{read:?}");
+}
+
+#[test]
 fn missing_data_is_distinguished_from_unreadable_data() {
     let mut server = Server::new(10);
     let account = server.account();

@@ -1,4 +1,4 @@
-//! Property tests: decoders accept random bytes without a panic, and every encoding round-trips.
+//! Property tests: no decoder panics on random bytes, and every encoding round-trips.
 
 use super::batch::{BatchHeader, BatchKind, FrameHeader, Range, Table};
 use super::segment::{DecodedHeader, SegmentHeader, segment_name, segment_number};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 const SEGMENT_ID: SegmentId = SegmentId { identity: 0x1234_5678_9abc_def0, segment: 7 };
 
-/// Strips the 4-byte trailer (the mark) from each 512-byte sector.
+/// Strips the 4-byte trailer from each 512-byte sector.
 fn data_of(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(512).flat_map(|sector| &sector[..508]).copied().collect()
 }
@@ -35,12 +35,13 @@ fn verdict() -> impl Strategy<Value = Verdict> {
     })
 }
 
+/// The state of an owner (a writer that shares the log). Its `mark` says whether it may have lost frames.
 fn owner_state() -> impl Strategy<Value = OwnerState> {
-    (any::<[u64; 4]>(), verdict()).prop_map(|([first_needed, segment, offset, base_sequence], mark)| OwnerState {
+    (any::<[u64; 4]>(), verdict()).prop_map(|([first_needed, segment, offset, base_sequence], verdict)| OwnerState {
         first_needed,
         base: LogOffset { segment, offset },
         base_sequence,
-        mark,
+        mark: verdict,
     })
 }
 
@@ -49,13 +50,14 @@ fn state() -> impl Strategy<Value = State> {
         prop_oneof![Just(RunState::Open), Just(RunState::Clean), "[a-z ]{0,40}".prop_map(RunState::Poisoned)];
     let owners = btree_map(any::<u64>().prop_map(OwnerId), owner_state(), 0..20);
     (any::<[u64; 4]>(), run_state, "[a-z0-9-]{0,64}", verdict(), owners).prop_map(
-        |([identity, first_segment, segment, offset], run_state, boot_id, unlisted, owners)| State {
+        |([identity, first_segment, segment, offset], run_state, boot_id, default_verdict, owners)| State {
             identity,
             run_state,
             boot_id,
             first_segment,
             synced: LogOffset { segment, offset },
-            unlisted,
+            // Applies to owners that are not in `owners`.
+            unlisted: default_verdict,
             owners,
         },
     )
@@ -64,6 +66,7 @@ fn state() -> impl Strategy<Value = State> {
 proptest! {
     #[test]
     fn decoders_do_not_panic_on_random_bytes(bytes in vec(any::<u8>(), 0..600), offset in any::<u64>()) {
+        // The result counts how many of the eight decoders accepted the bytes. No input is valid for all of them.
         prop_assert!(crate::decode_anything(&bytes, offset) <= 7);
     }
 
@@ -136,15 +139,16 @@ proptest! {
         prop_assert_eq!(Location::decode(&mut reader), Ok(location));
     }
 
+    /// `sector::mark` computes the trailer, which is unrelated to the `mark` of an owner.
     #[test]
-    fn mark_identifies_its_segment(segment in 1u64..1_000_000, other in 1u64..1_000_000, sector in 8u64..1_000_000) {
+    fn sector_trailer_identifies_its_segment(segment in 1u64..1_000_000, other in 1u64..1_000_000, sector in 8u64..1_000_000) {
         let segment_id = SegmentId { segment, ..SEGMENT_ID };
         let mut bytes = [0x5a; 512];
         bytes[508..].copy_from_slice(&sector::mark(SegmentId { segment: other, ..SEGMENT_ID }, sector).to_le_bytes());
         let expected = match other.cmp(&segment) {
             std::cmp::Ordering::Equal => sector::SectorState::Written,
             std::cmp::Ordering::Less => sector::SectorState::Unwritten,
-            // A later segment's mark cannot occur, and may by chance be one bit away from an earlier one.
+            // A later segment's trailer cannot occur, and may by chance be one bit away from an earlier one.
             std::cmp::Ordering::Greater => return Ok(()),
         };
         prop_assert_eq!(sector::classify(segment_id, sector, &bytes), expected);

@@ -2,6 +2,9 @@
 //!
 //! A *marked* owner may have lost frames, and an *abandoned* one will release nothing more until the log is reopened. A
 //! segment that only such owners need is *quarantined*: it leaves the log, but its file is kept.
+//!
+//! The *unreleased* owners of a segment still have frames in it that they have not released. Its *retaining* owners are
+//! those among them that are not marked. Only they keep the segment in the log.
 
 use super::{Log, Owner, Segment};
 use crate::files::{IoFailure, Spare};
@@ -15,46 +18,48 @@ impl Log {
     /// Reclaims the oldest segments that no owner needs, and quarantines those that only marked owners need. The
     /// segment that is being written stays.
     pub(super) fn reclaim(&mut self) -> Result<Released, ReleaseError> {
-        let free = self.free(|log, segment| log.retaining_owners(segment).next().is_none());
-        self.remove_oldest(free, &[])
+        let count = self.count_removable(|log, segment| log.retaining_owners(segment).next().is_none());
+        self.remove_oldest(count, &[])
     }
 
     /// Quarantines the oldest segments that only abandoned owners need, and marks those owners. Called when the log is
     /// full.
     pub(super) fn quarantine_abandoned(&mut self) -> Result<Released, ReleaseError> {
-        let free =
-            self.free(|log, segment| log.retaining_owners(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
-        let segments = &self.segments[..free];
+        let count = self.count_removable(|log, segment| {
+            log.retaining_owners(segment).all(|(owner, _)| log.abandoned.contains(&owner))
+        });
+        let segments = &self.segments[..count];
         let lost = segments
             .iter()
             .flat_map(|segment| self.retaining_owners(segment).map(|(owner, _)| (owner, segment.number)));
         let lost: Vec<_> = lost.collect();
-        self.remove_oldest(free, &lost)
+        self.remove_oldest(count, &lost)
     }
 
-    /// Counts the oldest sealed segments for which `free` holds.
-    fn free(&self, free: impl Fn(&Self, &Segment) -> bool) -> usize {
+    /// Counts the oldest sealed segments for which `is_removable` holds.
+    fn count_removable(&self, is_removable: impl Fn(&Self, &Segment) -> bool) -> usize {
         let ended = self.segments.len() - usize::from(self.tail.open && !self.segments.is_empty());
-        self.segments[..ended].iter().take_while(|segment| free(self, segment)).count()
+        self.segments[..ended].iter().take_while(|segment| is_removable(self, segment)).count()
     }
 
-    /// Removes the `free` oldest segments, and marks each owner in `lost` as damaged in the given segment.
-    fn remove_oldest(&mut self, free: usize, lost: &[(OwnerId, u64)]) -> Result<Released, ReleaseError> {
-        if free == 0 {
+    /// Removes the `count` oldest segments, and marks each owner in `lost` as damaged in the given segment.
+    fn remove_oldest(&mut self, count: usize, lost: &[(OwnerId, u64)]) -> Result<Released, ReleaseError> {
+        if count == 0 {
             return Ok(Released::default());
         }
         let before: Vec<_> = self.owners.iter().map(|(owner, known)| (*owner, known.state)).collect();
         let (first_segment, unlisted) = (self.first_segment, self.unlisted);
-        let first = self.segments.get(free).map_or(self.next_number, |segment| segment.number);
-        assert!(free < self.segments.len() || !self.tail.open, "the segment that is being written stays");
+        let first = self.segments.get(count).map_or(self.next_number, |segment| segment.number);
+        assert!(count < self.segments.len() || !self.tail.open, "the segment that is being written stays");
         assert!(first > self.first_segment, "the start of the log only advances");
-        self.rebase(free, first);
+        self.rebase(count, first);
         self.first_segment = first;
         for (owner, segment) in lost {
             if let Some(known) = self.owners.get_mut(owner).filter(|known| known.state.mark.is_intact()) {
                 known.state.mark = Verdict::Damaged { segment: *segment, offset: 0 };
             }
         }
+        // `unlisted` is the verdict for owners that the log does not know. It ends with the segment that it names.
         if let Verdict::Recovering { segment, .. } | Verdict::Damaged { segment, .. } = self.unlisted
             && segment < first
         {
@@ -69,7 +74,7 @@ impl Log {
             return Err(error);
         }
         let mut released = Released::default();
-        for segment in self.segments.drain(..free).collect::<Vec<_>>() {
+        for segment in self.segments.drain(..count).collect::<Vec<_>>() {
             released.segments += 1;
             released.bytes += segment.bytes;
             self.dispose(segment).map_err(|failure| self.poison(&failure))?;
@@ -80,7 +85,8 @@ impl Log {
         Ok(released)
     }
 
-    /// Quarantines a removed segment if an owner still needs it. Otherwise recycles or deletes its file.
+    /// Quarantines a removed segment if a marked owner has unreleased frames in it. Otherwise recycles or deletes its
+    /// file. No unmarked owner may need it.
     fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
         assert!(segment.number < self.first_segment, "the state file drops a segment before its file goes");
         assert!(self.retaining_owners(&segment).next().is_none(), "an owner that loses needed frames is marked");
@@ -105,11 +111,11 @@ impl Log {
     }
 
     /// Advances each owner's base, before which its frames are ignored, to the start of segment `first`. That segment
-    /// follows the `free` oldest.
-    fn rebase(&mut self, free: usize, first: u64) {
+    /// follows the `count` oldest.
+    fn rebase(&mut self, count: usize, first: u64) {
         let base = LogOffset { segment: first, offset: 0 };
         for (owner, known) in &mut self.owners {
-            let kept = self.segments[free..].iter().find_map(|segment| segment.ranges.get(owner));
+            let kept = self.segments[count..].iter().find_map(|segment| segment.ranges.get(owner));
             if known.state.base < base {
                 known.state.base = base;
                 known.state.base_sequence = kept.map_or(known.next_sequence, |range| range.sequence_first);

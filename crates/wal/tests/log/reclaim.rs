@@ -54,7 +54,7 @@ fn recycled_segment_exposes_no_old_frames() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     let mut position = 0;
-    for run in 0..6 {
+    for cycle in 0..6 {
         for _ in 0..12 {
             position += 1;
             // Equal sizes put the old frames exactly where new ones will go.
@@ -63,12 +63,12 @@ fn recycled_segment_exposes_no_old_frames() {
         }
         log.release(OwnerId(1), position - 2).expect("release");
         let (made, released) = (log.metrics().segments_made, log.metrics().segments_released);
-        assert!(released > run && made <= 4, "segments are reused: {made} made, {released} released");
+        assert!(released > cycle && made <= 4, "segments are reused: {made} made, {released} released");
     }
     drop(log);
     disk.power_loss();
     let (_, recovered) = open(&disk);
-    assert_intact(&recovered, "after many restarts");
+    assert_intact(&recovered, "after recycling and a power loss");
     let found = survivors(&recovered);
     assert_eq!(found.last(), Some(&frame(1, position, 3000)));
     assert!(found.windows(2).all(|pair| pair[0].position + 1 == pair[1].position));
@@ -186,9 +186,9 @@ fn corrupt_segment_is_not_recycled() {
         file.sync_data().expect("synced");
     }
     let (mut log, recovered) = open(&disk);
-    assert_intact(&recovered, "turned where nothing was");
+    assert_intact(&recovered, "after corruption of unused space");
     log.release(OwnerId(1), 20).expect("released");
-    assert!(!disk.exists(&segment_path(1)).expect("a disk"), "it was not reclaimed");
+    assert!(!disk.exists(&segment_path(1)).expect("a disk"), "segment 1 must be reclaimed");
     // Continue into recycled files, and crash after every append.
     for round in 25..=60 {
         log.append(&[frame(1, round, 2000)]).expect("append");
@@ -216,7 +216,7 @@ fn append_with_abandoned_owner(disk: &SimDisk, rounds: RangeInclusive<u64>) -> u
     last
 }
 
-fn with_a_stopped_owner(seed: u64) -> SimDisk {
+fn disk_with_two_owners(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     let (mut log, _) = open(&disk);
     for position in 1..=4 {
@@ -227,11 +227,11 @@ fn with_a_stopped_owner(seed: u64) -> SimDisk {
     disk
 }
 
-/// One damaged group stopped releasing. The log filled up after its oldest frame, and permanently rejected the writes
-/// of all other groups.
+/// An owner that stops releasing, such as a damaged Raft group, must not fill the log and so block the writes of all
+/// other owners.
 #[test]
 fn abandoned_owner_is_quarantined_and_blocks_no_other() {
-    let disk = with_a_stopped_owner(1);
+    let disk = disk_with_two_owners(1);
     let before: Vec<_> = segments(&disk);
     assert_eq!(append_with_abandoned_owner(&disk, 1..=120), 120, "the log was full");
     disk.power_loss();
@@ -239,7 +239,7 @@ fn abandoned_owner_is_quarantined_and_blocks_no_other() {
     assert!(log.bytes() <= 8 * SEGMENT);
     assert!(
         matches!(recovered.verdict(OwnerId(1)), Verdict::Damaged { segment: 1, .. }),
-        "a part is gone, and it knows"
+        "the abandoned owner must be marked as damaged"
     );
     assert!(recovered.verdict(OwnerId(2)).is_intact());
     // The quarantined files are unchanged. The last segment stays in the log.
@@ -260,7 +260,7 @@ fn segments(disk: &SimDisk) -> Vec<(u64, Vec<u8>)> {
 
 #[test]
 fn crash_during_quarantine_keeps_files_and_marks_owner() {
-    let intact = with_a_stopped_owner(2);
+    let intact = disk_with_two_owners(2);
     let owned: Vec<_> = segments(&intact).into_iter().map(|(number, _)| number).collect();
     let owned = &owned[..owned.len() - 1];
     let before = intact.operations();
@@ -269,7 +269,7 @@ fn crash_during_quarantine_keeps_files_and_marks_owner() {
         append_with_abandoned_owner(&disk, 1..=45);
         assert!(
             disk.files().iter().any(|(path, _)| path.to_string_lossy().ends_with(".kept")),
-            "nothing was set aside"
+            "no segment was quarantined"
         );
         disk.operations()
     };
@@ -282,12 +282,15 @@ fn crash_during_quarantine_keeps_files_and_marks_owner() {
         assert!(recovered.verdict(OwnerId(2)).is_intact(), "stop {stop}");
         let found = names(&survivors(&recovered));
         assert!(durable == 0 || found.contains(&(2, durable)), "stop {stop}: {durable} is lost");
-        let whole = (1..=4).all(|position| found.contains(&(1, position)));
-        assert!(whole || !recovered.verdict(OwnerId(1)).is_intact(), "stop {stop}: {found:?} passes for all of it");
+        let has_all_frames = (1..=4).all(|position| found.contains(&(1, position)));
+        assert!(
+            has_all_frames || !recovered.verdict(OwnerId(1)).is_intact(),
+            "stop {stop}: owner 1 lost frames but is reported intact: {found:?}"
+        );
         for number in owned {
             let kept = Path::new(DIRECTORY).join(format!("{number:016x}.kept"));
-            let there = disk.exists(&kept).expect("a disk") || disk.exists(&segment_path(*number)).expect("a disk");
-            assert!(there, "stop {stop}: segment {number} is gone");
+            let exists = disk.exists(&kept).expect("a disk") || disk.exists(&segment_path(*number)).expect("a disk");
+            assert!(exists, "stop {stop}: segment {number} is gone");
         }
     }
 }

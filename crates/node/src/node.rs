@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, RwLock, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, broadcast, watch};
 
-/// The protocol's release line that this server speaks.
+/// The stream protocol's version, as major * 1000 + minor. Clients read it from the `Ursula-Protocol` header.
 const PROTOCOL: u32 = 11;
 
 /// A running node. Dropping it shuts it down and discards the result.
@@ -36,7 +36,8 @@ pub struct Node {
 struct Running {
     shard: JoinHandle<()>,
     checkpointer: JoinHandle<()>,
-    loaders: Vec<JoinHandle<()>>,
+    /// The threads for index lookups, and those that fetch, install and remove replicas.
+    pool_threads: Vec<JoinHandle<()>>,
     scrubber: Scrubber,
     offloader: Option<Offloader>,
     writer: Writer,
@@ -119,26 +120,26 @@ impl Node {
         let (jobs, job_queue) = mpsc::channel();
         let shard = Shard::new(core, Arc::clone(&shared), (work, loads, jobs), started);
         let checkpointer = checkpointer(log_reader, queue, Arc::clone(&shard)).map_err(spawn_failed)?;
-        let mut loaders = loaders(load_queue, &shard).map_err(spawn_failed)?;
-        // Two may be busy with long snapshot transfers.
-        loaders.extend(
+        let mut pool_threads = loaders(load_queue, &shard).map_err(spawn_failed)?;
+        // Up to two snapshots are fetched at a time, which can take long. The third thread stays free for other jobs.
+        pool_threads.extend(
             pool("rebuilder", 3, job_queue, &shard, |shared, job| vec![peering::run_job(shared, job)])
                 .map_err(spawn_failed)?,
         );
         let scrub =
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;
-        let moving = config.cold.clone().zip(cold).zip(shared.cold.clone());
-        let offloader = moving.map(|((options, cold), offload_status)| {
+        let offload_parts = config.cold.clone().zip(cold).zip(shared.cold.clone());
+        let offloader = offload_parts.map(|((options, cold), offload_status)| {
             Offloader::spawn(options, cold, offload_status, Arc::clone(&shared), Arc::clone(&shard))
         });
         let offloader = offloader.transpose().map_err(spawn_failed)?;
-        let of_thread = Arc::clone(&shard);
-        let thread = std::thread::Builder::new().name("shard".to_owned()).spawn(move || of_thread.run());
+        let shard_for_thread = Arc::clone(&shard);
+        let thread = std::thread::Builder::new().name("shard".to_owned()).spawn(move || shard_for_thread.run());
         let running = Some(Running {
             shard: thread.map_err(spawn_failed)?,
             checkpointer,
-            loaders,
+            pool_threads,
             scrubber,
             offloader,
             writer,
@@ -185,7 +186,8 @@ impl Node {
     }
 
     fn stop(&mut self) {
-        let Some(Running { shard, checkpointer, loaders, scrubber, offloader, writer, _lock }) = self.running.take()
+        let Some(Running { shard, checkpointer, pool_threads, scrubber, offloader, writer, _lock }) =
+            self.running.take()
         else {
             return;
         };
@@ -207,8 +209,8 @@ impl Node {
         peering::stop(&self.shared);
         join(checkpointer);
         join(scrubber.thread);
-        for loader in loaders {
-            join(loader);
+        for thread in pool_threads {
+            join(thread);
         }
         if let Err(error) = writer.stop() {
             tracing::error!(event = "log_not_closed", %error, "cannot close the WAL");

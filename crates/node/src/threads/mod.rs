@@ -1,5 +1,8 @@
-//! Drives the core in production. Besides the callers, there is one thread each for the shard, the WAL, checkpoints,
-//! the scrub and offloading, and a pool for index lookups.
+//! The threads of a running node, and the state that they share.
+//!
+//! The *core* (`ShardCore`) is the state machine that runs all of the node's replicated logs, and the *shard* drives it
+//! with real threads and I/O. Besides the callers, there is one thread each for the shard, the WAL, checkpoints, the
+//! scrub and offloading, and a pool for index lookups.
 //!
 //! An event loop posts the requests that it has read together. A lone write is synced and applied on that thread. A batch
 //! goes to the WAL thread, which syncs and applies it, wakes its tasks, and takes the writes that arrived meanwhile.
@@ -116,21 +119,25 @@ pub(crate) struct Shared {
     /// The last counted size of every bucket that belongs to an account.
     pub stored_bytes: RwLock<BTreeMap<String, u64>>,
     pub usage: crate::api::usage::Usage,
-    /// Why each group takes no request now; 0 if it does.
+    /// The `rejection_code` of each stream group, by group number. It is 0 while the group accepts requests.
     pub rejections: Vec<AtomicU8>,
+    /// Whether the data directory appears to be a copy, although no operator has marked it as restored.
     pub looks_restored: bool,
+    /// Whether the directory was marked as restored from a backup, and some group has yet to record that in its log.
     pub history_pending: AtomicBool,
     /// The control plane's state; `None` until it is known to be current.
     pub control: watch::Sender<Option<Arc<View>>>,
     /// The last known state, for use while that is `None`.
     pub stale_control: Mutex<Option<Arc<View>>>,
-    /// Held while a spool's replicas are assigned to nodes, so that two spools cannot both take a node's last file
-    /// descriptors.
+    /// Held while the replicas of a spool (a set of queues that share a log) are assigned to nodes, so that two spools
+    /// cannot both take a node's last file descriptors.
     pub spool_activation: tokio::sync::Mutex<()>,
+    /// The known corruption in stored data, and the status of the scrub that looks for it.
     pub storage: Faults,
     pub backups: Backups,
     /// Fork cleanup that is due. The oldest batches are dropped when it is full.
     pub cleanups: broadcast::Sender<Vec<Cleanup>>,
+    /// The status of offloading to the object store, if one is configured.
     pub cold: Option<Arc<OffloadStatus>>,
     /// Permits for reads from the object store.
     pub cold_reads: Semaphore,
@@ -140,7 +147,7 @@ pub(crate) struct Shared {
     pub data: PathBuf,
 }
 
-/// Why a group takes no request, as a number that is shared without a lock; 0 if it does.
+/// Encodes why a group rejects requests as a number that can be shared without a lock. 0 means that it accepts them.
 pub(crate) fn rejection_code(rejection: Option<&Unavailable>) -> u8 {
     match rejection {
         None => 0,

@@ -1,5 +1,8 @@
 //! Tests the restore marker, by which an operator declares that a data directory was restored from a backup, and the
-//! identity file, which detects an undeclared copy.
+//! identity file (named `place` on disk), which detects an undeclared copy.
+//!
+//! After a declared restore the server starts a new *history*: every stream gets a new incarnation ID. The marker holds
+//! a random number, its *nonce*, so that two restores of one backup get different histories.
 
 use super::*;
 use highwater_base::random::SplitMix;
@@ -71,7 +74,7 @@ fn version_1_matches_golden_files_and_rejects_changes() {
     assert!(decode(MAGIC_MARK, later.into()).is_err_and(|reason| reason.contains("version 2")));
 }
 
-/// An invalid marker cannot be ignored: the new history needs its nonce.
+/// An invalid marker cannot be ignored: the new history cannot start without the marker's nonce.
 #[test]
 fn corrupt_marker_prevents_startup() {
     let (disk, data) = (directory(), Path::new(DATA));

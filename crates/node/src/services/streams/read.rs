@@ -123,8 +123,9 @@ impl<T> Streams<T> {
         out.push(Output::Answer(token, answer));
     }
 
-    /// Checks a keyed write before its body is read. A result refers to a write that was already applied, and reports
-    /// the current durability.
+    /// Checks a write's producer key (ID, epoch and sequence number) before its body is read. There is a result only if
+    /// an applied write has already used that key, so that this one is a retry or a conflict. The result reports the
+    /// current durability.
     fn answer_early(&mut self, path: &str, incarnation: Incarnation, key: &ProducerKey, now: Now) -> Answer {
         let result = self.state.machine.early(path, now.wall, incarnation, key);
         if result.is_some() {
@@ -153,6 +154,7 @@ impl<T> Streams<T> {
             }
             Evaluated::Wait(request, wait_ms) => {
                 *waiters_left -= 1;
+                // A waiting reader keeps a stream with a sliding expiry alive, so record both the access and the wait.
                 if self.state.machine.slides(&path) {
                     self.note_access(&path);
                     self.waited_for(&path);
@@ -213,11 +215,13 @@ impl<T> Streams<T> {
 
     fn located(&self, scope: ReadScope, length_max: u64) -> ReadLocated {
         let length = scope.next.since(scope.start).min(length_max).min(limits::READ_BYTES_MAX);
-        // No byte precedes the start of a stream, or its retention start offset.
-        let led = length > 0 && scope.start > scope.retained && json::is_json(&scope.content_type);
+        // A JSON read also fetches the byte before its start, to check that it starts at a message boundary. No byte
+        // precedes the start of a stream, or its retention start offset.
+        let needs_previous_byte = length > 0 && scope.start > scope.retained && json::is_json(&scope.content_type);
         // A fork's own bytes begin at a message boundary, and the byte before them is in another object.
-        let led = led && self.state.machine.fork_offset(scope.object) != Some(scope.start);
-        let (from, length) = if led { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
+        let reads_previous_byte =
+            needs_previous_byte && self.state.machine.fork_offset(scope.object) != Some(scope.start);
+        let (from, length) = if reads_previous_byte { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
         let plan = (length > 0).then(|| self.partition.store.plan_read(scope.object, from, length));
         // A plan with very many small blocks ends early.
         let next = plan.as_ref().map_or(scope.start, |plan| Offset(plan.end()));
@@ -232,7 +236,7 @@ impl<T> Streams<T> {
             up_to_date,
             closed: scope.closed && up_to_date,
             timed_out: false,
-            led,
+            led: reads_previous_byte,
         }
     }
 }
@@ -257,8 +261,8 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Serves a read from the current state. Returns `None` if the result needs confirmation: the stream is missing, or
-    /// has another incarnation ID.
+    /// Serves a read from the current state. Returns `None` if the result needs confirmation, because this replica may
+    /// lag: the stream is missing or deleted, it has another incarnation ID, or the offset is out of range.
     fn read_local(&self, request: &ReadRequest, at: Millis) -> Option<Answer> {
         match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Err(

@@ -27,9 +27,10 @@ use highwater_repo::syntax::Did;
 pub const ACCOUNTS_DEFAULT: u64 = 100;
 /// The interval at which the cursor is stored.
 const PERSIST_MS: u64 = 4_000;
-/// The delay after an early failure other than the first. The real relay chooses up to a second at random.
+/// The delay after the second to tenth failed dial; the first is retried immediately. The real relay chooses up to a
+/// second at random.
 const SHORT_BACKOFF_MS: u64 = 500;
-/// The number of failures that get the short delay.
+/// The number of failed dials after which the long delay replaces the short one.
 const SHORT_BACKOFF_FAILURES: u32 = 10;
 /// The delay after later failures.
 const LONG_BACKOFF_MS: u64 = 30_000;
@@ -66,7 +67,7 @@ pub enum Input {
     RepoStatus {
         /// The account.
         did: Did,
-        /// Its status, or `None` for an error.
+        /// Its `active` and `status` fields, or `None` for an error. This is not a position in the event stream.
         position: Option<Position>,
     },
     /// The relay restarted from its stored state.
@@ -186,7 +187,7 @@ impl Relay {
         self.connections
     }
 
-    /// The relay's state for an account.
+    /// What the relay holds for an account: its status, its latest commit, and whether it is throttled.
     #[must_use]
     pub fn account(&self, did: &Did) -> Option<&Held> {
         self.accounts.get(did)
@@ -276,6 +277,7 @@ impl Relay {
             Link::Waiting(_) | Link::Dialing => {}
             Link::Open(connection) => {
                 let ended = connection.advance(now, &mut subscription.limits, accounts, out);
+                // A connection is cancelled when the host sends `FutureCursor`. The relay then unsubscribes.
                 if connection.is_cancelled() && self.status != HostStatus::Idle {
                     self.status = HostStatus::Idle;
                     out.push(Output::Host(HostStatus::Idle));
@@ -345,7 +347,8 @@ impl Relay {
         }
     }
 
-    /// Handles the end of a connection once its workers are done. The next one resumes from their position.
+    /// Handles the end of a connection once its workers are done. The next one resumes after the events that they
+    /// processed.
     fn ended(&mut self, out: &mut Vec<Output>) {
         out.push(Output::Close);
         let Some(subscription) = &mut self.subscription else { return };

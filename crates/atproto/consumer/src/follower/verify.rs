@@ -1,4 +1,6 @@
 //! Stateless verification of messages and CAR files, given only the account's key.
+//!
+//! In a `Violation`, the field `told` is the value that the message states, as opposed to the one that was verified.
 
 use crate::frame::{CommitFrame, SyncFrame};
 use crate::violation::Violation;
@@ -87,7 +89,8 @@ pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, Bl
     Ok((commit, blocks))
 }
 
-/// Verifies a `#commit`'s operations: their records are present, and inverting them gives the previous tree.
+/// Verifies a `#commit`'s operations: their records are present, inverting them gives the previous tree, and the blocks
+/// include no record that they deleted or replaced.
 pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &BlockMap) -> Result<(), Violation> {
     for operation in &frame.operations {
         if let Some(cid) = operation.cid {
@@ -99,9 +102,11 @@ pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &BlockMap
     if found != expected {
         return Err(Violation::Undone { told: expected, found });
     }
-    let kept = |cid: Cid| frame.operations.iter().any(|operation| operation.cid == Some(cid));
-    let gone = |operation: &Operation| operation.previous.filter(|cid| !kept(*cid) && blocks.contains_key(cid));
-    match frame.operations.iter().find_map(|operation| gone(operation).map(|cid| (operation, cid))) {
+    // The block of a deleted or replaced record may be present only if some operation writes the same content.
+    let is_written = |cid: Cid| frame.operations.iter().any(|operation| operation.cid == Some(cid));
+    let stale_record =
+        |operation: &Operation| operation.previous.filter(|cid| !is_written(*cid) && blocks.contains_key(cid));
+    match frame.operations.iter().find_map(|operation| stale_record(operation).map(|cid| (operation, cid))) {
         Some((operation, cid)) => Err(Violation::RecordGone { path: operation.path.clone(), cid }),
         None => Ok(()),
     }

@@ -1,4 +1,6 @@
 //! The relay's event rate limits for one PDS: sliding windows of a second, an hour and a day.
+//!
+//! They grow with the *account limit*, the number of accounts that the relay accepts from that PDS.
 
 /// The three window lengths.
 const WINDOWS_MS: [u64; 3] = [1_000, 3_600_000, 86_400_000];
@@ -23,7 +25,7 @@ impl Window {
             self.began = began;
             self.count = 0;
         }
-        // The relay truncates a floating-point result. At these magnitudes integer arithmetic gives the same.
+        // The real relay computes this in floating point and rounds down. At these magnitudes integer division agrees.
         let overlap = self.previous_count * (self.span_ms - (now - self.began)) / self.span_ms;
         let allowed = overlap + self.count < self.limit;
         self.count += u64::from(allowed);
@@ -62,7 +64,8 @@ impl Limits {
         [50 + account_limit / 1_000, 2_500 + account_limit, 20_000 + 10 * account_limit]
     }
 
-    /// Passes an event through the limits from index `waits_at` on, and returns the index at which it now waits.
+    /// Counts an event against each window in turn, starting at index `waits_at`. Returns the index of the first window
+    /// that is full, where the caller resumes later, or `COUNT` if all of them allowed the event.
     pub(super) fn pass(&mut self, now: u64, mut waits_at: usize) -> usize {
         while self.0.get_mut(waits_at).is_some_and(|window| window.allow(now)) {
             waits_at += 1;

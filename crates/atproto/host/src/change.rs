@@ -1,4 +1,7 @@
 //! Creates accounts, changes their status and credentials, and announces them to relays again on request.
+//!
+//! A *fact* is one state change in a log record, and a *draft* is a transaction's facts and firehose events before they
+//! are committed. Its *fallback* is the same change without the events, committed if there is no space for them.
 
 use crate::error::{CommitError, Refused, stopped};
 use crate::host::Host;
@@ -71,6 +74,7 @@ impl Host {
         let activate = new.activate.then_some(shared.options.announce);
         let (sender, waiting) = pending(stopped);
         let Transition { draft, fallback } = lifecycle::create(row, activate, &signer, at)?;
+        // `chain` is a flag shared by dependent transactions: once one of them is rejected, so are the later ones.
         let chain = Some(Arc::clone(&named.refused));
         let done = Box::new(move |result: Result<(), CommitError>| {
             drop(named);
@@ -155,12 +159,13 @@ impl Host {
         }
     }
 
-    /// Durably records a change to an account's credentials, blobs or private values.
+    /// Durably records one `Fact`: a change to the caller's own credentials, blobs or private values.
     pub fn fact(&self, caller: impl Into<Caller>, fact: Fact) -> PendingResult<()> {
         self.facts(caller, vec![fact])
     }
 
-    /// Like [`Self::fact`], for several changes in one transaction. They may include server values.
+    /// Like [`Self::fact`], for several changes in one transaction. They may include `Fact::ServerValue`, which
+    /// stores a named value that belongs to the server rather than to an account.
     pub fn facts(&self, caller: impl Into<Caller>, facts: Vec<Fact>) -> PendingResult<()> {
         let caller = caller.into();
         let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == caller.account);
@@ -197,8 +202,8 @@ fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: 
     let row = open_transaction.row();
     let transition = lifecycle::decide(row, change, &open_transaction.signer(key), open_transaction.at)?;
     let Some(Transition { draft, fallback }) = transition else { return Ok(Built::nothing(open_transaction, false)) };
-    let begins = row.head.is_none();
-    let tree = begins.then(|| {
+    let has_no_commit = row.head.is_none();
+    let tree = has_no_commit.then(|| {
         let mut tree = Tree::new();
         tree.seal();
         tree

@@ -32,10 +32,10 @@ fn convert_cid<T: FromStr>(cid: impl Display) -> T {
 
 /// A small set of keys from layers 0 to 5, so that trees are deep and have empty intermediate nodes.
 fn keys() -> Vec<String> {
-    let mut rest = [40usize, 20, 10, 6, 3, 2];
+    let mut wanted_per_layer = [40usize, 20, 10, 6, 3, 2];
     let take = |key: &String| {
-        let rest = rest.get_mut(layer_of(key) as usize)?;
-        *rest = rest.checked_sub(1)?;
+        let wanted = wanted_per_layer.get_mut(layer_of(key) as usize)?;
+        *wanted = wanted.checked_sub(1)?;
         Some(())
     };
     let mut take = take;
@@ -48,33 +48,34 @@ fn value(number: u64) -> Cid {
     Cid::of(Codec::DagCbor, &record(number))
 }
 
+/// A put or a delete of one key.
 #[derive(Debug, Clone)]
-struct Touch {
+struct Edit {
     key: prop::sample::Index,
     value: u64,
     delete: bool,
 }
 
-fn touches() -> impl Strategy<Value = Vec<Touch>> {
-    let touch = (any::<prop::sample::Index>(), 0u64..4, prop::bool::weighted(0.4));
-    prop::collection::vec(touch.prop_map(|(key, value, delete)| Touch { key, value, delete }), 1..120)
+fn edits() -> impl Strategy<Value = Vec<Edit>> {
+    let edit = (any::<prop::sample::Index>(), 0u64..4, prop::bool::weighted(0.4));
+    prop::collection::vec(edit.prop_map(|(key, value, delete)| Edit { key, value, delete }), 1..120)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn tree_matches_the_reference_after_every_operation(touches in touches()) {
-        let (keys, none) = (keys(), BTreeMap::new());
-        let (mut ours, mut there) = (Tree::new(), BTreeMap::new());
-        for touch in touches {
-            let key = touch.key.get(&keys).as_str();
-            let value = value(touch.value);
-            if touch.delete {
-                prop_assert_eq!(ours.remove(key, &none), Ok(there.remove(key)));
+    fn tree_matches_the_reference_after_every_operation(edits in edits()) {
+        let (keys, no_blocks) = (keys(), BTreeMap::new());
+        let (mut ours, mut model) = (Tree::new(), BTreeMap::new());
+        for edit in edits {
+            let key = edit.key.get(&keys).as_str();
+            let value = value(edit.value);
+            if edit.delete {
+                prop_assert_eq!(ours.remove(key, &no_blocks), Ok(model.remove(key)));
             } else {
-                prop_assert_eq!(ours.put(key, value, &none), Ok(there.insert(key.to_owned(), value)));
+                prop_assert_eq!(ours.put(key, value, &no_blocks), Ok(model.insert(key.to_owned(), value)));
             }
-            prop_assert_eq!(ours.seal().0, reference_tree::root(&there));
+            prop_assert_eq!(ours.seal().0, reference_tree::root(&model));
         }
     }
 

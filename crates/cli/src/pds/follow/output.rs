@@ -1,4 +1,7 @@
-//! Prints the follower's findings as text or JSON.
+//! Prints the output of `highwater pds follow` as text or JSON.
+//!
+//! The *follower* verifies a PDS's firehose. Each *report* is one of its outputs, such as a verified commit or a
+//! protocol violation.
 
 use crate::output;
 use anyhow::Result;
@@ -8,12 +11,12 @@ use highwater_repo::syntax::Did;
 use highwater_repo::write::Operation;
 use serde_json::{Value, json};
 
-/// Prints one finding.
+/// Prints one report.
 ///
 /// # Errors
 /// Writing to standard output failed.
-pub fn print_result(found: &Output, json: bool) -> Result<()> {
-    print(&describe(found), json)
+pub fn print_result(report: &Output, json: bool) -> Result<()> {
+    print(&describe(report), json)
 }
 
 fn print(event: &Value, json: bool) -> Result<()> {
@@ -36,12 +39,13 @@ fn print(event: &Value, json: bool) -> Result<()> {
 ///
 /// # Errors
 /// Writing to standard output failed.
-pub fn print_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json: bool) -> Result<()> {
+pub fn print_unverified(sequence: Option<u64>, did: &Did, unverified: Unverified, json: bool) -> Result<()> {
     let mut event = empty_event();
     event["event"] = "unverified".into();
     event["sequence"] = sequence.into();
     event["did"] = did.as_str().into();
-    event["reason"] = format!("{}; events waiting: {}", describe_missing(found.lacks), found.events).into();
+    event["reason"] =
+        format!("{}; events waiting: {}", describe_missing(unverified.lacks), unverified.events).into();
     print(&event, json)
 }
 
@@ -86,11 +90,11 @@ fn empty_event() -> Value {
     })
 }
 
-/// Converts a finding to JSON. Every field is present, and `null` if it does not apply.
-fn describe(found: &Output) -> Value {
+/// Converts a report to JSON. Every field is present, and `null` if it does not apply.
+fn describe(report: &Output) -> Value {
     let mut event = empty_event();
     let mut set = |name: &str, value: Value| event[name] = value;
-    match found {
+    match report {
         Output::Account { sequence, did, position } => {
             set("event", "account".into());
             set("sequence", (*sequence).into());
@@ -117,12 +121,12 @@ fn describe(found: &Output) -> Value {
             set("did", did.as_str().into());
             set("rev", rev.to_string().into());
         }
-        Output::Ignored { sequence, did, rev, held, .. } => {
+        Output::Ignored { sequence, did, rev, held: local_rev, .. } => {
             set("event", "ignored".into());
             set("sequence", (*sequence).into());
             set("did", did.as_str().into());
             set("rev", rev.to_string().into());
-            set("reason", format!("current revision is {held}").into());
+            set("reason", format!("current revision is {local_rev}").into());
         }
         Output::Desynchronized { sequence, did, cause } => {
             set("event", "desynchronized".into());
@@ -146,7 +150,7 @@ fn describe(found: &Output) -> Value {
             set("did", did.as_ref().map(Did::as_str).into());
             set("reason", violation.to_string().into());
         }
-        // Requests are served before findings are printed.
+        // `Follower::follow` serves these requests itself and never returns them, so they are not printed in practice.
         Output::Resolve { did } | Output::GetRepo { did } => set("did", did.as_str().into()),
     }
     event

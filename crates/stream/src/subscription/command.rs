@@ -2,6 +2,9 @@
 //!
 //! A subscription follows (*links*) streams. A *wake* notifies its webhook or wake stream of unacknowledged data, and a
 //! worker holds a lease on the wake while it processes that data.
+//!
+//! The *registry* is the state machine that holds all subscriptions and applies these commands. An *explicit* stream is
+//! linked by its path rather than by a pattern. A *group* is the Raft group that stores a stream.
 
 use super::links::Cursor;
 use super::pattern::Pattern;
@@ -29,9 +32,11 @@ pub enum Command {
     Initialize([u8; 32]),
     /// Replaces that seed.
     Rotate([u8; 32]),
-    /// Creates a subscription with these explicit streams, or confirms one and replaces its owner.
+    /// Creates a subscription. If it already exists with the same settings, only its owner is replaced.
+    ///
+    /// The fields are its ID, its settings, its owner, and its explicit streams in the form of `Action::Link`.
     Put(String, Box<Settings>, Owner, Vec<(u32, Position, Change)>),
-    /// Acts on the subscription with this ID and this creation nonce.
+    /// Changes one subscription. The fields are its ID, the nonce of the entry that created it, and the change.
     To(String, u64, Action),
     /// Reports changed streams.
     Observe(Observation),
@@ -53,9 +58,10 @@ pub struct Limits {
 pub enum Action {
     /// Removes it.
     Delete,
-    /// Adds explicit streams, each as it was at a position of its group.
+    /// Adds explicit streams. Each has the number of its group, a position in that group's log, and the stream's path
+    /// and tail at that position.
     Link(Owner, Vec<(u32, Position, Change)>),
-    /// Removes an explicit stream.
+    /// Removes the explicit stream with this path.
     Unlink(String),
     /// Starts a delivery, if one is due.
     Attempt,
@@ -83,7 +89,7 @@ pub enum Delivery {
     Done,
     /// The receiver or the wake stream took the notification.
     Accepted,
-    /// With the reason.
+    /// It failed for this reason.
     Failed(String),
 }
 
@@ -165,22 +171,22 @@ pub enum Rejection {
     /// No such subscription.
     #[error("there is no subscription with this ID")]
     NotFound,
-    /// Other settings.
+    /// The ID belongs to a subscription with different settings.
     #[error("a subscription with this ID exists with different settings")]
     Exists,
-    /// The limit and what it counts.
+    /// A limit is reached. The fields are its value and what it counts.
     #[error("the limit of {0} {1} is reached")]
     Limit(usize, &'static str),
     /// A stale wake.
     #[error("this wake has ended: its lease expired or was released")]
     Fenced,
-    /// The holder and the generation.
+    /// The lease is taken. The fields are the worker that holds it and the wake's generation.
     #[error("another worker holds the lease")]
     AlreadyClaimed(String, u64),
     /// Nothing to claim.
     #[error("no linked stream has unacknowledged data")]
     NoPendingWork,
-    /// The stream's path.
+    /// An acknowledged offset is past the end of the stream with this path.
     #[error("the acknowledged offset is past the end of {0}")]
     PastEnd(String),
 }

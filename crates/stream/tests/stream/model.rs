@@ -4,7 +4,7 @@
 //! A *keyed* write carries a producer ID, epoch and sequence number; number 0 *claims* the epoch. A *conditional* write
 //! names the stream's incarnation ID. The *floor* is the highest epoch of any producer that the stream has forgotten.
 
-use crate::script::token;
+use crate::script::token as incarnation_id;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_stream::*;
@@ -21,7 +21,7 @@ struct AcceptedWrite {
     key: ProducerKey,
     receipt: Receipt,
     at: Millis,
-    /// Whether it was its producer's first write, unconditional, and at an epoch not above the floor.
+    /// Whether it was unconditional, and at an epoch not above the floor.
     below_floor: bool,
 }
 
@@ -49,7 +49,7 @@ fn same_type(stored: &str, requested: &str, exact: bool) -> bool {
 impl Model {
     fn apply(&mut self, command: &Command) -> Result<Outcome, StreamRejection> {
         let found = self.streams.get_mut(&command.path);
-        let token_of = |stream: &ModelStream, requested: Option<Incarnation>| match requested {
+        let check_incarnation = |stream: &ModelStream, requested: Option<Incarnation>| match requested {
             Some(requested) if requested != stream.incarnation => {
                 Err(StreamRejection::IncarnationMismatch { current: Some(stream.incarnation) })
             }
@@ -57,7 +57,7 @@ impl Model {
         };
         match (&command.operation, found) {
             (Operation::Create(create), Some(stream)) => {
-                token_of(stream, create.incarnation)?;
+                check_incarnation(stream, create.incarnation)?;
                 let same = same_type(&stream.content_type, &create.content_type, create.incarnation.is_some());
                 if !same || stream.closed != create.closed {
                     return Err(StreamRejection::AlreadyExists);
@@ -83,12 +83,12 @@ impl Model {
             }
             (Operation::Append(_) | Operation::Delete { .. }, None) => Err(StreamRejection::StreamNotFound),
             (Operation::Delete { incarnation }, Some(stream)) => {
-                token_of(stream, *incarnation)?;
+                check_incarnation(stream, *incarnation)?;
                 self.streams.remove(&command.path);
                 Ok(Outcome::Deleted)
             }
             (Operation::Append(append), Some(stream)) => {
-                token_of(stream, append.incarnation)?;
+                check_incarnation(stream, append.incarnation)?;
                 stream.append(append, command.at)
             }
             (other, _) => unreachable!("not drawn: {other:?}"),
@@ -122,7 +122,7 @@ impl ModelStream {
                 floor = floor.max(Some(last.key.epoch));
                 accepted.retain(|t| t.key.id != key.id);
             }
-            if let Some(known) = self.key_table(key, append.incarnation.is_some(), floor, &accepted, &mut closes)? {
+            if let Some(known) = self.check_producer_key(key, append.incarnation.is_some(), floor, &accepted, &mut closes)? {
                 return Ok(known);
             }
         }
@@ -162,8 +162,9 @@ impl ModelStream {
         Err(StreamRejection::StreamClosed { next: self.end() })
     }
 
-    /// Returns the known result, or `None` if the write may apply. `closes` receives the epoch that it would close.
-    fn key_table(
+    /// Checks a key against its producer's accepted writes. Returns the result of a retry, or `None` if the write may
+    /// apply. `closes` receives the epoch that it would close.
+    fn check_producer_key(
         &self,
         key: &ProducerKey,
         conditional: bool,
@@ -180,7 +181,8 @@ impl ModelStream {
             };
         };
         let current = newest.key.epoch;
-        // The record stays below the floor as long as every write since its first was.
+        // If all of this producer's writes were `below_floor`, the stream may have forgotten later epochs of it. A
+        // conditional write must then claim an epoch above both the floor and the current one.
         let forbids = floor.filter(|_| conditional && self.opened_below_floor(&producer_writes));
         if let Some(floor) = forbids.filter(|floor| key.seq != 0 || key.epoch <= current.max(*floor)) {
             return Err(StreamRejection::ProducerExpired { floor });
@@ -264,7 +266,7 @@ fn evict_producer(
 const CURRENT: u64 = 0;
 
 fn incarnation() -> impl Strategy<Value = Option<Incarnation>> {
-    prop_oneof![5 => Just(None), 5 => Just(Some(token(CURRENT))), 1 => Just(Some(token(9)))]
+    prop_oneof![5 => Just(None), 5 => Just(Some(incarnation_id(CURRENT))), 1 => Just(Some(incarnation_id(9)))]
 }
 
 fn content_type() -> impl Strategy<Value = String> {
@@ -295,7 +297,7 @@ fn operation() -> impl Strategy<Value = Operation> {
                 content_type,
                 closed,
                 incarnation,
-                new_incarnation: token(CURRENT),
+                new_incarnation: incarnation_id(CURRENT),
                 expiry: None,
                 body,
             })
@@ -337,7 +339,7 @@ pub fn commands(count: usize) -> impl Strategy<Value = Vec<Command>> {
             at = Millis(at.0.saturating_add_signed(step));
             number += 1;
             if let Operation::Create(create) = &mut operation {
-                create.new_incarnation = token(number);
+                create.new_incarnation = incarnation_id(number);
             }
             Command { at, path: path.to_owned(), operation }
         });
@@ -354,7 +356,7 @@ fn resolve(command: &Command, machine: &Machine) -> Command {
         Operation::Delete { incarnation } => incarnation,
         other => unreachable!("not drawn: {other:?}"),
     };
-    if *requested == Some(token(CURRENT)) {
+    if *requested == Some(incarnation_id(CURRENT)) {
         *requested = machine.head(&command.path, command.at).ok().map(|head| head.incarnation).or(*requested);
     }
     command
@@ -398,13 +400,14 @@ fn apply_effect(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effect: E
     }
 }
 
-fn early_agrees(machine: &Machine, command: &Command, result: &Result<Outcome, StreamRejection>) -> bool {
-    let Operation::Append(Append { incarnation: Some(token), producer: Some(key), .. }) = &command.operation else {
+/// Whether `Machine::early`, which detects retries and key conflicts from the headers alone, agrees with `result`.
+fn early_check_matches(machine: &Machine, command: &Command, result: &Result<Outcome, StreamRejection>) -> bool {
+    let Operation::Append(Append { incarnation: Some(id), producer: Some(key), .. }) = &command.operation else {
         return true;
     };
     let known =
         matches!(result, Ok(Outcome::Repeated(_) | Outcome::Evicted { .. }) | Err(StreamRejection::KeyConflict { .. }));
-    match machine.early(&command.path, command.at, *token, key) {
+    match machine.early(&command.path, command.at, *id, key) {
         Some(early) if known => early == *result,
         // They differ only after idleness: the early check reports what applied, while the apply finds the record
         // expired.
@@ -427,7 +430,7 @@ proptest! {
             let applied = machine.apply(&command);
             let expected = model.apply(&command);
             prop_assert_eq!(&applied.result, &expected, "{:?}", command);
-            prop_assert!(early_agrees(&before, &command, &expected), "{:?} early on {:?}", command, expected);
+            prop_assert!(early_check_matches(&before, &command, &expected), "{:?} early on {:?}", command, expected);
             if applied.effects.is_empty() {
                 prop_assert_eq!(before.fingerprint(), machine.fingerprint(), "{:?} changed the state without an effect", command);
             }

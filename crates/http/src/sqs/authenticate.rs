@@ -16,7 +16,8 @@ use std::time::Duration;
 /// How long a request waits for the control group to elect a leader. SDKs give up quickly, so the server waits.
 const CONTROL_WAIT: Duration = Duration::from_secs(4);
 
-fn is_open(head: &Parts) -> bool {
+/// The router attaches an `Authority` to an SQS request only in open mode.
+fn admitted_in_open_mode(head: &Parts) -> bool {
     head.extensions.get::<Authority>().is_some()
 }
 
@@ -31,7 +32,7 @@ pub(super) fn check_before_body(
     signature: &Result<Signature, SqsError>,
 ) -> Result<(), SqsError> {
     let Some(view) = app.context.guard.view().ok().filter(|view| view.is_keyed()) else { return Ok(()) };
-    if is_open(head) {
+    if admitted_in_open_mode(head) {
         return Ok(());
     }
     let signature = signature.as_ref().map_err(SqsError::clone)?;
@@ -51,7 +52,8 @@ async fn current_view(app: &Sqs) -> Result<Arc<View>, SqsError> {
     Ok(app.context.guard.view()?)
 }
 
-/// Verifies the signature, charges the plan, and attaches the key's authority to the request.
+/// Verifies the signature, counts the request against the rate limits of its account's plan, and attaches the key's
+/// permissions (`Authority`) to the request.
 pub(super) async fn authenticate(
     app: &Sqs,
     head: &mut Parts,
@@ -59,7 +61,7 @@ pub(super) async fn authenticate(
     body: &Bytes,
 ) -> Result<(), SqsError> {
     let (guard, node) = (&app.context.guard, &app.context.service);
-    if is_open(head) {
+    if admitted_in_open_mode(head) {
         return Ok(auth::reauthorize(guard, node, head)?);
     }
     let view = current_view(app).await?;
@@ -74,7 +76,7 @@ pub(super) async fn authenticate(
     let mut authority = Authority::new(Arc::clone(&view), Some(Arc::clone(key)));
     authority.recheck(&view, now)?;
     let metered = guard.meter(&mut authority, &head.method, Body::from(body.clone())).map_err(|(error, _)| error)?;
-    // Reading it charges its bytes.
+    // The body's bytes count against the rate limit only when they are read through the meter.
     axum::body::to_bytes(metered, usize::MAX).await.map_err(|_| SqsError::unexpected())?;
     head.extensions.insert(authority);
     Ok(())

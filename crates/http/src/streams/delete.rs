@@ -16,7 +16,8 @@ pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Pa
     app.service.route(&path)?;
     let admission = app.service.admit(0)?;
     let answer = app.service.write(path, Operation::Delete { incarnation }, admission).await?;
-    // Waiting for this lets the client delete and recreate the fork's source right away.
+    // A fork shares the bytes of its source stream, which keeps them until a cleanup step releases them. Wait for that
+    // cleanup, so that the client can delete and recreate the source as soon as it has the response.
     if let (Ok(Outcome::Fork(Progress::Cleanup(steps))), Some(node)) = (&answer.result, app.of_node()) {
         node.service.clean_up(steps.clone()).await;
     }

@@ -36,7 +36,7 @@ fn messages_are_read_as_one_array() {
 fn a_type_with_parameters_is_json_too() {
     let server = Server::start(Fake::new());
     server.request("PUT", PATH, &[("content-type", "Application/JSON; charset=utf-8")], b"");
-    assert_eq!(post(&server, "[1]").status, 204, "parameters are compared for requests with a token alone");
+    assert_eq!(post(&server, "[1]").status, 204, "parameters are ignored without an incarnation ID or digest");
     let answer = get(&server, "offset=-1");
     assert_eq!(
         (answer.text().as_str(), answer.header("content-type")),
@@ -94,12 +94,12 @@ fn json_is_checked_after_content_type_and_closure() {
 #[test]
 fn retry_is_recognised_by_the_bytes_sent() {
     let server = Server::start(Fake::new());
-    let token =
-        server.request("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("a token");
+    let incarnation =
+        server.request("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("an ID");
     let write = |seq: &str, body: &str| {
         let digest = crate::fake::digest(body.as_bytes());
         let key = [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", seq)];
-        let rest = [("producer-digest", digest.as_str()), ("stream-incarnation", token.as_str()), JSON];
+        let rest = [("producer-digest", digest.as_str()), ("stream-incarnation", incarnation.as_str()), JSON];
         server.request("POST", PATH, &[&key[..], &rest].concat(), body.as_bytes())
     };
     let written = write("0", "[ 1, 2 ]");
@@ -112,7 +112,7 @@ fn retry_is_recognised_by_the_bytes_sent() {
 }
 
 #[test]
-fn an_empty_end_is_an_empty_array_or_no_content() {
+fn read_at_the_tail_returns_an_empty_array_or_204() {
     let server = Server::start(Fake::new());
     server.request("PUT", PATH, &[JSON], b"[1]");
     for query in ["offset=now", "offset=2"] {
@@ -162,7 +162,7 @@ fn response_ends_at_a_message_boundary() {
     }
 }
 
-/// A client of another server stalled on a batch without a message.
+/// An SSE data event that holds no message can stall a client.
 #[test]
 fn events_hold_complete_arrays_and_never_an_empty_one() {
     let server = Server::start(Fake::new());

@@ -1,4 +1,9 @@
 //! The store's side of a checkpoint: collecting its work, and applying or undoing its result.
+//!
+//! A checkpoint copies appended bytes from the WAL into data files and updates the index. An *object* is a byte
+//! sequence such as a stream, and an *extent* locates a range of it. Appends are `fresh` until a checkpoint begins, and
+//! `moving` while it copies them. `residents` are the objects that are in memory. A *hole* is a released range in the
+//! middle of an object.
 
 use super::{InFlight, Reclaim, Store};
 use crate::checkpoint::sweep::Sweep;
@@ -14,7 +19,9 @@ struct Changes<'a> {
     states: &'a BTreeMap<u64, Option<Bytes>>,
     removed: &'a BTreeSet<u64>,
     start_offsets: &'a BTreeMap<u64, u64>,
+    /// The objects that have new holes.
     holes: &'a BTreeSet<u64>,
+    /// The appends to copy out of the WAL.
     moving: &'a LogExtents,
 }
 
@@ -77,15 +84,16 @@ impl Store {
         }
         debug_assert_eq!(self.fresh_bytes, self.fresh.values().flatten().map(LogExtent::length).sum::<u64>());
         let moving = Arc::new(std::mem::take(&mut self.fresh));
-        let (compaction, more) = self.plan_compaction(bytes_max);
+        let (compaction, evicted_may_have_more) = self.plan_compaction(bytes_max);
         let work = self.work(
             Changes { states: &all, removed: &removed, start_offsets: &start_offsets, holes: &holes, moving: &moving },
             &compaction,
         );
         let recorded = recorded(&work);
         assert!(recorded.is_sorted_by(|(a, _), (b, _)| a < b), "index records must be written in key order");
-        let sweep =
-            more.then(|| Box::new(Sweep { plan: compaction, except: recorded.iter().map(|(key, _)| *key).collect() }));
+        // The plan covers only resident objects. A sweep scans the index for other objects with bytes to compact.
+        let sweep = evicted_may_have_more
+            .then(|| Box::new(Sweep { plan: compaction, except: recorded.iter().map(|(key, _)| *key).collect() }));
         self.in_flight = Some(InFlight {
             moving: moving.clone(),
             moving_bytes: std::mem::take(&mut self.fresh_bytes),
@@ -133,7 +141,7 @@ impl Store {
                 // Offloaded extents are never fetched for a merge.
                 let kept =
                     stored.iter().rposition(|e| offloaded.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
-                // A run is contiguous, so no merge crosses a hole.
+                // Merged extents are rewritten as one contiguous range, so only those after the last hole can merge.
                 let after_hole =
                     stored.windows(2).rposition(|pair| pair[0].end() < pair[1].start).map_or(0, |at| at + 1);
                 let kept = kept.max(after_hole);
@@ -146,6 +154,7 @@ impl Store {
                     relocations.splice(..0, unlisted.iter().copied().map(Relocation::Stay));
                     start_offset = start_offset.max(stored.first().map_or(0, |first| first.start));
                 }
+                // These extents are rewritten together with the new bytes from the WAL.
                 let absorbed = stored[kept..].to_vec();
                 work.push(Work::Store { key, state, start_offset, relocations, absorbed });
             }
@@ -166,8 +175,8 @@ impl Store {
 
     /// Applies a durable checkpoint. The WAL may then be released up to [`CheckpointDone::applied`].
     ///
-    /// Earlier plans can read data files until the returned value is dropped. After that they fail with
-    /// [`crate::ReadError::Moved`].
+    /// Read plans created before this call can use the obsolete data files until the returned value is dropped. After
+    /// that they fail with [`crate::ReadError::Moved`].
     ///
     /// # Panics
     /// If no checkpoint is running.
@@ -206,7 +215,7 @@ impl Store {
                     extents.extend(added);
                 }
             });
-            // The checkpoint listed extents again that were released since it began.
+            // The new extents may lie in holes that were released while the checkpoint ran. Drop those again.
             for range in self.holes.get(&object.key).cloned().unwrap_or_default() {
                 self.drop_extents(object.key, &range);
             }

@@ -1,6 +1,7 @@
 //! A database's status, read from its files without opening or changing it.
 //!
-//! The status page is the JSON document that a running process publishes in `status.json`.
+//! The *status page* is the JSON document that a running process publishes in `status.json`. In this file, "page" never
+//! means a database page.
 
 use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
@@ -15,19 +16,20 @@ use serde_json::{Value, json};
 use std::io;
 use std::path::Path;
 
-/// Larger files are not ours, and are not read.
+/// Only this many bytes of a JSON file are read. Our files are smaller, and a document that is cut off fails to parse.
 const JSON_BYTES_MAX: u64 = 64 << 10;
 
-/// With less free space, a database cannot even be opened by several processes.
+/// The status reports `disk_full` below this much free space, which is too little even to open a database from several
+/// processes.
 const FREE_BYTES_MIN: u64 = 64 << 10;
 
-/// The `disk_error` from a failed write until the next commit.
+/// The value of the `disk_error` field after a write has failed for lack of space. The next commit clears it.
 pub(super) const WRITE_FAILED: &str = "disk_full: a write failed for lack of space; free some on this database's disk";
 
 /// A published status page, read from outside.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusRead {
-    /// The page.
+    /// The JSON document.
     pub status: Value,
     /// Milliseconds since it was published, by this machine's clock.
     pub age_ms: u64,
@@ -42,7 +44,7 @@ pub struct StatusRead {
 /// `NotFound` if there is none; `InvalidData` if it is not JSON; or an I/O error.
 pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
     let layout = Layout::of(path);
-    current(disk, &layout, read_json(disk, &layout.status)?, false)
+    refresh_status(disk, &layout, read_json(disk, &layout.status)?, false)
 }
 
 /// Like [`read_status`], but needs no published page. With `check_file` it also reports a write by another
@@ -51,7 +53,7 @@ pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
 /// An I/O error, or a corrupt `meta`.
 pub fn inspect(disk: &dyn Disk, path: &Path, check_file: bool) -> io::Result<StatusRead> {
     let layout = Layout::of(path);
-    current(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)
+    refresh_status(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)
 }
 
 pub(crate) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Value> {
@@ -62,7 +64,7 @@ pub(crate) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Value> {
     serde_json::from_slice(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The fields that follow from the files, and defaults for the others.
+/// Builds the status document from the database's files and `parts`, with defaults for the other fields.
 pub(super) fn page(
     disk: &dyn Disk,
     layout: &Layout,
@@ -103,12 +105,14 @@ pub(super) fn page(
     })
 }
 
-fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool) -> io::Result<StatusRead> {
+/// Rebuilds the status from the files, and copies from `published` the fields that only a running process knows.
+fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool) -> io::Result<StatusRead> {
     let read_meta =
         || MetaFile::open(disk.open(&layout.meta, OpenMode::Read)?).map(|(_, meta)| meta).map_err(io::Error::other);
     let is_open = || {
         disk.open(&layout.lock, OpenMode::Read).is_ok_and(|lock| {
-            // Releases that do not count processes hold no byte lock.
+            // Each attached process locks one byte of the lock file, which `has_member` tests. Older releases, whose
+            // status has no `processes` field, do not, so check their process ID instead.
             let is_older_release = published["processes"].is_null() && published["ownership"]["state"] != "closed";
             has_member(&*lock).unwrap_or(false)
                 || (is_older_release && published.is_object() && process_exists(read_pid(&*lock)))

@@ -14,7 +14,7 @@ pub struct SetAside {
     /// The plain SQLite file.
     #[serde(skip_deserializing, serialize_with = "as_text")]
     pub path: PathBuf,
-    /// The code of the stop, such as `fenced`.
+    /// Why the database stopped replicating: a `StopCode` as text, such as `fenced`.
     pub reason: String,
     /// The last commit that the stream acknowledged.
     pub acknowledged: u64,

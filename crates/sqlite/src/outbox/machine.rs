@@ -3,6 +3,8 @@
 //!
 //! It keeps a few values per queue and none per row. Any earlier state of it, or an empty one, is safe to continue
 //! from: that only sends some rows again. A queue's rows are held while sending to it fails.
+//!
+//! `planted::active` switches on a deliberate bug, to test that the simulator finds it. It is false in production.
 
 use super::schema::{Row, Sequence, Stamp};
 use highwater_base::planted::{self, Bug};
@@ -10,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Messages of one send, which is the queue's limit.
+/// The most rows in one send. Each row becomes a message, and a queue accepts no more messages per request.
 pub const BATCH_ROWS_MAX: usize = 100;
-/// Rows of one scan. This bounds its memory and the length of its read transaction.
+/// The most rows in one scan. This bounds its memory and the length of its read transaction.
 const SCAN_ROWS_MAX: usize = 5_000;
 /// Time between scans while rows wait for replication. Those scans only keep the status current.
 const SCAN_PAUSE_MS: u64 = 100;
@@ -36,7 +38,7 @@ pub trait Table {
     /// No commit in the snapshot has a higher number.
     fn commit(&self) -> u64;
 
-    /// Whether rows may be sent. A branch starts with its outbox off.
+    /// Whether rows may be sent. A branch (a database forked from another) sends none until its outbox is enabled.
     fn is_enabled(&self) -> bool;
 }
 
@@ -229,7 +231,8 @@ impl Machine {
         }
         match awaited {
             Some(&Unreplicated { commit, .. }) => {
-                // Asking a standby's replicator to send would claim the stream, and fence its owner.
+                // Never hurry a standby. To send, its replicator would take ownership of the database's stream, and the
+                // server would then reject the writes of the machine that owns it now.
                 let owns_commit = !view.standby || planted::active(Bug::RelayClaims);
                 let hurry = owns_commit && commit - view.acknowledged_commit <= HURRY_COMMITS_MAX;
                 Action::AwaitCommit { commit, hurry }
@@ -442,7 +445,8 @@ impl Machine {
         (self.scanned_commit >= commit).then(|| self.newest.as_ref().map_or(0, |newest| newest.id))
     }
 
-    /// Whether waiting will send no further row up to this ID.
+    /// Whether there is no point in waiting for the rows up to this ID: each is sent, or is held because its queue
+    /// rejected a send, or the outbox is disabled.
     #[must_use]
     pub fn is_drained(&self, id: i64) -> bool {
         let is_rejected = |backlog: &Backlog| backlog.failure.as_ref().is_some_and(|failure| failure.cause.rejected);

@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_rejected_without_panic_or_allocation(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
+    fn random_bytes_decode_to_no_commit(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
         prop_assert!(!matches!(decode(&bytes, 100), Ok(commits) if !commits.is_empty()));
     }
 

@@ -20,7 +20,7 @@ pub(super) struct ClaimAttempt {
     step: Step,
     gap: Gap,
     /// The end of the stream, according to its metadata.
-    tail: Offset,
+    reported_end: Offset,
     /// The claim must be above this epoch.
     pub(super) floor: u64,
     /// The server had expired our producer state.
@@ -28,7 +28,8 @@ pub(super) struct ClaimAttempt {
     claim: Option<Claim>,
     /// Some attempt of this claim ended without a definite rejection.
     maybe_applied: bool,
-    /// The number of the claim's last request.
+    /// The number (`Machine::round`) of the request that won the claim. It proves ownership only to callers that began
+    /// to wait before that request was sent.
     round: u64,
 }
 
@@ -36,14 +37,14 @@ pub(super) struct ClaimAttempt {
 enum Step {
     /// Request the stream's head.
     Head,
-    /// Read the stream's first bytes.
-    Opening,
+    /// Read the stream's first bytes (its *opening*), to check that it holds a Highwater database.
+    FirstBytes,
     /// Read what follows our acknowledged end, before claiming.
     Gap,
     /// Claim.
     Claim,
     /// After a successful claim, read what arrived between our end and the claim.
-    Closing(Receipt),
+    RecheckGap(Receipt),
 }
 
 impl ClaimAttempt {
@@ -51,7 +52,7 @@ impl ClaimAttempt {
         Self {
             step: Step::Head,
             gap,
-            tail: Offset(0),
+            reported_end: Offset(0),
             floor: 0,
             expired: false,
             claim: None,
@@ -69,17 +70,17 @@ impl Machine {
 
     pub(super) fn next_claim_request(&mut self, environment: &mut Environment<'_>) -> Option<Request> {
         let State::Claiming(attempt) = &mut self.state else { return None };
-        if attempt.step == Step::Opening && (self.opening_seen || attempt.tail == Offset(0)) {
+        if attempt.step == Step::FirstBytes && (self.opening_seen || attempt.reported_end == Offset(0)) {
             attempt.step = Step::Gap;
         }
-        if attempt.step == Step::Gap && attempt.gap.complete(attempt.tail) {
+        if attempt.step == Step::Gap && attempt.gap.complete(attempt.reported_end) {
             attempt.step = Step::Claim;
         }
         Some(match attempt.step {
             Step::Head => Request::Head,
-            Step::Opening => Request::Opening,
-            Step::Gap => tail(&attempt.gap, attempt.tail),
-            Step::Closing(receipt) => tail(&attempt.gap, receipt.range.map_or(attempt.tail, |(start, _)| start)),
+            Step::FirstBytes => Request::Opening,
+            Step::Gap => gap_request(&attempt.gap, attempt.reported_end),
+            Step::RecheckGap(receipt) => gap_request(&attempt.gap, receipt.range.map_or(attempt.reported_end, |(start, _)| start)),
             Step::Claim => {
                 let claim = attempt.claim.unwrap_or_else(|| {
                     let epoch = self.epoch.max(attempt.floor).max(attempt.gap.epoch()) + 1;
@@ -114,15 +115,15 @@ impl Machine {
         if let Some(probe) = self.probe.take() {
             match probe.fallback_error {
                 Some(fallback_error) => self.block(Condition::Rejected, fallback_error, None, environment),
-                // The backoff came before the probe.
+                // The backoff has already elapsed before the probe, so retry the failed request immediately.
                 None => self.retries.retry_at = None,
             }
             return;
         }
         self.batch_sizer.advertise(head.request_bytes_max);
         let State::Claiming(attempt) = &mut self.state else { return };
-        attempt.tail = head.next;
-        attempt.step = Step::Opening;
+        attempt.reported_end = head.next;
+        attempt.step = Step::FirstBytes;
         // The bound is generous: our batches since `meta` was synced, and claims of processes that died right after them.
         if head.next.since(self.stream_end) > 2 * limits::READ_BYTES_MAX {
             let text = format!(
@@ -143,7 +144,7 @@ impl Machine {
     ) {
         let Some(chunk) = self.read_result(token, response, environment, out) else { return };
         let State::Claiming(attempt) = &mut self.state else { return };
-        let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(attempt.tail.0);
+        let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(attempt.reported_end.0);
         match opening(&chunk.body) {
             Opening::Ours(_) => {
                 attempt.step = Step::Gap;
@@ -171,10 +172,10 @@ impl Machine {
             return self.retry("the end of the stream could not be read".to_owned(), None, environment);
         }
         let won = match attempt.step {
-            Step::Closing(receipt) => Some(receipt),
+            Step::RecheckGap(receipt) => Some(receipt),
             _ => None,
         };
-        let end = won.and_then(|receipt| receipt.range).map_or(attempt.tail, |(start, _)| start);
+        let end = won.and_then(|receipt| receipt.range).map_or(attempt.reported_end, |(start, _)| start);
         let wanted = usize::try_from(end.since(attempt.gap.next())).unwrap_or(usize::MAX);
         let log = environment.log;
         match attempt.gap.push(&chunk.body[..chunk.body.len().min(wanted)], &|at, bytes| log.holds(at, bytes)) {
@@ -207,7 +208,7 @@ impl Machine {
         if self.claims_when_idle || !ends_the_stream || sent != environment.log.confirmed_end() {
             return;
         }
-        let stream_end = attempt.tail;
+        let stream_end = attempt.reported_end;
         self.state = State::Unclaimed;
         self.wanted = false;
         let first_seq = self.in_flight.as_ref().map_or(self.next_seq, |in_flight| in_flight.batch.seq);
@@ -285,7 +286,7 @@ impl Machine {
         if attempt.gap.complete(start) {
             self.become_owner(receipt, environment, out);
         } else {
-            attempt.step = Step::Closing(*receipt);
+            attempt.step = Step::RecheckGap(*receipt);
         }
     }
 
@@ -346,14 +347,15 @@ impl Machine {
     pub(super) fn reread_head_unless_claimed(&mut self) {
         if let State::Claiming(attempt) = &self.state
             && !attempt.maybe_applied
-            && !matches!(attempt.step, Step::Closing(_))
+            && !matches!(attempt.step, Step::RecheckGap(_))
         {
             self.reread_head();
         }
     }
 }
 
-fn tail(gap: &Gap, end: Offset) -> Request {
+/// Requests the next unread bytes of the gap, up to `end`.
+fn gap_request(gap: &Gap, end: Offset) -> Request {
     let at = gap.next();
     Request::Tail { at, bytes_max: end.since(at).min(limits::READ_BYTES_MAX) }
 }

@@ -27,9 +27,9 @@ pub struct Task {
 /// What format version 2 adds to a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskDetails {
-    /// Log time of its start.
+    /// When the task started, in milliseconds of the spool's clock (log time).
     pub started_at: u64,
-    /// Messages that it had to cover at its start.
+    /// The number of messages to redrive or move, as counted when the task started.
     pub total: u64,
     /// Dead letters that a redrive left where they were.
     pub skipped: u64,
@@ -41,11 +41,13 @@ pub struct TaskDetails {
     pub queues: Vec<String>,
     /// For a move: whether the target may hold copies that are still to be activated or discarded.
     pub staged: bool,
-    /// For a move that is switching: the attempt whose copy is complete.
+    /// For a move that is switching: the copy attempt that completed.
     pub(crate) attempt: Option<Attempt>,
 }
 
-/// One try to copy the queues of a move. Later attempts of a spool compare greater.
+/// Identifies one attempt to copy a move's queues to the target spool. It is unrelated to delivery attempts.
+///
+/// Values are ordered by source spool, task, spool epoch and a counter, so a task's later attempt compares greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Attempt {
     pub(crate) spool: u32,
@@ -59,14 +61,15 @@ pub struct Attempt {
 pub struct Caller {
     /// Its ID. The task is cancelled if the key is revoked.
     pub key: Option<String>,
-    /// The task changes only queues that these cover.
+    /// The key's name prefixes. The task changes only queues whose names match one. An empty list allows every queue.
     pub prefixes: Vec<String>,
 }
 
 /// What a task does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskKind {
-    /// Makes the queue's dead messages, and those dead-lettered into it, deliverable again with no attempts.
+    /// Makes the queue's dead messages, and those dead-lettered into it, deliverable again, and resets their count of
+    /// delivery attempts.
     Redrive {
         /// In this queue, rather than the one in which each failed.
         to: Option<String>,

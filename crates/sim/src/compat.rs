@@ -1,19 +1,22 @@
-//! Keeps the old names of renamed public items, so that code written for an earlier release still compiles.
+//! Keeps the old names of the simulator's renamed public items, so that code for an earlier release still compiles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_control::View;
-use highwater_stream::{Expiry, Head, StreamRejection};
+use highwater_node::ReadRequest;
+use highwater_node::shard::ReadLocated;
+use highwater_sqlite::bind::BoundStream;
+use highwater_stream::{Expiry, Head, Operation, StreamRejection};
 
 use crate::database::replicate::Replicator;
 use crate::database::{Context, Database};
 use crate::invariants::{Checked, Violation};
-use crate::message::WriteId;
+use crate::message::{Party, WriteId};
 use crate::oracle::control::Control;
 use crate::oracle::lifetime::Lifetime;
-use crate::oracle::register::WriteLocation;
+use crate::oracle::register::{WriteLocation, WriteRecord};
 use crate::oracle::snapshots::{Part, Snapshots, StreamRef};
 use crate::oracle::{History, Oracle, Register, SavedState};
 use crate::server::{CrashKind, Server};
@@ -21,6 +24,19 @@ use crate::trace::Trace;
 use crate::world::World;
 
 impl Database {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bound(
+        index: usize,
+        path: &str,
+        stream: &BoundStream,
+        page_size: u32,
+        seed: u64,
+        oracle: &mut Oracle,
+    ) -> Self {
+        Self::bind_new(index, path, stream, page_size, seed, oracle)
+    }
+
     #[doc(hidden)]
     pub fn die(&mut self, crash_kind: CrashKind) {
         self.crash(crash_kind)
@@ -39,6 +55,23 @@ impl Database {
 }
 
 impl Oracle {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn token(&self, path: &str) -> Option<Incarnation> {
+        self.incarnation(path)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.has_seen_all_restores()
+    }
+
+    #[doc(hidden)]
+    pub fn take_ended(&mut self) -> bool {
+        self.take_expired()
+    }
+
     #[doc(hidden)]
     pub fn server_died(&mut self) {
         self.server_crashed()
@@ -99,6 +132,12 @@ impl Snapshots {
 impl World {
     #[doc(hidden)]
     #[must_use]
+    pub fn waits(&self, party: Party) -> bool {
+        self.has_outstanding_request(party)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
     pub fn unhealed(&self, what: &str) -> Violation {
         self.not_converged(what)
     }
@@ -118,6 +157,38 @@ impl Trace {
 }
 
 impl Server {
+    #[doc(hidden)]
+    pub fn at(&mut self, now_ms: u64) {
+        self.set_time(now_ms)
+    }
+
+    #[doc(hidden)]
+    pub fn jump(&mut self, milliseconds: i64) {
+        self.jump_clock(milliseconds)
+    }
+
+    #[doc(hidden)]
+    pub fn early(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
+        self.precheck_write(token, path, operation)
+    }
+
+    #[doc(hidden)]
+    pub fn keep(&mut self, token: u64, request: ReadRequest, located: ReadLocated) {
+        self.defer_fetch(token, request, located)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sync_waits(&self) -> bool {
+        self.has_unsynced_appends()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn answers_wait(&self) -> bool {
+        self.has_deferred_replies()
+    }
+
     #[doc(hidden)]
     pub fn die(&mut self, crash_kind: CrashKind) {
         self.crash(crash_kind)
@@ -143,6 +214,18 @@ impl Control {
 }
 
 impl History {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn token(&self) -> Incarnation {
+        self.incarnation()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held_bytes(&self) -> u64 {
+        self.stored_bytes()
+    }
+
     #[doc(hidden)]
     pub fn renew(&mut self, path: &str, token: Incarnation, before: (Incarnation, Offset), restores: u64) -> Checked {
         self.change_incarnation(path, token, before, restores)
@@ -184,6 +267,14 @@ impl Register {
     #[doc(hidden)]
     pub fn found(&mut self, id: WriteId, place: WriteLocation) -> Checked {
         self.record_location(id, place)
+    }
+}
+
+impl WriteRecord {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn possible(&self) -> bool {
+        self.may_be_applied()
     }
 }
 

@@ -1,4 +1,7 @@
-//! The life cycle of a request in the single-server simulation: sending, loss, execution, reply and timeout.
+//! Carries a request through the single-server simulation: sending, loss, execution, reply and timeout.
+//!
+//! A *call* is a request as its sender sees it. The network may deliver it twice; each delivery is an *execution*,
+//! whose *token* matches the server's reply to it. The oracle (the model of the expected state) checks the replies.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{ClientRequest, Party, Reply};
@@ -13,15 +16,15 @@ use highwater_node::{Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Outcome, StreamRejection};
 
-/// The node's reply to the early check, which tries to decide a write with a producer key from its headers alone.
-type EarlyAnswer = Result<Option<WriteAnswer>, Unavailable>;
+/// The node's reply to a precheck, which tries to decide a write with a producer key from its headers alone.
+type PrecheckReply = Result<Option<WriteAnswer>, Unavailable>;
 
 impl World {
     /// Sends a request.
     pub(crate) fn send(&mut self, from: Party, request: ClientRequest) {
         let now_ms = self.schedule.now_ms();
-        self.next += 1;
-        let call = self.next;
+        self.last_id += 1;
+        let call = self.last_id;
         let copies = self.network.request(&request, from, now_ms, &self.swarm, &mut self.random);
         for copy in copies {
             self.schedule.after(copy.delay_ms, Event::Arrive(call, copy.returns));
@@ -44,14 +47,14 @@ impl World {
             self.trace.cover("a request was too large");
             let reply = Reply::Written(wire::too_large(request.kind(), limit));
             let plain = returns == ReplyDelivery::Plain;
-            let (party, kept) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
+            let (party, delivered) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
             if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
-                self.schedule.after(delay_ms, Event::Answer(call, Box::new(kept)));
+                self.schedule.after(delay_ms, Event::Answer(call, Box::new(delivered)));
             }
             return;
         }
-        self.next += 1;
-        let token = self.next;
+        self.last_id += 1;
+        let token = self.last_id;
         let (party, request) = (*from, request.clone());
         let write = match &request {
             ClientRequest::Commit { write, .. } => {
@@ -68,8 +71,8 @@ impl World {
                 None
             }
             ClientRequest::Write { path, operation, write } => {
-                let early = self.random.below(8) == 0 && self.server.early(token, path, operation);
-                if !early {
+                let is_prechecked = self.random.below(8) == 0 && self.server.precheck_write(token, path, operation);
+                if !is_prechecked {
                     self.oracle.arrived(*write, self.server.wall(now_ms));
                     self.server.write(token, path.clone(), operation.clone(), now_ms);
                 }
@@ -86,22 +89,23 @@ impl World {
         };
         let located = None;
         self.executions.insert(token, Execution { call, party, request, write, returns, located });
-        self.plan_turn();
+        self.schedule_server_turn();
     }
 
-    pub(crate) fn plan_turn(&mut self) {
+    pub(crate) fn schedule_server_turn(&mut self) {
         if !self.turn_due {
             self.turn_due = true;
             self.schedule.after(self.random.below(3), Event::ServerTurn);
         }
     }
 
-    pub(crate) fn take_answers(&mut self, answers: Vec<(u64, Answer)>) -> Checked {
+    /// Checks the server's replies against the oracle, and sends them to the clients.
+    pub(crate) fn handle_server_replies(&mut self, answers: Vec<(u64, Answer)>) -> Checked {
         let now_ms = self.schedule.now_ms();
         self.observe_replies(&answers)?;
         // Inspect the streams before the replies are sent: what they acknowledge must already be there.
         self.oracle.observe(&mut self.server, now_ms)?;
-        if self.oracle.take_ended() {
+        if self.oracle.take_expired() {
             self.trace.cover("a stream expired");
         }
         if let Some(crash_kind) = self.server.pending_crash() {
@@ -135,7 +139,7 @@ impl World {
                 }
                 Answer::Read(Ok(Ok(located))) => {
                     if let ClientRequest::Read(request) = &execution.request {
-                        self.server.keep(token, request.clone(), located);
+                        self.server.defer_fetch(token, request.clone(), located);
                         // A slow fetch lets a checkpoint relocate the bytes first.
                         let delay_ms_max = if self.random.below(4) == 0 { 400 } else { 10 };
                         self.schedule.after(self.random.below(delay_ms_max), Event::ServerFetch(token));
@@ -144,7 +148,7 @@ impl World {
                 }
                 Answer::Read(Ok(Err(rejection))) => Reply::Read(wire::read_response(Ok(Err(rejection)))),
                 Answer::Read(Err(unavailable)) => Reply::Read(wire::read_response(Err(unavailable))),
-                Answer::Early(answer) => match self.early(token, answer)? {
+                Answer::Early(answer) => match self.handle_precheck_reply(token, answer)? {
                     Some(reply) => reply,
                     None => continue,
                 },
@@ -156,8 +160,8 @@ impl World {
         self.oracle.check_usage(&self.server)
     }
 
-    /// The reply from a write's headers alone; `None` if the write must be executed.
-    fn early(&mut self, token: u64, answer: EarlyAnswer) -> Checked<Option<Reply>> {
+    /// Returns the client's reply if the precheck decided the write. Otherwise submits the write and returns `None`.
+    fn handle_precheck_reply(&mut self, token: u64, answer: PrecheckReply) -> Checked<Option<Reply>> {
         let now_ms = self.schedule.now_ms();
         let Some(Execution { request: ClientRequest::Write { path, operation, write }, .. }) =
             self.executions.get(&token)
@@ -169,7 +173,7 @@ impl World {
             Ok(None) => {
                 self.oracle.arrived(write, self.server.wall(now_ms));
                 self.server.write(token, path.clone(), operation.clone(), now_ms);
-                self.plan_turn();
+                self.schedule_server_turn();
                 Ok(None)
             }
             Ok(Some(earlier)) => {
@@ -177,7 +181,7 @@ impl World {
                 if let Ok(outcome) = &earlier.result {
                     let was_applied = self.oracle.register.get(write).is_some_and(|record| record.place.is_some());
                     hold(Invariant::RepeatHasTheReceipt, was_applied, || {
-                        format!("write {} was answered early with {outcome:?} and never applied", write.0)
+                        format!("write {} got {outcome:?} from its precheck, but was never applied", write.0)
                     })?;
                     self.oracle.acknowledged(write, outcome)?;
                 }
@@ -187,6 +191,7 @@ impl World {
         }
     }
 
+    /// Loads the bytes that a read or a snapshot request has located, and continues that request.
     pub(crate) fn fetch(&mut self, token: u64) -> Checked {
         let request = match self.executions.get(&token).map(|execution| &execution.request) {
             Some(ClientRequest::Read(request)) => request.clone(),
@@ -206,7 +211,7 @@ impl World {
             }
             Some(Err(ReadError::Moved)) => {
                 self.trace.cover("a read's bytes had moved");
-                self.plan_turn();
+                self.schedule_server_turn();
             }
             Some(Err(error @ ReadError::Damaged { .. })) => {
                 return violated(Invariant::AcknowledgedIsThere, error.to_string());
@@ -243,12 +248,12 @@ impl World {
             return Ok(());
         }
         let reply = request.unanswered("no answer in time");
-        self.answer(call, &reply)?;
+        self.deliver_reply(call, &reply)?;
         self.schedule.after(3 * TIMEOUT_MS, Event::GiveUp(call));
         Ok(())
     }
 
-    pub(crate) fn answer(&mut self, call: u64, reply: &Reply) -> Checked {
+    pub(crate) fn deliver_reply(&mut self, call: u64, reply: &Reply) -> Checked {
         let Some(Call { from, .. }) = self.calls.get(&call) else { return Ok(()) };
         let from = *from;
         if self.outstanding.get(&from) != Some(&call) {

@@ -1,4 +1,7 @@
-//! Injects faults other than those of single messages, such as crashes and database takeovers.
+//! Injects random faults into the single-server simulation: crashes, disk errors, clock jumps, partitions, restores of
+//! old files, and takeovers of a SQLite database by a new process. `network.rs` has the faults of single messages.
+//!
+//! `swarm` is the run's random configuration, which lists the enabled faults.
 
 use crate::database::Database;
 use crate::database::retention::check_nothing_expires;
@@ -40,7 +43,7 @@ impl World {
     /// Injects a fault, and schedules the next one.
     /// # Errors
     /// An invariant violation that the fault caused.
-    pub(crate) fn fault(&mut self) -> Checked {
+    pub(crate) fn inject_fault(&mut self) -> Checked {
         if self.healed {
             return Ok(());
         }
@@ -68,7 +71,7 @@ impl World {
             }
             FaultKind::ClockJump => {
                 let hours = self.random.below(400) as i64 - 100;
-                self.server.jump(hours * 3_600_000);
+                self.server.jump_clock(hours * 3_600_000);
                 self.oracle.clock_jumped();
                 Ok(())
             }
@@ -101,19 +104,19 @@ impl World {
 
     /// Backs up the server's files, or restores an earlier backup and marks it as restored.
     fn back_up_or_restore(&mut self) -> Checked {
-        let taken = match &self.copy {
-            Some(taken) if self.random.below(3) > 0 => taken,
+        let backup = match &self.backup {
+            Some(backup) if self.random.below(3) > 0 => backup,
             _ => {
                 // The oracle's state must match the files.
-                if self.oracle.is_settled() && !self.verify_due && !self.server.disk.stopped() {
-                    self.copy = Some((self.server.copy(), self.oracle.save_state()));
+                if self.oracle.has_seen_all_restores() && !self.verify_due && !self.server.disk.stopped() {
+                    self.backup = Some((self.server.copy(), self.oracle.save_state()));
                 }
                 return Ok(());
             }
         };
         self.trace.mix(self.server.disk.trace_hash());
-        self.server.restore(&taken.0)?;
-        self.oracle.rewind(&taken.1);
+        self.server.restore(&backup.0)?;
+        self.oracle.rewind(&backup.1);
         self.trace.cover("the server's files were old");
         self.trace.note(self.schedule.now_ms(), format_args!("the server's files are those of before"));
         self.server_is_down();
@@ -175,10 +178,10 @@ impl World {
     pub(crate) fn take_over(&mut self, index: usize) -> Checked {
         let stream = self.databases[index].stream.clone();
         let processes = self.databases.iter().filter(|database| database.stream == stream).count();
-        let Some(bound) = self.bound.iter().find(|bound| bound.url == stream).cloned() else { return Ok(()) };
-        // The stream may have recorded a restore since the last one.
-        let Some(incarnation) = self.oracle.token(&stream) else { return Ok(()) };
-        let bound = BoundStream { incarnation, ..bound };
+        let Some(binding) = self.database_streams.iter().find(|binding| binding.url == stream).cloned() else { return Ok(()) };
+        // A server restore may have changed the stream's incarnation ID.
+        let Some(incarnation) = self.oracle.incarnation(&stream) else { return Ok(()) };
+        let binding = BoundStream { incarnation, ..binding };
         if processes >= TAKEOVERS_MAX && !self.healed {
             return Ok(());
         }
@@ -189,7 +192,7 @@ impl World {
             check_nothing_expires(&bytes, server_time)?;
         }
         let number = self.databases.len();
-        let shape = (number, self.swarm.page_size, self.random.next_u64());
+        let parameters = (number, self.swarm.page_size, self.random.next_u64());
         let mut requests = Vec::new();
         let mut context = crate::database::Context {
             now_ms: self.schedule.now_ms(),
@@ -198,7 +201,7 @@ impl World {
             trace: &mut self.trace,
             asks: &mut requests,
         };
-        if let Some(database) = Database::restored(shape, &bound, &mut self.server, &mut context)? {
+        if let Some(database) = Database::restored(parameters, &binding, &mut self.server, &mut context)? {
             self.trace.cover("a database was restored");
             self.trace.note(self.schedule.now_ms(), format_args!("database {number} is restored from {stream}"));
             self.databases.push(database);

@@ -170,8 +170,8 @@ impl Invariant {
             Self::OnlyWritersClaim => "a process that has nothing to send does not claim the stream",
             Self::NoEarlyHistoryExpiry => "a wrong application clock expires no history",
             Self::Heals => "once the faults are over everything converges",
-            Self::ImpairedNodeFailsOver => "a node that cannot work gives its work to others within ten seconds",
-            Self::LeadershipIsStable => "a disk that is slow and works causes no election",
+            Self::ImpairedNodeFailsOver => "an impaired node fails over to other nodes within ten seconds",
+            Self::LeadershipIsStable => "a slow but working disk causes no election",
             Self::FramesStay => "a published frame is unchanged in every later replay of its window",
             Self::AccountsStay => "acknowledged account changes survive restarts",
             Self::AnswersAreDurable => "no response depends on state that a power cut can undo",
@@ -184,7 +184,7 @@ impl Invariant {
             Self::LiftTellsHead => "a reactivated account's next frame gives its repository's head",
             Self::CursorsAreKnown => "a cursor that a consumer received is never rejected as being in the future",
             Self::FollowersFindNoFault => "a conforming consumer finds no protocol violation",
-            Self::FollowersConverge => "every follower ends with the server's positions, records and revisions",
+            Self::FollowersConverge => "every follower ends with the server's account statuses, records and revisions",
             Self::BlocksAreThere => "every block that an account's newest commit needs can be read",
         }
     }
@@ -195,7 +195,7 @@ impl Invariant {
 pub struct Violation {
     /// The invariant.
     pub invariant: Invariant,
-    /// What was seen.
+    /// A description of what the check observed.
     pub seen: String,
 }
 
@@ -205,7 +205,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The result of a check.
+/// The result of a simulation step or check, which fails with the first violated invariant.
 pub type Checked<T = ()> = Result<T, Violation>;
 
 /// Reports a violation.
@@ -215,7 +215,7 @@ pub fn violated<T>(invariant: Invariant, seen: impl Into<String>) -> Checked<T> 
     Err(Violation { invariant, seen: seen.into() })
 }
 
-/// Checks an invariant.
+/// Asserts that an invariant holds, returning an error instead of panicking. `seen` describes the violation.
 /// # Errors
 /// The violation, if `holds` is false.
 pub fn hold(invariant: Invariant, holds: bool, seen: impl FnOnce() -> String) -> Checked {

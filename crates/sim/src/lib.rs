@@ -11,13 +11,13 @@
 //!
 //! # Modules
 //! - [`mod@run`]: a run and its phases; [`world`]: state and event loop; [`schedule`]: virtual time
-//! - [`swarm`]: the configuration of a run; [`faults`]: fault injection
-//! - [`server`], [`database`], [`clients`] with [`ops`]: the participants
+//! - [`swarm`]: the random configuration of a run; [`faults`]: fault injection
+//! - [`server`], [`database`], [`clients`]: the participants; [`ops`]: the clients' random requests
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
 //! - [`oracle`]: a model of the expected state; [`invariants`]: the properties that are checked
 //! - [`trace`]: what happened, and its hash
-//! - [`cluster`]: a world of one to nine nodes, which also runs the PDS
-//! - [`outbox`]: the outbox relay and a queue, between a database's machines
+//! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS
+//! - [`outbox`]: a separate simulation of the relay that sends a database's outbox rows to queues
 //! - [`pds`]: the PDS workload, its firehose consumers and its oracles
 //!
 //! # Invariants

@@ -1,4 +1,4 @@
-//! Requests and replies on the simulated network.
+//! The requests and replies that clients and SQLite processes exchange with the server in the single-server simulation.
 
 use crate::oracle::control::OrderId;
 use highwater_base::{Incarnation, Offset};
@@ -9,9 +9,9 @@ use highwater_stream::{Operation, PublishSnapshot};
 /// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
-    /// A client of raw streams.
+    /// A client of plain byte streams or of the control plane, by index.
     Client(usize),
-    /// A database's process.
+    /// A SQLite process, by index.
     Database(usize),
 }
 
@@ -31,14 +31,14 @@ pub enum ClientRequest {
         /// The write's ID in the oracle. Retries share it.
         write: WriteId,
     },
-    /// The head of a stream.
+    /// A read of a stream's metadata.
     Head {
         /// The stream.
         path: String,
     },
     /// A range of a stream.
     Read(ReadRequest),
-    /// A snapshot of staged parts, which the server reads before it publishes it.
+    /// Publishes previously uploaded parts as a snapshot. The server first reads them to check the digest.
     Commit {
         /// The stream.
         path: String,
@@ -49,7 +49,7 @@ pub enum ClientRequest {
         /// The write's ID in the oracle.
         write: WriteId,
     },
-    /// The snapshot at an offset.
+    /// A read of the snapshot at an offset.
     Snapshot {
         /// The stream.
         path: String,
@@ -161,13 +161,13 @@ impl ClientRequest {
 /// The result of a request, as the sender sees it.
 #[derive(Debug, Clone)]
 pub enum Reply {
-    /// Of a write.
+    /// The result of a create, an append or a delete.
     Written(Answer<Written>),
-    /// Of a head.
+    /// The result of a metadata read.
     Head(HeadAnswer),
-    /// Of a read.
+    /// The result of a read.
     Read(Answer<ReadResponse>),
-    /// Of a request that the SQLite extension's client never sends.
+    /// A plain-text result, for requests that the SQLite extension's client never sends and so cannot parse.
     Told {
         /// Whether it succeeded.
         done: bool,

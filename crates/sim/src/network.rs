@@ -1,4 +1,5 @@
-//! The simulated network, which drops, delays, reorders, duplicates and partitions.
+//! The network of the single-server simulation, which drops, delays, reorders, duplicates and partitions. The fault
+//! rates come from `Swarm`, the run's random configuration.
 
 use crate::message::{ClientRequest, Party};
 use crate::swarm::{Swarm, chance};

@@ -1,5 +1,8 @@
 //! Executes snapshot requests and control plane changes on the simulated server, and passes the results to the oracle
 //! (the model of the expected state).
+//!
+//! A snapshot is stored as one or more *parts*, each an object in the server's store. A *token* identifies a request in
+//! progress on the server.
 
 use crate::exchange::count_coverage;
 use crate::invariants::{Checked, Invariant, violated};
@@ -99,7 +102,7 @@ impl World {
                 let now_ms = self.schedule.now_ms();
                 self.oracle.arrived(write, self.server.wall(now_ms));
                 self.server.write(token, path, operation, now_ms);
-                self.plan_turn();
+                self.schedule_server_turn();
                 Ok(None)
             }
             _ => Ok(None),

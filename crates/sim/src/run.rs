@@ -29,13 +29,13 @@ pub struct Report {
     pub seed: u64,
     /// The hash of everything that happened.
     pub hash: u64,
-    /// Events.
+    /// The number of events in the trace.
     pub events: u64,
     /// Virtual milliseconds.
     pub elapsed_ms: u64,
     /// Complete commits in the databases' streams.
     pub commits: u64,
-    /// How often each of [`crate::COVERAGE_EVENTS`] occurred.
+    /// Coverage counts: how often the run met each rare situation, such as those in [`crate::COVERAGE_EVENTS`].
     pub met: BTreeMap<&'static str, u64>,
     /// Bytes that were compared again after restarts.
     pub verified_bytes: u64,
@@ -93,7 +93,7 @@ pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
             hash: world.hash(),
             events: world.trace.events(),
             elapsed_ms: world.now_ms(),
-            commits: world.bound.iter().filter_map(|b| world.oracle.batches(&b.url)).map(|b| b.lsn()).sum(),
+            commits: world.database_streams.iter().filter_map(|stream| world.oracle.batches(&stream.url)).map(|batches| batches.lsn()).sum(),
             met: world.trace.coverage().clone(),
             verified_bytes: world.oracle.verified_bytes,
         }),
@@ -111,7 +111,7 @@ fn run_steps(world: &mut World) -> Checked {
     converge(world)?;
     restart_idle_databases(world)?;
     converge(world)?;
-    scan(world)
+    durability_scan(world)
 }
 
 /// Restarts each database, which has nothing left to replicate, and calls `synced()` as a health check would.
@@ -157,22 +157,22 @@ fn converge(world: &mut World) -> Checked {
         if world.now_ms() > deadline_ms {
             return Err(world.not_converged("the world has not converged"));
         }
-        replace_retired(world)?;
+        replace_stopped_databases(world)?;
         world.step()?;
     }
     if converged(world) { Ok(()) } else { Err(world.not_converged("the world does not converge")) }
 }
 
 /// Restores a database into a new process if all its processes have stopped permanently, as an operator would.
-fn replace_retired(world: &mut World) -> Checked {
+fn replace_stopped_databases(world: &mut World) -> Checked {
     if !world.server.serves() {
         return Ok(());
     }
-    for bound in world.bound.clone() {
-        let processes = || world.databases.iter().filter(|database| database.stream == bound.url);
+    for stream in world.database_streams.clone() {
+        let processes = || world.databases.iter().filter(|database| database.stream == stream.url);
         if processes().all(|database| database.is_stopped())
             && let Some(index) = processes().map(|database| database.index).max()
-            && world.oracle.batches(&bound.url).is_some_and(|batches| batches.lsn() > 0)
+            && world.oracle.batches(&stream.url).is_some_and(|batches| batches.lsn() > 0)
         {
             world.take_over(index)?;
         }
@@ -182,18 +182,18 @@ fn replace_retired(world: &mut World) -> Checked {
 
 fn converged(world: &World) -> bool {
     let clients = world.clients.iter().enumerate();
-    let idle = clients.clone().all(|(index, client)| client.is_done() && !world.waits(Party::Client(index)));
+    let idle = clients.clone().all(|(index, client)| client.is_done() && !world.has_outstanding_request(Party::Client(index)));
     let drained = world.databases.iter().all(|database| database.is_stopped() || database.is_drained());
-    let owned = world.bound.iter().all(|bound| {
-        let mut processes = world.databases.iter().filter(|database| database.stream == bound.url);
+    let owned = world.database_streams.iter().all(|stream| {
+        let mut processes = world.databases.iter().filter(|database| database.stream == stream.url);
         processes.any(|database| !database.is_stopped())
-            || world.oracle.batches(&bound.url).is_none_or(|batches| batches.lsn() == 0)
+            || world.oracle.batches(&stream.url).is_none_or(|batches| batches.lsn() == 0)
     });
-    world.server.serves() && !world.server.sync_waits() && !world.verify_due && idle && drained && owned
+    world.server.serves() && !world.server.has_unsynced_appends() && !world.verify_due && idle && drained && owned
 }
 
 /// Cuts the power everywhere, then checks all acknowledged data.
-fn scan(world: &mut World) -> Checked {
+fn durability_scan(world: &mut World) -> Checked {
     world.trace.note(world.schedule.now_ms(), format_args!("the durability scan"));
     world.handle_server_crash(CrashKind::Power, "the durability scan")?;
     let started = world.server.start()?;
@@ -201,14 +201,14 @@ fn scan(world: &mut World) -> Checked {
     world.server.sync();
     let now_ms = world.now_ms();
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
-    hold(Invariant::AcknowledgedIsThere, verified, || "the server does not give what it has".to_owned())?;
+    hold(Invariant::AcknowledgedIsThere, verified, || "the server's data cannot be read back for verification".to_owned())?;
     for index in 0..world.databases.len() {
         world.databases[index].crash(CrashKind::Power);
         world.with_database(index, |database, context| database.start(context))?;
         let database = &world.databases[index];
         hold(Invariant::Heals, database.is_up() || database.retired().is_some(), || database.describe())?;
     }
-    for index in 0..world.bound.len() {
+    for index in 0..world.database_streams.len() {
         world.take_over(index)?;
     }
     expire_everything(world)
@@ -217,16 +217,16 @@ fn scan(world: &mut World) -> Checked {
 /// Advances time until every stream with an expiry and every unpublished snapshot part has expired, then checks what
 /// remains.
 fn expire_everything(world: &mut World) -> Checked {
-    world.server.jump(EXPIRE_ALL_MS);
+    world.server.jump_clock(EXPIRE_ALL_MS);
     world.oracle.clock_jumped();
     for _ in 0..EXPIRE_ALL_TICKS {
         world.server.tick()?;
         world.server.sync();
         let answers = world.server.answers();
-        world.take_answers(answers)?;
+        world.handle_server_replies(answers)?;
     }
     let now_ms = world.now_ms();
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
-    hold(Invariant::AcknowledgedIsThere, verified, || "the server does not give what it has".to_owned())?;
+    hold(Invariant::AcknowledgedIsThere, verified, || "the server's data cannot be read back for verification".to_owned())?;
     world.oracle.check_all_expired(&world.server)
 }

@@ -1,4 +1,4 @@
-//! The event queue, ordered by virtual time.
+//! The simulator's event queue, which is also its clock: virtual time jumps from one event to the next.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The simulated server: a node on a simulated disk, driven step by step.
+//! The server of the single-server simulation: a production node on a simulated disk, driven step by step.
 //!
 //! A *turn* is one iteration of the node's event loop. A *token* matches a reply to its request.
 
@@ -91,7 +91,7 @@ impl Server {
         self.node.is_some()
     }
 
-    /// Whether every group serves.
+    /// Whether the server is up and every Raft group accepts requests.
     #[must_use]
     pub fn serves(&self) -> bool {
         let status = self.node.as_ref().map(|node| node.core().status()).unwrap_or_default();
@@ -177,13 +177,13 @@ impl Server {
     }
 
     /// Makes the wall clock jump.
-    pub fn jump(&mut self, milliseconds: i64) {
+    pub fn jump_clock(&mut self, milliseconds: i64) {
         self.wall_offset_ms += milliseconds;
-        self.at(self.now_ms);
+        self.set_time(self.now_ms);
     }
 
-    /// Sets the current time.
-    pub fn at(&mut self, now_ms: u64) {
+    /// Sets the virtual time, and the node's wall clock to match.
+    pub fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         let wall = self.wall(now_ms);
         if let Some(node) = &mut self.node {
@@ -214,8 +214,9 @@ impl Server {
         self.inbox.push(Input::Snapshot { token, question: query });
     }
 
-    /// Queues the early check of a keyed write with an incarnation ID. Returns `false` for any other write.
-    pub fn early(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
+    /// Queues a precheck, in which the node tries to decide an append from its headers, before the body is read.
+    /// Returns `false` and queues nothing unless the write has a producer key and an incarnation ID.
+    pub fn precheck_write(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
         let Operation::Append(append) = operation else { return false };
         let (Some(incarnation), Some(key)) = (append.incarnation, append.producer.clone()) else { return false };
         self.inbox.push(Input::Early { token, path: path.to_owned(), incarnation, key });
@@ -240,14 +241,14 @@ impl Server {
         }
     }
 
-    /// Writes and syncs what waits for the log.
+    /// Writes and syncs the pending WAL appends.
     pub fn sync(&mut self) {
         if let Some(node) = &mut self.node {
             node.sync();
         }
     }
 
-    /// What the control plane published last; nothing before it serves.
+    /// The latest published keys, accounts and plans. `None` while the server is down or its control plane is starting.
     #[must_use]
     pub fn view(&self) -> Option<&Arc<View>> {
         self.node.as_ref().and_then(ThreadlessNode::control)
@@ -261,7 +262,7 @@ impl Server {
 
     /// Whether replies produced during the oracle's probes are pending.
     #[must_use]
-    pub fn answers_wait(&self) -> bool {
+    pub fn has_deferred_replies(&self) -> bool {
         !self.deferred_replies.is_empty()
     }
 
@@ -283,9 +284,9 @@ impl Server {
         }
     }
 
-    /// Whether frames are waiting to be written to the WAL.
+    /// Whether WAL appends are waiting for `sync`.
     #[must_use]
-    pub fn sync_waits(&self) -> bool {
+    pub fn has_unsynced_appends(&self) -> bool {
         self.node.as_ref().is_some_and(|node| node.appends_waiting() > 0)
     }
 
@@ -294,7 +295,7 @@ impl Server {
         self.node.as_mut().map_or(0, ThreadlessNode::checkpoint)
     }
 
-    /// A tenth of a second passes.
+    /// Advances the node's timers by one tick.
     /// # Errors
     /// `RestartAgrees` if a group stopped.
     pub fn tick(&mut self) -> Checked {
@@ -314,8 +315,9 @@ impl Server {
         answers
     }
 
-    /// Keeps a located read until [`Server::fetch`]; other requests proceed meanwhile, as they do in production.
-    pub fn keep(&mut self, token: u64, request: ReadRequest, located: ReadLocated) {
+    /// Stores a read whose bytes were located but not yet loaded, until [`Server::fetch`]. Other requests proceed
+    /// meanwhile, as they do in production.
+    pub fn defer_fetch(&mut self, token: u64, request: ReadRequest, located: ReadLocated) {
         self.fetches.push((token, request, located));
     }
 

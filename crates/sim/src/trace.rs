@@ -1,4 +1,5 @@
-//! The trace of a run: a hash of all events, and the last lines for a failure report.
+//! Records a simulation run: a hash of all events to check determinism, the last lines for a failure report, and counts
+//! of *coverage events* (rare situations that the tests require some run to reach).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -1,4 +1,7 @@
-//! The single-server simulation: its state and event loop.
+//! The state and event loop of the single-server simulation. The *world* is one server, its stream clients, SQLite
+//! processes that replicate to it, and the network between them.
+//!
+//! The *oracle* is the model of the expected state, and `swarm` is the run's random configuration.
 
 use crate::clients::{Administrator, Client, KeylessClient, Producer, Publisher};
 use crate::database::{Context, Database};
@@ -35,7 +38,7 @@ pub enum Event {
     ServerSync,
     /// The server's checkpoints run.
     ServerCheckpoint,
-    /// A tenth of a second of the server passes.
+    /// The server's timers advance by 100 ms.
     ServerTick,
     /// The server fetches the bytes of a read.
     ServerFetch(u64),
@@ -49,7 +52,7 @@ pub enum Event {
     DatabaseStart(usize),
     /// A fault is injected.
     Fault,
-    /// A server's disk, or a database's, has space again.
+    /// A full disk has space again: that of the database with this index, or the server's if `None`.
     Space(Option<usize>),
 }
 
@@ -74,7 +77,7 @@ pub(crate) struct Execution {
 
 /// All state of one single-server simulation.
 pub struct World {
-    /// The run's configuration.
+    /// The run's random configuration.
     pub swarm: Swarm,
     /// The random number generator.
     pub random: SplitMix,
@@ -90,21 +93,23 @@ pub struct World {
     pub databases: Vec<Database>,
     /// The clients.
     pub clients: Vec<Client>,
-    /// The oracle.
+    /// The model of the expected state.
     pub oracle: Oracle,
     /// Whether faults are over.
     pub healed: bool,
     /// Whether all data must be verified again because the server restarted.
     pub verify_due: bool,
-    /// The stream of each database, as it is bound.
-    pub(crate) bound: Vec<BoundStream>,
+    /// The stream to which each database replicates.
+    pub(crate) database_streams: Vec<BoundStream>,
     pub(crate) calls: BTreeMap<u64, Call>,
+    /// The ID of the call that each party is waiting for.
     pub(crate) outstanding: BTreeMap<Party, u64>,
     pub(crate) executions: BTreeMap<u64, Execution>,
-    pub(crate) next: u64,
+    /// The last ID given to a call or an execution.
+    pub(crate) last_id: u64,
     pub(crate) turn_due: bool,
     /// A backup of the server's files, with the oracle's state at that time.
-    pub(crate) copy: Option<(SimDisk, SavedState)>,
+    pub(crate) backup: Option<(SimDisk, SavedState)>,
     sync_due: bool,
 }
 
@@ -127,13 +132,13 @@ impl World {
             oracle: Oracle::default(),
             healed: false,
             verify_due: false,
-            bound: Vec::new(),
+            database_streams: Vec::new(),
             calls: BTreeMap::new(),
             outstanding: BTreeMap::new(),
             executions: BTreeMap::new(),
-            next: 0,
+            last_id: 0,
             turn_due: false,
-            copy: None,
+            backup: None,
             sync_due: false,
             swarm,
         };
@@ -180,10 +185,10 @@ impl World {
 
     /// Creates a database's stream and binds the database to it, before any fault.
     fn bind(&mut self, index: usize, path: &str) -> Checked {
-        let draft = &mut self.draft();
-        let new_incarnation = highwater_base::Incarnation::issue(draft.random);
+        let context = &mut self.request_context();
+        let new_incarnation = highwater_base::Incarnation::issue(context.random);
         let intent = crate::oracle::register::WriteIntent::Create(new_incarnation, None);
-        let write = draft.oracle.register.add(path, intent, None, false, bytes::Bytes::new());
+        let write = context.oracle.register.add(path, intent, None, false, bytes::Bytes::new());
         let create = Create {
             content_type: CONTENT_TYPE.to_owned(),
             closed: false,
@@ -202,8 +207,8 @@ impl World {
             }
         }
         self.oracle.observe(&mut self.server, 0)?;
-        let token = self.oracle.token(path);
-        hold(Invariant::Heals, token == Some(new_incarnation), || format!("{path} was not made: {token:?}"))?;
+        let incarnation = self.oracle.incarnation(path);
+        hold(Invariant::Heals, incarnation == Some(new_incarnation), || format!("{path} was not created: {incarnation:?}"))?;
         let stream = BoundStream {
             url: path.to_owned(),
             incarnation: new_incarnation,
@@ -212,12 +217,12 @@ impl World {
             end: Offset(0),
         };
         let seed = self.random.next_u64();
-        self.databases.push(Database::bound(index, path, &stream, self.swarm.page_size, seed, &mut self.oracle));
-        self.bound.push(stream);
+        self.databases.push(Database::bind_new(index, path, &stream, self.swarm.page_size, seed, &mut self.oracle));
+        self.database_streams.push(stream);
         Ok(())
     }
 
-    fn draft(&mut self) -> Draft<'_> {
+    fn request_context(&mut self) -> Draft<'_> {
         Draft {
             wall: self.server.wall(self.schedule.now_ms()),
             oracle: &mut self.oracle,
@@ -238,10 +243,10 @@ impl World {
     /// An invariant violation.
     pub fn step(&mut self) -> Checked<bool> {
         let Some(event) = self.schedule.take() else { return Ok(false) };
-        self.server.at(self.schedule.now_ms());
+        self.server.set_time(self.schedule.now_ms());
         match event {
             Event::Arrive(call, returns) => self.deliver_request(call, returns),
-            Event::Answer(call, reply) => self.answer(call, &reply)?,
+            Event::Answer(call, reply) => self.deliver_reply(call, &reply)?,
             Event::GiveUp(call) => self.time_out_request(call)?,
             Event::ServerTurn => {
                 self.turn_due = false;
@@ -280,7 +285,7 @@ impl World {
                     }
                 }
             }
-            Event::Fault => self.fault()?,
+            Event::Fault => self.inject_fault()?,
             Event::Space(None) => self.server.disk.set_capacity(None),
             Event::Space(Some(index)) => self.databases[index].disk.set_capacity(None),
         }
@@ -293,15 +298,15 @@ impl World {
             return self.handle_server_crash(crash_kind, "its disk or its log failed");
         }
         let answers = self.server.answers();
-        self.take_answers(answers)?;
-        if self.server.sync_waits() && !self.sync_due {
+        self.handle_server_replies(answers)?;
+        if self.server.has_unsynced_appends() && !self.sync_due {
             self.sync_due = true;
             self.schedule.after(self.random.below(6), Event::ServerSync);
         }
         if self.verify_due && self.server.serves() {
             self.verify_due = !self.oracle.verify(&mut self.server, self.schedule.now_ms())?;
             let extra = self.server.answers();
-            self.take_answers(extra)?;
+            self.handle_server_replies(extra)?;
         }
         Ok(())
     }
@@ -311,14 +316,14 @@ impl World {
         match party {
             Party::Client(index) => {
                 if !self.outstanding.contains_key(&party) {
-                    let mut draft = Draft {
+                    let mut context = Draft {
                         wall: self.server.wall(now_ms),
                         oracle: &mut self.oracle,
                         random: &mut self.random,
                         body_bytes_max: self.swarm.body_bytes_max,
                         expires: self.swarm.expires,
                     };
-                    let next_request = self.clients[index].act(quiet, &mut draft);
+                    let next_request = self.clients[index].act(quiet, &mut context);
                     if let Some(request) = next_request {
                         self.trace.note(now_ms, format_args!("{party:?} asks {}", request.describe()));
                         self.send(party, request);
@@ -359,14 +364,14 @@ impl World {
     pub(crate) fn with_database(
         &mut self,
         index: usize,
-        does: impl FnOnce(&mut Database, &mut Context<'_>) -> Checked,
+        action: impl FnOnce(&mut Database, &mut Context<'_>) -> Checked,
     ) -> Checked {
         let (now_ms, mut requests) = (self.schedule.now_ms(), Vec::new());
         let was_up = self.databases[index].is_up();
         let database = &mut self.databases[index];
         let (oracle, trace) = (&mut self.oracle, &mut self.trace);
         let mut context = Context { now_ms, server_time: self.server.wall(now_ms), oracle, trace, asks: &mut requests };
-        does(database, &mut context)?;
+        action(database, &mut context)?;
         if now_ms >= database.paused_until_ms && !database.disk.stopped() {
             database.perform(&mut context)?;
         }
@@ -453,7 +458,7 @@ impl World {
 
     /// Whether a party waits for a response.
     #[must_use]
-    pub fn waits(&self, party: Party) -> bool {
+    pub fn has_outstanding_request(&self, party: Party) -> bool {
         self.outstanding.contains_key(&party)
     }
 

@@ -9,7 +9,7 @@ pub struct Administrator;
 
 impl Administrator {
     /// The next request.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> ClientRequest {
-        ops::control(draft)
+    pub fn act(&mut self, context: &mut Draft<'_>) -> ClientRequest {
+        ops::control(context)
     }
 }

@@ -13,15 +13,15 @@ pub struct KeylessClient {
 
 impl KeylessClient {
     /// The next request.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> ClientRequest {
-        let path = self.paths[draft.random.below(self.paths.len() as u64) as usize].clone();
-        match draft.random.below(40) {
-            0..=3 => ops::create(draft, &path),
-            4 => ops::close(draft, &path),
-            5..=6 => ops::delete(draft, &path),
+    pub fn act(&mut self, context: &mut Draft<'_>) -> ClientRequest {
+        let path = self.paths[context.random.below(self.paths.len() as u64) as usize].clone();
+        match context.random.below(40) {
+            0..=3 => ops::create(context, &path),
+            4 => ops::close(context, &path),
+            5..=6 => ops::delete(context, &path),
             7..=8 => ops::head(&path),
-            9..=18 => ops::read(draft, &path),
-            _ => ops::append(draft, &path),
+            9..=18 => ops::read(context, &path),
+            _ => ops::append(context, &path),
         }
     }
 }

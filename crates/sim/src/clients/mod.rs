@@ -18,7 +18,7 @@ use crate::ops::Draft;
 pub enum Client {
     /// Writes with a producer key, and retries writes whose outcome is unknown.
     Producer(Producer),
-    /// Sends random requests, without retries.
+    /// Sends random stream requests without a producer key, and never retries.
     Visitor(KeylessClient),
     /// Publishes snapshots.
     Publisher(Publisher),
@@ -28,13 +28,13 @@ pub enum Client {
 
 impl Client {
     /// Its next request, if any. In the `quiet` phase at the end of a run, it only finishes pending work.
-    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<ClientRequest> {
+    pub fn act(&mut self, quiet: bool, context: &mut Draft<'_>) -> Option<ClientRequest> {
         match self {
-            Self::Producer(producer) => producer.act(quiet, draft),
+            Self::Producer(producer) => producer.act(quiet, context),
             _ if quiet => None,
-            Self::Visitor(client) => Some(client.act(draft)),
-            Self::Publisher(publisher) => publisher.act(draft),
-            Self::Administrator(administrator) => Some(administrator.act(draft)),
+            Self::Visitor(client) => Some(client.act(context)),
+            Self::Publisher(publisher) => publisher.act(context),
+            Self::Administrator(administrator) => Some(administrator.act(context)),
         }
     }
 

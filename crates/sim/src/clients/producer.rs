@@ -7,14 +7,14 @@ use crate::oracle::register::Key;
 use highwater_base::{Incarnation, Random};
 use highwater_client::{Outcome, ProducerRejection, Written};
 
-/// A keyed client.
+/// A client that appends to one stream, and retries each write until its outcome is known.
 #[derive(Debug)]
 pub struct Producer {
     /// Its stream.
     pub path: String,
     /// Its producer id.
     pub id: String,
-    token: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     epoch: u64,
     /// The last sequence number known to be applied; `None` before the epoch is claimed.
     seq: Option<u64>,
@@ -28,7 +28,7 @@ impl Producer {
     /// A producer that has done nothing.
     #[must_use]
     pub fn new(path: String, id: String) -> Self {
-        Self { path, id, token: None, epoch: 0, seq: None, pending: None, lookup_in_flight: false }
+        Self { path, id, incarnation: None, epoch: 0, seq: None, pending: None, lookup_in_flight: false }
     }
 
     /// Whether the outcome of every write is known.
@@ -38,32 +38,32 @@ impl Producer {
     }
 
     /// The next request: a retry of the pending write, or a new one.
-    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<ClientRequest> {
-        if !quiet && draft.random.below(60) == 0 {
+    pub fn act(&mut self, quiet: bool, context: &mut Draft<'_>) -> Option<ClientRequest> {
+        if !quiet && context.random.below(60) == 0 {
             // Simulate a restart, which forgets everything except the epoch.
             self.seq = None;
             self.pending = None;
         }
         if let Some((write, _)) = self.pending {
-            return draft.attempt(write);
+            return context.attempt(write);
         }
         if quiet {
             return None;
         }
-        let Some(token) = self.token else {
+        let Some(incarnation) = self.incarnation else {
             self.lookup_in_flight = true;
-            let makes = draft.random.below(2) == 0;
-            return Some(if makes { ops::create(draft, &self.path) } else { ops::head(&self.path) });
+            let creates = context.random.below(2) == 0;
+            return Some(if creates { ops::create(context, &self.path) } else { ops::head(&self.path) });
         };
         let (epoch, seq) = match self.seq {
             Some(seq) => (self.epoch, seq + 1),
-            None => (self.epoch + 1 + draft.random.below(2), 0),
+            None => (self.epoch + 1 + context.random.below(2), 0),
         };
         self.epoch = epoch;
         let key = Key { producer: self.id.clone(), epoch, seq };
-        let write = ops::keyed(draft, &self.path, token, key);
+        let write = ops::keyed(context, &self.path, incarnation, key);
         self.pending = Some((write, seq));
-        draft.attempt(write)
+        context.attempt(write)
     }
 
     /// Takes the reply to its request.
@@ -72,13 +72,13 @@ impl Producer {
             Reply::Head(head) => {
                 self.lookup_in_flight = false;
                 if let Outcome::Done(head) = &head.answer.outcome {
-                    self.token = Some(head.incarnation).filter(|_| !head.closed);
+                    self.incarnation = Some(head.incarnation).filter(|_| !head.closed);
                 }
             }
             Reply::Written(answer) if self.lookup_in_flight => {
                 self.lookup_in_flight = false;
-                if let Outcome::Done(Written::Incarnation(token)) = &answer.outcome {
-                    self.token = Some(*token);
+                if let Outcome::Done(Written::Incarnation(incarnation)) = &answer.outcome {
+                    self.incarnation = Some(*incarnation);
                 }
             }
             Reply::Written(answer) => self.written(&answer.outcome),
@@ -107,7 +107,7 @@ impl Producer {
                 None if rejection.status >= 429 || rejection.status == 408 => {}
                 None => {
                     // The stream was deleted, closed or replaced.
-                    self.token = None;
+                    self.incarnation = None;
                     self.seq = None;
                     self.pending = None;
                     self.epoch = 0;

@@ -1,4 +1,6 @@
-//! A client that publishes snapshots.
+//! A simulated client that uploads, publishes and reads stream snapshots, and trims streams.
+//!
+//! A *part* is a chunk of a stream snapshot, uploaded (*staged*) in its own request before the snapshot is published.
 
 use crate::message::ClientRequest;
 use crate::ops::{self, Draft};
@@ -13,16 +15,16 @@ pub struct Publisher {
 
 impl Publisher {
     /// The next request; `None` while the chosen stream does not exist.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> Option<ClientRequest> {
-        let path = &self.paths[draft.random.below(self.paths.len() as u64) as usize];
-        draft.oracle.token(path)?;
-        Some(match draft.random.below(20) {
-            0..=6 => ops::stage(draft, path),
-            7..=8 => ops::publish(draft, path),
-            9..=11 => ops::commit(draft, path),
-            12 => ops::discard(draft, path),
-            13..=15 => ops::retain(draft, path),
-            _ => ops::snapshot(draft, path),
+    pub fn act(&mut self, context: &mut Draft<'_>) -> Option<ClientRequest> {
+        let path = &self.paths[context.random.below(self.paths.len() as u64) as usize];
+        context.oracle.incarnation(path)?;
+        Some(match context.random.below(20) {
+            0..=6 => ops::stage(context, path),
+            7..=8 => ops::publish(context, path),
+            9..=11 => ops::commit(context, path),
+            12 => ops::discard(context, path),
+            13..=15 => ops::retain(context, path),
+            _ => ops::snapshot(context, path),
         })
     }
 }

@@ -1,17 +1,18 @@
-//! Scripted failovers of a spool (a replicated queue log), with timings that random faults rarely produce.
+//! Cluster simulation scenarios that cut off the primary of a spool (a replicated queue log), with timings that random
+//! faults rarely produce.
 
-use super::faults::{change, grow, heal, isolate};
-use super::world::{Cluster, GROUPS, Workload};
+use super::faults::{change_topology, grow_cluster, heal, isolate};
+use super::world::{CONTROL_GROUP, Cluster, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_cluster::{Change, SpoolChange};
 
 /// The first spool's partition.
-const PARTITION: u32 = GROUPS + 1;
+const PARTITION: u32 = spool_partition(1);
 
 /// A primary is cut off with a long unconfirmed tail. It returns when its successor fails after only a few writes, so the
 /// longest log is then not the newest.
-pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    grow(cluster, workload)?;
+pub(super) fn two_quick_failovers(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     for _ in 0..2 {
         let Some(old) = cluster.leader(PARTITION) else { continue };
@@ -33,35 +34,36 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
 
 /// The primary of the asynchronous spool is cut off, in both directions or one, while it has unreplicated writes.
 pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    const ASYNCHRONOUS: u32 = GROUPS + 2;
-    grow(cluster, workload)?;
+    const ASYNC_SPOOL: u32 = 2;
+    const ASYNC_PARTITION: u32 = spool_partition(ASYNC_SPOOL);
+    grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
-    for (hears, is_heard) in [(false, true), (true, false), (false, false)] {
+    for (can_receive, can_send) in [(false, true), (true, false), (false, false)] {
         // The hardest case: the control group must elect a leader first.
-        if let Some(node) = cluster.leader(GROUPS)
-            && cluster.up[&node].threadless.core().placement(ASYNCHRONOUS).contains(node)
+        if let Some(node) = cluster.leader(CONTROL_GROUP)
+            && cluster.up[&node].threadless.core().placement(ASYNC_PARTITION).contains(node)
             && cluster.chance(70)
         {
-            change(cluster, workload, &Change::Spool(SpoolChange::HandOver(ASYNCHRONOUS - GROUPS, node)))?;
+            change_topology(cluster, workload, &Change::Spool(SpoolChange::HandOver(ASYNC_SPOOL, node)))?;
         }
         cluster.run_for(6_000, workload)?;
-        let Some(old) = cluster.leader(ASYNCHRONOUS) else { continue };
-        if cluster.leader(GROUPS) == Some(old) {
+        let Some(old) = cluster.leader(ASYNC_PARTITION) else { continue };
+        if cluster.leader(CONTROL_GROUP) == Some(old) {
             cluster.trace.count("the primary led the control group");
         }
         let others = Vec::from_iter(cluster.disks.keys().copied().filter(|node| *node != old));
         for other in &others {
-            if !hears {
+            if !can_receive {
                 cluster.blocked_links.insert((*other, old));
             }
-            if !is_heard {
+            if !can_send {
                 cluster.blocked_links.insert((old, *other));
             }
         }
         cluster.run_for(10_000, workload)?;
-        let primary = cluster.up[&others[0]].threadless.core().routes().leaders.get(&ASYNCHRONOUS).copied();
+        let primary = cluster.up[&others[0]].threadless.core().routes().leaders.get(&ASYNC_PARTITION).copied();
         hold(Invariant::ImpairedNodeFailsOver, primary.is_some_and(|node| node != old), || {
-            format!("node {old} (hears: {hears}, is heard: {is_heard}) was followed by {primary:?}")
+            format!("node {old} (receives: {can_receive}, sends: {can_send}) was succeeded by {primary:?}")
         })?;
         heal(cluster, workload)?;
     }

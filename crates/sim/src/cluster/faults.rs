@@ -1,7 +1,7 @@
 //! Fault injection for the simulated cluster, and the steps that grow it and wait for it to recover. At most one disk
 //! is lost between two healthy states.
 
-use super::world::{Cluster, DATA, Event, GROUPS, PDS, Workload};
+use super::world::{CONTROL_GROUP, Cluster, DATA, Event, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
 use highwater_cluster::growth::DEFAULT_REPLICAS;
@@ -26,20 +26,21 @@ const FALLIBLE_OPERATIONS: [Operation; 10] = [
     Operation::Remove,
 ];
 
-pub(super) fn info(node: u64) -> Node {
+pub(super) fn node_info(node: u64) -> Node {
     Node { peer_address: format!("node{node}:4439"), ..Node::default() }
 }
 
 fn member(cluster: &Cluster) -> Member {
-    let addresses = cluster.disks.keys().map(|node| (*node, info(*node).peer_address)).collect();
+    let addresses = cluster.disks.keys().map(|node| (*node, node_info(*node).peer_address)).collect();
     Member { secret: [0; 32], listen: String::new(), addresses, pds_node: 1 }
 }
 
-pub(super) fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
+/// Submits a topology change to the control group, and returns the ID in its result, such as a new node's.
+pub(super) fn change_topology(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
     let write = |token| Input::Write { token, proposal: Proposal::topology(change) };
     cluster.call(
         workload,
-        GROUPS,
+        CONTROL_GROUP,
         write,
         |_, answer| if let Answer::Topology(Ok(id)) = answer { id.ok() } else { None },
     )
@@ -59,14 +60,14 @@ pub(super) fn provision_with_secrets(
     let disk = SimDisk::new(cluster.random.next_u64());
     cluster.disks.insert(node, disk.clone());
     let member = Member { secret, ..member(cluster) };
-    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: GROUPS, member, accepted_secrets };
+    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: STREAM_GROUPS, member, accepted_secrets };
     highwater_node::open::join(&disk, Path::new(DATA), &invitation).expect("an empty disk");
     cluster.schedule.after(1, Event::Start(node));
 }
 
 fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let next = cluster.disks.keys().last().map_or(1, |last| last + 1);
-    let node = change(cluster, workload, &Change::Join(info(next)))?;
+    let node = change_topology(cluster, workload, &Change::Join(node_info(next)))?;
     cluster.note("joined", node);
     provision(cluster, node);
     Ok(())
@@ -74,7 +75,7 @@ fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 
 /// Runs `cluster init` on node 1.
 pub(super) fn initialize(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    change(cluster, workload, &Change::Init { id: 1, node: info(1), groups: GROUPS })?;
+    change_topology(cluster, workload, &Change::Init { id: 1, node: node_info(1), groups: STREAM_GROUPS })?;
     let member = member(cluster);
     member.write(&cluster.disks[&1], Path::new(DATA)).expect("a healthy disk");
     cluster.request(1, |_| Input::Member(member.addresses));
@@ -82,7 +83,7 @@ pub(super) fn initialize(cluster: &mut Cluster, workload: &mut dyn Workload) -> 
 }
 
 /// Grows a single node that already has data into a cluster.
-pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn grow_cluster(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(500, workload)?;
     initialize(cluster, workload)?;
     (1..cluster.size).try_for_each(|_| join(cluster, workload))?;
@@ -92,18 +93,18 @@ pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
     heal(cluster, workload)
 }
 
-/// One change of storage or membership, then transient faults while the cluster deals with it.
-pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    let node = victim(cluster);
+/// Injects one major fault (of a disk, the membership or a leader) and then transient ones, and waits for recovery.
+pub(super) fn random_fault_round(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let node = pick_victim(cluster);
     match cluster.random.below(8) {
         0 | 1 => {
-            // While one replica lags, so that the lost disk held one of only two copies of the latest writes. Often the
-            // holder of the other is then cut off.
-            let placed = cluster.up[&node].threadless.core().placement(cluster.target(GROUPS + 1)).voters;
+            // Wipe a disk while one replica lags, so that it held one of only two copies of the latest writes. Often
+            // the holder of the other is then cut off.
+            let placed = cluster.up[&node].threadless.core().placement(cluster.fault_target(spool_partition(1))).voters;
             let [holder, node, lagging] = placed.first_chunk().copied().filter(|_| cluster.chance(70)).unwrap_or([
-                victim(cluster),
+                pick_victim(cluster),
                 node,
-                victim(cluster),
+                pick_victim(cluster),
             ]);
             cluster.blocked_links.insert((holder, lagging));
             cluster.run_for(1_000, workload)?;
@@ -142,7 +143,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         3 => {
             join(cluster, workload)?;
             cluster.note("drained", node);
-            change(cluster, workload, &Change::Drain { id: node, force: true })?;
+            change_topology(cluster, workload, &Change::Drain { id: node, force: true })?;
         }
         4 => {
             cluster.note("corruption found", node);
@@ -154,18 +155,18 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
         }
         5 | 6 => {
             // A leader is left with a long uncommitted tail, and returns just as its successor fails.
-            let partition = if cluster.chance(70) { GROUPS + 1 } else { GROUPS + 2 };
+            let partition = if cluster.chance(70) { spool_partition(1) } else { spool_partition(2) };
             for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
-                let leader = cluster.leader(cluster.target(partition)).unwrap_or(node);
+                let leader = cluster.leader(cluster.fault_target(partition)).unwrap_or(node);
                 cluster.blocked_links.clear();
                 isolate(cluster, leader);
                 cluster.run_for(duration_ms, workload)?;
             }
         }
         _ => {
-            // A primary is deposed without hearing of it, and still reaches its copies.
+            // A primary is deposed without learning of it, and can still reach its replicas.
             let [control, primary] =
-                [GROUPS, cluster.target(GROUPS + 1)].map(|partition| cluster.leader(partition).unwrap_or(node));
+                [CONTROL_GROUP, cluster.fault_target(spool_partition(1))].map(|partition| cluster.leader(partition).unwrap_or(node));
             cluster.blocked_links.extend([(control, primary), (primary, control)]);
             cluster.run_for(3_500, workload)?;
         }
@@ -175,10 +176,11 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
 }
 
 /// Picks the node for a fault: a leader half of the time.
-pub(super) fn victim(cluster: &mut Cluster) -> u64 {
-    let partition = cluster.random.below(u64::from(GROUPS) + 2) as u32;
+pub(super) fn pick_victim(cluster: &mut Cluster) -> u64 {
+    // A stream group, the control group or the first spool.
+    let partition = cluster.random.below(u64::from(STREAM_GROUPS) + 2) as u32;
     // The stream groups of a PDS run are idle.
-    let partition = if cluster.pds.options.is_some() && partition != GROUPS { PDS } else { partition };
+    let partition = if cluster.pds.options.is_some() && partition != CONTROL_GROUP { PDS } else { partition };
     let leader = cluster.leader(partition).filter(|node| cluster.chance(50) && cluster.disks.contains_key(node));
     leader.or_else(|| cluster.pick(cluster.disks.keys().copied().collect())).expect("a cluster has nodes")
 }
@@ -191,7 +193,7 @@ pub(super) fn isolate(cluster: &mut Cluster, node: u64) {
 pub(super) fn inject_transient_faults(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.fault_percent = [0, 2, 10, 20][cluster.random.below(4) as usize];
     for _ in 0..2 + cluster.random.below(5) {
-        let (node, other, duration_ms) = (victim(cluster), victim(cluster), cluster.random.below(6_000));
+        let (node, other, duration_ms) = (pick_victim(cluster), pick_victim(cluster), cluster.random.below(6_000));
         let (disk, now) = (cluster.disks[&node].clone(), cluster.now());
         match (cluster.random.below(11), cluster.up.get_mut(&node)) {
             (0, _) => cluster.crash(node, true, duration_ms),
@@ -300,7 +302,7 @@ fn unhealthy(cluster: &Cluster) -> Option<String> {
         if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, DEFAULT_REPLICAS)) {
             return Some(format!("node {node}: still growing: {spool:?}"));
         }
-        let numbers = (0..=GROUPS).chain(spools.active().map(|(spool, _)| GROUPS + spool));
+        let numbers = (0..=CONTROL_GROUP).chain(spools.active().map(|(spool, _)| spool_partition(spool)));
         let needs_pds = cluster.pds.options.is_some() && cluster.size > 1;
         if needs_pds && !topology.replicates_pds() {
             return Some(format!("node {node}: the PDS is not replicated"));

@@ -1,4 +1,4 @@
-//! Runs blocking production code in virtual time.
+//! Lets the cluster simulation run blocking production code (the PDS) in virtual time.
 //!
 //! A fiber has a thread of its own, but runs only while the simulator waits for it, so the order of events is deterministic.
 

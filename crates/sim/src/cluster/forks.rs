@@ -1,4 +1,4 @@
-//! The cluster workload for forks: streams that share a prefix with a source stream.
+//! The cluster simulation's workload for forks: streams that share a prefix with a source stream.
 //!
 //! Creating a fork takes several writes, one of which places a *hold* on the source so that it keeps the shared bytes.
 //! The workload delays, drops and repeats such steps, on top of the cluster's faults.
@@ -8,7 +8,7 @@
 
 use super::manifests::Manifests;
 use super::streams::read;
-use super::world::{Cluster, GROUPS, Workload};
+use super::world::{Cluster, STREAM_GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset, Random as _};
@@ -168,7 +168,7 @@ impl Forks {
         let question = SnapshotQuery { path: path.to_owned(), incarnation: None, about };
         cluster.call(
             self,
-            group_of(path, GROUPS).0,
+            group_of(path, STREAM_GROUPS).0,
             |token| Input::Snapshot { token, question: question.clone() },
             |_, answer| match answer {
                 Answer::Snapshot(found) => found.ok().map(Result::ok),
@@ -186,7 +186,7 @@ impl Forks {
     ) -> Result<Vec<u8>, Violation> {
         cluster.call(
             self,
-            group_of(path, GROUPS).0,
+            group_of(path, STREAM_GROUPS).0,
             |token| Input::Locate { token, path: path.to_owned(), object, range: range.clone() },
             |threadless, answer| match answer {
                 Answer::Located(Ok(located)) => threadless.fetch_object(&located).ok().map(Vec::from),
@@ -247,7 +247,7 @@ impl Forks {
     }
 
     fn verify_and_delete(&mut self, cluster: &mut Cluster, path: &str) -> Checked {
-        let group = group_of(path, GROUPS).0;
+        let group = group_of(path, STREAM_GROUPS).0;
         let found = cluster.call(
             self,
             group,
@@ -289,7 +289,7 @@ impl Workload for Forks {
         }
         let now = cluster.now();
         for (_, stream, path, operation) in self.outbox.extract_if(.., |(at, ..)| *at <= now || self.stopped) {
-            if let Some(node) = cluster.leader(group_of(&path, GROUPS).0) {
+            if let Some(node) = cluster.leader(group_of(&path, STREAM_GROUPS).0) {
                 let token = cluster.request(node, |token| write(token, &path, operation));
                 self.in_flight.extend(stream.map(|stream| (token, stream)));
             }

@@ -1,26 +1,28 @@
-//! A scenario in which a single node grows into a cluster, under faults and while clients keep running. Its default
-//! spool (queue log) must gain replicas without losing messages.
+//! A cluster simulation scenario in which a single node grows into a cluster, under faults and while clients keep
+//! running. Its default spool (queue log) must gain replicas without losing messages.
+//!
+//! `numSync` is the number of replicas, besides the primary, that must store a write before it is acknowledged.
 
-use super::faults::{change, cut_all_power, heal, info, initialize, inject_transient_faults, isolate, provision};
-use super::world::{Cluster, GROUPS, Workload};
+use super::faults::{change_topology, cut_all_power, heal, node_info, initialize, inject_transient_faults, isolate, provision};
+use super::world::{Cluster, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
 
-const DEFAULT: u32 = 1;
-const USER_CREATED: u32 = 2;
+const DEFAULT_SPOOL: u32 = 1;
+const USER_SPOOL: u32 = 2;
 
 /// Longer than an asynchronous spool waits for its primary.
 const OUTAGE_MS: u64 = 12_000;
 
-pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn grow_default_spool(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(500, workload)?;
     workload.begin(cluster)?;
     cluster.run_for(2_000, workload)?;
     initialize(cluster, workload)?;
     let nodes = Vec::from_iter(1..=cluster.size as u64);
     for node in &nodes[1..] {
-        change(cluster, workload, &Change::Join(info(*node)))?;
+        change_topology(cluster, workload, &Change::Join(node_info(*node)))?;
     }
     for node in &nodes[1..] {
         let pause_ms = cluster.random.below(2) * cluster.random.below(3_000);
@@ -28,14 +30,14 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
         provision(cluster, *node);
     }
     interrupt(cluster, workload, 1)?;
-    check_replication(cluster, DEFAULT, 3, 1)?;
+    check_replication(cluster, DEFAULT_SPOOL, 3, 1)?;
     if cluster.size == 5 {
         // As for an account whose plan has five replicas.
-        change(cluster, workload, &Change::GrowSpool { number: DEFAULT, replicas: 5, running: nodes })?;
+        change_topology(cluster, workload, &Change::GrowSpool { number: DEFAULT_SPOOL, replicas: 5, running: nodes })?;
         interrupt(cluster, workload, 3)?;
-        check_replication(cluster, DEFAULT, 5, 3)?;
+        check_replication(cluster, DEFAULT_SPOOL, 5, 3)?;
     }
-    check_replication(cluster, USER_CREATED, 1, 0)?;
+    check_replication(cluster, USER_SPOOL, 1, 0)?;
     cut_all_power(cluster, workload)?;
     workload.finish(cluster)
 }
@@ -54,14 +56,14 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
         cluster.run_for(10, workload)?;
         let mut topologies = cluster.up.values().map(|process| &process.threadless.core().routes().topology);
         let is_due = topologies.any(|topology| {
-            let Some(spool) = topology.spools.by_number.get(&DEFAULT) else { return false };
+            let Some(spool) = topology.spools.by_number.get(&DEFAULT_SPOOL) else { return false };
             spool.sync == sync || !at_raise && spool.copies.len() > sync
         });
         if is_due {
             break;
         }
     }
-    if let Some(primary) = cluster.leader(GROUPS + DEFAULT) {
+    if let Some(primary) = cluster.leader(spool_partition(DEFAULT_SPOOL)) {
         cluster.trace.count(if at_raise { "primary lost as numSync rose" } else { "primary lost before numSync rose" });
         cluster.fault_percent = 0;
         if cluster.chance(50) {

@@ -1,10 +1,11 @@
-//! Faults that leave a node running: a wrong clock, a stalled, slow or nearly full disk, and links that work one way.
+//! A cluster simulation scenario with faults that leave a node running: a wrong clock, a stalled, slow or nearly full
+//! disk, and links that work one way.
 //!
 //! Each *episode* injects two faults. After ten seconds, every partition with enough healthy replicas must be led by
 //! one of them.
 
-use super::faults::{self, heal, victim};
-use super::world::{Cluster, DATA, EPOCH, GROUPS, PDS, Workload};
+use super::faults::{self, heal, pick_victim};
+use super::world::{CONTROL_GROUP, Cluster, DATA, EPOCH, PDS, STREAM_GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
@@ -47,13 +48,13 @@ struct Affected {
     link_ends: BTreeSet<u64>,
 }
 
-pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn impaired_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.size = cluster.pick(vec![3, 3, 3, 5, 5, 9]).unwrap_or(3);
-    faults::grow(cluster, workload)?;
+    faults::grow_cluster(cluster, workload)?;
     if cluster.size == 9 {
         cluster.trace.count("nine nodes in three zones");
         for node in 1..=9 {
-            faults::change(cluster, workload, &Change::SetZone(node, format!("zone-{}", node % 3)))?;
+            faults::change_topology(cluster, workload, &Change::SetZone(node, format!("zone-{}", node % 3)))?;
         }
         heal(cluster, workload)?;
     }
@@ -74,7 +75,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
 
 /// Checks that a slow but working disk causes no election.
 fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    let node = victim(cluster);
+    let node = pick_victim(cluster);
     cluster.run_for(2_000, workload)?;
     // Skip the check unless every leader is on its preferred node, because moving it there also changes the term.
     let settled = cluster.up.values().all(|process| {
@@ -118,7 +119,7 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 }
 
 fn inject(cluster: &mut Cluster, affected: &mut Affected) {
-    let node = victim(cluster);
+    let node = pick_victim(cluster);
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
     match cluster.random.below(10) {
         0..=2 => {
@@ -172,7 +173,7 @@ fn set_wrong_clock(cluster: &mut Cluster, node: u64, error: i64) {
 }
 
 fn partitions(core: &ShardCore<u64>) -> impl Iterator<Item = u32> {
-    core.routes().topology.partitions(GROUPS).map(|id| id.number(GROUPS))
+    core.routes().topology.partitions(STREAM_GROUPS).map(|id| id.number(STREAM_GROUPS))
 }
 
 /// Checks that every partition with enough unaffected replicas has a healthy leader. A leader that a fault hit must
@@ -183,9 +184,9 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     let one_link = affected.nodes.is_empty() && affected.link_ends.len() == 2;
     let Some((observer, process)) = cluster.up.iter().find(|(node, _)| unaffected(node)) else { return Ok(()) };
     let core = process.threadless.core();
-    let can_work = |number: u32| {
+    let has_quorum = |number: u32| {
         let nodes = core.placement(number).voters;
-        let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(GROUPS)) {
+        let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(CONTROL_GROUP)) {
             Some(spool) if spool.sync == 0 => 1,
             Some(spool) => spool.seals_needed().max(spool.sync + 1),
             None => nodes.len() / 2 + 1,
@@ -193,10 +194,10 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
         let able = nodes.iter().filter(|node| unaffected(node)).count();
         able >= needed || one_link && able > 0 && needed < nodes.len()
     };
-    if !can_work(GROUPS) {
+    if !has_quorum(CONTROL_GROUP) {
         return Ok(());
     }
-    for number in partitions(core).filter(|number| can_work(*number)) {
+    for number in partitions(core).filter(|number| has_quorum(*number)) {
         let leader = core.routes().leaders.get(&number);
         // If one end of a broken link has another fault too, the link is no reason for the other end to step down.
         let link_matters = affected.link_ends.is_disjoint(&affected.nodes);
@@ -205,7 +206,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
                 || core.peers().health(*node).is_none_or(|health| health.impairment.is_some())
         };
         // A node that crashed may have restarted in time to lead again.
-        let moved = leader.is_some_and(|node| unaffected(node) || is_restored(cluster, *node) && !impaired(node));
+        let moved = leader.is_some_and(|node| unaffected(node) || has_recovered(cluster, *node) && !impaired(node));
         hold(Invariant::ImpairedNodeFailsOver, moved, || {
             let reports = Vec::from_iter(
                 cluster.disks.keys().map(|node| (core.peers().health(*node), core.peers().replica(*node, number))),
@@ -218,7 +219,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
 }
 
 /// Whether a node is free of disk faults and is not isolated. A wrong clock is ignored.
-fn is_restored(cluster: &Cluster, node: u64) -> bool {
+fn has_recovered(cluster: &Cluster, node: u64) -> bool {
     let full = cluster.disks[&node].free_bytes(DATA.as_ref()).is_ok_and(|free| free < NEARLY_FULL_BYTES);
     let cut =
         cluster.blocked_links.iter().filter(|(from, to)| *from == node || *to == node).count() + 1 >= cluster.size;

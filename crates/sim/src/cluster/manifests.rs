@@ -1,4 +1,5 @@
-//! Generates the snapshots of the fork workload: manifests that share chunks, mixed with single-body snapshots.
+//! Generates random stream snapshots for the cluster simulation's fork workload. Most are *manifests*: lists of
+//! separately uploaded chunks, which snapshots can share. The rest have a single body.
 //!
 //! A chunk is 16 bytes, of which the first eight are the object key of the stream that uploaded it.
 

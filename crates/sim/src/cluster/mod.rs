@@ -31,69 +31,69 @@ use crate::invariants::Checked;
 use crate::run::{Failure, Report};
 
 /// Rounds of faults in one run.
-const EPISODES: u32 = 4;
+const FAULT_ROUNDS: u32 = 4;
 
 /// Runs one seed; `print` shows the trace.
 /// # Errors
 /// The first invariant that broke.
 pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<W>(seed, print, phases, "random")
+    run_scenario::<W>(seed, print, random_faults, "random")
 }
 
-/// Runs one seed in which nodes stay up and work badly: wrong clocks, stalled and full disks, and one-way links.
+/// Runs one seed in which nodes stay up but are impaired: wrong clocks, stalled and full disks, and one-way links.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_impaired<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<W>(seed, print, impairments::phases, "impair")
+    run_scenario::<W>(seed, print, impairments::impaired_nodes, "impair")
 }
 
 /// Runs one seed of operator commands and other changes, each followed by a restart of only a majority.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_operations<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<W>(seed, print, operations::phases, "operations")
+    run_scenario::<W>(seed, print, operations::operator_actions, "operations")
 }
 
 /// Runs one seed in which a spool loses two primaries in quick succession.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<Queues>(seed, print, failover::phases, "failovers")
+    run_scenario::<Queues>(seed, print, failover::two_quick_failovers, "failovers")
 }
 
 /// Runs one seed in which the primary of an asynchronous spool is cut off, and must be replaced within ten seconds.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_isolation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<Queues>(seed, print, failover::isolated_asynchronous_primary, "isolation")
+    run_scenario::<Queues>(seed, print, failover::isolated_asynchronous_primary, "isolation")
 }
 
 /// Runs one seed in which a default spool grows with its cluster, and faults interrupt that.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_growth(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<Queues>(seed, print, growth::phases, "growth")
+    run_scenario::<Queues>(seed, print, growth::grow_default_spool, "growth")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_recovery(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<recovery::Idle>(seed, print, recovery::lost_majority, "recovery")
+    run_scenario::<recovery::NoClients>(seed, print, recovery::lost_majority, "recovery")
 }
 
 /// Runs one seed in which a disk is rolled back in place while no peer can notice it.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_rollback(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<recovery::Idle>(seed, print, recovery::unnoticed_rollback, "rollback")
+    run_scenario::<recovery::NoClients>(seed, print, recovery::unnoticed_rollback, "rollback")
 }
 
 /// Runs one seed in which rotations of the cluster secret overlap and are interrupted.
 /// # Errors
 /// The first invariant that broke.
 pub fn run_rotation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_phases::<Streams>(seed, print, rotation::phases, "rotation")
+    run_scenario::<Streams>(seed, print, rotation::rotate_secrets, "rotation")
 }
 
 /// Runs one seed of a replicated PDS with restores, clean restarts and a writer that outlives its term.
@@ -114,15 +114,15 @@ fn replay(seed: u64, tests: &str) -> String {
     format!("replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim {tests} -- --nocapture")
 }
 
-/// `tests` is the prefix of the tests that run these phases.
-fn run_phases<W: Workload + Default>(
+/// Runs one seed of a scenario. `tests` is the name prefix of the tests that run it, for the replay command.
+fn run_scenario<W: Workload + Default>(
     seed: u64,
     print: bool,
-    phases: fn(&mut Cluster, &mut dyn Workload) -> Checked,
+    scenario: fn(&mut Cluster, &mut dyn Workload) -> Checked,
     tests: &str,
 ) -> Result<Report, Box<Failure>> {
-    let phases = |cluster: &mut Cluster, workload: &mut W| phases(cluster, workload);
-    run_workload(seed, print, phases, replay(seed, &format!("cluster::{tests}")))
+    let scenario = |cluster: &mut Cluster, workload: &mut W| scenario(cluster, workload);
+    run_workload(seed, print, scenario, replay(seed, &format!("cluster::{tests}")))
 }
 
 /// Prints the command that replays a run, if that panics.
@@ -139,13 +139,13 @@ impl Drop for ReplayOnPanic {
 fn run_workload<W: Workload + Default>(
     seed: u64,
     print: bool,
-    phases: impl FnOnce(&mut Cluster, &mut W) -> Checked,
+    scenario: impl FnOnce(&mut Cluster, &mut W) -> Checked,
     replay: String,
 ) -> Result<Report, Box<Failure>> {
     let _on_panic = ReplayOnPanic(replay.clone());
     let (mut cluster, mut workload) = (Cluster::new(seed, print), W::default());
     workload.configure(&mut cluster);
-    let result = phases(&mut cluster, &mut workload);
+    let result = scenario(&mut cluster, &mut workload);
     let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
     Ok(Report {
@@ -159,11 +159,12 @@ fn run_workload<W: Workload + Default>(
     })
 }
 
-fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    faults::grow(cluster, workload)?;
+/// The default scenario: grows the cluster, injects rounds of random faults, and cuts all power.
+fn random_faults(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    faults::grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
-    for _ in 0..EPISODES {
-        faults::episode(cluster, workload)?;
+    for _ in 0..FAULT_ROUNDS {
+        faults::random_fault_round(cluster, workload)?;
     }
     faults::cut_all_power(cluster, workload)?;
     workload.finish(cluster)

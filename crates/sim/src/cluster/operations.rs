@@ -1,8 +1,8 @@
-//! Scenarios of operator actions and outages, such as replacing a node, changing its address or losing a zone. After
-//! each change, the power fails and only a majority restarts at first, which must elect leaders.
+//! A cluster simulation scenario of operator actions and outages, such as replacing a node, changing its address or
+//! losing a zone. After each change, the power fails and only a majority restarts at first, which must elect leaders.
 
-use super::faults::{change, episode, grow, heal, provision, victim};
-use super::world::{Cluster, DATA, GROUPS, PDS, Workload};
+use super::faults::{change_topology, random_fault_round, grow_cluster, heal, provision, pick_victim};
+use super::world::{CONTROL_GROUP, Cluster, DATA, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::Change;
@@ -16,19 +16,19 @@ const CHANGES: u32 = 3;
 /// How long the nodes of an outage stay down. The others must serve before they return.
 const OUTAGE_MS: u64 = 12_000;
 
-pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn operator_actions(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let zoned = cluster.chance(20);
     if zoned {
         cluster.size = 9;
     }
-    grow(cluster, workload)?;
+    grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     if zoned {
         lose_zone(cluster, workload)?;
     }
     for _ in 0..if zoned { 1 } else { CHANGES } {
         match cluster.random.below(5) {
-            0 => episode(cluster, workload)?,
+            0 => random_fault_round(cluster, workload)?,
             1 => change_address(cluster, workload)?,
             2 | 3 if cluster.size > 3 => lose_node(cluster, workload)?,
             _ => replace(cluster, workload)?,
@@ -39,7 +39,7 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
 }
 
 fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    let node = victim(cluster);
+    let node = pick_victim(cluster);
     cluster.note("replaced", node);
     cluster.crash(node, true, 1);
     provision(cluster, node);
@@ -48,7 +48,7 @@ fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 
 /// Gives a stopped node another address. The cluster must record it.
 fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    let (node, address) = (victim(cluster), format!("moved-at-{}:4439", cluster.now()));
+    let (node, address) = (pick_victim(cluster), format!("moved-at-{}:4439", cluster.now()));
     cluster.note("address changed", node);
     cluster.crash(node, true, 100);
     member::set_addresses(&cluster.disks[&node], Path::new(DATA), &address, &address, &[]).expect("a stopped member");
@@ -66,19 +66,19 @@ fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked
 
 /// A node stays down. Its groups must become healthy on the others, and take it back when it returns.
 fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    change(cluster, workload, &Change::SetReplaceAfter(Some(5_000)))?;
-    let node = victim(cluster);
+    change_topology(cluster, workload, &Change::SetReplaceAfter(Some(5_000)))?;
+    let node = pick_victim(cluster);
     cluster.note("node lost", node);
     cluster.crash(node, true, OUTAGE_MS + 500);
     cluster.run_for(OUTAGE_MS, workload)?;
     let core = cluster.up.values().next().expect("the other nodes run").threadless.core();
     let spools = core.routes().topology.spools.active().filter(|(_, spool)| spool.replicas < cluster.size);
     let pds = core.routes().topology.replicates_pds().then_some(PDS);
-    for number in (0..GROUPS).chain(spools.map(|(spool, _)| GROUPS + spool)).chain(pds) {
+    for number in (0..STREAM_GROUPS).chain(spools.map(|(spool, _)| spool_partition(spool))).chain(pds) {
         let status = core.partition_status(number);
         hold(Invariant::Heals, status.healthy, || format!("without node {node}: {status:?}"))?;
     }
-    change(cluster, workload, &Change::SetReplaceAfter(None))?;
+    change_topology(cluster, workload, &Change::SetReplaceAfter(None))?;
     heal(cluster, workload)
 }
 
@@ -86,13 +86,13 @@ fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 fn lose_zone(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let zone = |node: u64| (node - 1) / 3;
     for node in 1..=9 {
-        change(cluster, workload, &Change::SetZone(node, format!("zone-{}", zone(node))))?;
+        change_topology(cluster, workload, &Change::SetZone(node, format!("zone-{}", zone(node))))?;
     }
     heal(cluster, workload)?;
     let lost = cluster.random.below(3);
     let down = BTreeSet::from_iter((1..=9).filter(|node| zone(*node) == lost));
     let mut expected = partitions_that_survive(cluster, &down);
-    expected.extend(0..=GROUPS);
+    expected.extend(0..=CONTROL_GROUP);
     cluster.note("zone lost", lost);
     down.iter().for_each(|node| cluster.crash(*node, true, OUTAGE_MS));
     await_leaders(cluster, workload, &expected, &down)?;
@@ -102,7 +102,7 @@ fn lose_zone(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 fn restart_majority(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let mut down = BTreeSet::new();
     while down.len() < (cluster.size - 1) / 2 {
-        down.insert(victim(cluster));
+        down.insert(pick_victim(cluster));
     }
     let expected = partitions_that_survive(cluster, &down);
     cluster.note("majority restarted", 0);
@@ -119,10 +119,10 @@ fn partitions_that_survive(cluster: &Cluster, down: &BTreeSet<u64>) -> Vec<u32> 
     let left = |number| core.placement(number).voters.iter().filter(|node| !down.contains(node)).count();
     let has_majority = |number: &u32| left(*number) > core.placement(*number).voters.len() / 2;
     let pds = core.routes().topology.replicates_pds().then_some(PDS);
-    let mut numbers = Vec::from_iter((0..=GROUPS).chain(pds).filter(has_majority));
+    let mut numbers = Vec::from_iter((0..=CONTROL_GROUP).chain(pds).filter(has_majority));
     for (number, spool) in core.routes().topology.spools.active() {
-        if has_majority(&GROUPS) && left(GROUPS + number) >= spool.seals_needed() {
-            numbers.push(GROUPS + number);
+        if has_majority(&CONTROL_GROUP) && left(spool_partition(number)) >= spool.seals_needed() {
+            numbers.push(spool_partition(number));
         }
     }
     numbers

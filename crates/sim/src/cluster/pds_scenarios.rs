@@ -1,7 +1,7 @@
 //! Simulation scenarios with faults specific to the PDS: restores of its backups, and a writer thread that stalls
 //! beyond its node's Raft term.
 
-use super::faults::{end_faults, episode, fail_disk, grow, heal, inject_transient_faults, isolate, shut_down, victim};
+use super::faults::{end_faults, random_fault_round, fail_disk, grow_cluster, heal, inject_transient_faults, isolate, shut_down, pick_victim};
 use super::pds_workload::Pds;
 use super::world::{Cluster, DATA, PDS, Workload as _};
 use crate::invariants::{Checked, Invariant, hold};
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 /// Rounds of faults in a cluster.
-const EPISODES: u32 = 3;
+const FAULT_ROUNDS: u32 = 3;
 /// The mean time between two steps of the clients.
 const STEP_MS: u64 = 40;
 /// The most free space left on a full disk.
@@ -37,13 +37,13 @@ const DISORDER_MS: u64 = 600_000;
 
 /// Three or five nodes.
 pub(super) fn replicated(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
-    grow(cluster, pds)?;
-    for _ in 0..EPISODES {
+    grow_cluster(cluster, pds)?;
+    for _ in 0..FAULT_ROUNDS {
         match cluster.random.below(6) {
             0 | 1 => stall_writer(cluster, pds)?,
             2 | 3 => restore_in_cluster(cluster, pds)?,
-            4 => restart_in_turn(cluster, pds)?,
-            _ => episode(cluster, pds)?,
+            4 => rolling_restart(cluster, pds)?,
+            _ => random_fault_round(cluster, pds)?,
         }
     }
     pds.finish(cluster)
@@ -93,7 +93,7 @@ fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
         FaultKind::Stop => shut_down(cluster, pds, 1)?,
         FaultKind::Eio => fail_disk(cluster, 1),
         FaultKind::Full => disk.set_capacity(Some(disk.used_bytes() + cluster.random.below(FREE_BYTES_MAX))),
-        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(66) => restore_alone(cluster, pds)?,
+        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(66) => restore_single_node(cluster, pds)?,
         FaultKind::OldFiles if cluster.chance(40) => back_up_directory(cluster, pds)?,
         FaultKind::OldFiles => back_up_volume(cluster, pds)?,
     }
@@ -115,7 +115,7 @@ fn stop(cluster: &mut Cluster, pds: &mut Pds, node: u64) -> Checked {
     let power = cluster.chance(50);
     cluster.crash(node, power, 1);
     cluster.disks[&node].set_capacity(None);
-    pds.leave(cluster)
+    pds.disconnect(cluster)
 }
 
 fn back_up_volume(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
@@ -171,7 +171,7 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
             replace_directory(&cluster.disks[&node], &options.directory, &files).expect("a healthy disk");
         }
     }
-    let (mut marker, now) = (pds.clients.draw_marker(is_clock_behind), cluster.now());
+    let (mut marker, now) = (pds.clients.random_restore_marker(is_clock_behind), cluster.now());
     if cluster.size > 1 {
         // This restore takes less time than the nodes' clocks differ by.
         marker.rev_min = pds.clients.newest_rev();
@@ -205,7 +205,7 @@ fn remove_tree(disk: &SimDisk, path: &Path) -> io::Result<()> {
 }
 
 /// Restores a single node, on a machine whose clock may be behind.
-fn restore_alone(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
+fn restore_single_node(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     let clock_lag_ms = match cluster.random.below(5) {
         0 => cluster.random.below(CLOCK_LAG_MS_MAX),
         1 => CLOCK_LAG_MS_MAX + cluster.random.below(CLOCK_LAG_MS_EXCESSIVE),
@@ -233,7 +233,7 @@ fn restore_in_cluster(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     if pds.clients.backups.count() == 0 {
         return Ok(());
     }
-    let node = victim(cluster);
+    let node = pick_victim(cluster);
     pds.lost_lineages.push(cluster.up[&node].threadless.core().routes().topology.pds);
     restore(cluster, pds, node, false)?;
     cluster.note("PDS restored in a cluster", node);
@@ -277,7 +277,7 @@ fn stall_writer(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
 }
 
 /// Shuts every node down cleanly, one after another, as an upgrade does.
-fn restart_in_turn(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
+fn rolling_restart(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     for node in Vec::from_iter(cluster.disks.keys().copied()) {
         shut_down(cluster, pds, node)?;
         heal(cluster, pds)?;

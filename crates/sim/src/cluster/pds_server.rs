@@ -4,7 +4,7 @@
 //! with its own `Host` (the PDS runtime) and writer, whenever it becomes the PDS leader.
 
 use super::fiber::{Fiber, Killed, Wait, suspend};
-use super::world::{Cluster, EPOCH, GROUPS, Local, Process};
+use super::world::{CONTROL_GROUP, Cluster, EPOCH, Local, Process};
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis, Random as _};
@@ -327,7 +327,7 @@ impl Cluster {
     }
 
     fn forward_change(&mut self, node: u64, token: u64, change: &Change) {
-        let leader = self.up[&node].threadless.core().routes().leaders.get(&GROUPS).copied();
+        let leader = self.up[&node].threadless.core().routes().leaders.get(&CONTROL_GROUP).copied();
         if let Some(leader) = leader.filter(|leader| !self.blocked_links.contains(&(node, *leader))) {
             self.schedule_local(
                 1,

@@ -1,4 +1,5 @@
-//! The cluster workload for the PDS: connects the clients and checks of [`crate::pds`] to whichever node serves it.
+//! The cluster simulation's PDS workload: connects the clients and checks of [`crate::pds`] to whichever node serves
+//! the PDS.
 //!
 //! A *session* is one period in which a node serves the PDS. A *lineage* is one continuous history of the PDS; a
 //! restore begins another.
@@ -39,7 +40,7 @@ pub struct Pds {
     /// The node of the latest session, and when that began.
     pub(super) node: u64,
     began_ms: u64,
-    /// Lineages that a restore has replaced. Their leaders may serve until they hear of it.
+    /// Lineages that a restore has replaced. Their leaders may serve until they learn of it.
     pub(super) lost_lineages: Vec<Lineage>,
     /// Whether the clients make no requests.
     pub(super) is_paused: bool,
@@ -78,9 +79,9 @@ impl Pds {
     }
 
     /// Disconnects the clients until the next session starts.
-    pub(super) fn leave(&mut self, cluster: &mut Cluster) -> Checked {
+    pub(super) fn disconnect(&mut self, cluster: &mut Cluster) -> Checked {
         self.poll(cluster)?;
-        self.with_clients(cluster, Clients::leave)
+        self.with_clients(cluster, Clients::disconnect)
     }
 
     fn begin_session(&mut self, cluster: &mut Cluster, node: u64, session: &Session) -> Checked {
@@ -114,7 +115,7 @@ impl Pds {
     }
 
     fn upload(&mut self, cluster: &mut Cluster) {
-        let Some((host, account)) = self.clients.serving().zip(self.clients.pick()) else { return };
+        let Some((host, account)) = self.clients.serving().zip(self.clients.pick_account()) else { return };
         let words = 1 + cluster.random.below(BLOB_BYTES_MAX / 8);
         let bytes = Bytes::from(cluster.random.next_u64().to_le_bytes().repeat(words as usize));
         let acknowledged = self.uploads.0.clone();

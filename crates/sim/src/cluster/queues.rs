@@ -1,11 +1,11 @@
-//! The cluster workload for queues: sends, receives and acks messages, and checks the responses for loss, duplicates
-//! and order.
+//! The cluster simulation's queue workload: sends, receives and acks messages, and checks the responses for loss,
+//! duplicates and order.
 //!
 //! It uses two spools (replicated queue logs). In a cluster, one is synchronous and one asynchronous; only the latter
-//! may lose acknowledged writes in a failover.
+//! may lose acknowledged writes in a failover. An *epoch* is the term of one primary of a spool.
 
-use super::faults::{change, heal, isolate};
-use super::world::{Cluster, GROUPS, Workload};
+use super::faults::{change_topology, heal, isolate};
+use super::world::{Cluster, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
@@ -24,7 +24,7 @@ struct MessageState {
     /// Its ID, and the epoch that first acknowledged its send.
     sent: Option<(u64, u64)>,
     /// Sends of it that were not certainly rejected.
-    possible: u32,
+    possible_sends: u32,
     /// The epoch of its latest delivery, and until when that lease is held.
     lease: Option<(u64, u64)>,
     ack_requested: bool,
@@ -34,7 +34,7 @@ struct MessageState {
 
 #[derive(Default)]
 struct Spool {
-    /// Its `numSync` when it was created.
+    /// Its `numSync` at creation: how many replicas besides the primary store a write before it is acknowledged.
     sync: usize,
     /// Whether an election may give up acknowledged writes.
     may_lose: bool,
@@ -42,8 +42,8 @@ struct Spool {
     messages: Vec<MessageState>,
     leases: Vec<(usize, String)>,
     /// The latest epoch that has delivered, and the latest that has acknowledged a write.
-    delivering: u64,
-    writing: u64,
+    delivery_epoch: u64,
+    write_epoch: u64,
     /// Messages delivered in the latest epoch that has delivered, by ID.
     delivered: BTreeSet<u64>,
 }
@@ -95,7 +95,7 @@ impl Spool {
             (self.messages.get(number), || format!("ID {}: {:?}", delivery.id, self.messages.get(number)));
         let intact = delivery.content.body == number.to_le_bytes().repeat(16);
         let known = known
-            .filter(|known| intact && known.possible > 0)
+            .filter(|known| intact && known.possible_sends > 0)
             .ok_or_else(|| Invariant::NothingUnwritten.violation(seen()))?;
         hold(
             Invariant::AcknowledgedIsThere,
@@ -107,27 +107,27 @@ impl Spool {
 
     fn deliver(&mut self, delivery: Delivery, epoch: u64, lossy: u64, now: u64) -> Checked {
         let number = self.check_stored(&delivery, lossy)?;
-        let held = |known: &MessageState| known.lease.is_some_and(|(of, until)| of == epoch && now < until);
+        let held = |known: &MessageState| known.lease.is_some_and(|(in_epoch, until)| in_epoch == epoch && now < until);
         let seen = || {
             format!(
                 "epoch {epoch} delivers ID {} after epoch {}: {:?}",
-                delivery.id, self.delivering, self.messages[number]
+                delivery.id, self.delivery_epoch, self.messages[number]
             )
         };
-        hold(Invariant::OneLease, epoch >= self.delivering && !held(&self.messages[number]), seen)?;
+        hold(Invariant::OneLease, epoch >= self.delivery_epoch && !held(&self.messages[number]), seen)?;
         let in_order = if self.ordered {
             let earlier = |known: &MessageState| {
-                known.sent.is_some_and(|(id, of)| id < delivery.id && of >= lossy) && !known.ack_requested
+                known.sent.is_some_and(|(id, in_epoch)| id < delivery.id && in_epoch >= lossy) && !known.ack_requested
             };
             !self.messages.iter().skip(number % 8).step_by(8).any(|known| held(known) || earlier(known))
         } else {
             // A message that an earlier epoch had leased or delayed may come later.
-            epoch > self.delivering
+            epoch > self.delivery_epoch
                 || self.messages[number].lease.is_some()
                 || self.delivered.last() < Some(&delivery.id)
         };
         hold(Invariant::DeliveryInOrder, in_order, seen)?;
-        if std::mem::replace(&mut self.delivering, epoch) < epoch {
+        if std::mem::replace(&mut self.delivery_epoch, epoch) < epoch {
             self.delivered.clear();
         }
         self.delivered.insert(delivery.id);
@@ -142,7 +142,7 @@ impl Queues {
     fn call(&mut self, cluster: &mut Cluster, spool: u32, request: &Request) -> Checked<Response> {
         cluster.call(
             self,
-            GROUPS + spool,
+            spool_partition(spool),
             |token| input(token, spool, request.clone()),
             |threadless, answer| match answer {
                 Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
@@ -152,14 +152,14 @@ impl Queues {
     }
 
     /// With every copy synchronous and one cut off, a send waits and a receive does not.
-    fn check_waiting(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
-        let primary = cluster.leader(GROUPS + spool).unwrap_or(0);
-        let copies = cluster.up.values().flat_map(|process| process.threadless.core().placement(GROUPS + spool).voters);
+    fn check_send_waits_for_replica(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
+        let primary = cluster.leader(spool_partition(spool)).unwrap_or(0);
+        let copies = cluster.up.values().flat_map(|process| process.threadless.core().placement(spool_partition(spool)).voters);
         let other = copies.filter(|node| *node != primary).max().unwrap_or(0);
         isolate(cluster, other);
         let messages = &mut self.spools.entry(spool).or_default().messages;
         let number = messages.len();
-        messages.push(MessageState { possible: 1, ..MessageState::default() });
+        messages.push(MessageState { possible_sends: 1, ..MessageState::default() });
         self.pending.insert(
             cluster.request(primary, |token| input(token, spool, send(number))),
             (spool, PendingRequest::Send(number, 0)),
@@ -189,10 +189,10 @@ impl Workload for Queues {
         }
         for (name, replicas, sync) in spools {
             let create = SpoolChange::Create { account: String::new(), name, replicas, sync };
-            let spool = change(cluster, self, &Change::Spool(create))? as u32;
+            let spool = change_topology(cluster, self, &Change::Spool(create))? as u32;
             let ordered = cluster.chance(30);
             let preferred = if is_single_node { vec![1] } else { Vec::new() };
-            change(cluster, self, &Change::Spool(SpoolChange::Activate(spool, preferred)))?;
+            change_topology(cluster, self, &Change::Spool(SpoolChange::Activate(spool, preferred)))?;
             let settings = Settings {
                 ordered,
                 lease_seconds: LEASE_SECONDS,
@@ -208,7 +208,7 @@ impl Workload for Queues {
 
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
         let id = if cluster.chance(70) { 1 } else { 2 };
-        let (Some(spool), Some(node), false) = (self.spools.get_mut(&id), cluster.leader(GROUPS + id), self.stopped)
+        let (Some(spool), Some(node), false) = (self.spools.get_mut(&id), cluster.leader(spool_partition(id)), self.stopped)
         else {
             return Ok(());
         };
@@ -218,8 +218,8 @@ impl Workload for Queues {
                 let number =
                     spool.messages.len().saturating_sub(if kind == 0 { cluster.random.below(30) as usize } else { 0 });
                 spool.messages.resize_with(spool.messages.len().max(number + 1), MessageState::default);
-                spool.messages[number].possible += 1;
-                (PendingRequest::Send(number, spool.writing), send(number))
+                spool.messages[number].possible_sends += 1;
+                (PendingRequest::Send(number, spool.write_epoch), send(number))
             }
             (4, _) | (_, true) => (PendingRequest::Other, receive(3)),
             (kind, false) => {
@@ -254,7 +254,7 @@ impl Workload for Queues {
                 .fetch_messages(located)
                 .map_err(|error| Invariant::AcknowledgedIsThere.violation(error.to_string()))?,
             (Err(why), PendingRequest::Send(number, _)) => {
-                spool.messages[number].possible -= u32::from(!matches!(why, Unavailable::OutcomeUnknown { .. }));
+                spool.messages[number].possible_sends -= u32::from(!matches!(why, Unavailable::OutcomeUnknown { .. }));
                 return Ok(());
             }
             (Err(_), _) => return Ok(()),
@@ -263,17 +263,17 @@ impl Workload for Queues {
             format!("{durability:?}")
         })?;
         match (result, pending_request) {
-            (Ok(Response::Sent(sent)), PendingRequest::Send(number, writing)) => {
+            (Ok(Response::Sent(sent)), PendingRequest::Send(number, write_epoch)) => {
                 cluster.trace.count(if sent[0].1 { "duplicate send" } else { "send acknowledged" });
-                hold(Invariant::OneLeader, epoch >= writing, || {
-                    format!("epoch {epoch} acknowledges after epoch {writing}")
+                hold(Invariant::OneLeader, epoch >= write_epoch, || {
+                    format!("epoch {epoch} acknowledges after epoch {write_epoch}")
                 })?;
                 let known = &mut spool.messages[number];
-                known.sent.take_if(|(_, of)| *of < lossy);
+                known.sent.take_if(|(_, in_epoch)| *in_epoch < lossy);
                 let same = known.sent.is_none_or(|(id, _)| sent == [(id, true)]);
                 hold(Invariant::AcknowledgedIsThere, same, || format!("{sent:?} for {known:?}"))?;
                 known.sent.get_or_insert((sent[0].0, epoch));
-                spool.writing = spool.writing.max(epoch);
+                spool.write_epoch = spool.write_epoch.max(epoch);
             }
             (Ok(Response::Settled(done)), PendingRequest::Ack(number)) if done[0] => {
                 spool.messages[number].acked = Some(epoch)
@@ -317,7 +317,7 @@ impl Workload for Queues {
                 format!("spool {id}: {states:?}")
             })?;
             if states.len() > 1 && states.len() == self.spools[&id].sync + 1 {
-                self.check_waiting(cluster, id)?;
+                self.check_send_waits_for_replica(cluster, id)?;
             }
         }
         if cluster.disks.values().flat_map(|disk| disk.files()).any(|(path, _)| path.starts_with("/data/divergent")) {

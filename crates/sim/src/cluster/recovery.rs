@@ -1,9 +1,9 @@
-//! Disaster scenarios (a lost majority, an unnoticed disk rollback) in which acknowledged writes survive on one node
-//! only. Those writes must be served again or kept for export.
+//! Cluster simulation scenarios of disasters (a lost majority, an unnoticed disk rollback) in which acknowledged writes
+//! survive on one node only. Those writes must be served again or kept for export.
 
-use super::faults::{change, grow, heal, provision};
+use super::faults::{change_topology, grow_cluster, heal, provision};
 use super::streams::read;
-use super::world::{Cluster, DATA, Event, GROUPS, Workload, config};
+use super::world::{Cluster, DATA, Event, STREAM_GROUPS, Workload, config, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{GroupId, Incarnation, Millis, Random as _};
@@ -27,9 +27,9 @@ const FOREVER_MS: u64 = 3_600_000;
 
 /// No background clients: each scenario makes its own writes.
 #[derive(Default)]
-pub(super) struct Idle;
+pub(super) struct NoClients;
 
-impl Workload for Idle {
+impl Workload for NoClients {
     fn act(&mut self, _: &mut Cluster) -> Checked {
         Ok(())
     }
@@ -46,12 +46,12 @@ impl Workload for Idle {
 fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
     let write = |token| Input::Write { token, proposal: Proposal::new(Millis(0), PATH.to_owned(), operation.clone()) };
     let accept = |_: &_, answer| matches!(answer, Answer::Write(Ok(written)) if written.result.is_ok()).then_some(());
-    cluster.call(&mut Idle, group_of(PATH, GROUPS).0, write, accept)
+    cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, write, accept)
 }
 
 fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
     let input = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request: request.clone() };
-    cluster.call(&mut Idle, GROUPS + SPOOL, input, |threadless, answer| match answer {
+    cluster.call(&mut NoClients, spool_partition(SPOOL), input, |threadless, answer| match answer {
         Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
         _ => None,
     })
@@ -60,14 +60,14 @@ fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
 /// Three nodes with one stream and one queue.
 fn set_up(cluster: &mut Cluster) -> Checked {
     cluster.size = 3;
-    grow(cluster, &mut Idle)?;
+    grow_cluster(cluster, &mut NoClients)?;
     let create = SpoolChange::Create { account: String::new(), name: "s".to_owned(), replicas: 3, sync: 1 };
-    change(cluster, &mut Idle, &Change::Spool(create))?;
-    change(cluster, &mut Idle, &Change::Spool(SpoolChange::Activate(SPOOL, Vec::new())))?;
+    change_topology(cluster, &mut NoClients, &Change::Spool(create))?;
+    change_topology(cluster, &mut NoClients, &Change::Spool(SpoolChange::Activate(SPOOL, Vec::new())))?;
     queue(cluster, &Request::Manage(Manage::Put { settings: Settings::default(), unlisted: false }))?;
     let incarnation = Incarnation::issue(&mut cluster.random);
     stream(cluster, &Operation::Create(Create::plain(CONTENT_TYPE, incarnation, Bytes::new())))?;
-    heal(cluster, &mut Idle)
+    heal(cluster, &mut NoClients)
 }
 
 /// Writes records to the stream and the queue, and returns them.
@@ -84,7 +84,7 @@ fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
 /// The bytes of the stream and of the queue's messages.
 fn read_contents(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
     let whole = |token| read(token, PATH, 0, true);
-    let stream = cluster.call(&mut Idle, group_of(PATH, GROUPS).0, whole, |threadless, answer| match answer {
+    let stream = cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, whole, |threadless, answer| match answer {
         Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
         _ => None,
     })?;
@@ -107,9 +107,9 @@ fn check_served(cluster: &mut Cluster, records: &[Bytes]) -> Checked {
 
 /// Moves a node's copy of the stream into a data file, and flips a bit of `record` there.
 fn corrupt(cluster: &mut Cluster, node: u64, record: &[u8]) -> Checked {
-    let group = group_of(PATH, GROUPS).0;
+    let group = group_of(PATH, STREAM_GROUPS).0;
     cluster.request(node, |token| Input::Export { token, group: GroupId(group) });
-    cluster.run_for(500, &mut Idle)?;
+    cluster.run_for(500, &mut NoClients)?;
     let (disk, prefix) = (cluster.disks[&node].clone(), format!("{DATA}/store/g{group}"));
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().starts_with(&prefix)) {
         if let Some(at) = bytes.windows(record.len()).position(|window| window == record) {
@@ -135,14 +135,14 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     set_up(cluster)?;
     let mut records = write(cluster, "early", 3)?;
     if cluster.chance(50) {
-        let leader = cluster.leader(group_of(PATH, GROUPS).0).expect("a healthy cluster");
+        let leader = cluster.leader(group_of(PATH, STREAM_GROUPS).0).expect("a healthy cluster");
         corrupt(cluster, leader, &records[0])?;
         cluster.crash(leader % 3 + 1, true, 1);
         provision(cluster, leader % 3 + 1);
-        heal(cluster, &mut Idle)?;
+        heal(cluster, &mut NoClients)?;
         check_served(cluster, &records)?;
     }
-    cluster.run_for(500, &mut Idle)?;
+    cluster.run_for(500, &mut NoClients)?;
     let [own, other] = if cluster.chance(50) { [2, 3] } else { [3, 2] };
     if cluster.chance(30) {
         corrupt(cluster, own, &records[0])?;
@@ -163,7 +163,7 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     // The recovered node begins a new history, in which terms repeat.
     cluster.tampered.insert(own);
     cluster.schedule.after(1, Event::Start(own));
-    change(cluster, &mut Idle, &Change::AcceptSingleCopy)?;
+    change_topology(cluster, &mut NoClients, &Change::AcceptSingleCopy)?;
     records.extend(write(cluster, "alone", 1)?);
     // No control replica has ever listed the queue.
     let listed = cluster.up[&own].threadless.core().routes().topology.spools.of_queue("", "q");
@@ -185,9 +185,9 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     let lost = write(cluster, "lost", lost_count)?;
     let create = |name: String| SpoolChange::Create { account: String::new(), name, replicas: 1, sync: 0 };
     for number in (0..lost_count).rev() {
-        change(cluster, &mut Idle, &Change::Spool(create(format!("lost-spool-{number}"))))?;
+        change_topology(cluster, &mut NoClients, &Change::Spool(create(format!("lost-spool-{number}"))))?;
     }
-    cluster.run_for(1_000, &mut Idle)?;
+    cluster.run_for(1_000, &mut NoClients)?;
     (1..=2).for_each(|node| cluster.crash(node, true, FOREVER_MS));
     old.power_loss();
     cluster.disks.insert(2, old);
@@ -198,14 +198,14 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     let count = 1 + cluster.random.below(8);
     let later = write(cluster, "later", count)?;
     cluster.schedule.after(1, Event::Start(1));
-    let healed = heal(cluster, &mut Idle);
+    let healed = heal(cluster, &mut NoClients);
 
     let files = cluster.disks[&1].files();
     let kept = |owner: &str, record: &[u8]| {
         let prefix = format!("{DATA}/divergent/{owner}-");
         files.iter().any(|(path, bytes)| path.to_string_lossy().starts_with(&prefix) && contains(bytes, record))
     };
-    let group = format!("g{}", group_of(PATH, GROUPS).0);
+    let group = format!("g{}", group_of(PATH, STREAM_GROUPS).0);
     let expected = lost.iter().flat_map(|record| [(&*group, &record[..]), ("s1", &record[..])]);
     let missing = expected.chain([("control", &b"lost-spool-0"[..])]).find(|(owner, record)| !kept(owner, record));
     hold(Invariant::LostWritesAreKept, missing.is_none(), || {

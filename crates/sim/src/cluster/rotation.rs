@@ -1,9 +1,10 @@
-//! Rotations of the cluster secret that overlap, lose power, are abandoned, and coincide with the replacement of a node.
+//! A cluster simulation scenario that rotates the secret with which nodes authenticate each other. Rotations overlap,
+//! lose power, are abandoned, and coincide with the replacement of a node.
 //!
 //! The members take production's steps on their simulated disks. The simulated network has no TLS, so the run checks what a
 //! handshake would: that each member accepts the secret of every other.
 
-use super::faults::{grow, heal, provision_with_secrets, victim};
+use super::faults::{grow_cluster, heal, provision_with_secrets, pick_victim};
 use super::world::{Cluster, DATA, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
@@ -19,8 +20,8 @@ type Rotation = VecDeque<(u64, RotationStep)>;
 
 const ROUNDS: u8 = 12;
 
-pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    grow(cluster, workload)?;
+pub(super) fn rotate_secrets(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     for round in 1..=ROUNDS {
         let mut rotations = vec![begin(cluster, [round; 32])];
@@ -91,7 +92,7 @@ fn apply_step(cluster: &mut Cluster, node: u64, step: RotationStep, loses_power:
 
 /// Replaces a node, through another that gives it its secrets.
 fn replace(cluster: &mut Cluster) {
-    let node = victim(cluster);
+    let node = pick_victim(cluster);
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
     let sponsor = cluster.pick(others).expect("a cluster has several nodes");
     let (secret, accepted) = secrets(cluster, sponsor);

@@ -1,6 +1,7 @@
-//! The cluster workload for streams: appends and reads through any leader, checked against one history per stream.
+//! The cluster simulation's stream workload: appends and reads through any leader, and checks the responses against one
+//! history per stream. A *token* is a request's unique ID.
 
-use super::world::{Cluster, EPOCH, GROUPS, Workload};
+use super::world::{Cluster, EPOCH, STREAM_GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset, Random as _};
@@ -55,7 +56,7 @@ impl Streams {
 impl Workload for Streams {
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
         let path = PATHS[cluster.random.below(4) as usize];
-        let Some(node) = cluster.leader(group_of(path, GROUPS).0).filter(|_| !self.stopped) else { return Ok(()) };
+        let Some(node) = cluster.leader(group_of(path, STREAM_GROUPS).0).filter(|_| !self.stopped) else { return Ok(()) };
         let (end, kind, incarnation) =
             (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
         let write =
@@ -105,9 +106,9 @@ impl Workload for Streams {
     fn finish(&mut self, cluster: &mut Cluster) -> Checked {
         self.stopped = true;
         cluster.run_for(2_000, self)?;
-        let mut bytes = [0; GROUPS as usize];
+        let mut bytes = [0; STREAM_GROUPS as usize];
         for path in PATHS {
-            let group = group_of(path, GROUPS).0;
+            let group = group_of(path, STREAM_GROUPS).0;
             let whole = cluster.call(
                 self,
                 group,
@@ -125,7 +126,7 @@ impl Workload for Streams {
         }
         cluster.up.iter().try_for_each(|(node, process)| {
             let core = process.threadless.core();
-            let expected: u64 = (0..GROUPS)
+            let expected: u64 = (0..STREAM_GROUPS)
                 .filter(|group| core.placement(*group).contains(*node))
                 .map(|group| bytes[group as usize])
                 .sum();

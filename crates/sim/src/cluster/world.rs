@@ -22,8 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// The number of stream groups, which is also the partition number of the control group.
-pub(super) const GROUPS: u32 = 2;
+/// The number of Raft groups that hold streams. Their partition numbers start at 0.
+pub(super) const STREAM_GROUPS: u32 = 2;
+/// The partition number of the control group, which holds the topology. It follows the stream groups.
+pub(super) const CONTROL_GROUP: u32 = STREAM_GROUPS;
 /// The partition number of the PDS.
 pub(super) const PDS: u32 = 1 << 31;
 pub(super) const DATA: &str = "/data";
@@ -31,9 +33,14 @@ pub(super) const DATA: &str = "/data";
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
 
+/// The partition number of a spool. Spools are numbered from 1, and follow the control group.
+pub(super) const fn spool_partition(spool: u32) -> u32 {
+    CONTROL_GROUP + spool
+}
+
 pub(super) fn config() -> Config {
     let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
-    Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) }
+    Config { groups: STREAM_GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) }
 }
 
 /// Simulated clients, with the checks of their responses and of the final state.
@@ -90,6 +97,7 @@ pub(super) enum Event {
     Local(u64, u64, Local),
 }
 
+/// An event inside one node's process.
 #[derive(Debug)]
 pub(super) enum Local {
     Tick,
@@ -205,8 +213,8 @@ impl Cluster {
     }
 
     /// The partition at which to aim a fault that is meant for a spool: the PDS, if the run has one.
-    pub(super) fn target(&self, partition: u32) -> u32 {
-        if self.pds.options.is_some() && partition > GROUPS { PDS } else { partition }
+    pub(super) fn fault_target(&self, partition: u32) -> u32 {
+        if self.pds.options.is_some() && partition > CONTROL_GROUP { PDS } else { partition }
     }
 
     /// A restore of a single node begins a new history, in which terms repeat.
@@ -284,7 +292,7 @@ impl Cluster {
         self.note("started", node);
         self.schedule_local(0, node, Local::Tick);
         self.start_pds(node);
-        self.check(node)
+        self.check_replicas(node)
     }
 
     pub(super) fn run_for(&mut self, milliseconds: u64, workload: &mut dyn Workload) -> Checked {
@@ -317,8 +325,8 @@ impl Cluster {
         let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
         if process.paused_until > now {
             // Clients get to a resumed node first, while its view of the cluster is still stale.
-            let news = matches!(&event, Local::Input(input) if matches!(**input, Input::Peer(..)));
-            let delay_ms = process.paused_until - now + self.random.below(5) + if news { 3 } else { 0 };
+            let is_from_peer = matches!(&event, Local::Input(input) if matches!(**input, Input::Peer(..)));
+            let delay_ms = process.paused_until - now + self.random.below(5) + if is_from_peer { 3 } else { 0 };
             self.schedule_local(delay_ms, node, event);
             return Ok(());
         }
@@ -345,10 +353,10 @@ impl Cluster {
                     self.run_job(node);
                 }
                 self.schedule_local(100, node, Local::Tick);
-                self.check(node)?;
+                self.check_replicas(node)?;
             }
         }
-        self.collect(node, workload)
+        self.deliver_output(node, workload)
     }
 
     /// Runs a job at once and reports it later, so that the cluster moves on in between.
@@ -385,8 +393,8 @@ impl Cluster {
         1 + self.random.below(limit)
     }
 
-    /// Takes what a node's step produced.
-    fn collect(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
+    /// Sends the packets and responses of a node's last step, or crashes the node if its disk or WAL has failed.
+    fn deliver_output(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
         let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
         if self.disks[&node].stopped() {
             self.trace.count("crash in a disk operation");
@@ -410,7 +418,7 @@ impl Cluster {
             self.schedule_local(delay_ms, node, Local::Sync);
         }
         for (to, packet) in packets {
-            for (group, bytes) in packet.messages().filter(|(group, _)| *group <= GROUPS || *group >= PDS) {
+            for (group, bytes) in packet.messages().filter(|(group, _)| *group <= CONTROL_GROUP || *group >= PDS) {
                 voted |=
                     self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
             }
@@ -443,7 +451,8 @@ impl Cluster {
         Ok(true)
     }
 
-    fn check(&mut self, node: u64) -> Checked {
+    /// Checks a node's replicas: durable votes, one leader per term, and no unexplained corruption.
+    fn check_replicas(&mut self, node: u64) -> Checked {
         let tampered = self.tampered.contains(&node) || self.failing.contains(&node) || self.disks[&node].stopped();
         let process = &self.up[&node];
         let core = process.threadless.core();
@@ -457,9 +466,9 @@ impl Cluster {
             hold(Invariant::VotesAreDurable, replica.term >= voted, || {
                 format!("g{group}: {replica:?} had voted in term {voted}")
             })?;
-            let alone =
+            let is_only_leader =
                 !replica.serves || *self.leaders.entry((*group, replica.term)).or_insert(process.id) == process.id;
-            hold(Invariant::OneLeader, alone, || format!("g{group}: {replica:?} is the second of its term"))?;
+            hold(Invariant::OneLeader, is_only_leader, || format!("g{group}: {replica:?} is the second of its term"))?;
         }
         for (number, state) in core.states() {
             let diverged = matches!(state, GroupState::Damaged(why) if why.contains("history differs"));

@@ -43,7 +43,7 @@ pub struct Context<'a> {
     pub oracle: &'a mut Oracle,
     /// The trace.
     pub trace: &'a mut Trace,
-    /// Requests to send, each answered later.
+    /// Outgoing requests, which the caller sends to the server after this step.
     pub asks: &'a mut Vec<ClientRequest>,
 }
 
@@ -64,7 +64,7 @@ pub struct Database {
     pub stream: String,
     /// Its disk.
     pub disk: SimDisk,
-    /// The kind of crash when its disk stops at a chosen operation.
+    /// The kind of crash to simulate when its disk reaches a scheduled crash point.
     pub death_at_stop: CrashKind,
     /// The process is paused until this time.
     pub paused_until_ms: u64,
@@ -104,7 +104,7 @@ impl Database {
     /// # Panics
     /// If binding fails; nothing is wrong yet at this moment.
     #[must_use]
-    pub fn bound(
+    pub fn bind_new(
         index: usize,
         path: &str,
         stream: &BoundStream,

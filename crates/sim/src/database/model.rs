@@ -1,4 +1,7 @@
-//! A model of one process's commit log: the expected database after each commit.
+//! The simulator's model of one SQLite process's commit log: the expected pages after each commit. Crash recovery and
+//! the replicated stream are checked against it.
+//!
+//! An LSN is a commit's number. A commit is first *logged*, and *confirmed* once its transaction has succeeded.
 
 use crate::invariants::{Checked, Invariant, hold};
 use std::collections::BTreeMap;
@@ -87,7 +90,7 @@ impl Model {
         })?;
         let differs = expected.and_then(|expected| difference(expected, image));
         hold(Invariant::ConfirmedSurvives, differs.is_none(), || {
-            format!("{name} came back and is not what commit {last} made it: {}", differs.unwrap_or_default())
+            format!("{name} recovered a state that differs from commit {last}: {}", differs.unwrap_or_default())
         })?;
         self.last = last;
         self.durable = last;

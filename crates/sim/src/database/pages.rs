@@ -1,4 +1,5 @@
-//! Synthetic transactions: random pages, without SQLite.
+//! Generates random transactions for the simulated SQLite databases. They change pages directly, without running
+//! SQLite.
 
 use super::model::{Image, Page};
 use highwater_base::Random;

@@ -1,5 +1,5 @@
-//! Drives the replicator's state machine from the simulator instead of threads. Each action is performed as the
-//! production driver performs it.
+//! Drives the SQLite replicator, which sends a database's commits to its stream, from the simulator instead of threads.
+//! Each action of its state machine is performed as the production driver performs it.
 //!
 //! It also checks the outcomes against the stream's *claims*: the appends by which a process becomes the stream's only
 //! writer (its owner). An application calls `synced()` to wait until its commits are on the server.
@@ -7,7 +7,7 @@
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
 use crate::invariants::{Checked, Invariant, hold};
-use crate::message::{ClientRequest, Reply as Arrived};
+use crate::message::{ClientRequest, Reply as NetworkReply};
 use crate::oracle::Oracle;
 use crate::oracle::batches::{Claimed, Lineage};
 use crate::oracle::register::{Key, WriteIntent};
@@ -103,7 +103,7 @@ struct Prepared {
 }
 
 impl Database {
-    /// `synced()` is called.
+    /// Simulates the application calling `synced()`.
     pub fn synced(&mut self, context: &mut Context<'_>) {
         let (Some(engine), Some(replicator)) = (&self.engine, &mut self.replicator) else { return };
         if self.standby || replicator.sync_waiters.len() >= 8 {
@@ -201,7 +201,7 @@ impl Database {
             return Ok(());
         }
         context.trace.cover("synced() answered");
-        if self.is_renamed(context.oracle) {
+        if self.has_stale_incarnation(context.oracle) {
             // The server's files were restored, and this owner has not heard of it yet.
             return Ok(());
         }
@@ -245,15 +245,15 @@ impl Database {
         let reached = first.or_else(|| oracle.history(&self.stream).map(|history| history.end().0));
         let written = reached.is_some_and(|reached| reached > end);
         let rewound = oracle.databases.get(&self.lineage).is_some_and(|model| model.rewound);
-        let rewound = rewound || self.is_renamed(oracle);
+        let rewound = rewound || self.has_stale_incarnation(oracle);
         hold(Invariant::StopHasACause, claimed || written || rewound, || {
             format!("{} stopped: {reason}; claims: {claims:?}", self.name())
         })
     }
 
     /// Whether the stream's incarnation ID differs from the one that this database is bound to.
-    pub(super) fn is_renamed(&self, oracle: &Oracle) -> bool {
-        self.incarnation() != oracle.token(&self.stream)
+    pub(super) fn has_stale_incarnation(&self, oracle: &Oracle) -> bool {
+        self.incarnation() != oracle.incarnation(&self.stream)
     }
 
     /// Sends a request, after persisting everything that must precede it.
@@ -340,11 +340,11 @@ impl Database {
         let key = Key { producer: PRODUCER_ID.to_owned(), epoch, seq };
         let register = &mut context.oracle.register;
         // The same bytes under the same key are the same write, whichever process sends them.
-        let deed = WriteIntent::Keyed(key);
+        let intent = WriteIntent::Keyed(key);
         let known = register
             .by_digest(&self.stream, digest)
-            .filter(|id| register.get(*id).is_some_and(|fact| fact.deed == deed));
-        let write = known.unwrap_or_else(|| register.add(&self.stream, deed, Some(incarnation), false, body.clone()));
+            .filter(|id| register.get(*id).is_some_and(|record| record.deed == intent));
+        let write = known.unwrap_or_else(|| register.add(&self.stream, intent, Some(incarnation), false, body.clone()));
         let sent = Sent { body_bytes: body.len() as u64, digest: Some(digest), at_ms: 0 };
         let operation = Operation::Append(Append {
             incarnation: Some(incarnation),
@@ -358,15 +358,15 @@ impl Database {
         Prepared { outgoing: ClientRequest::Write { path: self.stream.clone(), operation, write }, sent }
     }
 
-    /// The outstanding request ended.
-    pub fn answered(&mut self, arrived: Arrived, context: &mut Context<'_>) {
+    /// Passes the result of the outstanding request to the state machine.
+    pub fn answered(&mut self, network_reply: NetworkReply, context: &mut Context<'_>) {
         let (Some(engine), Some(replicator)) = (&self.engine, &mut self.replicator) else { return };
         let Sent { body_bytes, digest, at_ms } = replicator.sent;
-        let reply = match arrived {
-            Arrived::Head(head) => Reply::Head(head),
-            Arrived::Read(answer) => Reply::Read(answer),
-            Arrived::Told { .. } => return,
-            Arrived::Written(answer) => Reply::Written {
+        let reply = match network_reply {
+            NetworkReply::Head(head) => Reply::Head(head),
+            NetworkReply::Read(answer) => Reply::Read(answer),
+            NetworkReply::Told { .. } => return,
+            NetworkReply::Written(answer) => Reply::Written {
                 answer,
                 body_bytes,
                 digest: digest.unwrap_or_else(|| Digest::of(b"")),

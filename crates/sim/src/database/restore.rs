@@ -1,4 +1,5 @@
-//! Simulates another process that restores a database from its stream and continues writing to it.
+//! Simulates a new process that restores a SQLite database from the stream it was replicated to, and checks the
+//! restored pages against the model.
 
 use super::model::{Model, difference};
 use super::{Context, Database, FILE, RestoredFrom, create_directory, lineage, read_image};

@@ -1,4 +1,5 @@
-//! Simulates snapshot retention when the applications that write commits have wrong clocks.
+//! A simulator check that an application with a wrong clock never expires a SQLite database's history while it is still
+//! inside the point-in-time restore window.
 
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Millis;

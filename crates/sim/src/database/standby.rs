@@ -40,7 +40,7 @@ impl Database {
     /// `StandbyCatchesUp`.
     pub fn follow(&mut self, stream: Option<&[u8]>, context: &mut Context<'_>) -> Checked {
         let Some(engine) = self.engine.clone() else { return Ok(()) };
-        if self.is_renamed(context.oracle) {
+        if self.has_stale_incarnation(context.oracle) {
             self.standby = false;
         }
         let (Some(stream), Some(batches)) = (stream, context.oracle.batches(&self.stream)) else { return Ok(()) };
@@ -50,7 +50,7 @@ impl Database {
         self.model(context.oracle).expect(incoming);
 
         let complete = !chance(&mut self.random, 300);
-        let result = self.round(&engine, stream, complete);
+        let result = self.apply_stream(&engine, stream, complete);
         let after = engine.progress();
         let model = self.model(context.oracle);
         model.last = after.last_lsn;
@@ -74,7 +74,8 @@ impl Database {
         Ok(())
     }
 
-    fn round(&mut self, engine: &Engine, stream: &[u8], complete: bool) -> Result<(), StreamFault> {
+    /// Applies the unread bytes of `stream`: all of them if `complete`, otherwise a random prefix.
+    fn apply_stream(&mut self, engine: &Engine, stream: &[u8], complete: bool) -> Result<(), StreamFault> {
         let mut catch_up = CatchUp::begin(engine).map_err(StreamFault::Sink)?;
         let unread = &stream[catch_up.next().0 as usize..];
         let length = if complete { unread.len() } else { self.random.below(unread.len() as u64 + 1) as usize };

@@ -1,4 +1,5 @@
-//! Close: closes a stream, with or without a final append.
+//! Builds a simulated client's request to close a stream, with or without a final append. The write is registered with
+//! the oracle (the simulator's model of the expected state), which checks the result.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::ClientRequest;
@@ -7,11 +8,11 @@ use bytes::Bytes;
 use highwater_base::Random;
 use highwater_stream::{Append, Operation};
 
-/// Closes the stream at `path`.
-pub fn close(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
-    let body = if draft.random.below(2) == 0 { draft.body().1 } else { Bytes::new() };
-    let incarnation = draft.oracle.token(path);
-    let write = draft.oracle.register.add(path, WriteIntent::Keyless, incarnation, true, body.clone());
+/// Builds a request to close the stream at `path`.
+pub fn close(context: &mut Draft<'_>, path: &str) -> ClientRequest {
+    let body = if context.random.below(2) == 0 { context.random_body().1 } else { Bytes::new() };
+    let incarnation = context.oracle.incarnation(path);
+    let write = context.oracle.register.add(path, WriteIntent::Keyless, incarnation, true, body.clone());
     let operation = Operation::Append(Append {
         incarnation,
         producer: None,

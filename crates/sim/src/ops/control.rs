@@ -1,4 +1,5 @@
-//! Control: creates, changes and revokes keys, accounts and plans.
+//! Builds a simulated administrator's random request to create, change or remove an API key, an account or a plan. The
+//! change is registered with the oracle (the simulator's model of the expected state), which checks the result.
 
 use super::Draft;
 use crate::message::ClientRequest;
@@ -9,14 +10,14 @@ use highwater_control::{Change, CreateAccount, CreateKey, KeyId, Operation, Patc
 const NAMES: u64 = 3;
 
 /// A random control plane change.
-pub fn control(draft: &mut Draft<'_>) -> ClientRequest {
-    let keys = draft.oracle.control.keys().to_vec();
-    let random = &mut *draft.random;
+pub fn control(context: &mut Draft<'_>) -> ClientRequest {
+    let keys = context.oracle.control.keys().to_vec();
+    let random = &mut *context.random;
     let known = keys.get(random.below(keys.len() as u64) as usize).copied();
     let operation = match (random.below(14), known) {
         (0..=2, Some(id)) => Operation::RevokeKey { id, last: random.below(4) == 0 },
         (3, Some(id)) => {
-            let expires = (random.below(3) > 0).then(|| draft.wall.plus(random.below(60_000)));
+            let expires = (random.below(3) > 0).then(|| context.wall.plus(random.below(60_000)));
             Operation::ExpireKey { id, expires }
         }
         (4, _) => {
@@ -40,7 +41,7 @@ pub fn control(draft: &mut Draft<'_>) -> ClientRequest {
         (10, _) => Operation::DeletePlan { name: name("plan", random) },
         _ => Operation::CreateKey(create_key(random)),
     };
-    let order = draft.oracle.control.add(&operation);
+    let order = context.oracle.control.add(&operation);
     ClientRequest::Control { operation, order }
 }
 

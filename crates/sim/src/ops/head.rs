@@ -1,8 +1,8 @@
-//! Head: reads a stream's metadata.
+//! Builds a simulated client's HEAD request, which reads a stream's metadata.
 
 use crate::message::ClientRequest;
 
-/// Asks for the head of the stream at `path`.
+/// Builds a request for the metadata of the stream at `path`.
 #[must_use]
 pub fn head(path: &str) -> ClientRequest {
     ClientRequest::Head { path: path.to_owned() }

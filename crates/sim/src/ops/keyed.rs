@@ -1,4 +1,8 @@
-//! Append with a producer key. Every attempt sends the same write. Sequence number 0 claims the epoch.
+//! Builds a simulated client's idempotent append and its retries. The write is registered with the oracle (the
+//! simulator's model of the expected state), which checks the result.
+//!
+//! The server deduplicates such a *keyed* write by its producer key: producer ID, epoch and sequence number. Sequence
+//! number 0 starts a new epoch, which fences the older ones.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::{ClientRequest, WriteId};
@@ -6,14 +10,14 @@ use crate::oracle::register::{Key, WriteIntent};
 use highwater_base::{Digest, Incarnation};
 use highwater_stream::{Append, Operation, ProducerKey};
 
-/// Registers a new keyed write for one incarnation.
-pub fn keyed(draft: &mut Draft<'_>, path: &str, incarnation: Incarnation, key: Key) -> WriteId {
-    let (_, body) = draft.body();
-    draft.oracle.register.add(path, WriteIntent::Keyed(key), Some(incarnation), false, body)
+/// Registers a new keyed append, valid only for this incarnation of the stream. `attempt` builds its request.
+pub fn keyed(context: &mut Draft<'_>, path: &str, incarnation: Incarnation, key: Key) -> WriteId {
+    let (_, body) = context.random_body();
+    context.oracle.register.add(path, WriteIntent::Keyed(key), Some(incarnation), false, body)
 }
 
 impl Draft<'_> {
-    /// One more attempt of a keyed write.
+    /// Builds the request for a registered keyed write. Every attempt is identical. `None` for any other write.
     #[must_use]
     pub fn attempt(&self, write: WriteId) -> Option<ClientRequest> {
         let record = self.oracle.register.get(write)?;

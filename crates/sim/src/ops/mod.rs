@@ -1,5 +1,5 @@
-//! Generators of the simulated clients' requests, one per file. Each write is recorded, with its intended effect, in
-//! the oracle (the model of the expected state), which checks replies and streams against it.
+//! Builds the random requests that the simulator's clients send, one kind per file. Each write is registered, with its
+//! intended effect, in the oracle (the model of the expected state), which checks replies and streams against it.
 //!
 //! A *raw* stream holds arbitrary bytes rather than a database.
 
@@ -43,9 +43,9 @@ use highwater_base::{Millis, Random};
 /// The content type of every raw stream.
 const CONTENT_TYPE: &str = "application/octet-stream";
 
-/// The inputs for generating an operation.
+/// The context in which a request is built (drafted): the oracle, the random number generator and the run's limits.
 pub struct Draft<'a> {
-    /// The oracle.
+    /// The oracle, which supplies the known state of each stream and records each new write.
     pub oracle: &'a mut Oracle,
     /// The random number generator.
     pub random: &'a mut SplitMix,
@@ -58,8 +58,8 @@ pub struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// A unique body for the register's next write.
-    fn body(&mut self) -> (WriteId, Bytes) {
+    /// The ID of the next write to be registered, and a body of random length that contains that ID.
+    fn random_body(&mut self) -> (WriteId, Bytes) {
         let id = self.oracle.register.next();
         let bytes = if self.random.below(8) == 0 { self.body_bytes_max } else { self.body_bytes_max.min(200) };
         (id, body(id, self.random.below(bytes) as usize))

@@ -1,4 +1,6 @@
-//! Publish: a snapshot in one request, sometimes with a wrong digest.
+//! Builds a simulated client's request to upload and publish a stream snapshot in one step, sometimes with a wrong
+//! digest or offset. The write is registered with the oracle (the simulator's model of the expected state), which
+//! checks the result.
 
 use super::Draft;
 use crate::message::ClientRequest;
@@ -8,16 +10,16 @@ use highwater_base::{Digest, Incarnation, Offset, Random};
 use highwater_node::SnapshotHasher;
 use highwater_stream::{Operation, PublishSnapshot, SnapshotHead, SnapshotSource};
 
-/// Publishes a snapshot of the stream at `path`.
-pub fn publish(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
-    let part = Incarnation::issue(draft.random);
-    let incarnation = draft.oracle.token(path);
-    let (_, body) = draft.body();
-    let offset = draft.covered(path);
-    let (digest, honest) = draft.digest(&body);
+/// Builds a request to publish a snapshot of the stream at `path`.
+pub fn publish(context: &mut Draft<'_>, path: &str) -> ClientRequest {
+    let part = Incarnation::issue(context.random);
+    let incarnation = context.oracle.incarnation(path);
+    let (_, body) = context.random_body();
+    let offset = context.random_snapshot_offset(path);
+    let (digest, honest) = context.snapshot_digest(&body);
     let head = SnapshotHead { offset, digest };
     let intent = WriteIntent::Publish { head, honest, parts: Vec::new() };
-    let write = draft.oracle.register.add(path, intent, incarnation, false, body.clone());
+    let write = context.oracle.register.add(path, intent, incarnation, false, body.clone());
     let operation = Operation::PublishSnapshot(PublishSnapshot {
         incarnation,
         offset,
@@ -30,8 +32,8 @@ pub fn publish(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
 }
 
 impl Draft<'_> {
-    /// An offset for a snapshot: usually the known end of the stream, sometimes beyond it.
-    pub(super) fn covered(&mut self, path: &str) -> Offset {
+    /// An offset for a snapshot: usually the known end of the stream, otherwise any up to one byte beyond it.
+    pub(super) fn random_snapshot_offset(&mut self, path: &str) -> Offset {
         let end = self.oracle.history(path).map_or(0, |history| history.end().0);
         match self.random.below(4) {
             0 => Offset(self.random.below(end + 2)),
@@ -40,7 +42,7 @@ impl Draft<'_> {
     }
 
     /// A digest for a snapshot, sometimes wrong, and whether it is correct.
-    pub(super) fn digest(&mut self, body: &[u8]) -> (Digest, bool) {
+    pub(super) fn snapshot_digest(&mut self, body: &[u8]) -> (Digest, bool) {
         let mut hasher = SnapshotHasher::new(SNAPSHOT_TYPE);
         hasher.update(body);
         let honest = self.random.below(10) > 0;

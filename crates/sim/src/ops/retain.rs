@@ -1,4 +1,6 @@
-//! Retain: trims a stream up to its snapshot, or tries to trim beyond it.
+//! Builds a simulated client's request to delete the start of a stream, up to a random offset. The offset is sometimes
+//! beyond the latest snapshot, which the server must reject. The write is registered with the oracle (the simulator's
+//! model of the expected state), which checks the result.
 
 use super::Draft;
 use crate::message::ClientRequest;
@@ -7,15 +9,15 @@ use bytes::Bytes;
 use highwater_base::{Offset, Random};
 use highwater_stream::Operation;
 
-/// Trims the stream at `path` below an offset.
-pub fn retain(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
+/// Builds a request to trim the stream at `path` below an offset.
+pub fn retain(context: &mut Draft<'_>, path: &str) -> ClientRequest {
     // Name the observed incarnation, so that the oracle has seen every byte before it is trimmed.
-    let incarnation = draft.oracle.token(path);
-    let history = draft.oracle.history(path);
-    let covered = history.and_then(|history| history.snapshots.latest()).map_or(0, |latest| latest.offset.0);
+    let incarnation = context.oracle.incarnation(path);
+    let history = context.oracle.history(path);
+    let snapshot_offset = history.and_then(|history| history.snapshots.latest()).map_or(0, |latest| latest.offset.0);
     let end = history.map_or(0, |history| history.end().0);
-    let most = if draft.random.below(8) == 0 { end } else { covered };
-    let offset = if draft.random.below(2) == 0 { Offset(most) } else { Offset(draft.random.below(most + 1)) };
-    let write = draft.oracle.register.add(path, WriteIntent::Retain(offset), incarnation, false, Bytes::new());
+    let offset_max = if context.random.below(8) == 0 { end } else { snapshot_offset };
+    let offset = if context.random.below(2) == 0 { Offset(offset_max) } else { Offset(context.random.below(offset_max + 1)) };
+    let write = context.oracle.register.add(path, WriteIntent::Retain(offset), incarnation, false, Bytes::new());
     ClientRequest::Write { path: path.to_owned(), operation: Operation::Retain { incarnation, offset }, write }
 }

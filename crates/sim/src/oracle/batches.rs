@@ -1,4 +1,5 @@
-//! Parses a database's stream, and checks each commit in it against the model of the process that wrote it.
+//! Part of the simulator's oracle (its model of the expected state): parses the stream to which a SQLite database
+//! replicates, and checks each commit in it against the model of the process that wrote it.
 //!
 //! The stream is a sequence of batches. A *claim* makes a process the stream's owner under a new epoch; the other
 //! batches carry that owner's commits.
@@ -122,7 +123,7 @@ impl Batches {
         match Batch::decode(&Bytes::copy_from_slice(bytes)).ok() {
             Some(Batch { body: Body::Claim(claim), .. }) => self.claim(offset, &claim),
             Some(Batch { body: Body::Data(payload), header }) => self.data(offset, &header, &payload, databases),
-            None => violated(Invariant::StreamIsLogPrefix, format!("the bytes at {offset} are no batch")),
+            None => violated(Invariant::StreamIsLogPrefix, format!("the bytes at {offset} are not a batch")),
         }
     }
 
@@ -149,7 +150,7 @@ impl Batches {
         let expected = (self.lsn + 1, self.partial.raw.len() as u64);
         hold(Invariant::StreamIsLogPrefix, (header.lsn, header.offset) == expected, || {
             let found = (header.lsn, header.offset);
-            format!("the batch at {offset} starts at (commit, byte) {found:?}, due is {expected:?}")
+            format!("the batch at {offset} starts at (commit, byte) {found:?}, expected {expected:?}")
         })?;
         let mut rest = payload;
         while !rest.is_empty() {

@@ -1,5 +1,8 @@
-//! Checks the control plane: every difference in its published view of keys, accounts and plans must come from a change
-//! that a client requested (an *order*), and every acknowledged change must appear.
+//! Part of the simulator's oracle (its model of the expected state): checks the control plane, which stores API keys,
+//! accounts and plans.
+//!
+//! The server publishes these as a *view*. Every change in the view must come from a client's request (an *order*), and
+//! every acknowledged request must appear in it.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_base::Millis;

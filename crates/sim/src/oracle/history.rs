@@ -1,6 +1,8 @@
-//! The history of one stream: every byte observed in it, and the writes that they belong to.
+//! Part of the simulator's oracle (its model of the expected state): records every byte observed in one stream, and
+//! matches the bytes to the writes that clients sent.
 //!
-//! `token` is the stream's incarnation ID, which changes when the server is restored from a backup.
+//! A stream's *incarnation ID* changes when the server is restored from a backup. Its history continues under the new
+//! ID.
 
 use super::batches::{Batches, Databases};
 use super::lifetime::Lifetime;
@@ -14,16 +16,16 @@ use std::collections::BTreeMap;
 /// The kind of data in a stream.
 #[derive(Debug, Clone)]
 pub enum Content {
-    /// Bodies of raw writes.
+    /// The generated bodies that stream clients write.
     Raw,
-    /// Batches of databases.
+    /// The batches of commits that SQLite processes write.
     Batches(Box<Batches>),
 }
 
 /// One stream from its creation on, across server restores.
 #[derive(Debug, Clone)]
 pub struct History {
-    token: Incarnation,
+    incarnation: Incarnation,
     /// Its earlier incarnation IDs, each with the offset at which it ended.
     earlier_incarnations: Vec<(Incarnation, Offset)>,
     /// The number of server restores that it reflects.
@@ -42,11 +44,11 @@ pub struct History {
 }
 
 impl History {
-    /// A history of which nothing was seen.
+    /// An empty history.
     #[must_use]
-    pub fn new(token: Incarnation, restores: u64, content: Content, lifetime: Option<Lifetime>) -> Self {
+    pub fn new(incarnation: Incarnation, restores: u64, content: Content, lifetime: Option<Lifetime>) -> Self {
         Self {
-            token,
+            incarnation,
             earlier_incarnations: Vec::new(),
             restores,
             seen: Vec::new(),
@@ -61,8 +63,8 @@ impl History {
 
     /// Its incarnation ID.
     #[must_use]
-    pub fn token(&self) -> Incarnation {
-        self.token
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnation
     }
 
     /// The number of server restores that it reflects.
@@ -73,8 +75,8 @@ impl History {
 
     /// Whether this is its current or an earlier incarnation ID.
     #[must_use]
-    pub fn has_incarnation(&self, token: Incarnation) -> bool {
-        self.token == token || self.earlier_incarnations.iter().any(|(name, _)| *name == token)
+    pub fn has_incarnation(&self, incarnation: Incarnation) -> bool {
+        self.incarnation == incarnation || self.earlier_incarnations.iter().any(|(earlier, _)| *earlier == incarnation)
     }
 
     /// Records the new incarnation ID after a server restore.
@@ -83,37 +85,37 @@ impl History {
     pub fn change_incarnation(
         &mut self,
         path: &str,
-        token: Incarnation,
+        incarnation: Incarnation,
         before: (Incarnation, Offset),
         restores: u64,
     ) -> Checked {
-        let (named, inherited) = before;
+        let (previous, inherited) = before;
         let end = self.end();
         // Writes with an unknown outcome may be included too.
-        let shares = match self.earlier_incarnations.iter().find(|(name, _)| *name == named) {
+        let is_prefix_correct = match self.earlier_incarnations.iter().find(|(earlier, _)| *earlier == previous) {
             Some((_, ended)) => inherited == *ended,
-            None => named == self.token && inherited >= end,
+            None => previous == self.incarnation && inherited >= end,
         };
-        hold(Invariant::RestoreIsTold, shares && restores > self.restores, || {
-            format!("{path} has the token {token}, and shares {inherited} bytes with {named}, which ends at {end}")
+        hold(Invariant::RestoreIsTold, is_prefix_correct && restores > self.restores, || {
+            format!("{path} has the incarnation ID {incarnation}, and shares {inherited} bytes with {previous}, which ends at {end}")
         })?;
-        self.earlier_incarnations.push((self.token, inherited));
-        self.token = token;
+        self.earlier_incarnations.push((self.incarnation, inherited));
+        self.incarnation = incarnation;
         self.restores = restores;
         Ok(())
     }
 
     /// The incarnation ID under which the bytes at an offset were written.
-    fn token_at(&self, start: Offset) -> Incarnation {
+    fn incarnation_at(&self, start: Offset) -> Incarnation {
         match self.earlier_incarnations.last() {
-            Some((name, end)) if start < *end => *name,
-            _ => self.token,
+            Some((earlier, end)) if start < *end => *earlier,
+            _ => self.incarnation,
         }
     }
 
     /// The bytes that it stores, excluding staged parts.
     #[must_use]
-    pub fn held_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         self.end().since(self.snapshots.retained()) + self.snapshots.latest_bytes()
     }
 
@@ -171,7 +173,7 @@ impl History {
         hold(Invariant::AcknowledgedIsThere, seen == Some(bytes), || {
             let differs = seen.map(|seen| seen.iter().zip(bytes).take_while(|(a, b)| a == b).count());
             format!(
-                "{path}: {} bytes read at {start} are not those of before (they differ from {differs:?} on)",
+                "{path}: {} bytes read at {start} differ from those observed earlier (first at {differs:?})",
                 bytes.len()
             )
         })
@@ -182,14 +184,14 @@ impl History {
     /// Any invariant that they violate.
     pub fn push(&mut self, path: &str, bytes: &[u8], register: &mut Register, databases: &mut Databases) -> Checked {
         self.seen.extend_from_slice(bytes);
-        while let Some(length) = self.complete_writes(path)? {
+        while let Some(length) = self.next_write_length(path)? {
             let start = self.parsed;
-            let write = self.identify(path, start..start + length, register)?;
+            let write = self.identify_write(path, start..start + length, register)?;
             let (start_offset, end) = (Offset(start as u64), Offset((start + length) as u64));
-            let location = WriteLocation { token: self.token_at(start_offset), start: start_offset, end };
+            let location = WriteLocation { token: self.incarnation_at(start_offset), start: start_offset, end };
             register.record_location(write, location)?;
             if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|record| record.deed.clone()) {
-                self.key(path, &key, start_offset)?;
+                self.check_key_order(path, &key, start_offset)?;
             }
             if let Content::Batches(batches) = &mut self.content {
                 batches.push(start as u64, &self.seen[start..start + length], databases)?;
@@ -202,7 +204,7 @@ impl History {
     }
 
     /// The length of the next unparsed write, if it is complete.
-    fn complete_writes(&self, path: &str) -> Checked<Option<usize>> {
+    fn next_write_length(&self, path: &str) -> Checked<Option<usize>> {
         let rest = &self.seen[self.parsed..];
         let length = match &self.content {
             Content::Raw => body_head(rest).map(|(_, length)| length.max(1)),
@@ -216,7 +218,7 @@ impl History {
         Ok(length.filter(|length| *length <= rest.len()))
     }
 
-    fn identify(&self, path: &str, at: std::ops::Range<usize>, register: &Register) -> Checked<WriteId> {
+    fn identify_write(&self, path: &str, at: std::ops::Range<usize>, register: &Register) -> Checked<WriteId> {
         let bytes = &self.seen[at.clone()];
         let write = match &self.content {
             Content::Raw => body_head(bytes).map(|(id, _)| id),
@@ -232,12 +234,13 @@ impl History {
         }
     }
 
-    fn key(&mut self, path: &str, key: &Key, start: Offset) -> Checked {
+    /// Checks that a producer's writes are applied in order, without gaps.
+    fn check_key_order(&mut self, path: &str, key: &Key, start: Offset) -> Checked {
         let before = self.keys.insert(key.producer.clone(), (key.epoch, key.seq, start));
         let in_order = match before {
             // A server restore closes every producer epoch.
             Some((epoch, seq, at)) if key.epoch == epoch => {
-                key.seq == seq + 1 && self.token_at(at) == self.token_at(start)
+                key.seq == seq + 1 && self.incarnation_at(at) == self.incarnation_at(start)
             }
             Some((epoch, _, _)) => key.epoch > epoch && key.seq == 0,
             None => key.seq == 0,

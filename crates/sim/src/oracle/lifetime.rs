@@ -1,4 +1,5 @@
-//! Bounds on a stream's expiry time, as a client can know them.
+//! Part of the simulator's oracle (its model of the expected state): tracks when a stream may expire and when it must,
+//! as far as a client can know.
 
 use highwater_base::Millis;
 use highwater_stream::Expiry;

@@ -1,4 +1,5 @@
-//! The oracle: a model of the expected state, against which the server and the databases are checked.
+//! The simulator's test oracle: a model of the expected state, against which the simulated server and SQLite databases
+//! are checked.
 //!
 //! It sees every request and reply, and reads the streams after each step that can change them. It never inspects
 //! internal state.

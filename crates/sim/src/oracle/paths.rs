@@ -1,7 +1,8 @@
-//! The stream oracle: a model of the stream at each path, which is checked against the server's replies and contents.
+//! The core of the simulator's oracle (its model of the expected state): tracks the stream at each path, and checks the
+//! server's replies and contents against it.
 //!
-//! A *history* is the observed life of one stream, from its creation to its deletion or expiry. `token` is a stream's
-//! incarnation ID, which changes when it is created again or the server is restored.
+//! A *history* is the observed life of one stream, from its creation to its deletion or expiry. Its *incarnation ID*
+//! changes when the stream is created again or the server is restored from a backup.
 
 use super::batches::{Batches, Databases};
 use super::control::Control;
@@ -18,13 +19,13 @@ use highwater_store::ReadError;
 use highwater_stream::{Outcome, StreamRejection};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One path.
+/// What the oracle knows about one stream path.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Path {
     /// Whether databases write there.
     batches: bool,
     pub(super) current: Option<History>,
-    token: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     /// An expired history. It can reappear if the clock goes back before it is removed.
     pub(super) expired: Option<History>,
     dead_incarnations: BTreeSet<Incarnation>,
@@ -57,13 +58,13 @@ pub struct Oracle {
     /// The number of server restores.
     restores: u64,
     /// Streams that expired since the last report.
-    ended: u64,
+    expired_count: u64,
     /// Bytes compared a second time after restarts.
     pub verified_bytes: u64,
 }
 
 impl Oracle {
-    /// Watches a path; `batches` if databases write there.
+    /// Starts tracking a path. Set `batches` if a SQLite database replicates to it.
     pub fn watch(&mut self, path: &str, batches: bool) {
         self.paths.insert(path.to_owned(), Path { batches, ..Path::default() });
     }
@@ -87,16 +88,16 @@ impl Oracle {
 
     /// The observed incarnation ID at a path. `None` after a server restore, until the new one is seen.
     #[must_use]
-    pub fn token(&self, path: &str) -> Option<Incarnation> {
-        let known = self.paths.get(path)?;
-        known.token.filter(|_| known.current.as_ref().is_some_and(|history| history.restores() == self.restores))
+    pub fn incarnation(&self, path: &str) -> Option<Incarnation> {
+        let state = self.paths.get(path)?;
+        state.incarnation.filter(|_| state.current.as_ref().is_some_and(|history| history.restores() == self.restores))
     }
 
-    /// Whether every stream reflects every server restore.
+    /// Whether every stream's new incarnation ID has been observed since the last server restore.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn has_seen_all_restores(&self) -> bool {
         let restore_reported = |history: &History| history.restores() == self.restores;
-        self.paths.values().all(|known| known.current.as_ref().is_none_or(restore_reported))
+        self.paths.values().all(|state| state.current.as_ref().is_none_or(restore_reported))
     }
 
     /// Saves the oracle's state for a server backup.
@@ -106,26 +107,26 @@ impl Oracle {
     }
 
     /// Whether a stream expired since the last call.
-    pub fn take_ended(&mut self) -> bool {
-        std::mem::take(&mut self.ended) > 0
+    pub fn take_expired(&mut self) -> bool {
+        std::mem::take(&mut self.expired_count) > 0
     }
 
-    /// Rolls back to `memory` when the server's files are restored.
-    pub fn rewind(&mut self, memory: &SavedState) {
+    /// Rolls back to a saved state when the server's files are restored.
+    pub fn rewind(&mut self, saved: &SavedState) {
         self.restores += 1;
-        self.register.rewind(&memory.register);
-        self.control.rewind(&memory.control);
-        for (path, known) in &mut self.paths {
-            let Some(earlier) = memory.paths.get(path) else { continue };
-            let named =
-                |known: &Path| known.current.iter().chain(&known.expired).map(History::token).collect::<Vec<_>>();
+        self.register.rewind(&saved.register);
+        self.control.rewind(&saved.control);
+        for (path, state) in &mut self.paths {
+            let Some(earlier) = saved.paths.get(path) else { continue };
+            let incarnations =
+                |state: &Path| state.current.iter().chain(&state.expired).map(History::incarnation).collect::<Vec<_>>();
             // Every incarnation ID from before the restore is now invalid.
             let mut dead_incarnations: BTreeSet<_> =
-                known.dead_incarnations.union(&earlier.dead_incarnations).copied().collect();
-            dead_incarnations.extend(named(known).into_iter().chain(named(earlier)));
-            *known = Path { dead_incarnations, ..earlier.clone() };
+                state.dead_incarnations.union(&earlier.dead_incarnations).copied().collect();
+            dead_incarnations.extend(incarnations(state).into_iter().chain(incarnations(earlier)));
+            *state = Path { dead_incarnations, ..earlier.clone() };
             // Time went on since the backup was taken.
-            known.current.iter_mut().for_each(|history| history.snapshots.mark_possibly_expired());
+            state.current.iter_mut().for_each(|history| history.snapshots.mark_possibly_expired());
         }
         self.server_crashed();
     }
@@ -134,8 +135,8 @@ impl Oracle {
     pub fn server_crashed(&mut self) {
         self.server_run += 1;
         self.control.server_crashed();
-        for (path, known) in &mut self.paths {
-            let Some(history) = &mut known.current else { continue };
+        for (path, state) in &mut self.paths {
+            let Some(history) = &mut state.current else { continue };
             for record in self.register.of_path(path).filter(|record| record.undecided > 0) {
                 match &record.deed {
                     WriteIntent::Discard => history.snapshots.mark_uncertain(None),
@@ -146,15 +147,15 @@ impl Oracle {
         }
     }
 
-    /// The wall clock moved, and parts may have become too old.
+    /// Records a jump of the wall clock, after which staged snapshot parts may have expired.
     pub fn clock_jumped(&mut self) {
         self.paths
             .values_mut()
-            .filter_map(|known| known.current.as_mut())
+            .filter_map(|state| state.current.as_mut())
             .for_each(|h| h.snapshots.mark_possibly_expired());
     }
 
-    /// A request with a write reached the server.
+    /// Records that a request with this write reached the server.
     pub fn arrived(&mut self, write: WriteId, wall: Millis) {
         self.register.arrived(write, wall, self.server_run);
         if let Some(record) = self.register.get(write)
@@ -194,9 +195,9 @@ impl Oracle {
     pub fn acknowledged(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
         self.keep_alive(write, outcome);
         let Some(record) = self.register.get(write) else { return Ok(()) };
-        let check_stored = |token: Incarnation, start: Offset, end: Offset| {
+        let check_stored = |incarnation: Incarnation, start: Offset, end: Offset| {
             // A delete in the same event-loop iteration may have removed the stream.
-            let Some(history) = self.history(&record.path).filter(|_| self.token(&record.path) == Some(token)) else {
+            let Some(history) = self.history(&record.path).filter(|_| self.incarnation(&record.path) == Some(incarnation)) else {
                 return Ok(());
             };
             hold(Invariant::AcknowledgedIsThere, end.since(start) == record.body.len() as u64, || {
@@ -219,14 +220,14 @@ impl Oracle {
 
     /// A successful write restarts its stream's sliding expiry.
     fn keep_alive(&mut self, write: WriteId, outcome: &Outcome) {
-        let token = match outcome {
+        let incarnation = match outcome {
             Outcome::Applied(receipt) | Outcome::Repeated(receipt) => receipt.incarnation,
             Outcome::Appended { incarnation, .. } => *incarnation,
             _ => return,
         };
         let Some((path, Some(at))) = self.register.get(write).map(|record| (&record.path, record.at)) else { return };
-        let Some(known) = self.paths.get_mut(path).filter(|known| known.token == Some(token)) else { return };
-        if let Some(lifetime) = known.current.as_mut().and_then(|history| history.lifetime.as_mut()) {
+        let Some(state) = self.paths.get_mut(path).filter(|state| state.incarnation == Some(incarnation)) else { return };
+        if let Some(lifetime) = state.current.as_mut().and_then(|history| history.lifetime.as_mut()) {
             lifetime.record_write(at);
         }
     }
@@ -235,13 +236,13 @@ impl Oracle {
     /// # Errors
     /// `AcknowledgedIsThere` if the bytes differ; `DeletedStaysDeleted` if they belong to a deleted history.
     pub fn read(&self, path: &str, answer: &ReadAnswer) -> Checked {
-        let Some(known) = self.paths.get(path) else { return Ok(()) };
-        if known.token != Some(answer.incarnation) {
+        let Some(state) = self.paths.get(path) else { return Ok(()) };
+        if state.incarnation != Some(answer.incarnation) {
             // The read was located before the stream was deleted; its bytes were checked when they were written.
-            let over = known.expired.as_ref().is_some_and(|history| history.has_incarnation(answer.incarnation));
+            let is_expired = state.expired.as_ref().is_some_and(|history| history.has_incarnation(answer.incarnation));
             return hold(
                 Invariant::DeletedStaysDeleted,
-                over || known.dead_incarnations.contains(&answer.incarnation),
+                is_expired || state.dead_incarnations.contains(&answer.incarnation),
                 || format!("{path} was read in the history {}, which the oracle never saw", answer.incarnation),
             );
         }
@@ -264,33 +265,33 @@ impl Oracle {
     fn observe_path(&mut self, path: &str, server: &mut Server, now_ms: u64) -> Checked {
         let wall = server.wall(now_ms);
         let Some(head) = server.probe_head(path, now_ms) else { return Ok(()) };
-        let (restores, known) = (self.restores, self.paths.entry(path.to_owned()).or_default());
+        let (restores, state) = (self.restores, self.paths.entry(path.to_owned()).or_default());
         let head = match head {
             Ok(head) => head,
             Err(StreamRejection::StreamNotFound) => {
-                known.stream_disappeared(path, None, wall)?;
-                self.ended += u64::from(known.token.is_none() && known.expired.is_some());
+                state.stream_disappeared(path, None, wall)?;
+                self.expired_count += u64::from(state.incarnation.is_none() && state.expired.is_some());
                 return Ok(());
             }
             Err(rejection) => {
                 return violated(Invariant::AcknowledgedIsThere, format!("{path}: its head says {rejection}"));
             }
         };
-        if known.token != Some(head.incarnation) {
-            let before = head.previous.filter(|_| known.awaits_restore(restores));
+        if state.incarnation != Some(head.incarnation) {
+            let before = head.previous.filter(|_| state.awaits_restore(restores));
             match before {
                 Some(before) => {
-                    known.change_incarnation(path, head.incarnation, before, (wall, restores), &self.register)?
+                    state.change_incarnation(path, head.incarnation, before, (wall, restores), &self.register)?
                 }
-                None => known.stream_appeared(path, head.incarnation, (wall, restores), &self.register)?,
+                None => state.stream_appeared(path, head.incarnation, (wall, restores), &self.register)?,
             }
         }
-        let Some(history) = &mut known.current else { return Ok(()) };
+        let Some(history) = &mut state.current else { return Ok(()) };
         hold(Invariant::RestoreIsTold, history.restores() == restores, || {
             format!("{path} still has the incarnation ID {} after a restore of the server's files", head.incarnation)
         })?;
-        let over = history.lifetime.is_some_and(|lifetime| lifetime.must_have_expired(wall));
-        hold(Invariant::TimeIsKept, !over, || format!("{path} exists at {wall:?}, after its expiry"))?;
+        let is_expired = history.lifetime.is_some_and(|lifetime| lifetime.must_have_expired(wall));
+        hold(Invariant::TimeIsKept, !is_expired, || format!("{path} exists at {wall:?}, after its expiry"))?;
         history.check_head(path, head.next, head.closed)?;
         while history.end() < head.next {
             let answer = match server.probe_read(path, head.incarnation, history.end()) {
@@ -307,7 +308,7 @@ impl Oracle {
             history.push(path, &answer.body, &mut self.register, &mut self.databases)?;
         }
         if head.closed && !history.is_closed() {
-            let close_requested = self.register.of_path(path).any(|record| record.closes && record.possible());
+            let close_requested = self.register.of_path(path).any(|record| record.closes && record.may_be_applied());
             hold(Invariant::DeletedStaysDeleted, close_requested, || format!("{path} was closed without a request"))?;
             history.close();
         }
@@ -320,9 +321,9 @@ impl Oracle {
     /// `AcknowledgedIsThere`.
     pub fn verify(&mut self, server: &mut Server, now_ms: u64) -> Checked<bool> {
         self.observe(server, now_ms)?;
-        for (path, known) in &mut self.paths {
-            let (Some(history), Some(token)) = (&mut known.current, known.token) else { continue };
-            let stream = StreamRef { path, token };
+        for (path, state) in &mut self.paths {
+            let (Some(history), Some(incarnation)) = (&mut state.current, state.incarnation) else { continue };
+            let stream = StreamRef { path, token: incarnation };
             let verified = history.snapshots.verify_latest(stream, server)?
                 && history.snapshots.verify_parts(stream, &self.register, server)?;
             if !verified {
@@ -331,7 +332,7 @@ impl Oracle {
             self.register.settle_snapshots(path, self.server_run);
             let mut at = history.snapshots.retained();
             while at < history.end() {
-                let answer = match server.probe_read(path, token, at) {
+                let answer = match server.probe_read(path, incarnation, at) {
                     Some(Ok(answer)) => answer,
                     Some(Err(ReadError::Damaged { path: file, position, fault })) => {
                         let seen = format!("{path}: {} is corrupt at {position}: {fault}", file.display());
@@ -359,16 +360,16 @@ impl Path {
 
     /// Handles the disappearance of the known history.
     fn stream_disappeared(&mut self, path: &str, successor: Option<Incarnation>, wall: Millis) -> Checked {
-        let (Some(token), Some(history)) = (self.token.take(), self.current.take()) else { return Ok(()) };
+        let (Some(incarnation), Some(history)) = (self.incarnation.take(), self.current.take()) else { return Ok(()) };
         if history.lifetime.is_some_and(|lifetime| lifetime.may_have_expired(wall)) {
             self.expired = Some(history);
             return Ok(());
         }
-        self.dead_incarnations.insert(token);
+        self.dead_incarnations.insert(incarnation);
         self.deleted += 1;
         hold(Invariant::AcknowledgedIsThere, self.deleted <= self.deletes, || {
             format!(
-                "{path}: the history {token} ({:?}) vanished at {wall:?} without a delete, after it comes {successor:?}",
+                "{path}: the history {incarnation} ({:?}) vanished at {wall:?} without a delete; successor: {successor:?}",
                 history.lifetime
             )
         })
@@ -377,33 +378,33 @@ impl Path {
     fn stream_appeared(
         &mut self,
         path: &str,
-        token: Incarnation,
+        incarnation: Incarnation,
         (wall, restores): (Millis, u64),
         register: &Register,
     ) -> Checked {
-        if self.expired.as_ref().is_some_and(|history| history.token() == token) {
-            self.token = Some(token);
+        if self.expired.as_ref().is_some_and(|history| history.incarnation() == incarnation) {
+            self.incarnation = Some(incarnation);
             self.current = self.expired.take();
             return Ok(());
         }
-        self.stream_disappeared(path, Some(token), wall)?;
+        self.stream_disappeared(path, Some(incarnation), wall)?;
         if let Some(expired) = self.expired.take() {
-            self.dead_incarnations.insert(expired.token());
+            self.dead_incarnations.insert(expired.incarnation());
         }
-        hold(Invariant::DeletedStaysDeleted, !self.dead_incarnations.contains(&token), || {
-            format!("{path}: the deleted history {token} is back")
+        hold(Invariant::DeletedStaysDeleted, !self.dead_incarnations.contains(&incarnation), || {
+            format!("{path}: the deleted history {incarnation} is back")
         })?;
         let created = register.of_path(path).find_map(|record| match record.deed {
-            WriteIntent::Create(drawn, expiry) if drawn == token && record.possible() => Some((expiry, record.at)),
+            WriteIntent::Create(new_incarnation, expiry) if new_incarnation == incarnation && record.may_be_applied() => Some((expiry, record.at)),
             _ => None,
         });
         let Some((expiry, at)) = created else {
-            return violated(Invariant::NothingUnwritten, format!("{path}: no client created the incarnation {token}"));
+            return violated(Invariant::NothingUnwritten, format!("{path}: no client created the incarnation {incarnation}"));
         };
-        self.token = Some(token);
+        self.incarnation = Some(incarnation);
         let content = if self.batches { Content::Batches(Box::default()) } else { Content::Raw };
         let lifetime = expiry.zip(at).map(|(expiry, at)| Lifetime::starting_at(expiry, at));
-        self.current = Some(History::new(token, restores, content, lifetime));
+        self.current = Some(History::new(incarnation, restores, content, lifetime));
         Ok(())
     }
 
@@ -411,27 +412,27 @@ impl Path {
     fn change_incarnation(
         &mut self,
         path: &str,
-        token: Incarnation,
+        incarnation: Incarnation,
         before: (Incarnation, Offset),
         (wall, restores): (Millis, u64),
         register: &Register,
     ) -> Checked {
         if self.expired.as_ref().is_some_and(|history| history.has_incarnation(before.0)) {
-            self.token = Some(before.0);
+            self.incarnation = Some(before.0);
             self.current = self.expired.take();
         } else if !self.current.as_ref().is_some_and(|history| history.has_incarnation(before.0)) {
             // It was created by a write whose outcome was unknown when the backup was taken.
             self.dead_incarnations.remove(&before.0);
             self.stream_appeared(path, before.0, (wall, restores - 1), register)?;
         }
-        let known_token = self.current.as_ref().map(History::token);
-        self.dead_incarnations.extend(known_token);
-        hold(Invariant::RestoreIsTold, !self.dead_incarnations.contains(&token), || {
-            format!("{path}: the incarnation ID {token} predates the restore")
+        let known_incarnation = self.current.as_ref().map(History::incarnation);
+        self.dead_incarnations.extend(known_incarnation);
+        hold(Invariant::RestoreIsTold, !self.dead_incarnations.contains(&incarnation), || {
+            format!("{path}: the incarnation ID {incarnation} predates the restore")
         })?;
-        self.token = Some(token);
+        self.incarnation = Some(incarnation);
         match &mut self.current {
-            Some(history) => history.change_incarnation(path, token, before, restores),
+            Some(history) => history.change_incarnation(path, incarnation, before, restores),
             None => Ok(()),
         }
     }

@@ -1,5 +1,7 @@
-//! Models and checks one stream's snapshot state: its retention start offset, its latest snapshot, and the parts that
-//! were staged (uploaded) for a later one.
+//! Part of the simulator's oracle (its model of the expected state): tracks and checks one stream's retention start
+//! offset, its latest snapshot and its staged parts.
+//!
+//! A *part* is a chunk of a stream snapshot, uploaded (*staged*) in its own request before the snapshot is published.
 
 use super::register::{Register, WriteIntent, WriteRecord};
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -93,8 +95,8 @@ impl Snapshots {
 
     /// Marks the given parts, or all of them, as possibly removed.
     pub fn mark_uncertain(&mut self, parts: Option<&[Incarnation]>) {
-        let named = |number: u64| parts.is_none_or(|parts| parts.iter().any(|part| part.get() == number));
-        let hit = self.parts.iter_mut().filter(|(number, _)| named(**number));
+        let is_listed = |number: u64| parts.is_none_or(|parts| parts.iter().any(|part| part.get() == number));
+        let hit = self.parts.iter_mut().filter(|(number, _)| is_listed(**number));
         hit.for_each(|(_, part)| part.maybe_removed = true);
     }
 
@@ -106,14 +108,14 @@ impl Snapshots {
     /// Checks the stream's metadata against the known state, and records the changes.
     /// # Errors
     /// `RetainedNeverGoesBack`, `SnapshotIsWhole`, `NothingUnwritten`.
-    pub fn observe(&mut self, at: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
-        let path = at.path;
+    pub fn observe(&mut self, stream: StreamRef<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
+        let path = stream.path;
         if head.retained != self.retained {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
-                format!("{path} was given up below {} and is below {} now", self.retained, head.retained)
+                format!("the retention start offset of {path} went back from {} to {}", self.retained, head.retained)
             })?;
             let is_request =
-                |record: &WriteRecord| record.deed == WriteIntent::Retain(head.retained) && record.possible();
+                |record: &WriteRecord| record.deed == WriteIntent::Retain(head.retained) && record.may_be_applied();
             let requested = register.of_path(path).any(is_request);
             hold(Invariant::RetainedNeverGoesBack, requested, || {
                 format!("{path} is truncated below {}, which no client requested", head.retained)
@@ -122,54 +124,54 @@ impl Snapshots {
         }
         let latest = self.latest();
         if head.snapshot != latest {
-            self.replaced(at, latest, head.snapshot, register, server)?;
+            self.record_replacement(stream, latest, head.snapshot, register, server)?;
         }
-        let covered = head.retained == Offset(0) || head.snapshot.is_some_and(|named| named.offset >= head.retained);
+        let covered = head.retained == Offset(0) || head.snapshot.is_some_and(|snapshot_head| snapshot_head.offset >= head.retained);
         hold(Invariant::SnapshotIsWhole, covered, || {
-            format!("{path} is given up below {}, and its snapshot is {:?}", head.retained, head.snapshot)
+            format!("{path} is trimmed below {}, which its snapshot {:?} does not cover", head.retained, head.snapshot)
         })
     }
 
-    fn replaced(
+    fn record_replacement(
         &mut self,
-        at: StreamRef<'_>,
+        stream: StreamRef<'_>,
         before: Option<SnapshotHead>,
         now: Option<SnapshotHead>,
         register: &Register,
         server: &mut Server,
     ) -> Checked {
-        let path = at.path;
-        let Some(named) = now else {
+        let path = stream.path;
+        let Some(snapshot_head) = now else {
             return violated(Invariant::SnapshotIsWhole, format!("the snapshot {before:?} of {path} is gone"));
         };
-        hold(Invariant::SnapshotIsWhole, before.is_none_or(|before| before.offset < named.offset), || {
-            format!("the snapshot {named:?} of {path} took the place of {before:?}")
+        hold(Invariant::SnapshotIsWhole, before.is_none_or(|before| before.offset < snapshot_head.offset), || {
+            format!("the snapshot {snapshot_head:?} of {path} replaced {before:?}, whose offset is not lower")
         })?;
         let published = register.of_path(path).find_map(|record| match &record.deed {
-            WriteIntent::Publish { head, honest: true, parts } if *head == named && record.possible() => {
+            WriteIntent::Publish { head, honest: true, parts } if *head == snapshot_head && record.may_be_applied() => {
                 Some((record, parts))
             }
             _ => None,
         });
         let Some((record, parts)) = published else {
-            return violated(Invariant::NothingUnwritten, format!("no client published {named:?} of {path}"));
+            return violated(Invariant::NothingUnwritten, format!("no client published {snapshot_head:?} of {path}"));
         };
         self.remove_parts(parts);
-        self.latest = Some((named, record.body.clone()));
-        self.verify_latest(at, server).map(|_| ())
+        self.latest = Some((snapshot_head, record.body.clone()));
+        self.verify_latest(stream, server).map(|_| ())
     }
 
     /// Reads and checks the latest snapshot. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole`.
-    pub fn verify_latest(&self, StreamRef { path, token }: StreamRef<'_>, server: &mut Server) -> Checked<bool> {
-        let Some((named, _)) = &self.latest else { return Ok(true) };
-        let about = SnapshotQueryKind::Latest(named.offset);
-        let query = SnapshotQuery { path: path.to_owned(), incarnation: Some(token), about };
+    pub fn verify_latest(&self, StreamRef { path, token: incarnation }: StreamRef<'_>, server: &mut Server) -> Checked<bool> {
+        let Some((snapshot_head, _)) = &self.latest else { return Ok(true) };
+        let about = SnapshotQueryKind::Latest(snapshot_head.offset);
+        let query = SnapshotQuery { path: path.to_owned(), incarnation: Some(incarnation), about };
         let scope = match server.probe_snapshot(query) {
             Some(Ok(SnapshotAnswer::Latest(scope))) => scope,
             Some(other) => {
-                return violated(Invariant::SnapshotIsWhole, format!("{path}: {named:?} is answered with {other:?}"));
+                return violated(Invariant::SnapshotIsWhole, format!("{path}: {snapshot_head:?} is answered with {other:?}"));
             }
             None => return Ok(false),
         };
@@ -178,7 +180,7 @@ impl Snapshots {
             match server.probe_object(path, part.object, part.length) {
                 Some(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
                 Some(Ok(None)) => {
-                    let seen = format!("{path}: the bytes of the snapshot {named:?} are gone");
+                    let seen = format!("{path}: the bytes of the snapshot {snapshot_head:?} are gone");
                     return violated(Invariant::SnapshotIsWhole, seen);
                 }
                 Some(Err(error @ ReadError::Damaged { .. })) => {
@@ -194,51 +196,51 @@ impl Snapshots {
     /// # Errors
     /// `SnapshotIsWhole`.
     pub fn check_bytes(&self, path: &str, scope: &SnapshotScope, bytes: &[u8]) -> Checked {
-        let named = scope.head;
+        let snapshot_head = scope.head;
         let mut hasher = SnapshotHasher::new(&scope.content_type);
         hasher.update(bytes);
-        hold(Invariant::SnapshotIsWhole, hasher.finish() == named.digest, || {
-            format!("{path}: {} bytes of the snapshot {named:?} have another digest", bytes.len())
+        hold(Invariant::SnapshotIsWhole, hasher.finish() == snapshot_head.digest, || {
+            format!("{path}: {} bytes of the snapshot {snapshot_head:?} have another digest", bytes.len())
         })?;
-        let published = self.latest.as_ref().filter(|(latest, _)| *latest == named);
+        let published = self.latest.as_ref().filter(|(latest, _)| *latest == snapshot_head);
         hold(Invariant::SnapshotIsWhole, published.is_none_or(|(_, published)| published == bytes), || {
-            format!("{path}: the snapshot {named:?} is not what was published")
+            format!("{path}: the snapshot {snapshot_head:?} is not what was published")
         })
     }
 
     /// Checks every part, including those staged with an unknown outcome. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole` if a part is missing or differs.
-    pub fn verify_parts(&mut self, at: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
-        let undecided = register.of_path(at.path).filter_map(|record| match record.deed {
-            WriteIntent::Stage(drawn) if record.undecided > 0 => {
-                Some((drawn.get(), Part { bytes: record.body.clone(), maybe_removed: true, maybe_expired: true }))
+    pub fn verify_parts(&mut self, stream: StreamRef<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
+        let undecided = register.of_path(stream.path).filter_map(|record| match record.deed {
+            WriteIntent::Stage(part_id) if record.undecided > 0 => {
+                Some((part_id.get(), Part { bytes: record.body.clone(), maybe_removed: true, maybe_expired: true }))
             }
             _ => None,
         });
         let mut found = BTreeMap::new();
         let known = self.parts.iter().map(|(number, part)| (*number, part.clone()));
         for (number, part) in known.chain(undecided) {
-            match server.probe_object(at.path, number, part.bytes.len() as u64) {
+            match server.probe_object(stream.path, number, part.bytes.len() as u64) {
                 Some(Ok(Some(chunk))) => {
                     hold(Invariant::SnapshotIsWhole, chunk == part.bytes, || {
-                        format!("{}: the part {number} has other bytes", at.path)
+                        format!("{}: the part {number} has other bytes", stream.path)
                     })?;
                     found.insert(number, Part { maybe_removed: false, ..part });
                 }
                 Some(Ok(None)) => hold(Invariant::SnapshotIsWhole, !part.must_exist(), || {
-                    format!("{}: the part {number} is gone", at.path)
+                    format!("{}: the part {number} is gone", stream.path)
                 })?,
                 Some(Err(error @ ReadError::Damaged { .. })) => {
-                    return violated(Invariant::SnapshotIsWhole, format!("{}: {error}", at.path));
+                    return violated(Invariant::SnapshotIsWhole, format!("{}: {error}", stream.path));
                 }
                 Some(Err(_)) | None => return Ok(false),
             }
         }
         // A committed part is still an object, but is no longer staged.
-        if let Some((named, _)) = &self.latest {
-            let taken = register.of_path(at.path).filter_map(|record| match &record.deed {
-                WriteIntent::Publish { head, parts, .. } if head == named => Some(parts),
+        if let Some((snapshot_head, _)) = &self.latest {
+            let taken = register.of_path(stream.path).filter_map(|record| match &record.deed {
+                WriteIntent::Publish { head, parts, .. } if head == snapshot_head => Some(parts),
                 _ => None,
             });
             taken.flatten().for_each(|part| drop(found.remove(&part.get())));

@@ -1,4 +1,7 @@
-//! Checks of snapshot replies and bucket usage.
+//! Part of the simulator's oracle (its model of the expected state): checks the replies to snapshot requests, and the
+//! storage usage that the server reports for each bucket.
+//!
+//! A *part* is a chunk of a stream snapshot, uploaded (*staged*) in its own request before the snapshot is published.
 
 use super::paths::Oracle;
 use super::register::{WriteIntent, WriteRecord};
@@ -17,7 +20,7 @@ impl Oracle {
     /// `SnapshotIsWhole`, `RetainedNeverGoesBack`.
     pub(super) fn check_snapshot_outcome(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
         let Some(WriteRecord { path, deed, body, .. }) = self.register.get(write).cloned() else { return Ok(()) };
-        let token = match outcome {
+        let incarnation = match outcome {
             Outcome::PartStaged { incarnation, .. }
             | Outcome::PartsDiscarded { incarnation }
             | Outcome::Published { incarnation, .. }
@@ -25,7 +28,7 @@ impl Oracle {
             _ => return Ok(()),
         };
         // A delete in the same event-loop iteration may have removed the stream.
-        let Some(history) = self.history_mut(&path).filter(|history| history.token() == token) else { return Ok(()) };
+        let Some(history) = self.history_mut(&path).filter(|history| history.incarnation() == incarnation) else { return Ok(()) };
         let snapshots = &mut history.snapshots;
         match outcome {
             Outcome::PartStaged { part, .. } => snapshots.staged(*part, body),
@@ -47,7 +50,7 @@ impl Oracle {
             Outcome::Retained { offset, .. } => {
                 let retained = snapshots.retained();
                 hold(Invariant::RetainedNeverGoesBack, retained >= *offset, || {
-                    format!("{path}: {offset} was acknowledged as given up below, and it is {retained}")
+                    format!("{path}: a trim below {offset} was acknowledged, but the stream starts at {retained}")
                 })?;
             }
             _ => {}
@@ -60,19 +63,19 @@ impl Oracle {
     /// `SnapshotIsWhole` if all parts exist.
     pub fn check_part_rejection(&self, path: &str, parts: &[Incarnation], rejection: &StreamRejection) -> Checked {
         let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
-        let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
+        let Some(history) = self.history(path).filter(|history| history.incarnation() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
         let must_exist = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::must_exist);
         let distinct: BTreeSet<_> = parts.iter().collect();
         let missing = distinct.len() < parts.len() || !parts.iter().all(must_exist);
-        hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {rejection}"))
+        hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} exist, yet: {rejection}"))
     }
 
     /// Checks a snapshot that was read against the published one. `bytes` is `None` if its parts were gone.
     /// # Errors
     /// `SnapshotIsWhole`.
     pub fn snapshot_read(&self, path: &str, scope: &SnapshotScope, bytes: Option<&[u8]>) -> Checked {
-        let history = self.history(path).filter(|history| history.token() == scope.incarnation);
+        let history = self.history(path).filter(|history| history.incarnation() == scope.incarnation);
         let latest = history.and_then(|history| history.snapshots.latest());
         match (bytes, history) {
             (Some(bytes), Some(history)) => history.snapshots.check_bytes(path, scope, bytes),
@@ -92,13 +95,13 @@ impl Oracle {
         for (path, known) in &self.paths {
             let bytes = buckets.entry(bucket_of(path)).or_default();
             let Some(history) = &known.current else { continue };
-            hold(Invariant::TimeIsKept, history.lifetime.is_none(), || format!("{path} is there for ever"))?;
-            *bytes += history.held_bytes();
+            hold(Invariant::TimeIsKept, history.lifetime.is_none(), || format!("{path} still exists after its expiry"))?;
+            *bytes += history.stored_bytes();
         }
         for (bucket, stored) in buckets {
             let reported = server.stored_bytes(bucket);
             hold(Invariant::UsageIsWhatIsStored, reported == stored, || {
-                format!("when time has run out, the bucket {bucket} is said to hold {reported} bytes of {stored}")
+                format!("after all expiries, the bucket {bucket} reports {reported} bytes but stores {stored}")
             })?;
         }
         Ok(())
@@ -108,7 +111,7 @@ impl Oracle {
     /// # Errors
     /// `UsageIsWhatIsStored`.
     pub fn check_usage(&self, server: &Server) -> Checked {
-        if !server.serves() || server.answers_wait() || !self.is_settled() {
+        if !server.serves() || server.has_deferred_replies() || !self.has_seen_all_restores() {
             return Ok(());
         }
         let mut buckets: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -117,14 +120,14 @@ impl Oracle {
             if let Some(history) = &known.current {
                 let parts = history.snapshots.parts().values();
                 let (must_exist, maybe_removed): (Vec<_>, Vec<_>) = parts.partition(|part| part.must_exist());
-                *least += history.held_bytes() + must_exist.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
+                *least += history.stored_bytes() + must_exist.iter().map(|part| part.bytes.len() as u64).sum::<u64>();
                 let parts = maybe_removed.iter().chain(&must_exist).map(|part| part.bytes.len() as u64);
-                *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
+                *most = most.saturating_add(history.stored_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.
-            let ends =
-                |record: &WriteRecord| matches!(record.deed, WriteIntent::Create(_, Some(_))) && record.possible();
-            if known.current.is_none() && self.register.of_path(path).any(ends) {
+            let creates_expiring_stream =
+                |record: &WriteRecord| matches!(record.deed, WriteIntent::Create(_, Some(_))) && record.may_be_applied();
+            if known.current.is_none() && self.register.of_path(path).any(creates_expiring_stream) {
                 *most = u64::MAX;
                 continue;
             }
@@ -136,7 +139,7 @@ impl Oracle {
         for (bucket, (least, most)) in buckets {
             let reported = server.stored_bytes(bucket);
             hold(Invariant::UsageIsWhatIsStored, (least..=most).contains(&reported), || {
-                format!("the bucket {bucket} is said to hold {reported} bytes, and holds {least} to {most}")
+                format!("the bucket {bucket} reports {reported} bytes but stores {least} to {most}")
             })?;
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! A model of a replicated database: its contents after each commit, and how far the stream has them.
+//! The outbox simulation's stand-in for a replicated SQLite database: its outbox and inbox tables after each commit,
+//! and how many commits the server's stream has acknowledged.
 
 use super::spool::Job;
 use highwater_sqlite::outbox::machine::{Table, View};

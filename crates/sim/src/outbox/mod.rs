@@ -24,7 +24,7 @@ const STEPS: u64 = 400;
 /// Relay steps within which everything must arrive once the faults stop.
 const HEAL_STEPS: u64 = 2_000;
 /// Relay steps before `HEAL_STEPS`, during which queues may still be missing or full.
-const HELD_STEPS: u64 = 60;
+const BLOCKED_QUEUE_STEPS: u64 = 60;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Coverage events.
@@ -59,7 +59,7 @@ struct World {
     stream: History,
     spool: Spool,
     sites: Vec<Site>,
-    /// Requests that their senders have given up on.
+    /// Requests that timed out or lost their sender, and may still reach the queue.
     late: Vec<Vec<Job>>,
     last_job: u64,
     /// Jobs in the stream, and those of them that the application cancelled or undid.
@@ -106,11 +106,11 @@ impl World {
             marked: BTreeSet::new(),
             acked: BTreeSet::new(),
         };
-        world.sites = vec![world.restored(), world.restored()];
+        world.sites = vec![world.restore_site(), world.restore_site()];
         world
     }
 
-    fn restored(&mut self) -> Site {
+    fn restore_site(&mut self) -> Site {
         let database = Database::restore(&self.stream, self.random.next_u64().into());
         Site { database, relay: Machine::default(), saved_relay: Machine::default(), in_flight: None, handled: None }
     }
@@ -130,7 +130,7 @@ impl World {
             0..20 => return self.enqueue(writer),
             20..35 => self.replicate(any),
             35..78 => return self.relay(any, true),
-            78..86 => return self.work(writer),
+            78..86 => return self.run_inbox_worker(writer),
             86..88 => self.cancel(writer),
             88..90 => self.crash(any),
             90 => self.replace(any),
@@ -146,14 +146,14 @@ impl World {
     }
 
     /// A transaction inserts rows, and its trigger prunes.
-    fn enqueue(&mut self, at: usize) -> Checked {
-        let mut contents = self.sites[at].database.contents().clone();
+    fn enqueue(&mut self, site_id: usize) -> Checked {
+        let mut contents = self.sites[site_id].database.contents().clone();
         for _ in 0..=self.pick(4) {
             self.last_job += 1;
             let queue = QUEUES[self.pick(QUEUES.len())];
-            self.sites[at].database.insert(&mut contents, queue, self.last_job);
+            self.sites[site_id].database.insert(&mut contents, queue, self.last_job);
         }
-        let relay = &self.sites[at].relay;
+        let relay = &self.sites[site_id].relay;
         let newest_id = contents.outbox.keys().next_back().copied();
         for id in relay.prunable_ids().into_iter().flatten().filter(|id| Some(*id) < newest_id) {
             if let Some((row, job)) = contents.outbox.get(&id)
@@ -167,27 +167,27 @@ impl World {
         }
         let rolls_back = self.pick(10) == 0;
         if !rolls_back {
-            self.sites[at].database.commit(contents);
+            self.sites[site_id].database.commit(contents);
         }
         Ok(())
     }
 
     /// The application deletes the newest rows, whose IDs are then reused.
-    fn cancel(&mut self, at: usize) {
-        let mut contents = self.sites[at].database.contents().clone();
+    fn cancel(&mut self, site_id: usize) {
+        let mut contents = self.sites[site_id].database.contents().clone();
         for _ in 0..=self.pick(8) {
             if let Some((_, (_, job))) = contents.outbox.pop_last() {
                 self.withdrawn.insert(job);
                 self.trace.count("a row was cancelled");
             }
         }
-        self.sites[at].database.commit(contents);
+        self.sites[site_id].database.commit(contents);
     }
 
     /// A point-in-time restore, adopted as the next commit.
-    fn restore_earlier_commit(&mut self, at: usize) {
-        let commit = self.pick(self.sites[at].database.acknowledged as usize + 1);
-        let site = &mut self.sites[at];
+    fn restore_earlier_commit(&mut self, site_id: usize) {
+        let commit = self.pick(self.sites[site_id].database.acknowledged as usize + 1);
+        let site = &mut self.sites[site_id];
         let earlier = (*site.database.log[commit]).clone();
         for (id, row) in &site.database.contents().outbox {
             if earlier.outbox.get(id) != Some(row) {
@@ -200,15 +200,15 @@ impl World {
     }
 
     /// One round of a standby or of the replicator.
-    fn replicate(&mut self, at: usize) {
-        let database = &mut self.sites[at].database;
+    fn replicate(&mut self, site_id: usize) {
+        let database = &mut self.sites[site_id].database;
         if database.standby {
             // A standby's commits look unacknowledged until its round ends.
             database.acknowledged = database.last_commit();
             database.log.clone_from(&self.stream);
         } else if !database.continues(&self.stream) {
             self.trace.count("a database was fenced");
-            self.replace(at);
+            self.replace(site_id);
         } else if let Some(contents) = database.log.get(self.stream.len()) {
             self.replicated.extend(contents.outbox.values().map(|(_, job)| *job));
             self.marked.extend(&contents.inbox);
@@ -218,15 +218,15 @@ impl World {
     }
 
     /// The machine is lost, and the database is restored on another.
-    fn replace(&mut self, at: usize) {
-        self.abandon_request(at);
-        self.sites[at] = self.restored();
+    fn replace(&mut self, site_id: usize) {
+        self.abandon_request(site_id);
+        self.sites[site_id] = self.restore_site();
     }
 
-    fn crash(&mut self, at: usize) {
-        self.abandon_request(at);
+    fn crash(&mut self, site_id: usize) {
+        self.abandon_request(site_id);
         let loses_power = self.pick(2) == 0;
-        let site = &mut self.sites[at];
+        let site = &mut self.sites[site_id];
         if loses_power && site.database.last_commit() > site.database.acknowledged {
             site.database.log.truncate(site.database.acknowledged as usize + 1);
             self.trace.count("a power loss undid commits");
@@ -236,20 +236,20 @@ impl World {
         site.handled = None;
     }
 
-    fn abandon_request(&mut self, at: usize) {
-        if let Some((_, jobs)) = self.sites[at].in_flight.take() {
+    fn abandon_request(&mut self, site_id: usize) {
+        if let Some((_, jobs)) = self.sites[site_id].in_flight.take() {
             self.late.push(jobs);
         }
     }
 
-    fn relay(&mut self, at: usize, with_faults: bool) -> Checked {
-        if let Some((batch, jobs)) = self.sites[at].in_flight.take() {
-            return self.finish_send(at, batch, jobs, with_faults);
+    fn relay(&mut self, site_id: usize, with_faults: bool) -> Checked {
+        if let Some((batch, jobs)) = self.sites[site_id].in_flight.take() {
+            return self.finish_send(site_id, batch, jobs, with_faults);
         }
-        let Site { database, relay, in_flight, .. } = &mut self.sites[at];
+        let Site { database, relay, in_flight, .. } = &mut self.sites[site_id];
         let view = database.view(self.now_ms);
         let action = relay.next(view);
-        self.trace.note(self.now_ms, format_args!("relay {at}: {action:?}"));
+        self.trace.note(self.now_ms, format_args!("relay {site_id}: {action:?}"));
         match action {
             Action::Scan => {
                 let Ok(()) = relay.scan(database, view);
@@ -263,15 +263,15 @@ impl World {
                 }
             }
             Action::AwaitCommit { hurry: true, .. } => {
-                hold(Invariant::OnlyWritersClaim, !database.standby, || format!("the relay of standby {at} pushed"))?;
-                self.replicate(at);
+                hold(Invariant::OnlyWritersClaim, !database.standby, || format!("the relay of standby {site_id} pushed"))?;
+                self.replicate(site_id);
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn finish_send(&mut self, at: usize, batch: Batch, jobs: Vec<Job>, with_faults: bool) -> Checked {
+    fn finish_send(&mut self, site_id: usize, batch: Batch, jobs: Vec<Job>, with_faults: bool) -> Checked {
         let queue = jobs[0].0.queue.clone();
         let cause = |text: &str, rejected| Cause { code: String::new(), text: text.to_owned(), rejected };
         let result = match if with_faults { self.pick(8) } else { usize::MAX } {
@@ -286,10 +286,10 @@ impl World {
             _ if self.store(&jobs)? => Ok(()),
             _ => Err(cause("rejected", true)),
         };
-        self.trace.note(self.now_ms, format_args!("relay {at}: {} row(s) for {queue}: {result:?}", batch.rows.len()));
+        self.trace.note(self.now_ms, format_args!("relay {site_id}: {} row(s) for {queue}: {result:?}", batch.rows.len()));
         match result {
-            Ok(()) => self.sites[at].relay.sent(&queue, batch),
-            Err(cause) => self.sites[at].relay.send_failed(&queue, batch, cause, self.now_ms, 0),
+            Ok(()) => self.sites[site_id].relay.sent(&queue, batch),
+            Err(cause) => self.sites[site_id].relay.send_failed(&queue, batch, cause, self.now_ms, 0),
         }
         Ok(())
     }
@@ -298,8 +298,8 @@ impl World {
         if self.late.is_empty() {
             return Ok(());
         }
-        let at = self.pick(self.late.len());
-        let jobs = self.late.swap_remove(at);
+        let index = self.pick(self.late.len());
+        let jobs = self.late.swap_remove(index);
         self.trace.count("a request arrived late");
         self.store(&jobs).map(drop)
     }
@@ -319,9 +319,9 @@ impl World {
     }
 
     /// The inbox worker commits a marker, or acks once that commit is acknowledged.
-    fn work(&mut self, at: usize) -> Checked {
+    fn run_inbox_worker(&mut self, site_id: usize) -> Checked {
         let gives_up = self.pick(3) == 0;
-        let site = &mut self.sites[at];
+        let site = &mut self.sites[site_id];
         if let Some((job, commit)) = site.handled {
             if commit <= site.database.acknowledged {
                 hold(Invariant::AckFollowsMarker, self.marked.contains(&job), || format!("job {job}"))?;
@@ -347,19 +347,19 @@ impl World {
 
     /// One machine keeps the database open. After a while the queues accept everything.
     fn heal(&mut self) -> Checked {
-        let at = self.pick(2);
-        for _ in 0..HELD_STEPS {
+        let site_id = self.pick(2);
+        for _ in 0..BLOCKED_QUEUE_STEPS {
             self.now_ms += 500;
-            self.replicate(at);
-            self.relay(at, false)?;
+            self.replicate(site_id);
+            self.relay(site_id, false)?;
         }
         self.spool.create("late");
         for _ in 0..HEAL_STEPS {
             self.now_ms += 500;
             self.spool.purge("small");
-            self.replicate(at);
-            self.relay(at, false)?;
-            let database = &self.sites[at].database;
+            self.replicate(site_id);
+            self.relay(site_id, false)?;
+            let database = &self.sites[site_id].database;
             if database.acknowledged == database.last_commit() && self.missing_job().is_none() {
                 return Ok(());
             }

@@ -1,4 +1,5 @@
-//! The queues of the outbox world: the production state machine, and a record of what it stored.
+//! The queues of the outbox simulation: the production state machine of a spool (a log that holds queues), with a check
+//! that it stores each outbox row once and in order.
 
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;

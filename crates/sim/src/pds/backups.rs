@@ -2,8 +2,8 @@
 //!
 //! Any retained backup can be restored, repeatedly, in any order and with a slow clock. A *lost run* is the history
 //! that a restore discards. The restored server must issue sequence numbers and revisions above those of all lost runs.
-//! The *witness*, a high-water-mark file outside the volume, supplies them. Without one, and where the backup alone is
-//! not enough, the simulated operator gets them from a relay.
+//! It reads them from the *witness*, a high-water-mark file outside the volume. Without one, the simulated operator
+//! gets them from a relay when needed, and writes them into the *marker*, the file that tells the PDS it was restored.
 
 use super::blobs::Blobs;
 use super::clients::Clients;
@@ -53,8 +53,8 @@ pub(crate) struct Backups {
     created: u64,
     /// The numbers of the restored backups, in order.
     restored: Vec<u64>,
-    /// Whether the operator ever supplied a minimum sequence number.
-    had_minimum: bool,
+    /// Whether the operator supplied `--min-seq` for any restore so far.
+    had_min_seq: bool,
     /// The highest revisions of the lost runs.
     revs: BTreeMap<Did, Tid>,
 }
@@ -65,12 +65,14 @@ impl Backups {
         self.revs.get(did).copied()
     }
 
-    /// Whether the restored backup needs outside knowledge of the lost runs' numbers. Elapsed time covers earlier runs
-    /// from the same backup, if the clock is right and the backup has a timestamp. It does not cover runs from another
-    /// backup or runs that were given a minimum.
+    /// Whether the operator must supply the highest issued sequence number (`--min-seq`) for the latest restore.
+    ///
+    /// Without it, the PDS skips a fixed count of numbers plus one per microsecond of the backup's age. That also skips
+    /// the numbers issued after earlier restores of the same backup, provided that the age is known (`has_time`). It is
+    /// not enough if an earlier restore used another backup or started from an operator's `--min-seq`.
     fn needs_min_seq(&self, has_time: bool) -> bool {
         let Some((last, before)) = self.restored.split_last() else { return false };
-        before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.had_minimum)
+        before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.had_min_seq)
     }
 
     pub fn count(&self) -> usize {
@@ -87,7 +89,7 @@ impl Clients {
     /// What a backup must hold if it is taken now.
     pub fn backup_contents(&self) -> Contents {
         Contents {
-            accounts: self.accounts.iter().map(|(id, known)| (*id, known.for_backup())).collect(),
+            accounts: self.accounts.iter().map(|(id, model)| (*id, model.for_backup())).collect(),
             creating: self.creating.iter().map(|(expected, _)| expected.clone()).collect(),
             history: self.seen.history.clone(),
             blobs: self.blobs.clone(),
@@ -104,7 +106,8 @@ impl Clients {
         self.backups.kept.push(Backup { number: self.backups.created, files, contents });
     }
 
-    /// Returns the model to a backup, and gives its files. The clients must have left; consumers remember the lost events.
+    /// Rolls the model back to a backup, and returns its files. The clients must be disconnected. Consumers remember
+    /// the lost events.
     pub fn begin_restore(&mut self, index: usize, trace: &mut Trace) -> Files {
         let Backup { number, files, contents } = &self.backups.kept[index];
         if self.backups.restored.iter().any(|earlier| earlier > number) {
@@ -117,17 +120,17 @@ impl Clients {
         });
         self.backups.restored.push(*number);
         let files = files.clone();
-        let accounts = contents.accounts.iter().map(|(id, known)| (*id, known.for_backup())).collect();
+        let accounts = contents.accounts.iter().map(|(id, model)| (*id, model.for_backup())).collect();
         let lost = std::mem::replace(&mut self.accounts, accounts);
         self.creating = contents.creating.iter().map(|expected| (expected.clone(), None)).collect();
         self.seen.history = contents.history.clone();
         self.blobs = contents.blobs.clone();
         self.restoring = true;
         self.previous = None;
-        self.deposed_taps.clear();
-        let erased = |known: &AccountModel| known.ahead().standing.erased;
-        let revived = lost.iter().filter(|(id, known)| erased(known) && !self.accounts.get(id).is_some_and(erased));
-        let revived: BTreeSet<Did> = revived.map(|(_, known)| known.did.clone()).collect();
+        self.old_session_subscribers.clear();
+        let erased = |model: &AccountModel| model.projected_state().standing.erased;
+        let revived = lost.iter().filter(|(id, model)| erased(model) && !self.accounts.get(id).is_some_and(erased));
+        let revived: BTreeSet<Did> = revived.map(|(_, model)| model.did.clone()).collect();
         if !revived.is_empty() {
             trace.count("erased account restored");
         }
@@ -145,16 +148,17 @@ impl Clients {
         self.backups.revs.values().copied().max().max(self.seen.rev_max())
     }
 
-    /// The restore marker that an operator would write, for a machine whose clock may be behind.
-    pub fn draw_marker(&mut self, is_clock_behind: bool) -> Marker {
+    /// Generates a restore marker that an operator might write. It has the minimum revision and sequence number where
+    /// the restore needs them, and sometimes where it does not.
+    pub fn random_restore_marker(&mut self, is_clock_behind: bool) -> Marker {
         let newest = self.newest_rev();
         let id = (self.random.below(2) == 0).then(|| self.random.next_u64());
         let rev_min = newest.filter(|_| is_clock_behind || self.random.below(3) == 0);
         let is_needed =
             !self.swarm.witness && self.backups.needs_min_seq(!is_clock_behind && !self.accounts.is_empty());
         // The operator may supply a minimum even when none is needed.
-        let has_minimum = is_needed || self.random.below(4) == 0;
-        self.backups.had_minimum |= has_minimum;
-        Marker { id, rev_min, seq_min: self.seen.newest_ever().filter(|_| has_minimum) }
+        let has_min_seq = is_needed || self.random.below(4) == 0;
+        self.backups.had_min_seq |= has_min_seq;
+        Marker { id, rev_min, seq_min: self.seen.newest_ever().filter(|_| has_min_seq) }
     }
 }

@@ -67,7 +67,7 @@ impl Clients {
     pub(super) fn write_blob_record(&mut self, trace: &mut Trace) -> Checked {
         let index = self.random.below(self.blobs.0.len() as u64) as usize;
         let Some(blob) = self.blobs.0.get(index).cloned().filter(|_| self.serving().is_some()) else { return Ok(()) };
-        if !self.accounts[&blob.account].ahead().records.contains_key(&blob.path()) {
+        if !self.accounts[&blob.account].projected_state().records.contains_key(&blob.path()) {
             return self.refer_to(&blob);
         }
         if self.random.below(3) > 0 {

@@ -38,7 +38,7 @@ const PENDING_MAX: usize = 8;
 type Outcome<T> = Option<Pending<Result<T, Refused>>>;
 
 /// A subscriber that reads every event as early as possible.
-pub(super) struct Tap {
+pub(super) struct Subscriber {
     pub subscription: Subscription,
     /// The last sequence number that its session may have sent so far.
     pub seq: u64,
@@ -46,6 +46,7 @@ pub(super) struct Tap {
 
 /// The clients of a PDS, and the state of its oracles.
 pub(crate) struct Clients {
+    /// The run's random configuration.
     pub swarm: Swarm,
     pub random: SplitMix,
     /// The true time.
@@ -65,9 +66,9 @@ pub(crate) struct Clients {
     pub(super) creating: Vec<(AccountState, Outcome<AccountId>)>,
     pub(super) resyncs: Vec<(AccountId, Outcome<()>)>,
     pub(super) resynced: BTreeSet<AccountId>,
-    pub(super) tap: Option<Tap>,
-    /// Subscribers of earlier sessions, which may not know that they have ended.
-    pub(super) deposed_taps: Vec<Tap>,
+    pub(super) subscriber: Option<Subscriber>,
+    /// Subscribers of earlier sessions. A deposed leader may keep sending to them until it learns of its successor.
+    pub(super) old_session_subscribers: Vec<Subscriber>,
     pub(super) observers: Vec<Observer>,
     pub(super) previous: Option<PreviousSession>,
     /// The highest sequence number minus the number of events. Only a restore changes it.
@@ -93,8 +94,8 @@ impl Clients {
             creating: Vec::new(),
             resyncs: Vec::new(),
             resynced: BTreeSet::new(),
-            tap: None,
-            deposed_taps: Vec::new(),
+            subscriber: None,
+            old_session_subscribers: Vec::new(),
             previous: None,
             skipped_numbers: None,
             records: 0,
@@ -105,7 +106,7 @@ impl Clients {
         trace.note(self.now.0 % 1_000_000_000, event);
     }
 
-    /// The session that takes requests.
+    /// The current session, unless it has ended.
     pub fn serving(&self) -> Option<Host> {
         self.host.clone().filter(|host| host.ended().is_none())
     }
@@ -116,7 +117,7 @@ impl Clients {
     }
 
     pub(super) fn has_pending(&self) -> bool {
-        self.accounts.values().any(|known| !known.asked.is_empty())
+        self.accounts.values().any(|model| !model.asked.is_empty())
             || !self.creating.is_empty()
             || !self.resyncs.is_empty()
     }
@@ -131,7 +132,7 @@ impl Clients {
             9 => self.write_blob_record(trace)?,
             10 => self.count_coverage(trace),
             11 => {
-                if let Some(id) = self.pick() {
+                if let Some(id) = self.pick_account() {
                     self.resync(trace, id);
                 }
             }
@@ -141,13 +142,13 @@ impl Clients {
     }
 
     /// Disconnects from the session. Events and results that it has already delivered count.
-    pub fn leave(&mut self, trace: &mut Trace) -> Checked {
+    pub fn disconnect(&mut self, trace: &mut Trace) -> Checked {
         self.collect(trace)?;
         if let Some(host) = self.host.take() {
             self.previous = Some(self.describe_end(&host));
         }
-        if let Some(tap) = self.tap.take() {
-            self.deposed_taps.push(tap);
+        if let Some(subscriber) = self.subscriber.take() {
+            self.old_session_subscribers.push(subscriber);
         }
         self.observers.iter_mut().for_each(Observer::disconnect);
         self.accounts.values_mut().for_each(AccountModel::mark_results_lost);
@@ -158,29 +159,29 @@ impl Clients {
 
     /// Collects and checks all available events and results.
     pub fn collect(&mut self, trace: &mut Trace) -> Checked {
-        self.read_deposed_taps()?;
+        self.check_old_session_events()?;
         let Some(host) = self.host.clone() else { return Ok(()) };
-        self.read_tap(&host, trace)?;
-        for known in self.accounts.values_mut() {
-            known.apply_results()?;
+        self.read_live_events(&host, trace)?;
+        for model in self.accounts.values_mut() {
+            model.apply_results()?;
         }
         self.collect_resyncs();
         self.collect_created(&host, trace)?;
         self.check_rows(&host)
     }
 
-    fn read_tap(&mut self, host: &Host, trace: &mut Trace) -> Checked {
-        let Some(tap) = &mut self.tap else { return Ok(()) };
-        while let Some(Delivery::Frames(frames)) = tap.subscription.take() {
+    fn read_live_events(&mut self, host: &Host, trace: &mut Trace) -> Checked {
+        let Some(subscriber) = &mut self.subscriber else { return Ok(()) };
+        while let Some(Delivery::Frames(frames)) = subscriber.subscription.take() {
             for frame in frames {
                 trace.mix(u64::from(frame.iter().fold(0u32, |sum, byte| sum.rotate_left(5) ^ u32::from(*byte))));
                 let seq = self.seen.take(frame)?;
-                hold(Invariant::SequenceHasNoGap, seq == tap.seq + 1, || format!("{seq} follows {}", tap.seq))?;
-                tap.seq = seq;
+                hold(Invariant::SequenceHasNoGap, seq == subscriber.seq + 1, || format!("{seq} follows {}", subscriber.seq))?;
+                subscriber.seq = seq;
                 if let Some(id) = self.seen.history.window.get(&seq).and_then(|event| account_of(host, &event.did))
-                    && let Some(known) = self.accounts.get_mut(&id)
+                    && let Some(model) = self.accounts.get_mut(&id)
                 {
-                    known.changed = true;
+                    model.changed = true;
                 }
             }
         }
@@ -188,15 +189,15 @@ impl Clients {
     }
 
     /// Checks that a deposed leader sends only events that its successor already had when it started.
-    fn read_deposed_taps(&mut self) -> Checked {
-        for mut tap in std::mem::take(&mut self.deposed_taps) {
-            match tap.subscription.take() {
+    fn check_old_session_events(&mut self) -> Checked {
+        for mut subscriber in std::mem::take(&mut self.old_session_subscribers) {
+            match subscriber.subscription.take() {
                 Some(Delivery::Frames(frames)) => {
-                    frames.into_iter().try_for_each(|frame| self.seen.check_late(frame, tap.seq))?;
-                    self.deposed_taps.push(tap);
+                    frames.into_iter().try_for_each(|frame| self.seen.check_late(frame, subscriber.seq))?;
+                    self.old_session_subscribers.push(subscriber);
                 }
                 Some(_) => {}
-                None => self.deposed_taps.push(tap),
+                None => self.old_session_subscribers.push(subscriber),
             }
         }
         Ok(())
@@ -238,12 +239,12 @@ impl Clients {
         let Some(host) = self.serving() else { return };
         let status = host.status();
         let has_expired = host.state(|state| state.events.oldest().is_some_and(|point| point.ordinal > 0));
-        for (met, what) in [
+        for (is_reached, what) in [
             (status.turns_refused > 0, "transaction rejected for lack of space"),
             (has_expired, "events expired"),
             (status.checkpoints > 0, "PDS checkpoint"),
         ] {
-            if met {
+            if is_reached {
                 trace.cover(what);
             }
         }
@@ -251,15 +252,15 @@ impl Clients {
 
     /// Accounts that are neither erased nor decommissioned, counting pending requests.
     fn live_accounts(&self) -> usize {
-        let flags = self.accounts.values().map(|known| known.ahead().standing);
+        let flags = self.accounts.values().map(|model| model.projected_state().standing);
         flags.filter(|flags| !flags.erased && !flags.decommissioned).count()
     }
 
     /// A random account, unless too many of its requests are pending.
-    pub fn pick(&mut self) -> Option<AccountId> {
+    pub fn pick_account(&mut self) -> Option<AccountId> {
         let index = self.random.below(self.accounts.len() as u64) as usize;
-        let (id, known) = self.accounts.iter().nth(index)?;
-        (known.asked.len() < PENDING_MAX).then_some(*id)
+        let (id, model) = self.accounts.iter().nth(index)?;
+        (model.asked.len() < PENDING_MAX).then_some(*id)
     }
 
     pub fn create(&mut self, trace: &mut Trace) {
@@ -294,14 +295,14 @@ impl Clients {
     }
 
     /// Generates a batch of writes to distinct keys.
-    fn draw_writes(&mut self, id: AccountId) -> Vec<(ModelWrite, RecordWrite)> {
-        let ahead = self.accounts[&id].ahead();
+    fn random_writes(&mut self, id: AccountId) -> Vec<(ModelWrite, RecordWrite)> {
+        let projected = self.accounts[&id].projected_state();
         let count = if self.random.below(3) == 0 { 1 + self.random.below(BATCH_MAX) } else { 1 };
         let mut wanted: BTreeMap<String, (ModelWrite, RecordWrite)> = BTreeMap::new();
         for _ in 0..count {
             let rkey = format!("key{}", self.random.below(self.swarm.keys));
             let path = format!("{COLLECTION}/{rkey}");
-            let current = ahead.records.get(&path).copied();
+            let current = projected.records.get(&path).copied();
             let action = match (self.random.below(10), current) {
                 (0, _) => Action::Create,
                 (1, _) => Action::Update,
@@ -325,9 +326,9 @@ impl Clients {
     }
 
     pub fn write(&mut self, trace: &mut Trace) -> Checked {
-        let Some((host, id)) = self.serving().zip(self.pick()) else { return Ok(()) };
+        let Some((host, id)) = self.serving().zip(self.pick_account()) else { return Ok(()) };
         let settled = self.accounts[&id].asked.is_empty();
-        let wanted = self.draw_writes(id);
+        let wanted = self.random_writes(id);
         let head = host.state(|state| state.accounts.get(&id).and_then(|row| row.head));
         let (swap_commit, wrong) = match self.random.below(15) {
             // The latest commit is known only while no request is pending.
@@ -354,20 +355,20 @@ impl Clients {
     }
 
     fn submit(&mut self, id: AccountId, request: PendingRequest, waiting: PendingResult) -> Checked {
-        let Some(known) = self.accounts.get_mut(&id) else { return Ok(()) };
-        known.asked.push_back((request, waiting));
-        known.changed = true;
-        known.apply_results()
+        let Some(model) = self.accounts.get_mut(&id) else { return Ok(()) };
+        model.asked.push_back((request, waiting));
+        model.changed = true;
+        model.apply_results()
     }
 
     pub fn change(&mut self, trace: &mut Trace) -> Checked {
-        let Some(id) = self.pick() else { return Ok(()) };
-        let change = self.draw_change(id);
+        let Some(id) = self.pick_account() else { return Ok(()) };
+        let change = self.random_status_change(id);
         self.submit_change(trace, id, change)
     }
 
-    fn draw_change(&mut self, id: AccountId) -> Change {
-        let flags = self.accounts[&id].ahead().standing;
+    fn random_status_change(&mut self, id: AccountId) -> Change {
+        let flags = self.accounts[&id].projected_state().standing;
         match self.random.below(24) {
             0 if self.live_accounts() > 1 => Change::Erase,
             1 if self.live_accounts() > 1 => Change::Decommission,
@@ -388,7 +389,7 @@ impl Clients {
     /// Requests a status change.
     pub fn submit_change(&mut self, trace: &mut Trace, id: AccountId, change: Change) -> Checked {
         let Some(host) = self.serving() else { return Ok(()) };
-        if change == Change::Lift && self.accounts[&id].ahead().standing.suspended {
+        if change == Change::Lift && self.accounts[&id].projected_state().standing.suspended {
             trace.cover("lock lifted");
         }
         if change == Change::Erase {
@@ -400,7 +401,7 @@ impl Clients {
     }
 
     fn password(&mut self, trace: &mut Trace) -> Checked {
-        let Some((host, id)) = self.serving().zip(self.pick()) else { return Ok(()) };
+        let Some((host, id)) = self.serving().zip(self.pick_account()) else { return Ok(()) };
         self.records += 1;
         let hash = format!("hash {}", self.records);
         let fact = Fact::Credentials(id, credentials::Change::Password(hash.clone()));
@@ -432,7 +433,7 @@ impl Clients {
             _ if !observer.is_connected() => {
                 observer.connect(&host, from_start, self.now)?;
                 let is_erased =
-                    |did: &Did| self.accounts.values().any(|known| known.did == *did && known.settled.standing.erased);
+                    |did: &Did| self.accounts.values().any(|model| model.did == *did && model.settled.standing.erased);
                 let mut unread =
                     self.seen.history.window.range(observer.follower.cursor().unwrap_or(u64::MAX)..).skip(1);
                 if unread.any(|(_, event)| matches!(event.kind, Kind::Commit(_)) && is_erased(&event.did)) {

@@ -1,4 +1,4 @@
-//! Keeps the old names of renamed public items, so that code written for an earlier release still compiles.
+//! Keeps the old names of the simulator's renamed public items, so that code for an earlier release still compiles.
 
 use highwater_pds::Account;
 
@@ -17,6 +17,11 @@ impl AccountState {
 
 #[doc(hidden)]
 impl AccountModel {
+    #[must_use]
+    pub fn ahead(&self) -> AccountState {
+        self.projected_state()
+    }
+
     pub fn remembered(&self) -> Self {
         self.for_backup()
     }

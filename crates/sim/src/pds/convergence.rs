@@ -18,7 +18,7 @@ const SETTLE_STEPS_MAX: usize = 200;
 /// Checkpoints allowed for a full WAL to regain space.
 const ATTEMPTS_MAX: usize = 10;
 
-/// What runs the server for the clients.
+/// Runs the server during these checks: either a standalone PDS or a simulated cluster.
 pub(crate) trait Driver {
     /// Lets the clients use the server at this instant.
     fn with_clients<R>(&mut self, act: impl FnOnce(&mut Clients, &mut Trace) -> R) -> R;
@@ -45,7 +45,7 @@ pub(crate) fn settle(driver: &mut impl Driver) -> Checked {
 pub(crate) fn converge(driver: &mut impl Driver) -> Checked {
     settle(driver)?;
     driver.with_clients(|clients, _| -> Checked {
-        let host = clients.read_everything()?;
+        let host = clients.catch_up_consumers()?;
         for (index, observer) in clients.observers.iter().enumerate() {
             if !observer.missed && !observer.is_partial() {
                 check_consumer(clients, &host, index, true)?;
@@ -55,9 +55,9 @@ pub(crate) fn converge(driver: &mut impl Driver) -> Checked {
     })?;
     driver.with_clients(activate_all)?;
     settle(driver)?;
-    write_everywhere(driver)?;
+    write_to_all_accounts(driver)?;
     driver.with_clients(|clients, trace| {
-        let host = clients.read_everything()?;
+        let host = clients.catch_up_consumers()?;
         for (index, observer) in clients.observers.iter().enumerate() {
             check_consumer(clients, &host, index, !observer.is_partial())?;
         }
@@ -77,7 +77,7 @@ fn activate_all(clients: &mut Clients, trace: &mut Trace) -> Checked {
 }
 
 /// Resyncs every active account and writes to every writable one.
-pub(super) fn write_everywhere(driver: &mut impl Driver) -> Checked {
+pub(super) fn write_to_all_accounts(driver: &mut impl Driver) -> Checked {
     resync_all(driver)?;
     driver.with_clients(|clients, _| {
         for id in clients.writable() {
@@ -89,7 +89,7 @@ pub(super) fn write_everywhere(driver: &mut impl Driver) -> Checked {
     settle(driver)
 }
 
-/// Takes checkpoints until a full WAL has space.
+/// Resyncs every active, writable account. If the WAL is full, it takes checkpoints and retries.
 fn resync_all(driver: &mut impl Driver) -> Checked {
     let mut left = driver.with_clients(|clients, _| {
         clients.resynced.clear();
@@ -116,11 +116,11 @@ impl Clients {
     }
 
     fn writable(&self) -> Vec<AccountId> {
-        self.accounts.iter().filter(|(_, known)| known.settled.standing.may_write()).map(|(id, _)| *id).collect()
+        self.accounts.iter().filter(|(_, model)| model.settled.standing.may_write()).map(|(id, _)| *id).collect()
     }
 
     /// Lets every consumer catch up, and returns the session that it read from.
-    pub(super) fn read_everything(&mut self) -> Checked<Host> {
+    pub(super) fn catch_up_consumers(&mut self) -> Checked<Host> {
         let Some(host) = self.serving() else { return violated(Invariant::Heals, "the PDS does not serve") };
         for observer in &mut self.observers {
             if !observer.is_connected() {
@@ -139,8 +139,8 @@ fn check_consumer(clients: &Clients, host: &Host, index: usize, includes_inactiv
         let Some(position) = row.position() else { continue };
         let active = position == Position::Active;
         // A restore does not announce decommissioned accounts, whatever the lost run sent.
-        let elsewhere = row.standing.decommissioned && clients.backups.is_restored();
-        if elsewhere || !active && !includes_inactive {
+        let is_unannounced = row.standing.decommissioned && clients.backups.is_restored();
+        if is_unannounced || !active && !includes_inactive {
             continue;
         }
         let seen = |what: String| format!("consumer {index}, {} at {position:?}: {what}", row.did);
@@ -154,17 +154,17 @@ fn check_consumer(clients: &Clients, host: &Host, index: usize, includes_inactiv
             continue;
         }
         hold(Invariant::FollowersConverge, held.is_synchronized(), || seen("it is not synchronized".into()))?;
-        let (theirs, ours) = (held.head(), row.head);
-        let same = theirs.map(|head| (head.rev, head.commit, head.data))
-            == ours.map(|head| (head.rev, head.commit, head.data));
-        hold(Invariant::FollowersConverge, same, || seen(format!("it holds {theirs:?} and the server {ours:?}")))?;
+        let (consumer_head, server_head) = (held.head(), row.head);
+        let same = consumer_head.map(|head| (head.rev, head.commit, head.data))
+            == server_head.map(|head| (head.rev, head.commit, head.data));
+        hold(Invariant::FollowersConverge, same, || seen(format!("it holds {consumer_head:?} and the server {server_head:?}")))?;
         let chained = clients.observers[index].chained_rev(&row.did);
-        hold(Invariant::FollowersConverge, !includes_inactive || chained == ours.map(|head| head.rev), || {
-            seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {ours:?}"))
+        hold(Invariant::FollowersConverge, !includes_inactive || chained == server_head.map(|head| head.rev), || {
+            seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {server_head:?}"))
         })?;
         let records = held.records().map(|records| {
             let records = records.iter().map(|(path, record)| (path, &record.cid));
-            records.eq(clients.accounts.get(&row.id).iter().flat_map(|known| &known.settled.records))
+            records.eq(clients.accounts.get(&row.id).iter().flat_map(|model| &model.settled.records))
         });
         hold(Invariant::FollowersConverge, records == Some(true), || seen("it holds other records".into()))?;
     }

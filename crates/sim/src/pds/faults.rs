@@ -1,4 +1,4 @@
-//! Starts, stops and crashes the standalone PDS of the scripted scenarios, and checks each start.
+//! Starts, stops and crashes the standalone PDS of the simulator's scripted scenarios, and checks each start.
 
 use super::clients::Clients;
 use super::convergence::Driver as _;
@@ -17,7 +17,7 @@ impl World {
 
     /// The process or its machine dies.
     pub(super) fn crash(&mut self, crash_kind: CrashKind) -> Checked {
-        self.with_clients(Clients::leave)?;
+        self.with_clients(Clients::disconnect)?;
         self.server.crash(crash_kind);
         Ok(())
     }
@@ -25,7 +25,7 @@ impl World {
     /// Shuts the process down cleanly.
     pub(super) fn stop(&mut self) -> Checked {
         self.server.stop();
-        self.with_clients(Clients::leave)
+        self.with_clients(Clients::disconnect)
     }
 
     /// Starts the server, which must succeed unless its disk stops meanwhile.

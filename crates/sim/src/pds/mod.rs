@@ -5,9 +5,9 @@
 //! restored server, and no sequence number or revision may ever be reused for different content.
 //!
 //! Modules:
-//! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's parameters
+//! - `clients`, `blobs`, [`observer`]: requests and firehose consumers; [`swarm`]: a run's random configuration
 //! - [`model`], [`seen`], [`startup`], `convergence`: the checks of accounts, the firehose, new sessions and the final state
-//! - `backups`: what a restore must return to; [`phases`]: the random run on one node
+//! - `backups`: what a restore must return to; [`phases`]: the entry point for a random run on one node
 //! - [`scenarios`]: short scenarios that crash at every disk operation in turn, on the embedded PDS of [`server`], [`world`]
 //!   and [`faults`]
 

@@ -1,4 +1,5 @@
-//! A model of each account, including the states possible while requests are unacknowledged.
+//! The simulator's model of each PDS account: its acknowledged state, and the states that are possible while requests
+//! are unacknowledged. The server's results and its stored account (the *row*) are checked against it.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_host::{Action, CommitError, Pending, Refused, WriteRefused, Written};
@@ -123,6 +124,8 @@ impl AccountState {
     }
 }
 
+/// The status flags after a change, or `None` if it must be rejected.
+///
 /// Source: atproto account specification; what an operator may do is decided in docs/pds/accounts.md.
 fn changed(before: StatusFlags, change: Change) -> Option<StatusFlags> {
     let mut after = before;
@@ -154,7 +157,7 @@ pub enum PendingResult {
     Write(Pending<Result<Written, WriteRefused>>),
     /// For a `Fact`, which here is a password change.
     Fact(Pending<Result<(), Refused>>),
-    /// It arrived before the result of an earlier request.
+    /// The result has arrived, ahead of that of an earlier request.
     Answered(RequestOutcome),
     /// The process ended before it arrived.
     Lost,
@@ -225,7 +228,7 @@ pub struct AccountModel {
 }
 
 impl AccountModel {
-    /// A new one.
+    /// A model with no pending requests.
     #[must_use]
     pub fn new(did: Did, settled: AccountState) -> Self {
         Self { did, settled, asked: VecDeque::new(), rev: None, changed: true }
@@ -233,7 +236,7 @@ impl AccountModel {
 
     /// The state if all pending requests succeed.
     #[must_use]
-    pub fn ahead(&self) -> AccountState {
+    pub fn projected_state(&self) -> AccountState {
         self.asked
             .iter()
             .fold(self.settled.clone(), |expected, (request, _)| expected.after(request).unwrap_or(expected))

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// A consumer.
 #[derive(Default)]
 pub struct Observer {
-    /// Its verified state.
+    /// The state machine that verifies events and tracks each account.
     pub follower: Follower,
     /// Each account's revision at a consumer that resynchronizes only on `#sync`, and whether its commits since then formed a
     /// chain. The follower also repairs a broken chain, which would hide a missing or stale `#sync`.
@@ -91,7 +91,7 @@ impl Source for Fetcher<'_> {
 }
 
 impl Observer {
-    /// A new one.
+    /// A disconnected consumer that has seen no events.
     #[must_use]
     pub fn new() -> Self {
         Self { follower: Follower::new(Options::default()), ..Self::default() }
@@ -169,7 +169,7 @@ impl Observer {
                 match self.subscription.as_mut().and_then(Subscription::take) {
                     Some(Delivery::Frames(frames)) => self.socket.extend(frames),
                     Some(Delivery::TooSlow) => {
-                        return violated(Invariant::FollowersFindNoFault, "a consumer is called too slow");
+                        return violated(Invariant::FollowersFindNoFault, "a consumer was disconnected as too slow");
                     }
                     Some(Delivery::Ended(_)) => {
                         self.disconnect();

@@ -1,4 +1,4 @@
-//! The random run of a single PDS, which is the one-node case of the cluster simulation.
+//! The entry point for simulating a single-node PDS under random faults. It runs the cluster simulation with one node.
 
 use crate::run::{Failure, Report};
 

@@ -1,8 +1,9 @@
-//! Short PDS scenarios that crash at each disk operation in turn, so that coverage does not depend on chance.
+//! Short scripted simulations of a PDS that crash at a chosen disk operation. Tests try the operations in turn, so that
+//! coverage does not depend on chance.
 
 use super::backups::Files;
 use super::clients::Clients;
-use super::convergence::{Driver as _, converge, settle, write_everywhere};
+use super::convergence::{Driver as _, converge, settle, write_to_all_accounts};
 use super::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
 use super::world::World;
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -153,13 +154,13 @@ pub fn restore(active: u64, crash_points: &[u64], crash_kind: CrashKind) -> Chec
     let mut world = World::with(fault_free(active as usize + 4, true), 9, false);
     world.start()?;
     accounts(&mut world, active)?;
-    world.with_clients(|clients, _| clients.read_everything())?;
+    world.with_clients(|clients, _| clients.catch_up_consumers())?;
     world.stop()?;
     let (volume, contents) = (world.server.copy(), world.clients.backup_contents());
     world.clients.keep_backup(Files::Volume(volume.clone()), contents);
     world.start()?;
     lost_run(&mut world)?;
-    world.with_clients(|clients, _| clients.read_everything())?;
+    world.with_clients(|clients, _| clients.catch_up_consumers())?;
     world.crash(CrashKind::Power)?;
     world.with_clients(|clients, trace| clients.begin_restore(0, trace));
     world.server.restore_backup(&volume).expect("a healthy disk");
@@ -202,7 +203,7 @@ fn lost_run(world: &mut World) -> Checked {
         world.with_clients(|clients, trace| clients.submit_change(trace, id, Change::Lift))?;
     }
     settle(world)?;
-    write_everywhere(world)
+    write_to_all_accounts(world)
 }
 
 #[doc(hidden)]

@@ -1,4 +1,5 @@
-//! Records every firehose event seen, and checks later deliveries against the record.
+//! Records every firehose event (*frame*) that the simulated PDS sends. Checks that replays repeat the events
+//! unchanged, and that no sequence number or revision is reused, even after a restore from a backup.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use bytes::Bytes;
@@ -40,7 +41,7 @@ pub struct SeenEvent {
 pub struct History {
     /// Events that must be replayed until they expire.
     pub window: BTreeMap<u64, SeenEvent>,
-    /// The newest `#account` of each account.
+    /// The status last announced for each account, in its newest `#account` event.
     pub told: BTreeMap<Did, Position>,
     /// Reactivated accounts whose next event must be a `#sync`.
     awaiting_sync: BTreeSet<Did>,

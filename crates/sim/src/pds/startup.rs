@@ -4,7 +4,7 @@
 //! A *marker* file tells the PDS that it was restored from a backup. It must then announce its accounts again, with
 //! sequence numbers above a *floor* that covers the *lost run*: the history that the restore discarded.
 
-use super::clients::{Clients, Tap};
+use super::clients::{Clients, Subscriber};
 use super::model::PendingRequest;
 use super::observer::repository;
 use super::seen::{Kind, Retention};
@@ -51,7 +51,7 @@ pub fn events_after(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     while let Some(delivery) = subscription.take() {
         match delivery {
             Delivery::Frames(frames) => all.extend(frames),
-            Delivery::TooSlow => return violated(Invariant::FollowersFindNoFault, "a replay is called too slow"),
+            Delivery::TooSlow => return violated(Invariant::FollowersFindNoFault, "a replay was disconnected as too slow"),
             Delivery::Ended(why) => return violated(Invariant::FramesStay, why),
         }
     }
@@ -92,9 +92,9 @@ pub(crate) fn has_unannounced_changes(host: &Host) -> bool {
 impl Clients {
     /// Moves the clients to a new session, and checks what it started with. Its writer must not have run yet.
     pub fn begin_session(&mut self, host: &Host, boot: &Boot, trace: &mut Trace) -> Checked {
-        self.leave(trace)?;
+        self.disconnect(trace)?;
         self.note(trace, format_args!("a session starts, and adds {} events", boot.frames));
-        let marked = std::mem::take(&mut self.restoring);
+        let is_restore = std::mem::take(&mut self.restoring);
         let newest_ever = self.seen.newest_ever();
         let frames = events_after(host, 0)?;
         let announced_before = self.seen.history.told.clone();
@@ -106,8 +106,8 @@ impl Clients {
         let retention = self.retention();
         let newest_in_backup = self.seen.history.window.keys().next_back().copied();
         let new = self.seen.replayed(frames, &|did| erased.contains(did), retention)?;
-        self.check_cursors(host, newest_in_backup, marked)?;
-        if marked {
+        self.check_cursors(host, newest_in_backup, is_restore)?;
+        if is_restore {
             if boot.restored.as_ref().is_some_and(|restored| restored.resumed) {
                 trace.cover("restore resumed");
             }
@@ -118,13 +118,13 @@ impl Clients {
         }
         self.check_rows(host)?;
         self.check_contents(host, trace)?;
-        self.subscribe_tap(host, marked)?;
+        self.subscribe_live(host, is_restore)?;
         self.host = Some(host.clone());
         Ok(())
     }
 
     pub(super) fn describe_end(&self, host: &Host) -> PreviousSession {
-        let mut requests = self.accounts.values().flat_map(|known| &known.asked);
+        let mut requests = self.accounts.values().flat_map(|model| &model.asked);
         let was_changing = requests.any(|(request, _)| matches!(request, PendingRequest::Change(_)));
         PreviousSession {
             state: StateSummary::of(host),
@@ -134,16 +134,16 @@ impl Clients {
     }
 
     /// Checks that the session continues the sequence numbers, and follows it from there.
-    fn subscribe_tap(&mut self, host: &Host, marked: bool) -> Checked {
+    fn subscribe_live(&mut self, host: &Host, is_restore: bool) -> Checked {
         let (seq, count) = host.state(|state| (state.sequence.ceiling(), state.events.count));
         let before = self.skipped_numbers.replace(seq - count);
-        hold(Invariant::SequenceHasNoGap, marked || before.unwrap_or(0) == seq - count, || {
+        hold(Invariant::SequenceHasNoGap, is_restore || before.unwrap_or(0) == seq - count, || {
             format!("{count} events have reached {seq}, and restores have skipped {before:?}")
         })?;
-        for tap in &mut self.deposed_taps {
-            tap.seq = seq;
+        for subscriber in &mut self.old_session_subscribers {
+            subscriber.seq = seq;
         }
-        self.tap = host.subscribe(None).ok().map(|subscription| Tap { subscription, seq });
+        self.subscriber = host.subscribe(None).ok().map(|subscription| Subscriber { subscription, seq });
         Ok(())
     }
 
@@ -156,9 +156,9 @@ impl Clients {
     fn resolve(&mut self, host: &Host, trace: &mut Trace) -> Checked {
         let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
         for row in &rows {
-            if let Some(known) = self.accounts.get_mut(&row.id) {
-                let pending = known.asked.len();
-                let survived = known.resolve(row)?;
+            if let Some(model) = self.accounts.get_mut(&row.id) {
+                let pending = model.asked.len();
+                let survived = model.resolve(row)?;
                 if survived > 0 {
                     trace.cover("unacknowledged transaction committed");
                 } else if pending > 0 {
@@ -179,9 +179,9 @@ impl Clients {
     }
 
     /// Checks that no issued cursor is in the future, and that a lost run's cursor gets `OutdatedCursor`.
-    fn check_cursors(&mut self, host: &Host, newest_in_backup: Option<u64>, marked: bool) -> Checked {
+    fn check_cursors(&mut self, host: &Host, newest_in_backup: Option<u64>, is_restore: bool) -> Checked {
         let numbers = self.seen.numbers();
-        let Some(newest) = numbers.iter().rev().find(|seq| !marked || !self.seen.history.window.contains_key(seq))
+        let Some(newest) = numbers.iter().rev().find(|seq| !is_restore || !self.seen.history.window.contains_key(seq))
         else {
             return Ok(());
         };
@@ -193,7 +193,7 @@ impl Clients {
             let frames = events_after(host, cursor)?;
             let outdated = frames.first().map(|frame| Frame::decode(frame.clone()));
             let outdated = matches!(outdated, Some(Ok(Frame::Outdated(_))));
-            let lost = marked && cursor <= floor && held.is_none_or(|held| cursor > held);
+            let lost = is_restore && cursor <= floor && held.is_none_or(|held| cursor > held);
             hold(Invariant::CursorsAreKnown, outdated || !lost, || {
                 format!("cursor {cursor} of a lost run gets no OutdatedCursor; the backup ends at {held:?}")
             })?;
@@ -264,15 +264,15 @@ impl Clients {
         let sent = new.len().saturating_sub(boot.frames as usize);
         for (index, seq) in new.iter().enumerate() {
             let Some(event) = self.seen.history.window.get(seq) else { continue };
-            let by_start = index >= sent;
+            let is_sent_by_start = index >= sent;
             if let Kind::Account(position) = event.kind {
                 let before = announced.insert(event.did.clone(), position);
-                hold(Invariant::StartTellsOnlyNews, !by_start || before != Some(position), || {
+                hold(Invariant::StartTellsOnlyNews, !is_sent_by_start || before != Some(position), || {
                     format!("{} is announced again as {position}", event.did)
                 })?;
             }
             let commit = matches!(event.kind, Kind::Commit(_));
-            hold(Invariant::StartTellsOnlyNews, !(by_start && commit), || {
+            hold(Invariant::StartTellsOnlyNews, !(is_sent_by_start && commit), || {
                 format!("a start committed for {}", event.did)
             })?;
         }
@@ -283,19 +283,19 @@ impl Clients {
     pub(super) fn check_contents(&self, host: &Host, trace: &mut Trace) -> Checked {
         self.check_blobs(host, trace)?;
         let now = self.now;
-        for (id, known) in &self.accounts {
+        for (id, model) in &self.accounts {
             let Some(archive) = repository(host, *id)? else { continue };
             let key = host.state(|state| state.accounts.get(id).map(|row| row.key.public.clone()));
             let key = key.and_then(|key| PublicKey::parse(&key).ok());
             let mut reader = Follower::new(Options::default());
-            let did = known.did.clone();
+            let did = model.did.clone();
             reader.step(now, Input::Key { did: did.clone(), key });
             let found = reader.step(now, Input::Repo { did: did.clone(), archive: Some(archive) });
             let bad = found.iter().find(|output| matches!(output, Output::Violation { .. }));
             hold(Invariant::BlocksAreThere, bad.is_none(), || format!("{bad:?}"))?;
             let records = reader.account(&did).and_then(|account| account.records());
             let same = records.is_some_and(|records| {
-                records.iter().map(|(path, record)| (path, &record.cid)).eq(known.settled.records.iter())
+                records.iter().map(|(path, record)| (path, &record.cid)).eq(model.settled.records.iter())
             });
             hold(Invariant::BlocksAreThere, same, || format!("the repository of {did} does not have its records"))?;
         }
@@ -305,22 +305,22 @@ impl Clients {
     /// Checks the rows of accounts that have no pending request.
     pub(super) fn check_rows(&mut self, host: &Host) -> Checked {
         let changed: Vec<AccountId> =
-            self.accounts.iter().filter(|(_, known)| known.changed).map(|(id, _)| *id).collect();
+            self.accounts.iter().filter(|(_, model)| model.changed).map(|(id, _)| *id).collect();
         for id in changed {
             let Some(row) = host.state(|state| state.accounts.get(&id).cloned()) else {
                 return violated(Invariant::AccountsStay, format!("account {} is gone", id.0));
             };
-            let Some(known) = self.accounts.get_mut(&id) else { continue };
+            let Some(model) = self.accounts.get_mut(&id) else { continue };
             if let Some(head) = row.head {
                 self.seen.rev(&row.did, head.rev, head.commit)?;
-                known.rev = Some(head.rev);
+                model.rev = Some(head.rev);
             }
-            known.changed = false;
-            if !known.asked.is_empty() {
+            model.changed = false;
+            if !model.asked.is_empty() {
                 continue;
             }
-            if let Err(why) = known.settled.check_row(&row) {
-                let invariant = match row.standing == known.settled.standing {
+            if let Err(why) = model.settled.check_row(&row) {
+                let invariant = match row.standing == model.settled.standing {
                     true => Invariant::AccountsStay,
                     false => Invariant::PositionIsTheRow,
                 };

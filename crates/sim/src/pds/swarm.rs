@@ -1,4 +1,5 @@
-//! The parameters of a PDS simulation. They derive from the seed (swarm testing), so that runs differ in kind.
+//! The random configuration of a PDS simulation: its sizes, limits and enabled faults. Each seed selects its own, a
+//! technique known as *swarm testing*.
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -27,14 +28,14 @@ pub enum FaultKind {
     OldFiles,
 }
 
-/// The parameters of a run.
+/// The random configuration of a run.
 #[derive(Debug, Clone)]
 pub struct Swarm {
-    /// Steps of the safety phase.
+    /// The number of steps to run while faults are injected.
     pub steps: u64,
     /// The maximum number of accounts.
     pub accounts_max: usize,
-    /// Consumers.
+    /// The number of firehose consumers.
     pub observers: usize,
     /// Record keys per account.
     pub keys: u64,

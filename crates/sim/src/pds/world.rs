@@ -1,4 +1,5 @@
-//! A standalone PDS (no cluster node) with the simulated clients, for scripted scenarios.
+//! Connects the simulated clients to a standalone PDS (one without a cluster node), for the simulator's scripted
+//! scenarios.
 
 use super::clients::Clients;
 use super::convergence::Driver;

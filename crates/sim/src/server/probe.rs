@@ -1,5 +1,5 @@
-//! Direct reads of the simulated server, with which the oracle checks its contents. They bypass the network and return
-//! at once.
+//! Direct reads (*probes*) of the simulated server, with which the oracle (the model of the expected state) checks its
+//! contents. They bypass the network and return at once.
 
 use super::Server;
 use bytes::Bytes;

@@ -54,36 +54,36 @@ fn random(run: Run, seeds: u64, expected: &[&str]) {
 /// Runs `seeds` seeds, and then more until every expected coverage event has occurred.
 pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
+    let run_checked = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
     if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
-        return println!("{:#?}", clean(seed, true));
+        return println!("{:#?}", run_checked(seed, true));
     }
-    let (first, mut met) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
+    let (first, mut coverage) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
     let seeds = number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(seeds);
     let mut reports = Vec::new();
     for seed in first..first + seeds.max(COVERING_SEEDS_MAX) {
         print!("{seed} ");
-        let report = clean(seed, false);
+        let report = run_checked(seed, false);
         for (what, times) in &report.met {
-            *met.entry(*what).or_default() += times;
+            *coverage.entry(*what).or_default() += times;
         }
         reports.push(report);
-        if reports.len() as u64 >= seeds && expected.iter().all(|what| met.contains_key(what)) {
+        if reports.len() as u64 >= seeds && expected.iter().all(|what| coverage.contains_key(what)) {
             break;
         }
     }
-    println!("{met:?}");
-    expected.iter().for_each(|what| assert!(met.contains_key(what), "never happened: {what}"));
-    assert_eq!(reports[0], clean(first, false), "one seed gives one run");
+    println!("{coverage:?}");
+    expected.iter().for_each(|what| assert!(coverage.contains_key(what), "never happened: {what}"));
+    assert_eq!(reports[0], run_checked(first, false), "one seed gives one run");
 }
 
-/// Enables `bug`, and checks that some seed violates an invariant in `by` and passes without the bug. The search begins
-/// at `first`, a seed that is known to find the bug, to keep the test short.
-pub fn assert_detected(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
+/// Enables `bug`, and checks that some seed violates an invariant in `detected_by` and passes without the bug. The
+/// search begins at `first`, a seed that is known to find the bug, to keep the test short.
+pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]) {
     plant(Some(bug));
     // A bug can also break other invariants, which does not show that these work.
     let mut failures = (first..first + SEARCH_SEEDS_MAX).filter_map(|seed| run(seed, false).err());
-    let failure = failures.find(|failure| by.contains(&failure.violation.invariant));
+    let failure = failures.find(|failure| detected_by.contains(&failure.violation.invariant));
     plant(None);
     let failure = failure.unwrap_or_else(|| panic!("{bug:?} was not found"));
     println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);

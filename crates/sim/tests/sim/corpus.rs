@@ -1,4 +1,5 @@
-//! Replays a fixed set of seeds: those that once violated an invariant, and others that cover many kinds of run.
+//! Replays a fixed set of simulator seeds: those that once violated an invariant, and others that cover many kinds of
+//! run.
 
 use crate::worlds::WORLDS;
 

@@ -1,4 +1,4 @@
-//! Crashes the PDS at the disk operations of short scenarios.
+//! Crashes a simulated PDS at the disk operations of short scripted scenarios, and checks that it recovers.
 //!
 //! The *lost run* is what the server did after the backup was taken, which a restore discards.
 
@@ -22,11 +22,11 @@ fn stride(crash_kind: CrashKind) -> usize {
 #[test]
 fn pds_survives_a_crash_at_any_operation() {
     for crash_kind in CRASH_KINDS {
-        let operations = mixed_workload(None, crash_kind).unwrap_or_else(|broken| panic!("{broken}"));
+        let operations = mixed_workload(None, crash_kind).unwrap_or_else(|violation| panic!("{violation}"));
         assert!(operations > 80, "{operations} operations");
         for last in points(1..=operations, stride(crash_kind)) {
             mixed_workload(Some(last), crash_kind)
-                .unwrap_or_else(|broken| panic!("{crash_kind:?} at operation {last}: {broken}"));
+                .unwrap_or_else(|violation| panic!("{crash_kind:?} at operation {last}: {violation}"));
         }
     }
 }
@@ -37,9 +37,9 @@ const COMPACTION_OPERATIONS_MAX: u64 = 24;
 /// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
 fn compaction_survives_a_crash_at_any_operation() {
-    let operations = compaction(None, CrashKind::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    let operations = compaction(None, CrashKind::Power).unwrap_or_else(|violation| panic!("{violation}"));
     for last in points(operations - COMPACTION_OPERATIONS_MAX..=operations + 2, 4) {
-        compaction(Some(last), CrashKind::Power).unwrap_or_else(|broken| panic!("at operation {last}: {broken}"));
+        compaction(Some(last), CrashKind::Power).unwrap_or_else(|violation| panic!("at operation {last}: {violation}"));
     }
 }
 
@@ -49,11 +49,11 @@ fn compaction_survives_a_crash_at_any_operation() {
 #[test]
 fn restore_survives_a_crash_at_any_operation() {
     for crash_kind in CRASH_KINDS {
-        let operations = restore(3, &[], crash_kind).unwrap_or_else(|broken| panic!("{broken}"));
+        let operations = restore(3, &[], crash_kind).unwrap_or_else(|violation| panic!("{violation}"));
         assert!(operations > 20, "{operations} operations");
         for last in points(1..=operations, stride(crash_kind)) {
             restore(3, &[last], crash_kind)
-                .unwrap_or_else(|broken| panic!("{crash_kind:?} at operation {last}: {broken}"));
+                .unwrap_or_else(|violation| panic!("{crash_kind:?} at operation {last}: {violation}"));
         }
     }
 }
@@ -64,13 +64,13 @@ const STRIDE: usize = 9;
 /// Crashes a restore, and then also crashes the startup that resumes it.
 #[test]
 fn resumed_restore_survives_a_second_crash() {
-    let operations = restore(1, &[], CrashKind::Power).unwrap_or_else(|broken| panic!("{broken}"));
+    let operations = restore(1, &[], CrashKind::Power).unwrap_or_else(|violation| panic!("{violation}"));
     let mut pairs = 0;
     for first in points(1..=operations, STRIDE) {
-        let left = restore(1, &[first], CrashKind::Power).unwrap_or_else(|broken| panic!("died at {first}: {broken}"));
+        let left = restore(1, &[first], CrashKind::Power).unwrap_or_else(|violation| panic!("died at {first}: {violation}"));
         for second in points(1 + first % 7..=left, STRIDE) {
             let ended = restore(1, &[first, second], CrashKind::Power);
-            ended.unwrap_or_else(|broken| panic!("died at {first}, then at {second}: {broken}"));
+            ended.unwrap_or_else(|violation| panic!("died at {first}, then at {second}: {violation}"));
             pairs += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! Tests that the same seed always produces the same trace.
+//! Tests that the simulator always produces the same trace for the same seed.
 
 use crate::worlds::WORLDS;
 use std::collections::BTreeSet;
@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 fn the_same_seed_twice_gives_the_same_trace() {
     for world in WORLDS {
         let mut hashes = BTreeSet::new();
-        for seed in 0..world.repeated {
+        for seed in 0..world.determinism_seeds {
             let (first, second) = (world.run_checked(seed, false), world.run_checked(seed, false));
             assert_eq!(first, second, "seed {seed} of {}", world.name);
             hashes.insert(first.hash);
         }
-        assert_eq!(hashes.len() as u64, world.repeated, "two seeds of {} gave one run", world.name);
+        assert_eq!(hashes.len() as u64, world.determinism_seeds, "two seeds of {} gave one run", world.name);
     }
 }

@@ -22,7 +22,7 @@ fn random_runs_keep_the_invariants() {
         coverage.extend(OUTBOX.run_checked(seed, false).met.into_keys());
     }
     assert_eq!(coverage, BTreeSet::from_iter(OUTBOX.coverage_events.iter().copied()));
-    for seed in 0..OUTBOX.repeated {
+    for seed in 0..OUTBOX.determinism_seeds {
         assert_eq!(OUTBOX.run_checked(seed, false), OUTBOX.run_checked(seed, false));
     }
 }
@@ -49,8 +49,8 @@ fn giving_up_on_a_rejected_row_is_found() {
 
 #[test]
 fn trusting_reused_row_ids_is_found() {
-    let by = [Invariant::JobsArrive, Invariant::JobsAreReplicated, Invariant::PrunedIsStored];
-    assert_detected(&OUTBOX, Bug::RelayTrustsRowIds, 100, &by);
+    let detected_by = [Invariant::JobsArrive, Invariant::JobsAreReplicated, Invariant::PrunedIsStored];
+    assert_detected(&OUTBOX, Bug::RelayTrustsRowIds, 100, &detected_by);
 }
 
 #[test]

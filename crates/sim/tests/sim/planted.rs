@@ -1,33 +1,33 @@
 //! Tests the simulator itself with *planted* bugs, which a test switches on in the production code. Each must be found
 //! within its budget of seeds, and the same seed must pass without it.
 
-use crate::worlds::{ACCOUNTS, STREAMS, World};
+use crate::worlds::{PDS, STREAMS, World};
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant;
 
-pub fn assert_detected(world: &World, bug: Bug, seeds_max: u64, by: &[Invariant]) {
-    assert_detected_from(world, bug, 1, seeds_max, by);
+pub fn assert_detected(world: &World, bug: Bug, seeds_max: u64, detected_by: &[Invariant]) {
+    assert_detected_from(world, bug, 1, seeds_max, detected_by);
 }
 
 /// Plants a bug and runs seeds from `first`. A seed within the budget must violate one of these invariants, and must pass
 /// without the bug.
-fn assert_detected_from(world: &World, bug: Bug, first: u64, seeds_max: u64, by: &[Invariant]) {
+fn assert_detected_from(world: &World, bug: Bug, first: u64, seeds_max: u64, detected_by: &[Invariant]) {
     plant(Some(bug));
     let failure = (first..first + seeds_max).find_map(|seed| (world.run)(seed, false).err());
     plant(None);
     let Some(failure) = failure else { panic!("{bug:?} was not found in {seeds_max} seeds") };
     println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
-    assert!(by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
+    assert!(detected_by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
     world.run_checked(failure.seed, false);
 }
 
 /// A test for each fault: its world, the fault, the budget in seeds, and the invariants that detect it.
 /// `from` starts the search at a seed that is known to find it, to keep the test short.
 macro_rules! planted {
-    ($($(#[$why:meta])* $name:ident: $world:ident, $bug:ident, $seeds_max:literal $(from $first:literal)?, [$($by:ident),*];)*) => {
+    ($($(#[$why:meta])* $name:ident: $world:ident, $bug:ident, $seeds_max:literal $(from $first:literal)?, [$($detected_by:ident),*];)*) => {
         $($(#[$why])* #[test]
         fn $name() {
-            assert_detected_from(&$world, Bug::$bug, 1u64$(.max($first))?, $seeds_max, &[$(Invariant::$by),*]);
+            assert_detected_from(&$world, Bug::$bug, 1u64$(.max($first))?, $seeds_max, &[$(Invariant::$detected_by),*]);
         })*
     };
 }
@@ -48,17 +48,17 @@ planted! {
     incarnation_ids_that_outlive_a_restore_are_found: STREAMS, KeepTokens, 60, [RestoreIsTold];
     /// The engine rejects such an in-flight batch record, so sending stops and the backlog never drains.
     a_dropped_part_is_found: STREAMS, DropPart, 60, [StreamIsLogPrefix, Heals];
-    responding_before_dependencies_are_durable_is_found: ACCOUNTS, AnswerEarly, 100, [AnswersAreDurable];
-    a_floor_that_a_restore_does_not_raise_is_found: ACCOUNTS, KeepFloor, 60 from 4, [NumbersOnce, RestoreTellsOnce, CursorsAreKnown];
-    an_ignored_high_water_mark_is_found: ACCOUNTS, ForgetWitness, 200 from 8, [NumbersOnce, RestoreTellsOnce, CursorsAreKnown];
-    raising_the_floor_after_the_frames_is_found: ACCOUNTS, RaiseFloorLate, 60 from 7, [NumbersOnce, RestoreTellsOnce];
-    removing_the_marker_before_notifying_relays_is_found: ACCOUNTS, RemoveMarkerEarly, 200 from 18, [RestoreTellsOnce];
+    responding_before_dependencies_are_durable_is_found: PDS, AnswerEarly, 100, [AnswersAreDurable];
+    a_floor_that_a_restore_does_not_raise_is_found: PDS, KeepFloor, 60 from 4, [NumbersOnce, RestoreTellsOnce, CursorsAreKnown];
+    an_ignored_high_water_mark_is_found: PDS, ForgetWitness, 200 from 8, [NumbersOnce, RestoreTellsOnce, CursorsAreKnown];
+    raising_the_floor_after_the_frames_is_found: PDS, RaiseFloorLate, 60 from 7, [NumbersOnce, RestoreTellsOnce];
+    removing_the_marker_before_notifying_relays_is_found: PDS, RemoveMarkerEarly, 200 from 18, [RestoreTellsOnce];
     /// The state machine rejects the record, and the partition stops.
-    a_fresh_commit_with_the_revision_before_it_is_found: ACCOUNTS, RepeatRevision, 100 from 2, [RestoreTellsOnce, FollowersConverge, RestartAgrees];
-    a_replay_of_cached_frames_only_is_found: ACCOUNTS, CutReplay, 60, [FramesStay, FollowersFindNoFault];
-    a_frame_that_is_sent_twice_where_a_replay_ends_is_found: ACCOUNTS, RepeatAtCutover, 60, [FollowersFindNoFault];
-    a_lift_without_a_sync_event_is_found: ACCOUNTS, LiftWithoutSync, 100 from 2, [LiftTellsHead];
-    positions_that_are_sent_and_do_not_count_as_announced_are_found: ACCOUNTS, ForgetAnnounced, 60, [PositionIsTheRow, StartTellsOnlyNews];
-    a_restore_without_fresh_commits_is_found: ACCOUNTS, SkipFreshCommits, 100 from 11, [RestoreTellsOnce];
-    a_ceiling_that_is_the_newest_frame_is_found: ACCOUNTS, ForgetCeiling, 300 from 4, [CursorsAreKnown];
+    a_fresh_commit_with_the_revision_before_it_is_found: PDS, RepeatRevision, 100 from 2, [RestoreTellsOnce, FollowersConverge, RestartAgrees];
+    a_replay_of_cached_frames_only_is_found: PDS, CutReplay, 60, [FramesStay, FollowersFindNoFault];
+    a_frame_that_is_sent_twice_where_a_replay_ends_is_found: PDS, RepeatAtCutover, 60, [FollowersFindNoFault];
+    a_lift_without_a_sync_event_is_found: PDS, LiftWithoutSync, 100 from 2, [LiftTellsHead];
+    positions_that_are_sent_and_do_not_count_as_announced_are_found: PDS, ForgetAnnounced, 60, [PositionIsTheRow, StartTellsOnlyNews];
+    a_restore_without_fresh_commits_is_found: PDS, SkipFreshCommits, 100 from 11, [RestoreTellsOnce];
+    a_ceiling_that_is_the_newest_frame_is_found: PDS, ForgetCeiling, 300 from 4, [CursorsAreKnown];
 }

@@ -1,4 +1,4 @@
-//! Runs random seeds until a shared time budget is spent.
+//! Runs the simulator on random seeds until a shared time budget is spent.
 //!
 //! `HIGHWATER_SIM_SECONDS` sets the budget, of which a third goes to the PDS simulation, and `HIGHWATER_SIM_FIRST` the
 //! first seed. `HIGHWATER_SIM_SEED` replays one seed and prints its trace; `HIGHWATER_SIM_PDS_SEED` does so for the
@@ -75,7 +75,7 @@ fn random_runs_violate_no_invariant() {
     while started.elapsed() < budget {
         // Pick the world that has used the least of its time share.
         let [streams, accounts] = &mut runs;
-        let streams_next = streams.spent / streams.world.share <= accounts.spent / accounts.world.share;
+        let streams_next = streams.spent / streams.world.time_share <= accounts.spent / accounts.world.time_share;
         if streams_next { streams.next(first) } else { accounts.next(first) }
     }
     for runs in &mut runs {

@@ -1,4 +1,4 @@
-//! Tests a model of the AT Protocol relay against the real firehose output of a restored PDS, in virtual time.
+//! Tests a model of the AT Protocol relay against the firehose of a simulated PDS that was restored from a backup.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -110,7 +110,7 @@ fn restored(accounts: usize, limit: u64) -> (Harness, Vec<(AccountId, Did)>, u64
     let boot = server.start().expect("it starts");
     assert_eq!(boot.frames, 2 * accounts as u64);
     let now = Millis(server.clocks.true_ms());
-    let wire = Harness {
+    let harness = Harness {
         server,
         relay: Relay::resuming(now, limit, cursor),
         socket: None,
@@ -120,7 +120,7 @@ fn restored(accounts: usize, limit: u64) -> (Harness, Vec<(AccountId, Did)>, u64
         too_slow: 0,
         statuses: Vec::new(),
     };
-    (wire, dids, cursor)
+    (harness, dids, cursor)
 }
 
 impl Harness {
@@ -226,41 +226,41 @@ impl Harness {
 }
 
 /// Runs the relay until it has caught up, while accounts keep writing. Returns the minutes that took.
-fn read(wire: &mut Harness, dids: &[(AccountId, Did)]) -> u64 {
+fn read(harness: &mut Harness, dids: &[(AccountId, Did)]) -> u64 {
     let frames: Vec<u64> = {
-        let mut all = wire.server.host().expect("it runs").subscribe(Some(0)).expect("subscribed");
+        let mut all = harness.server.host().expect("it runs").subscribe(Some(0)).expect("subscribed");
         let mut seqs = Vec::new();
         while let Some(Delivery::Frames(frames)) = all.take() {
             seqs.extend(frames.into_iter().filter_map(|frame| Frame::decode(frame).ok()?.sequence()));
         }
-        let floor = wire.server.host().expect("it runs").state(|state| state.sequence.floor);
+        let floor = harness.server.host().expect("it runs").state(|state| state.sequence.floor);
         seqs.into_iter().filter(|seq| *seq > floor).collect()
     };
     assert_eq!(frames.len(), 2 * dids.len());
     let last = frames[frames.len() - 1];
     for minute in 1..=300 {
-        wire.run(MINUTE_MS);
-        write(&mut wire.server, dids[minute as usize].0, &format!("minute {minute}"));
-        if wire.relay.host().1 >= last {
-            let missing: Vec<_> = frames.iter().filter(|seq| !wire.processed.contains(seq)).collect();
+        harness.run(MINUTE_MS);
+        write(&mut harness.server, dids[minute as usize].0, &format!("minute {minute}"));
+        if harness.relay.host().1 >= last {
+            let missing: Vec<_> = frames.iter().filter(|seq| !harness.processed.contains(seq)).collect();
             assert!(missing.is_empty(), "{} frames of the restore were passed over", missing.len());
-            assert_eq!((wire.too_slow, wire.statuses.len()), (0, 0), "it stays active, and is never too slow");
+            assert_eq!((harness.too_slow, harness.statuses.len()), (0, 0), "it stays active, and is never too slow");
             return minute;
         }
     }
-    panic!("it is at {:?} of {last} after five hours, having dialed {} times", wire.relay.host(), wire.dials.len());
+    panic!("it is at {:?} of {last} after five hours, having dialed {} times", harness.relay.host(), harness.dials.len());
 }
 
 /// The relay's limits per host are those in docs/pds/monitoring.md.
 #[test]
 fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
-    let (mut wire, dids, cursor) = restored(1_000, 1_000);
-    let minutes = read(&mut wire, &dids);
+    let (mut harness, dids, cursor) = restored(1_000, 1_000);
+    let minutes = read(&mut harness, &dids);
     assert!(minutes <= 2, "{minutes} minutes");
-    assert_eq!((wire.dials.as_slice(), wire.outdated), ([Some(cursor)].as_slice(), 1));
+    assert_eq!((harness.dials.as_slice(), harness.outdated), ([Some(cursor)].as_slice(), 1));
     for (id, did) in dids.iter().skip(400) {
-        let head = wire.server.host().expect("it runs").head(*id).expect("served");
-        let held = wire.relay.account(did).expect("it was announced");
+        let head = harness.server.host().expect("it runs").head(*id).expect("served");
+        let held = harness.relay.account(did).expect("it was announced");
         assert_eq!((held.rev, held.throttled), (Some(head.rev), false), "{did}");
     }
 }
@@ -269,8 +269,8 @@ fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
 /// until the next hour begins.
 #[test]
 fn relay_reads_a_large_restore_across_reconnects() {
-    let (mut wire, dids, _) = restored(3_000, 100);
-    let minutes = read(&mut wire, &dids);
+    let (mut harness, dids, _) = restored(3_000, 100);
+    let minutes = read(&mut harness, &dids);
     assert!((60..300).contains(&minutes), "{minutes} minutes");
-    assert!(wire.dials.len() > 1 && wire.dials.is_sorted(), "each dial begins where the one before got to");
+    assert!(harness.dials.len() > 1 && harness.dials.is_sorted(), "each dial begins where the one before got to");
 }

@@ -16,9 +16,9 @@ pub struct World {
     /// The coverage events: situations that its runs should reach.
     pub coverage_events: &'static [&'static str],
     /// Its share of the time budget for random runs, in thirds.
-    pub share: u32,
-    /// Seeds that are run twice.
-    pub repeated: u64,
+    pub time_share: u32,
+    /// How many seeds are run twice to check determinism.
+    pub determinism_seeds: u64,
     /// Seeds that once violated an invariant or that cover many kinds of run: one per line, with the reason to keep it.
     corpus: &'static str,
 }
@@ -29,19 +29,19 @@ pub const STREAMS: World = World {
     run,
     seed_variable: "HIGHWATER_SIM_SEED",
     coverage_events: &highwater_sim::COVERAGE_EVENTS,
-    share: 2,
-    repeated: 12,
+    time_share: 2,
+    determinism_seeds: 12,
     corpus: include_str!("../../corpus/seeds.txt"),
 };
 
 /// A PDS on a single node, with its firehose consumers.
-pub const ACCOUNTS: World = World {
+pub const PDS: World = World {
     name: "accounts",
     run: pds::run,
     seed_variable: "HIGHWATER_SIM_PDS_SEED",
     coverage_events: &pds::COVERAGE_EVENTS,
-    share: 1,
-    repeated: 3,
+    time_share: 1,
+    determinism_seeds: 3,
     corpus: include_str!("../../corpus/pds.txt"),
 };
 
@@ -51,13 +51,13 @@ pub const OUTBOX: World = World {
     run: outbox::run,
     seed_variable: "HIGHWATER_SIM_OUTBOX_SEED",
     coverage_events: &outbox::COVERAGE_EVENTS,
-    share: 0,
-    repeated: 4,
+    time_share: 0,
+    determinism_seeds: 4,
     corpus: "",
 };
 
 /// The simulations that share the time budget for random runs.
-pub const WORLDS: [&World; 2] = [&STREAMS, &ACCOUNTS];
+pub const WORLDS: [&World; 2] = [&STREAMS, &PDS];
 
 impl World {
     /// Runs a seed, which must violate no invariant.

@@ -118,7 +118,7 @@ fn error() -> Parts {
 /// Encodes a message with some parts replaced.
 fn with(mut parts: Parts, others: &[(&'static str, &[u8])]) -> Bytes {
     for (name, bytes) in others {
-        let part = parts.iter_mut().find(|(other, _)| other == name).expect("a part of this name");
+        let part = parts.iter_mut().find(|(other, _)| other == name).expect("the message should have a part with this name");
         part.1 = bytes.to_vec();
     }
     parts.into_iter().flat_map(|(_, bytes)| bytes).collect()
@@ -130,7 +130,7 @@ fn decode(parts: Parts) -> Frame {
 
 #[test]
 fn commit_decodes() {
-    let Frame::Commit(frame) = decode(commit()) else { panic!("another kind") };
+    let Frame::Commit(frame) = decode(commit()) else { panic!("expected a commit frame") };
     let cid = |digest: u8| highwater_repo::Cid::from_bytes(&link(digest)[5..]).expect("a CID");
     assert_eq!((frame.sequence, frame.did.as_str()), (256, "did:web:bot.example"));
     assert_eq!(
@@ -149,28 +149,28 @@ fn commit_decodes() {
         ]
     );
     let first = with(commit(), &[("keys", b"\xab"), ("since", b"\x65since\xf6"), ("prevData", b"")]);
-    let Ok(Frame::Commit(frame)) = Frame::decode(first) else { panic!("another kind") };
+    let Ok(Frame::Commit(frame)) = Frame::decode(first) else { panic!("expected a commit frame") };
     assert_eq!((frame.since, frame.previous_data), (None, None));
 }
 
 #[test]
 fn other_messages_decode() {
-    let Frame::Sync(frame) = decode(sync()) else { panic!("another kind") };
+    let Frame::Sync(frame) = decode(sync()) else { panic!("expected a sync frame") };
     assert_eq!((frame.sequence, frame.blocks.as_ref()), (1_000_000_000_001, b"abc".as_slice()));
-    let Frame::Identity(frame) = decode(identity()) else { panic!("another kind") };
+    let Frame::Identity(frame) = decode(identity()) else { panic!("expected an identity frame") };
     assert_eq!((frame.sequence, frame.handle.map(|handle| handle.to_string())), (1, Some("wren.pds.exampl".into())));
-    let Frame::Account(frame) = decode(account()) else { panic!("another kind") };
+    let Frame::Account(frame) = decode(account()) else { panic!("expected an account frame") };
     assert_eq!((frame.sequence, frame.position), (24, Position::inactive(Status::Suspended)));
     let active = with(account(), &[("keys", b"\xa4"), ("active", b"\x66active\xf5"), ("status", b"")]);
-    let Ok(Frame::Account(frame)) = Frame::decode(active) else { panic!("another kind") };
+    let Ok(Frame::Account(frame)) = Frame::decode(active) else { panic!("expected an account frame") };
     assert_eq!(frame.position, Position::ACTIVE);
     assert_eq!(decode(info()), Frame::Outdated(Some("gone".into())));
-    let Frame::Error(frame) = decode(error()) else { panic!("another kind") };
+    let Frame::Error(frame) = decode(error()) else { panic!("expected an error frame") };
     assert_eq!((frame.error.as_str(), frame.message.as_deref()), ("FutureCursor", Some("ahead")));
     for parts in [identity(), info(), error()] {
         let keys = [parts[1].1[0] - 1];
         let last = parts[parts.len() - 2].0;
-        Frame::decode(with(parts, &[("keys", &keys), (last, b"")])).expect("its last field need not be there");
+        Frame::decode(with(parts, &[("keys", &keys), (last, b"")])).expect("the last field should be optional");
     }
 }
 
@@ -179,7 +179,7 @@ fn truncated_or_extended_messages_are_rejected() {
     for parts in [commit(), sync(), identity(), account(), info(), error()] {
         let intact = with(parts.clone(), &[]);
         for cut in 0..intact.len() {
-            assert!(Frame::decode(intact.slice(..cut)).is_err(), "{:?} is whole at {cut}", Frame::decode(intact));
+            assert!(Frame::decode(intact.slice(..cut)).is_err(), "{:?} decoded although truncated at {cut}", Frame::decode(intact));
         }
         let error = Frame::decode(with(parts, &[("end", b"\xf6")])).expect_err("something follows");
         assert!(error.to_string().ends_with("1 bytes follow the value"), "{error}");

@@ -62,7 +62,7 @@ impl Machine {
     pub fn commit_draft(&mut self, draft: &Draft) {
         let bytes = draft.number(&mut self.sequence).expect("sequence numbers remain");
         let record = Record::decode(bytes.clone()).expect("a record");
-        self.state.apply(&record).expect("it fits what was there");
+        self.state.apply(&record).expect("the record should apply to the current state");
         for entry in record.entries {
             match entry {
                 Entry::Event(event) => self.sent.push((event.seq.0, event.account, event.kind, event.frame)),
@@ -152,7 +152,7 @@ impl Machine {
     /// Runs a restore that crashes after `accounts_max` accounts. Returns whether it finished.
     pub fn restore(&mut self, id: u64, accounts_max: usize) -> bool {
         self.sequence = self.state.sequence.clone();
-        match Plan::new(&self.state, id, Lost::default(), self.now).expect("the clock is right") {
+        match Plan::new(&self.state, id, Lost::default(), self.now).expect("the clock should allow a restore") {
             Plan::Begin { floor, rev_min } => self.commit_draft(&restore::begin(id, floor, rev_min, self.now)),
             Plan::Resume => {}
             Plan::AlreadyDone => return true,
@@ -164,7 +164,7 @@ impl Machine {
             }
             let key = key(account.id);
             if let Some(draft) =
-                restore::account(account, id, &self.signer(&key), self.now).expect("the clock is right")
+                restore::account(account, id, &self.signer(&key), self.now).expect("the clock should allow a restore")
             {
                 self.commit_draft(&draft);
             }

@@ -133,7 +133,7 @@ fn unreachable_host_is_dropped_after_16_dials() {
     assert!((2 * MINUTE..4 * MINUTE).contains(&dials[15]), "{dials:?}");
     network.reachable = true;
     network.run(24 * HOUR);
-    assert_eq!(network.dials().len(), 16, "it does not come back by itself");
+    assert_eq!(network.dials().len(), 16, "a dropped host should not be dialed again");
     network.crawl();
     network.publish(|sequence| account(&did("one"), sequence, Position::ACTIVE));
     network.run(MINUTE);
@@ -208,7 +208,7 @@ fn restarted_relay_resumes_from_its_stored_cursor() {
     assert_eq!((network.verdicts().len(), network.relay.host().1), (1, 100));
     network.input(Input::Restart);
     network.run(SECOND);
-    assert_eq!(network.dials(), [Some(100), Some(100)], "it had not stored it yet, and reads it again");
+    assert_eq!(network.dials(), [Some(100), Some(100)], "the relay should resume from its stored cursor");
     network.run(4 * SECOND);
     assert_eq!((network.verdicts().len(), network.relay.host().1), (2, 101));
     network.disconnect();

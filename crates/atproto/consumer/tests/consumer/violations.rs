@@ -138,7 +138,7 @@ fn commit_with_wrong_signature_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
     let found = send_tampered(|event, _| sign_again(event, &stranger, event.commit.rev));
     assert_violation(&found, "signature by the account's key");
-    assert_eq!(found.len(), 1, "nothing is fetched because of what a stranger sends");
+    assert_eq!(found.len(), 1, "a forged commit should trigger no fetch");
     assert_violation(
         &send_tampered(|event, server| {
             let key = server.bots[&did("one")].key.clone();

@@ -51,7 +51,7 @@ fn upload_is_readable_by_cid() {
     assert_eq!(stored.head, [5; 64]);
     files.finish_upload(&stored, || true).expect("finished");
     assert_eq!(read(&files, stored.cid, stored.bytes).expect("read"), bytes);
-    assert!(matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)), "each account's own");
+    assert!(matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)), "another account should not see the blob");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn rejected_or_aborted_upload_leaves_no_file() {
     drop(files.begin(ALICE, 10).expect("begun"));
     assert_eq!(names(&disk), [""; 0]);
     disk.set_capacity(Some(100 << 20));
-    assert!(matches!(files.begin(ALICE, 10), Err(BlobError::Full)), "the log needs what is left");
+    assert!(matches!(files.begin(ALICE, 10), Err(BlobError::Full)), "the remaining space is reserved for the log");
 }
 
 /// Regression: concurrent uploads each saw enough free space, and together used the space kept for the WAL.
@@ -152,7 +152,7 @@ fn file_without_row_is_removed_after_its_last_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let (one, two) = (upload(&files, b"same").expect("stored"), upload(&files, b"same").expect("stored"));
-    files.finish_upload(&one, || false).expect("the other one has it");
+    files.finish_upload(&one, || false).expect("the first of two uploads should finish");
     assert_eq!(names(&disk).len(), 1);
     files.finish_upload(&two, || false).expect("removed");
     assert_eq!(names(&disk), [""; 0]);
@@ -200,7 +200,7 @@ fn corrupt_blob_fails_before_its_last_chunk() {
     let stored = upload(&files, &bytes).expect("stored");
     disk.flip_bit(&files.path(ALICE, &stored.cid), 10).expect("flipped");
     let mut reader = files.open(ALICE, stored.cid, 100_000).expect("of its length");
-    assert!(reader.read().is_ok_and(|chunk| chunk.is_some()), "the first part");
-    assert!(matches!(reader.read(), Err(BlobError::Damaged(_))), "never the last");
+    assert!(reader.read().is_ok_and(|chunk| chunk.is_some()), "the first chunk should be readable");
+    assert!(matches!(reader.read(), Err(BlobError::Damaged(_))), "the last chunk should report the corruption");
     assert!(matches!(files.open(ALICE, stored.cid, 99_999), Err(BlobError::Damaged(_))));
 }

@@ -62,7 +62,7 @@ impl Machine {
         let begun = host.state(|state| state.sequence.floor);
         let frames = self.server().frames();
         let newest = seqs(&frames).last().copied().unwrap_or(0);
-        assert!(begun <= newest, "a restore sends something");
+        assert!(begun <= newest, "a restore should send an event");
         self.newest = floor.max(newest);
     }
 
@@ -97,7 +97,7 @@ impl Machine {
         let (clock, options) = (Arc::clone(&self.clock), self.options.clone());
         self.server = Some(Server::with(disk, &clock, options));
         let (newest, floor) = (self.newest, self.server().host.state(|state| state.sequence.floor));
-        assert!(floor >= newest, "the floor is {floor}, and numbers up to {newest} were given out");
+        assert!(floor >= newest, "the floor {floor} is below the used sequence number {newest}");
         self.check_numbers();
     }
 }
@@ -234,7 +234,7 @@ fn opening_a_backup_preserves_its_age() {
         }
         let seqs = seqs(&server.frames());
         let first = seqs.iter().find(|seq| **seq > 1_000_000).expect("an event for the account");
-        assert!(*first > newest, "restore {restore} begins with {first}, and {newest} was given out");
+        assert!(*first > newest, "restore {restore} starts at {first}, but {newest} was already used");
         newest = *seqs.last().expect("frames");
     }
     clock.advance(7 * 3_600_000);
@@ -260,7 +260,7 @@ fn witness_is_written_before_first_account_is_acknowledged() {
 #[test]
 fn crash_after_first_account_leaves_a_witness() {
     let mut machine = Machine::new(4, beside());
-    assert!(!exists(&machine.server().disk, Path::new(BESIDE)), "a server without accounts leaves no trace");
+    assert!(!exists(&machine.server().disk, Path::new(BESIDE)), "a server without accounts should write no witness file");
     machine.account();
     machine.server().worker.run_once();
     let Server { disk, clock, .. } = machine.server.take().expect("it runs");
@@ -295,9 +295,9 @@ fn rollback_of_pds_directory_is_detected() {
     }
     assert_eq!(files::read(&unmarked, Path::new(BESIDE)).expect("read"), Some(known));
     machine.restore(&older);
-    assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "it knows");
+    assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "the restore should cause no warning");
     machine.copy();
-    assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "nor does the next start miss anything");
+    assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "the next startup should cause no warning");
     machine.write(account, 5);
     let newer = machine.copy();
     machine.restore(&newer);

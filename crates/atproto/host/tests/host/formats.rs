@@ -51,7 +51,7 @@ fn newer_file_versions_are_rejected() {
     };
     let refused = Err(DecodeError::Version(2));
     let old = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/witness-1.bin")).expect("exists");
-    assert_eq!(decode_witness(&old.into()), Err(DecodeError::Version(1)), "nothing was released with it");
+    assert_eq!(decode_witness(&old.into()), Err(DecodeError::Version(1)), "version 1 was never released");
     assert_eq!(decode_layout(&later(encode_layout(None))), Err(DecodeError::Version(3)));
     assert_eq!(decode_floor(&later(encode_floor(1))).map(drop), refused);
     assert_eq!(decode_note(&later(encode_note(&Note { applied: 1, at: 1 }))).map(drop), refused);

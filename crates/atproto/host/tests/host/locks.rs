@@ -140,7 +140,7 @@ fn lock_is_accepted_by_a_full_queue() {
             break;
         }
         writing.push(write);
-        assert!(round < 1_000, "there is an end to it");
+        assert!(round < 1_000, "the queue never filled");
     }
     let pending = server.host.change(accounts[1], Change::Lock);
     assert_eq!(server.settle(pending), Ok(true));

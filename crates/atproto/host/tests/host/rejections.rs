@@ -138,7 +138,7 @@ fn handle_is_taken_only_once_durable() {
     let mut server = Server::new(7);
     let first = server.host.create_account(named(&server, "otter"));
     let mut second = server.host.create_account(named(&server, "otter"));
-    assert!(second.try_take().is_none(), "the account that has the handle is on its way");
+    assert!(second.try_take().is_none(), "the rejection should wait until the first account is durable");
     assert!(server.settle(first).is_ok());
     assert!(matches!(server.settle(second), Err(Refused::Taken(_))));
     let mut third = server.host.create_account(named(&server, "otter"));

@@ -93,7 +93,7 @@ fn missing_or_wrong_key_is_rejected_without_changes() {
             match open(&disk, other.map(key)) {
                 Err(OpenError::Key(why)) => assert!(!why.is_empty()),
                 Err(other) => panic!("{other}"),
-                Ok(_) => panic!("made with {made_with:?}, opened with {other:?}"),
+                Ok(_) => panic!("created with key {made_with:?}, but opened with {other:?}"),
             }
         }
         assert_eq!(disk.files(), before);

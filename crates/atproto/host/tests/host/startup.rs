@@ -40,7 +40,7 @@ fn lift_creates_a_fresh_commit_for_the_next_write() {
         let pending = server.host.change(account, change);
         assert_eq!(server.settle(pending), Ok(true));
         let again = server.host.change(account, change);
-        assert_eq!(server.settle(again), Ok(false), "it is so already");
+        assert_eq!(server.settle(again), Ok(false), "a repeated change should do nothing");
     }
     let kinds: Vec<_> = server.frames().iter().map(|frame| Message::of(frame).kind).collect();
     assert_eq!(kinds[3..], ["#commit", "#account", "#account", "#sync"]);
@@ -73,7 +73,7 @@ fn startup_in_another_zone_is_rejected() {
             }
             assert_eq!(refused.contains("a listener on 127.0.0.1:PORT"), theirs == "localhost:4437", "{refused}");
         }
-        let server = try_open(&disk, &clock, settings(theirs), 4).expect("it opens where its accounts are");
+        let server = try_open(&disk, &clock, settings(theirs), 4).expect("it should open in its original zone");
         assert_eq!((server.boot.frames, server.frames()), (0, frames));
     }
 }

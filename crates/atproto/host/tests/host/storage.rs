@@ -158,7 +158,7 @@ fn owner_cannot_use_the_lock_reserve() {
         let pending = server.host.change(agent, *change);
         server.settle(pending).is_err()
     });
-    assert!(refused.count() > 0, "there is an end to it");
+    assert!(refused.count() > 0, "some requests should be rejected");
     for account in others.into_iter().chain([agent]) {
         let pending = server.host.change(account, Change::Lock);
         assert_eq!(server.settle(pending), Ok(true));
@@ -276,7 +276,7 @@ fn compaction_and_retention_change_no_result() {
             support::check_chains(&server.frames());
         }
     }
-    assert!(compacted > 5 && reported, "{compacted}, and the status says so: {reported}");
+    assert!(compacted > 5 && reported, "compactions: {compacted}, reported in the status: {reported}");
     let blocks = server.host.state(|state| state.accounts[&account].blocks);
     assert!(blocks.end - blocks.front < 3 * blocks.compacted_bytes + (2 << 20), "{blocks:?}");
     let disk = server.disk.clone();
@@ -302,7 +302,7 @@ fn export_survives_concurrent_compaction() {
     let mut slow = server.host.export(account).expect("begun");
     let mut joined = server.host.export(account).expect("begun");
     let first = slow.chunk().expect("a chunk").expect("a first one");
-    assert_eq!(joined.chunk().expect("a chunk").expect("a first one").as_ptr(), first.as_ptr(), "they are one");
+    assert_eq!(joined.chunk().expect("a chunk").expect("a first one").as_ptr(), first.as_ptr(), "joined exports should share a buffer");
     for round in 0..3 {
         for n in 0..40 {
             server.put(account, &format!("k{n:02}"), &format!("{round}{}", "v".repeat(20_000)));
@@ -341,7 +341,7 @@ fn stalled_export_reader_pins_no_memory_and_can_resume() {
     let mut fast = server.host.export(account).expect("begun");
     let mut slowly = vec![slow.chunk().expect("a chunk").expect("a first one")];
     let taken: Vec<Bytes> = std::iter::from_fn(|| fast.chunk().expect("a chunk")).collect();
-    assert_eq!(slowly[0].as_ptr(), taken[0].as_ptr(), "they are one");
+    assert_eq!(slowly[0].as_ptr(), taken[0].as_ptr(), "joined exports should share a buffer");
     let kept: usize = taken[1..].iter().filter(|chunk| !chunk.is_unique()).map(Bytes::len).sum();
     assert!(taken.concat().len() > 3_000_000 && kept <= 512 << 10, "{kept} bytes are kept");
     slowly.extend(std::iter::from_fn(|| slow.chunk().expect("a chunk")));
@@ -369,7 +369,7 @@ fn export_permits_are_shared_fairly() {
     let busy = |export: &Result<Export, ReadError>| matches!(export, Err(ReadError::Busy));
     assert_eq!(greedy.iter().map(busy).collect::<Vec<_>>(), [false, false, true, true, true, true]);
     let other = begin(2, 2).expect("another reader's");
-    assert!(begin(3, 2).is_err(), "it has as many as are left");
+    assert!(begin(3, 2).is_err(), "the client has used its share of the free permits");
     // A client that remains in another client's export is charged for it.
     let joined = begin(0, 3).expect("joins the running export");
     greedy.clear();
@@ -378,7 +378,7 @@ fn export_permits_are_shared_fairly() {
     drop(joined);
     let fresh = begin(5, 3).expect("a permit");
     drop((other, again, fresh));
-    assert_eq!((0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(), 2, "all are free");
+    assert_eq!((0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(), 2, "all permits should be released");
 }
 
 /// Regression: the checkpoint queued behind a compaction that was waiting for WAL space. An account larger than the WAL
@@ -427,7 +427,7 @@ fn online_backup_opens_verifies_and_accepts_writes() {
     let mut kept = options();
     kept.directory = to.into();
     let mut shared = options();
-    assert!(verify(shared.clone(), dependencies(&disk)).is_err(), "the server that runs has it open");
+    assert!(verify(shared.clone(), dependencies(&disk)).is_err(), "verify should reject a directory that is in use");
     running.stop().expect("stopped");
     drop(host);
     for round in 0..2 {

@@ -140,7 +140,7 @@ fn list_since_returns_newer_references() {
     write(&mut blobs, &[("a/2", &[], &[2])], 2).expect("exists");
     let mut all = [cid(1), cid(2)];
     all.sort();
-    assert_eq!(blobs.list(None, None).copied().collect::<Vec<_>>(), all, "without the temporary one");
+    assert_eq!(blobs.list(None, None).copied().collect::<Vec<_>>(), all, "the temporary blob should not be listed");
     assert_eq!(blobs.list(None, Some(rev(1))).collect::<Vec<_>>(), [&cid(2)]);
     assert_eq!(blobs.list(Some(all[0]), None).collect::<Vec<_>>(), [&all[1]]);
     assert_eq!(blobs.list(None, Some(rev(2))).count(), 0);

@@ -38,11 +38,11 @@ fn reused_refresh_token_returns_the_same_successor() {
     for seconds in [HOUR, HOUR + 1, 3 * HOUR - 1] {
         assert_eq!(refresh(&mut credentials, 1, seconds), Ok(next), "the same token again");
     }
-    assert_eq!(credentials.sessions[&FIRST].newest(), next, "reuse opened nothing");
+    assert_eq!(credentials.sessions[&FIRST].newest(), next, "reuse should issue no new token");
     // Using the successor does not end the grace period.
     let third = refresh(&mut credentials, 2, 2 * HOUR).expect("the newest rotates");
     assert_eq!(refresh(&mut credentials, 1, 3 * HOUR - 1), Ok(next));
-    assert_eq!(refresh(&mut credentials, 1, 3 * HOUR), Err(GraceOver), "two hours are over");
+    assert_eq!(refresh(&mut credentials, 1, 3 * HOUR), Err(GraceOver), "the two-hour grace period has ended");
     assert_eq!(refresh(&mut credentials, 2, 4 * HOUR - 1), Ok(third));
     assert_eq!(refresh(&mut credentials, 2, 4 * HOUR), Err(GraceOver));
     refresh(&mut credentials, 3, 5 * HOUR).expect("the newest is good for ninety days");
@@ -85,7 +85,7 @@ fn session_limit_evicts_least_recently_refreshed() {
     let id = SessionId([9; 16]);
     credentials.apply(&Change::SessionOpened { id, grant: Grant::Full, at: at(1_001) });
     assert_eq!(credentials.sessions.len(), SESSIONS_MAX);
-    assert!(credentials.sessions.contains_key(&FIRST), "it was opened first, and refreshed since");
+    assert!(credentials.sessions.contains_key(&FIRST), "the oldest session was refreshed, so it should stay");
     assert!(!credentials.sessions.contains_key(&SessionId((1u128 << 64 | 1).to_be_bytes())));
 }
 

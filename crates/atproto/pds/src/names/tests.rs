@@ -124,7 +124,7 @@ fn colliding_names_are_regenerated() {
         // The handle's words stay the same; the label, drawn last, does not.
         if draws <= 2 * ATTEMPTS_MAX as u64 + 3 { 7 } else { draws << 40 }
     });
-    let next = next.expect("three words are free");
+    let next = next.expect("a three-word handle should be free");
     assert_eq!(next.handle.as_str().split('-').count(), first.handle.as_str().split('-').count() + 1);
 }
 

@@ -32,7 +32,7 @@ fn send_events(server: &mut Server, frames: usize) {
 fn only_cursors_before_the_window_are_outdated() {
     let mut server = server_with_events(3_003);
     let newest = server.state.events.newest.expect("frames").0;
-    assert!(server.state.expire(server.now, 1_500, u64::MAX).is_some(), "half of it is too old");
+    assert!(server.state.expire(server.now, 1_500, u64::MAX).is_some(), "events older than the window should expire");
     let oldest = server.state.events.oldest().expect("frames").seq.0;
     assert!((1_000..2_000).contains(&oldest), "{oldest}");
     let start = |cursor| start(cursor, &server.state.events, &server.state.sequence);

@@ -151,7 +151,7 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition
     let signing = key(before.id);
     let signer = Signer { key: &signing, clock_id: CLOCK_ID, rev_min: None };
     let again = decide(&row, change, &signer, draft.at);
-    assert!(matches!(again, Ok(None)), "{context}: done again there is nothing to do");
+    assert!(matches!(again, Ok(None)), "{context}: a repeated change should do nothing");
     // The fallback changes the status without recording an announcement, and the next startup sends it.
     assert_eq!(fallback.is_some(), draft.has_frames() && row.standing != before.standing, "{context}");
     let Some(fallback) = fallback else { return };
@@ -167,7 +167,7 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition
         _ => None,
     });
     let block = block.unwrap_or_else(|| head_block.clone());
-    if let Some(startup) = boot::draft(&alone, Some(&block), draft.at).expect("its block is given") {
+    if let Some(startup) = boot::draft(&alone, Some(&block), draft.at).expect("the head's block was supplied") {
         let signs = startup.parts.iter().any(|part| matches!(part, Part::Sent { .. } | Part::Alone { .. }));
         assert!(!signs, "{context}: a start signs nothing");
         let announced_row = after(&alone, &startup);

@@ -176,7 +176,7 @@ impl World {
     /// Checks that every status is announced, as it must be after startup.
     fn check_announced(&self) {
         for account in self.server.state.accounts.values().filter(|account| account.position().is_some()) {
-            assert_eq!(account.position(), account.announced, "{} as it was announced", account.did);
+            assert_eq!(account.position(), account.announced, "{}: the current status was not announced", account.did);
         }
     }
 

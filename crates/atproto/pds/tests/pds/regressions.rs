@@ -36,7 +36,7 @@ fn empty_log_does_not_reset_sequence_numbers() {
     assert_eq!(server.state.sequence.ceiling(), newest);
     server.change("a", Change::Lock).expect("locked");
     let first = server.directory.events.last().expect("a frame").seq;
-    assert!(first > newest, "{first} was given before");
+    assert!(first > newest, "sequence number {first} was reused");
     // The lost range is a gap, also after another restart.
     for _ in 0..2 {
         assert!(server.subscribe(Some(newest)).1.len() == 1);

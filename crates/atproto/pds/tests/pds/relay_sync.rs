@@ -51,7 +51,7 @@ mod account_announce_restart {
         server.boot().expect("no crash is scheduled");
         let of_b = |kind| ("b-bot.pds.test".to_owned(), kind);
         assert_eq!(sent(&server, before), [of_b(Kind::Account), of_b(Kind::Sync)]);
-        assert_eq!(server.signed.len(), signed, "the lift signed its commit, the start signs none");
+        assert_eq!(server.signed.len(), signed, "startup should reuse the commit that the lift signed");
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod restore {
         server.boot().expect("no crash is scheduled");
         let first = server.directory.events[kept].seq;
         assert!(first > last_seq + 999_999_000_000, "{first}");
-        assert_eq!(first, server.directory.floor + 1, "the floor was durable, in the log and beside it");
+        assert_eq!(first, server.directory.floor + 1, "numbering should start just above the stored floor");
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod restore {
         let commit = Commit::decode(block).expect("a commit");
         assert_eq!(commit.verify(&key(id).public()), Ok(()));
         assert_eq!((commit.data, commit.rev), (data, sync.rev));
-        assert!(Some(commit.rev) > lost, "above the lost run's highest");
+        assert!(Some(commit.rev) > lost, "the revision should exceed every lost one");
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn interrupted_restore_sends_each_frame_once() {
         assert_eq!(frames(silent), [], "{silent}");
     }
     let order: Vec<AccountId> = expected.iter().map(|(account, _)| *account).collect();
-    assert!(order.is_sorted(), "in the order of their DIDs, which is that of their numbers here");
+    assert!(order.is_sorted(), "accounts should be sent in DID order, which is ID order here");
     for first in 0..6 {
         for second in 0..6 {
             let mut server = restored();
@@ -122,7 +122,7 @@ fn marker_of_finished_restore_is_ignored() {
     server.directory.marker = Some(Marker { id: Some(id + 1), ..Marker::default() });
     assert_eq!(Plan::new(&server.state, id, Lost::default(), server.now), Ok(Plan::AlreadyDone));
     server.boot().expect("no crash is scheduled");
-    assert!(server.directory.log.len() > log, "another marker is another restore");
+    assert!(server.directory.log.len() > log, "a marker with a new ID should start a new restore");
 }
 
 /// The backup has no record of the first attempt. If both attempts chose the same floor, consumers of the first would
@@ -220,7 +220,7 @@ fn marker_round_trips_and_errors_give_advice() {
     }
     let marker = Marker { id: Some(0x0123_4567_89ab_cdef), rev_min: Some(rev), seq_min: Some(77) };
     assert_eq!(marker.to_string(), format!("id=0123456789abcdef\nmin_rev={rev}\nmin_seq=77\n"));
-    assert_eq!(Marker::parse(b"\n \n"), Ok(Marker::default()), "touched, or saved by an editor");
+    assert_eq!(Marker::parse(b"\n \n"), Ok(Marker::default()), "a blank marker should parse as the default");
     for invalid in [
         &b"id=1"[..],
         b"id=0123456789ABCDEF",

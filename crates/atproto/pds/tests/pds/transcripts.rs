@@ -265,7 +265,7 @@ impl Transcript {
                 highwater_pds::Position::Active => "active",
                 highwater_pds::Position::Inactive(status) => status.as_str(),
             });
-            assert_eq!(seen, announced, "{} as it was announced", account.did);
+            assert_eq!(seen, announced, "{}: the follower should see the announced state", account.did);
         }
     }
 }

@@ -87,7 +87,7 @@ fn input_after_the_size_limit_is_skipped() {
     for long in ["[0,1,2,3", r#"["aaaa""#, r#"[{"aaaa":0}"#, r#"[{"$bytes":"aaaaaa"}"#, "[[[[0]]]", "[1000000"] {
         assert_eq!(bounded(&format!("{long},{float}]"), 4), Ok(Err(TooLarge)), "{long}");
         assert_eq!(bounded(&format!("{long},{{\"a\":{float},\"a\":{float}}}]"), 4), Ok(Err(TooLarge)), "{long}");
-        assert!(bounded(&format!("{long},"), 4).is_err(), "it is JSON all the same");
+        assert!(bounded(&format!("{long},"), 4).is_err(), "invalid JSON should fail even after the size limit");
     }
     let link = format!(r#"{{"$link":"{}"}}"#, Cid::of(crate::Codec::Raw, b"x"));
     assert_eq!(bounded(&link, 40), Ok(Err(TooLarge)));

@@ -49,7 +49,7 @@ fn signatures_are_deterministic_and_low_s() {
             let signature = key.sign(&[message]);
             assert_eq!(signature, key.sign(&[message]));
             assert_eq!(key.public().verify(&[message], &signature), Ok(()));
-            assert!(signature[32] < 0x80, "a high s");
+            assert!(signature[32] < 0x80, "the signature is not low-S");
         }
     }
     assert!(SigningKey::from_secret(Curve::K256, &[0; 32]).is_err());

@@ -222,7 +222,7 @@ fn proofs_show_presence_and_absence() {
     for key in present.chain(absent) {
         let archive = export::record(&cid, &block, &repository.tree, &key, &repository.blocks).expect("intact");
         let blocks = read(&archive);
-        assert!(blocks.len() < 20, "a path, not a tree");
+        assert!(blocks.len() < 20, "a proof should hold one path, not the whole tree");
         let commit = Commit::decode(blocks[0].1.clone()).expect("a commit");
         let known: BTreeMap<_, _> = blocks.iter().cloned().collect();
         let lookup = Tree::open(commit.data, &known).and_then(|tree| tree.get(&key, &known));

@@ -34,7 +34,7 @@ fn node(records: &[(&str, Cid)], layer: usize) -> Option<Cid> {
         let (key, value) = records[*at];
         let right = below(&records[at + 1..here.get(index + 1).copied().unwrap_or(records.len())]);
         let shared = (0..=key.len().min(before.len())).rev().find(|n| key.as_bytes()[..*n] == before.as_bytes()[..*n]);
-        let shared = shared.expect("nothing is shared at least");
+        let shared = shared.expect("the empty prefix always matches");
         let mut entry = vec![0xa4, 0x61, b'k'];
         head(&mut entry, 2, key.len() - shared);
         entry.extend(&key.as_bytes()[shared..]);

@@ -275,9 +275,9 @@ mod tests {
         let refused = write(&[Points::Create], 1_000).expect_err("11 of 10");
         assert_eq!(refused.name(), Name::RateLimitExceeded);
         assert!(write(&[Points::Delete, Points::Delete], 2_000).is_ok());
-        assert!(write(&[Points::Create], HOUR_MS).is_ok(), "13 of the day's 14");
-        assert!(write(&[Points::Update], HOUR_MS).is_err(), "the day's are spent");
-        assert!(write(&[Points::Delete], HOUR_MS).is_ok(), "one was left, and the refused ones cost nothing");
+        assert!(write(&[Points::Create], HOUR_MS).is_ok(), "13 of the 14 daily points should be allowed");
+        assert!(write(&[Points::Update], HOUR_MS).is_err(), "an update should exceed the daily limit");
+        assert!(write(&[Points::Delete], HOUR_MS).is_ok(), "rejected writes should not use the last point");
         assert!(write(&[Points::Create], DAY_MS).is_ok(), "another day");
     }
 

@@ -152,7 +152,7 @@ mod tests {
         let other = permits.take(address(2)).expect("the last permit");
         let third = permits.take(address(3)).expect("the largest holder's newest permit");
         greedy[2].lost().await;
-        let fourth = permits.take(address(4)).expect("its newest once more");
+        let fourth = permits.take(address(4)).expect("the largest holder should lose another permit");
         greedy[1].lost().await;
         assert_eq!(permits.taken(), 4);
         assert_eq!(permits.take(address(5)).expect_err("one each"), Full::All);

@@ -60,7 +60,7 @@ fn session_token_is_valid_until_it_expires() {
         assert_eq!(key().verify(&token, US, NOW + lifetime - 1), Ok(claims(scope)));
         assert_eq!(key().verify(&token, US, NOW + lifetime), Err(TokenError::Expired));
         assert_eq!(key().verify(&token, "did:web:other.example", NOW), Err(TokenError::Audience));
-        assert_eq!(SessionKey::new([43; 32]).verify(&token, US, NOW), Err(TokenError::Signature), "another server's");
+        assert_eq!(SessionKey::new([43; 32]).verify(&token, US, NOW), Err(TokenError::Signature), "another server's key should reject the token");
     }
 }
 
@@ -195,7 +195,7 @@ fn service_token_claims_are_each_checked() {
 fn service_token_cannot_choose_its_algorithm() {
     let (k256, p256) = (service(Curve::K256), service(Curve::P256));
     let token = mint_service(&k256, &service_claims());
-    assert_eq!(verify(&token, &p256), Err(ServiceError::Algorithm), "the key decides");
+    assert_eq!(verify(&token, &p256), Err(ServiceError::Algorithm), "the key should determine the algorithm");
     let [_, payload, signature] = token.split('.').collect::<Vec<_>>()[..] else { panic!("three parts") };
     for (header, expected) in [
         (r#"{"typ":"JWT","alg":"none"}"#, ServiceError::Algorithm),

@@ -49,7 +49,7 @@ fn only_failed_admin_logins_are_rate_limited() {
     }
     let guess = || home.send(STATUS, &[("authorization", &basic("admin", "guess"))], None);
     assert_eq!([guess().status, guess().status, guess().status, guess().status], [401, 401, 401, 429]);
-    assert_eq!(home.admin(STATUS, None).error_code(), error_code(429, "RateLimitExceeded"), "or they would go on");
+    assert_eq!(home.admin(STATUS, None).error_code(), error_code(429, "RateLimitExceeded"), "the limit must cover the right password too, or guessing could continue");
     home.clock.advance_seconds(300);
     assert_eq!(home.admin(STATUS, None).status, 200);
 }
@@ -71,7 +71,7 @@ fn operator_is_not_limited_by_a_flooding_address() {
     assert_eq!(guess.error_code(), error_code(429, "RateLimitExceeded"), "failed attempts are rate limited");
     assert_eq!(home.send(STATUS, &[], None).status, 429);
     let statuses: Vec<u16> = (0..5).map(|_| home.admin(STATUS, None).status).collect();
-    assert_eq!(statuses, [200, 200, 200, 200, 429], "the operator's own requests are counted by themselves");
+    assert_eq!(statuses, [200, 200, 200, 200, 429], "the operator should have a separate rate limit");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn only_the_operator_creates_accounts() {
     let input = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
     let response = home.send(method, &[], Some(input.clone()));
     assert_eq!(response.error_code(), error_code(403, "Forbidden"));
-    assert!(String::from_utf8_lossy(&response.body).contains("operator"), "it says who creates accounts");
+    assert!(String::from_utf8_lossy(&response.body).contains("operator"), "the error should mention the operator");
     let output = home.admin(method, Some(input.clone())).ok();
     assert_eq!(output["handle"], "new-bot.pds.test");
     let account = home.row(output["did"].as_str().expect("a DID"));
@@ -136,7 +136,7 @@ fn admin_can_take_down_restore_and_erase() {
     assert_eq!(
         home.post(&account, &session.access).error_code(),
         error_code(400, "ExpiredToken"),
-        "sessions end with it"
+        "a password change should end existing sessions"
     );
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 401);
     home.login(account.handle.as_str(), "another horse");

@@ -23,7 +23,7 @@ fn confirmed_address_changes_only_with_a_token() {
     assert_eq!(
         confirm("second@mail.test", &stale).error_code(),
         error_code(400, "InvalidToken"),
-        "it was for the first address"
+        "the token was issued for the previous address"
     );
     let token = home.token(&alice.did, "confirm-email");
     assert_eq!(confirm("alice@mail.test", &token).error_code(), error_code(400, "InvalidEmail"));

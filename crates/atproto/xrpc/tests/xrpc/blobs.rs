@@ -79,7 +79,7 @@ fn not_found() -> (u16, String) {
 fn blob_is_public_while_referenced() {
     let uploader = Uploader::new(AuthServer::new());
     let picture = uploader.upload("application/octet-stream", PNG);
-    assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "as its bytes say");
+    assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "the media type should be detected from the content");
     assert_eq!(uploader.get(&picture).error_code(), not_found(), "temporary");
     assert_eq!(uploader.listed(""), [""; 0]);
     uploader.put("one", &[&picture]).ok();
@@ -226,7 +226,7 @@ fn lock_during_upload_rejects_it() {
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
     assert!(response.contains("AccountTakedown"), "{response}");
-    assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
+    assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "a rejected upload should leave no file");
 }
 
 /// Starts a ten-byte upload and waits for `100 Continue`, which the server sends once it has a permit. Any other
@@ -246,7 +246,7 @@ fn begin_upload(uploader: &Uploader) -> Result<std::net::TcpStream, String> {
     if response.starts_with("HTTP/1.1 100") {
         return Ok(stream);
     }
-    stream.read_to_string(&mut response).expect("the rest of it");
+    stream.read_to_string(&mut response).expect("the rest of the response should be readable");
     Err(response)
 }
 
@@ -263,7 +263,7 @@ fn one_account_cannot_hold_every_upload_permit() {
     };
     assert!(refused.starts_with("HTTP/1.1 429") && refused.contains("RateLimitExceeded"), "{refused}");
     assert!(refused.contains("retry-after: "), "{refused}");
-    assert_eq!(held.len(), 4, "half of what there is");
+    assert_eq!(held.len(), 4, "one account should get half of the permits");
     let Uploader { home, .. } = uploader;
     let other = Uploader::new(home);
     assert_eq!(other.send("image/png", PNG).status, 200, "another account");
@@ -295,7 +295,7 @@ fn slow_upload_times_out_and_releases_its_permit() {
     let response = String::from_utf8_lossy(&response);
     assert!(response.contains("408") && response.contains("RequestTimeout"), "{response}");
     let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
-    assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
+    assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "a rejected upload should leave no file");
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn corrupt_blob_is_never_served_completely() {
     assert!(response.body.len() < 200_000, "it broke off at {}", response.body.len());
     let lost = uploader.row_without_bytes(b"lost");
     uploader.put("two", &[&lost]).ok();
-    assert_eq!(uploader.get(&lost).error_code(), error_code(500, "InternalServerError"), "a row names it");
+    assert_eq!(uploader.get(&lost).error_code(), error_code(500, "InternalServerError"), "a blob with a row but no file is a server error");
 }
 
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.
@@ -387,7 +387,7 @@ fn repeated_upload_outlives_the_older_record() {
     for _ in 0..2 {
         uploader.upload("image/png", PNG);
         uploader.delete("a");
-        assert_eq!(uploader.get(&blob).error_code(), not_found(), "private again");
+        assert_eq!(uploader.get(&blob).error_code(), not_found(), "an unreferenced blob should not be served");
         uploader.put("a", &[&blob]).ok();
         assert_eq!(uploader.get(&blob).body, PNG);
     }

@@ -180,7 +180,7 @@ fn consumer_of_lost_run_converges_after_restore() {
     server.post(&accounts[3], "next", "after the lift");
     consumer.read(&server);
     consumer.assert_matches(&server, &accounts);
-    assert_eq!(consumer.exports, 0, "everything follows what is held");
+    assert_eq!(consumer.exports, 0, "the consumer should need no export to follow");
 
     let server = Server::at(server.stop());
     assert_eq!(server.boot.frames, 0, "the startup after a restore sends nothing");

@@ -367,7 +367,7 @@ fn app_passwords_and_sessions_are_limited() {
     assert_eq!(
         home.post(&account, &owner.access).error_code(),
         error_code(400, "ExpiredToken"),
-        "refreshed longest ago"
+        "the least recently refreshed session should be evicted"
     );
 }
 

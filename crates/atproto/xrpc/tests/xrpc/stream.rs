@@ -133,7 +133,7 @@ fn every_cursor_kind_starts_at_the_right_event() {
         while next < last + 1 {
             next = subscriber.take(1)[0];
         }
-        assert_eq!(next, last + 1, "all of them go on live");
+        assert_eq!(next, last + 1, "every subscriber should receive the live event");
     }
 }
 
@@ -258,7 +258,7 @@ fn only_live_lag_causes_consumer_too_slow() {
     assert!(read < 5_200 && slow.next().is_none());
     let mut replay = subscribe(&server, "?cursor=0");
     let all = newest(&server) as usize;
-    assert_eq!(replay.take(all).last(), Some(&(all as u64)), "all of them, from the disk");
+    assert_eq!(replay.take(all).last(), Some(&(all as u64)), "a replay should deliver every event");
 }
 
 #[test]

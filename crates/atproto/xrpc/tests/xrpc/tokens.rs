@@ -216,7 +216,7 @@ fn service_token_authorizes_only_uploads() {
     assert_eq!(
         home.post(&account, &mint_service(&own, &good)).error_code(),
         error_code(400, "InvalidToken"),
-        "nowhere else"
+        "a service token should not authorize a record write"
     );
     home.change(&account, Change::Lock);
     assert_eq!(upload(&mint_service(&own, &good)).error_code(), error_code(401, "AccountTakedown"));

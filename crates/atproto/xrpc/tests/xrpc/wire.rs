@@ -70,7 +70,7 @@ pub fn request_once(
         head.push_str(&format!("content-length: {}\r\n", body.len()));
     }
     head.push_str("\r\n");
-    stream.write_all(head.as_bytes()).expect("the head is taken");
+    stream.write_all(head.as_bytes()).expect("the request head should be sent");
     // The server may reject a body before reading all of it.
     let _sent = stream.write_all(body.unwrap_or_default());
     let mut bytes = Vec::new();

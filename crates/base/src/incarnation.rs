@@ -59,9 +59,9 @@ mod tests {
     fn issued_ids_are_in_the_upper_half() {
         let mut random = SplitMix::new(1);
         for _ in 0..1000 {
-            let token = Incarnation::issue(&mut random);
-            assert!((1 << 52..Incarnation::END).contains(&token.get()));
-            assert_eq!(Incarnation::parse(&token.to_string()), Some(token));
+            let incarnation = Incarnation::issue(&mut random);
+            assert!((1 << 52..Incarnation::END).contains(&incarnation.get()));
+            assert_eq!(Incarnation::parse(&incarnation.to_string()), Some(incarnation));
         }
     }
 

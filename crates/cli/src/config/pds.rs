@@ -495,7 +495,7 @@ mod tests {
         assert_eq!((settings.events_seconds, settings.rates), (72 * 3_600, Some([3_000, 5_000, 35_000, 30])));
         let zone = |address: &str| settings.zone_at(Some(address.parse().unwrap())).unwrap().to_string();
         assert_eq!(zone("127.0.0.1:4437"), "localhost:4437");
-        assert!(settings.zone_at(None).is_none(), "others could not find the accounts");
+        assert!(settings.zone_at(None).is_none(), "there is no default zone without a listener address");
         assert!(pds("[pds]\nenabled = false").unwrap().is_none());
     }
 
@@ -548,7 +548,7 @@ mod tests {
         }
         for rate in ["requests_per_5_min", "points_per_hour", "points_per_day", "sessions_per_5_min"] {
             assert_rejected(&format!("[pds]\n{rate} = 0"), &[rate, "pds.rate_limits = false"]);
-            assert!(pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(), "{rate} does not hold");
+            assert!(pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(), "{rate} should be ignored when rate limits are off");
         }
         assert_rejected("[pds]\nenabled = \"maybe\"", &["pds.enabled", "neither true nor false"]);
         assert_rejected("[pds]\nzones = \"a.b\"", &["pds.zones", "pds.zone"]);

@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn locked_directory_is_distinguished_from_unlocked_and_from_a_file() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(!in_use(folder.path()).unwrap(), "an empty one");
+        assert!(!in_use(folder.path()).unwrap(), "an empty directory is not in use");
         let lock = OsDisk::new().open(&folder.path().join("lock"), OpenMode::Create).unwrap();
         assert!(!in_use(folder.path()).unwrap());
         assert!(lock.try_lock().unwrap());

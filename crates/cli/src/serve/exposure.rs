@@ -179,13 +179,13 @@ mod tests {
         const URL: &str = "public_url = \"https://s.example.com\"\n";
         for local in ["127.0.0.1:0", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {
             let listen = format!("listen = \"{local}\"\n");
-            assert!(check_exposure(&listen, false).await.unwrap(), "{local} alone is open");
+            assert!(check_exposure(&listen, false).await.unwrap(), "{local} should be allowed without keys");
             for passed_on in [PROXY, URL] {
                 let file = format!("{listen}{passed_on}");
                 let error = check_exposure(&file, false).await.expect_err(&file).to_string();
                 assert!(error.contains("remove behind_proxy and public_url"), "it listens on loopback: {error}");
                 assert!(error.contains("no API keys") && error.contains("highwater key create"), "{error}");
-                assert!(!check_exposure(&file, true).await.unwrap(), "{file} takes keys");
+                assert!(!check_exposure(&file, true).await.unwrap(), "{file} should require keys");
             }
         }
         for public in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"] {
@@ -199,7 +199,7 @@ mod tests {
                 let error = check_exposure(&format!("{listen}{rest}"), keys).await.expect_err(public).to_string();
                 assert!(error.contains(words) && error.contains("127.0.0.1"), "{public} {rest}: {error}");
             }
-            assert!(!check_exposure(&format!("{listen}{PROXY}"), true).await.unwrap(), "{public} takes keys");
+            assert!(!check_exposure(&format!("{listen}{PROXY}"), true).await.unwrap(), "{public} should require keys");
         }
     }
 
@@ -210,7 +210,7 @@ mod tests {
         for public in ["zone = \"pds.example.com\"", "public_url = \"https://pds.example.com\""] {
             let error = check_exposure(&format!("{LISTEN}{public}"), false).await.expect_err(public).to_string();
             assert!(error.contains("pds.zone") && error.contains("highwater key create"), "{error}");
-            assert!(!check_exposure(&format!("{LISTEN}{public}"), true).await.unwrap(), "{public} takes keys");
+            assert!(!check_exposure(&format!("{LISTEN}{public}"), true).await.unwrap(), "{public} should require keys");
             assert!(check_exposure(&format!("{LISTEN}{public}\nenabled = false"), false).await.unwrap(), "no PDS data");
         }
         assert!(check_exposure(&format!("{LISTEN}zone = \"localhost:4437\""), false).await.unwrap());

@@ -49,7 +49,7 @@ fn restore_from_backup_notifies_clients_that_wrote_later() {
 
     assert_eq!(highwater(["stream", "read", &notes]).ok(), "before");
     let after = highwater(["stream", "head", &notes, "--json"]).json();
-    assert_ne!(after["incarnation"], before["incarnation"], "the token of before would hide the loss");
+    assert_ne!(after["incarnation"], before["incarnation"], "the old incarnation ID would hide the loss");
     owner.all(&["INSERT INTO t VALUES (3)"]);
     let stopped =
         wait_for("the owner to stop", || published(&file).filter(|page| page["ownership"]["state"] == "stopped"));
@@ -72,7 +72,7 @@ fn offline_backup_includes_wal_only_data() {
     highwater(["backup", "--data", text(&server.data), text(&first)]).fails(1, &["not empty"]);
     let none = folder.path().join("none");
     highwater(["backup", "--data", text(&none), text(&second)]).fails(3, &["not a data directory"]);
-    assert!(!none.exists(), "nothing is made of a name that was mistyped");
+    assert!(!none.exists(), "a mistyped data directory should not be created");
     highwater(["backup", &base(&server), text(&second)]).fails(5, &["is the server running?"]);
     fs::remove_dir_all(&server.data).expect("the disk is lost");
     highwater(["restore", text(&first), "--data", text(&server.data)]).ok();
@@ -141,7 +141,7 @@ fn partial_backup_is_reported_by_every_command() {
             read.fails(read.status, &["APPLY_STOPPED"]);
         }
     }
-    assert!((1..40).contains(&missing), "{missing} streams are refused, and none is said to be gone");
+    assert!((1..40).contains(&missing), "some but not all streams should be unavailable: {missing}");
 }
 
 /// API keys protect nothing if other local users can read the server's files.

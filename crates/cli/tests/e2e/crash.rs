@@ -63,7 +63,7 @@ impl Writer {
 
 fn number(line: &str, what: &str) -> u64 {
     let number = line.strip_prefix(what).and_then(|rest| rest.trim().parse().ok());
-    number.unwrap_or_else(|| panic!("the writer said {line:?}, not what it {what}"))
+    number.unwrap_or_else(|| panic!("the writer printed {line:?}; expected {what} and a number"))
 }
 
 /// Every reported commit is present, and the one in flight is complete or absent.

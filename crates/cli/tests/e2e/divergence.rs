@@ -81,7 +81,7 @@ fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
     drop(lab);
     let recovered = recover(&data, &["--from", text(&from)]);
     assert_eq!(get(&recovered.url("a/s")), "precious");
-    assert!(corrupt(&divergent_replica(&data, "g0-").expect("the further replica is kept"), b" tail") > 0);
+    assert!(corrupt(&divergent_replica(&data, "g0-").expect("the divergent replica should be kept"), b" tail") > 0);
 }
 
 #[test]

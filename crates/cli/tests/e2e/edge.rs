@@ -90,7 +90,7 @@ fn each_listener_serves_its_configured_routes() {
         assert_eq!((status(streams, path), status(admin, path)), (Some(on_streams), Some(on_admin)), "{path}");
     }
     let create = |port: u16| highwater(["stream", "create", &format!("http://127.0.0.1:{port}/v1/stream/a")]).status;
-    assert_eq!((create(admin), create(streams)), (3, 0), "a stream is made where streams are served");
+    assert_eq!((create(admin), create(streams)), (3, 0), "only the streams listener should create streams");
     process.kill().and_then(|()| process.wait()).expect("it ends");
 }
 

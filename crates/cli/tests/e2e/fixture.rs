@@ -235,7 +235,7 @@ impl Server {
         let status = fs::read_to_string(format!("/proc/{id}/status")).expect("its state can be read");
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-        kibibytes.expect("the kernel says so") << 10
+        kibibytes.expect("the process status should have VmHWM") << 10
     }
 
     /// SIGHUP.

@@ -264,5 +264,5 @@ fn replica_shows_complete_commits_through_kills_outages_and_retention() {
     snapshot(file, "0");
     signal(&follower.0, Signal::CONT);
     reaches(5);
-    assert_eq!(session.status(file)["epoch"], 2, "the first claim, and the one that recorded the window");
+    assert_eq!(session.status(file)["epoch"], 2, "expected two claims: the first, and one to record the window");
 }

@@ -24,7 +24,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
             other => panic!("a waiting reader was answered {other:?}"),
         };
         waited_ms_max = waited_ms_max.max(begun.elapsed().as_millis());
-        assert_eq!(chunk.next.0, (bytes.len() + chunk.body.len()) as u64, "an answer that leaves something out");
+        assert_eq!(chunk.next.0, (bytes.len() + chunk.body.len()) as u64, "the next offset should match the bytes received");
         bytes.extend_from_slice(&chunk.body);
         if ending && chunk.up_to_date && chunk.body.is_empty() {
             assert!(waited_ms_max < WAIT_TIMEOUT.as_millis(), "a wait of 300 ms took {waited_ms_max} ms");
@@ -61,7 +61,7 @@ fn long_poll_gets_every_append_across_restarts() {
         reader.join().expect("the reader")
     });
     load.check();
-    assert!(received == load.bytes("shared"), "the reader heard {} bytes that are not the stream's", received.len());
+    assert!(received == load.bytes("shared"), "the reader's {} bytes differ from the stream", received.len());
     assert!(received.len() > 100_000, "only {} bytes were written", received.len());
 }
 

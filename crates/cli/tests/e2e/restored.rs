@@ -110,8 +110,8 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
     let mut server = Server::start(folder.path());
     let url = server.url("notes");
     highwater(["stream", "create", &url, "--content-type", "text/plain"]).ok();
-    let token = |url: &str| highwater(["stream", "head", url, "--json"]).json()["incarnation"].clone();
-    let before = token(&url);
+    let incarnation = |url: &str| highwater(["stream", "head", url, "--json"]).json()["incarnation"].clone();
+    let before = incarnation(&url);
     server.terminate();
     assert!(!server.log().contains("looks like a copy"), "{}", server.log());
     let copy = folder.path().join("backup");
@@ -120,19 +120,19 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
     server.restart();
     assert!(server.log().contains("looks like a copy") && server.log().contains("mark-restored"), "{}", server.log());
     assert_eq!(status(&server)["looks_restored"], true);
-    assert_eq!(token(&url), before, "a look changes nothing");
+    assert_eq!(incarnation(&url), before, "a suspected restore should keep the incarnation ID");
     highwater(["mark-restored", "--data", text(&server.data)]).fails(5, &["in use", "stop it first"]);
     server.terminate();
     highwater(["mark-restored", "--data", text(&server.data), "--moved"]).ok();
     server.restart();
     assert_eq!(status(&server)["looks_restored"], false);
-    assert_eq!(token(&url), before, "it was moved, not restored");
+    assert_eq!(incarnation(&url), before, "it was moved, not restored");
     server.terminate();
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     let again = highwater(["mark-restored", "--data", text(&server.data), "--json"]).json();
     assert_eq!(again["replaced"], true);
     server.restart();
-    assert_ne!(token(&url), before);
+    assert_ne!(incarnation(&url), before);
     let elsewhere = folder.path().join("elsewhere");
     highwater(["mark-restored", "--data", text(&elsewhere)]).fails(3, &["not a data directory"]);
 }
@@ -151,13 +151,13 @@ fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
     copy_folder(&server.data, &copy);
     server.restart();
     highwater_with(["stream", "append", &url], b" and lost").ok();
-    let token = highwater(["stream", "head", &url, "--json"]).json()["incarnation"].clone();
+    let incarnation = highwater(["stream", "head", &url, "--json"]).json()["incarnation"].clone();
     server.kill();
     restore_directory(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
     let long_poll = ureq::get(format!("{url}?offset=4&live=long-poll"))
-        .header("stream-incarnation", token.as_str().expect("a token"))
+        .header("stream-incarnation", incarnation.as_str().expect("an incarnation ID"))
         .call();
     assert!(matches!(long_poll, Err(ureq::Error::StatusCode(412))), "{long_poll:?}");
     assert_eq!(highwater(["stream", "read", &url]).ok(), "kept");

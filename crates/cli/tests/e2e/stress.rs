@@ -21,7 +21,7 @@ fn concurrent_writers_and_checkpoints_lose_no_page() {
     assert!(output_text.contains("nothing is missing"), "{output_text}");
     let restarts = output_text.split("WAL restarts ").nth(1).and_then(|rest| rest.lines().next());
     let restarts: u64 = restarts.and_then(|number| number.parse().ok()).expect("the script counts restarts");
-    assert!(restarts > 20, "the WAL was hardly ever restarted, so nothing was shown: {output_text}");
+    assert!(restarts > 20, "too few WAL restarts for a meaningful test: {output_text}");
     highwater(["db", "verify", text(file), url]).ok();
     let copy = folder.path().join("copy.db");
     highwater(["db", "restore", url, text(&copy)]).ok();

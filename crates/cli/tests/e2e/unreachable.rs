@@ -98,7 +98,7 @@ fn silent_server_times_out_while_commits_continue() {
     server.kill();
     let silent = SilentServer::on(server.port);
     let mut session = use_database(file);
-    assert_eq!(pending(&mut session, file).1, "", "one attempt is on its way and not given up yet");
+    assert_eq!(pending(&mut session, file).1, "", "the first attempt should not have timed out yet");
     wait_for("the attempt to be given up", || (pending(&mut session, file).1 == "retrying").then_some(()));
     let waited = silent.first_connection_duration();
     assert!(waited >= Duration::from_secs(8), "given up after {waited:?} already");
@@ -203,6 +203,6 @@ fn slow_link_does_not_time_out() {
     assert!(begun.elapsed() > Duration::from_secs(11), "the link was not slow: {:?}", begun.elapsed());
     let page = session.status(file);
     assert_eq!(page["replication"]["condition"], serde_json::Value::Null, "{page}");
-    assert_eq!(page["epoch"], 1, "one claim, and no attempt that was given up: {page}");
+    assert_eq!(page["epoch"], 1, "a timed-out attempt caused another claim: {page}");
     session.finish();
 }

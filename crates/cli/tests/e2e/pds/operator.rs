@@ -45,7 +45,7 @@ fn streams_are_served_when_the_pds_fails_to_open() {
     highwater(["pds", "account", "list", "--url", &base(&server)]).fails(5, &["PDS_UNAVAILABLE", "pds.layout"]);
     highwater(["stream", "create", &server.url("goes/on")]).ok();
     let ready = ureq::get(format!("{}/readyz", base(&server))).call().expect("ready").body_mut().read_to_string();
-    assert!(ready.expect("text").contains("PDS is unavailable"), "readiness says so");
+    assert!(ready.expect("text").contains("PDS is unavailable"), "/readyz should report the unavailable PDS");
     assert!(server.log().contains("pds_not_opened"), "{}", server.log());
     server.terminate();
     fs::write(&layout, intact).expect("the file is restored");

@@ -228,7 +228,7 @@ fn list_repos_shows_newer_heads_after_restore() {
     server.restart();
     for (((did, head, rev), before), lost) in listed(&server).into_iter().zip(before).zip(lost) {
         assert!(did == before.0 && head != before.1 && head != lost.1, "another commit");
-        assert!(rev > before.2 && rev > lost.2, "newer than the copy's and than the lost run's");
+        assert!(rev > before.2 && rev > lost.2, "the revision should exceed the backup's and the lost one");
     }
     let now: Vec<_> = accounts.iter().map(|account| records(&server, account)).collect();
     assert!(now == held && now.iter().all(|records| records.as_array().is_some_and(|list| list.len() == 1)), "{now:?}");

@@ -21,7 +21,7 @@ fn restart_without_changes_sends_no_frame() {
     assert_eq!(newest(&server), before);
     server.kill();
     server.restart();
-    assert_eq!(newest(&server), before, "nor after a crash");
+    assert_eq!(newest(&server), before, "a restart after a crash should send no frame");
     let events_before = consumer.found.len();
     consumer.connect();
     assert!(consumer.is_quiet(), "{:?}", &consumer.found[events_before..]);

@@ -120,7 +120,7 @@ mod tests {
         assert_eq!((whole.next, whole.retained), (Offset(7), Offset(3)));
         assert_eq!(whole.previous.map(|(_, inherited)| inherited), Some(Offset(5)));
         assert!(head_of(&FULL[..3]).is_some_and(|head| head.previous.is_none()));
-        assert_eq!(head_of(&FULL[..4]), None, "half of a history event");
+        assert_eq!(head_of(&FULL[..4]), None, "a history event needs both of its headers");
         assert_eq!(head_of(&FULL[1..3]), None, "no token");
     }
 

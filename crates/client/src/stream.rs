@@ -193,7 +193,7 @@ impl Stream {
     pub fn append_in_order(&self, append: &Append<'_>, stream_seq: Option<&str>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", append.content_type.to_owned())];
         headers.extend(stream_seq.map(|seq| ("stream-seq", seq.to_owned())));
-        headers.extend(append.incarnation.map(|token| ("stream-incarnation", token.to_string())));
+        headers.extend(append.incarnation.map(|id| ("stream-incarnation", id.to_string())));
         if append.close {
             headers.push(("stream-closed", "true".to_owned()));
         }
@@ -213,7 +213,7 @@ impl Stream {
     /// Deletes the stream. With `incarnation`, only if it matches.
     #[must_use]
     pub fn delete(&self, incarnation: Option<Incarnation>) -> (TokenId, Answer<Written>) {
-        let headers = incarnation.map(|token| ("stream-incarnation", token.to_string())).into_iter().collect();
+        let headers = incarnation.map(|id| ("stream-incarnation", id.to_string())).into_iter().collect();
         self.write(WriteKind::Delete, Method::DELETE, headers, None)
     }
 
@@ -236,7 +236,7 @@ impl Stream {
     pub fn read(&self, request: &Read) -> (TokenId, Answer<ReadResponse>) {
         let query = query(request);
         let headers: Vec<_> =
-            request.incarnation.map(|token| ("stream-incarnation", token.to_string())).into_iter().collect();
+            request.incarnation.map(|id| ("stream-incarnation", id.to_string())).into_iter().collect();
         // A response larger than requested is invalid. Without a limit, the largest valid one is a single JSON message
         // in its array.
         let most = request.bytes_max.unwrap_or(limits::REQUEST_BYTES_MAX + 2).max(ERROR_BODY_BYTES_MAX as u64);

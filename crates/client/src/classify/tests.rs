@@ -73,7 +73,7 @@ fn published_responses_are_classified_as_specified() {
         assert_eq!(summarize(&answer), summarize_reference(&row.outcome), "{}", row.id);
         rows += 1;
     }
-    assert_eq!(rows, 76, "the inventory has another size than the contract was read with");
+    assert_eq!(rows, 76, "the number of inventory rows changed");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn rejection_without_body_is_described_by_its_status() {
 fn rejection_carries_size_limit_and_incarnation() {
     let headers = Headers::new([("Ursula-Max-Request-Bytes", "4096"), ("Stream-Incarnation", "4503599627370497")]);
     let answer = classify(WriteKind::Keyed, 413, &headers, br#"{"error":{"code":"REQUEST_TOO_LARGE"}}"#);
-    let Outcome::Refused(rejection) = answer.outcome else { panic!("a 413 refuses") };
+    let Outcome::Refused(rejection) = answer.outcome else { panic!("a 413 should be a rejection") };
     assert_eq!(rejection.request_bytes_max, Some(4096));
     assert_eq!(rejection.incarnation, Incarnation::new(4_503_599_627_370_497));
 }

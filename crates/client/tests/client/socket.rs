@@ -55,7 +55,7 @@ fn body_length(head: &str) -> usize {
 }
 
 pub fn respond(connection: &mut TcpStream, answer: &str) {
-    connection.write_all(answer.as_bytes()).expect("a client that listens");
+    connection.write_all(answer.as_bytes()).expect("the client should still be connected");
 }
 
 pub const RECEIPT: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nProducer-Epoch: 1\r\nProducer-Seq: 2\r\n\
@@ -124,7 +124,7 @@ fn connection_is_reused_until_rest() {
     assert_eq!(counted.try_iter().count(), 1);
     stream.client().rest();
     assert!(matches!(append(&stream, b"four"), Outcome::Done(_)));
-    assert_eq!(counted.try_iter().count(), 1, "one more after the rest");
+    assert_eq!(counted.try_iter().count(), 1, "`rest` should force a new connection");
 }
 
 #[test]

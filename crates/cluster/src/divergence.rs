@@ -70,7 +70,7 @@ mod tests {
     fn a_replica_gives_way_only_to_a_majority_that_agrees() {
         assert!(outvoted(&[&[2, 3], &[1], &[1]]));
         assert!(!outvoted(&[&[2], &[1]]), "the third replica is down");
-        assert!(!outvoted(&[&[2], &[1, 3], &[2]]), "the leader is the odd one");
+        assert!(!outvoted(&[&[2], &[1, 3], &[2]]), "a leader that differs should not outvote its followers");
         assert!(!outvoted(&[&[2, 3], &[1, 3], &[1, 2]]), "all three differ");
     }
 }

@@ -145,7 +145,7 @@ mod tests {
             let mut prefix = history(&log[..length]);
             assert!(!differ(&prefix, &whole), "{length} terms");
             prefix.apply(prefix.last().index + 1, log[length].1, b"x");
-            assert!(!differ(&prefix, &whole), "{length} terms and an entry");
+            assert!(!differ(&prefix, &whole), "a prefix of {length} terms and one entry should match the log");
             assert!(!differ(&History::new(prefix.last().index, prefix.last().term), &whole));
         }
     }

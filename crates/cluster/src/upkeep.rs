@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(watch.next_change(&cluster(3), &up(2..=3), 99_000), None);
         topology.apply(watch.next_change(&topology, &up(2..=4), 10_000).expect("due")).expect("accepted");
         assert!(topology.groups.iter().all(|group| group.len() == 3 && !group.contains(&1)));
-        assert_eq!(topology.spools.by_number[&1].nodes, [1], "an only copy waits for its node");
+        assert_eq!(topology.spools.by_number[&1].nodes, [1], "a spool's only replica should stay on its node");
         assert!(!topology.spools.by_number[&2].nodes.contains(&1));
 
         topology.apply(watch.next_change(&topology, &up(1..=4), 20_000).expect("back")).expect("accepted");

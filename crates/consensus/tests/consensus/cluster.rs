@@ -73,7 +73,7 @@ impl Cluster {
             return;
         }
         // Through the codec, as on a wire.
-        let bytes = message.encode().expect("a message that travels");
+        let bytes = message.encode().expect("the message should encode");
         let message = Message::decode(bytes.into()).expect("what was encoded");
         self.group(to).step(message).expect("an honest message");
     }
@@ -88,7 +88,7 @@ impl Cluster {
             }
             self.settle();
         }
-        panic!("it did not come to pass within 200 ticks");
+        panic!("the condition was not met within 200 ticks");
     }
 
     fn leader(&self) -> Option<u64> {

@@ -181,7 +181,7 @@ mod tests {
             let mut drawn = [0; 4];
             drawn[bit / 64] = 1 << (bit % 64);
             let credential = Credential::new(KeyId::new(0), drawn);
-            assert!(!credential.matches(Credential::new(KeyId::new(0), [0; 4]).hash()), "bit {bit} does not count");
+            assert!(!credential.matches(Credential::new(KeyId::new(0), [0; 4]).hash()), "bit {bit} does not affect the secret");
         }
     }
 
@@ -199,6 +199,6 @@ mod tests {
         ] {
             assert_eq!(Credential::parse(wrong), None, "{wrong}");
         }
-        assert_eq!(Credential::parse(&right.replace('0', "u")), None, "u is no digit");
+        assert_eq!(Credential::parse(&right.replace('0', "u")), None, "u is not in the credential alphabet");
     }
 }

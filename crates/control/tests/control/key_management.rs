@@ -39,7 +39,7 @@ fn expiry_never_opens_a_server() {
     assert!(view.is_keyed());
     let reader = apply(&mut machine, 11, Operation::CreateKey(key(2, Scope::Read)));
     assert_eq!(reader, Err(Rejection::AdminKeyFirst), "no administrator is in force any more");
-    apply(&mut machine, 11, Operation::CreateKey(key(3, Scope::Admin))).expect("a new one, made on the machine itself");
+    apply(&mut machine, 11, Operation::CreateKey(key(3, Scope::Admin))).expect("a new admin key should be accepted");
 }
 
 #[test]
@@ -53,8 +53,8 @@ fn last_admin_key_needs_explicit_revocation() {
     assert_eq!(revoke(&mut machine, 1, false), Err(Rejection::AdminKeyLast));
     assert_eq!(machine.fingerprint(), before, "a rejection changes nothing");
     revoke(&mut machine, 1, true).expect("on purpose");
-    assert!(machine.view().is_keyed(), "the reader is left");
-    assert_eq!(revoke(&mut machine, 2, false), Err(Rejection::AdminKeyLast), "this would open the server");
+    assert!(machine.view().is_keyed(), "the read key should keep authentication on");
+    assert_eq!(revoke(&mut machine, 2, false), Err(Rejection::AdminKeyLast), "revoking the last key would disable authentication");
     revoke(&mut machine, 2, true).expect("on purpose");
     assert!(!machine.view().is_keyed());
     revoke(&mut machine, 2, false).expect("a repeat finds it revoked");
@@ -165,7 +165,7 @@ fn colliding_key_id_is_not_reused() {
     let Ok(Outcome::Key(second)) = apply(&mut machine, 1, Operation::CreateKey(key(u64::MAX, Scope::Read))) else {
         panic!("not made")
     };
-    assert_eq!(second.id, KeyId::new(0), "the one behind it");
+    assert_eq!(second.id, KeyId::new(0), "the next free ID should be used, wrapping to 0");
     assert_eq!(machine.view().keys().count(), 2);
 }
 

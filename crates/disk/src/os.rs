@@ -401,8 +401,8 @@ mod tests {
         for path in [&below, below.parent().expect("a folder"), &theirs] {
             assert_eq!(owner(path), (12_345, 54_321), "{}", path.display());
         }
-        assert_eq!(owner(&roots).0, 0, "what was there before is not given away");
-        assert_eq!(OsDisk::private_in(Path::new("/")).owner, None, "root's own stays root's");
+        assert_eq!(owner(&roots).0, 0, "an existing file should keep its owner");
+        assert_eq!(OsDisk::private_in(Path::new("/")).owner, None, "a root-owned directory needs no change of owner");
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn only_synced_data_is_certain_to_survive() {
         disk.sync_directory(Path::new("/d")).expect("sync");
         file.write_at(&[2; 10_000], 20_000).expect("write");
         disk.power_loss();
-        assert!(file.read_at(&mut [0], 0).is_err(), "a handle of before is dead");
+        assert!(file.read_at(&mut [0], 0).is_err(), "a power loss should invalidate open handles");
         let bytes = contents(&disk, "a").expect("the name was synced");
         assert_eq!(bytes[..10_000], [1; 10_000]);
         if bytes.get(20_000..) == Some(&[2; 10_000]) {
@@ -58,13 +58,13 @@ fn pages_of_a_failed_sync_need_rewriting() {
         if again {
             file.write_at(&bytes, 0).expect("write");
         }
-        file.sync_data().expect("the second one says yes");
+        file.sync_data().expect("the second sync should report success");
         disk.power_loss();
         let whole = contents(&disk, "a").expect("the name was synced") == bytes;
         assert!(whole || !again, "seed {seed}");
         lost += u64::from(!whole);
     }
-    assert!(lost > 0, "a second sync alone is no good");
+    assert!(lost > 0, "a second sync without a rewrite should sometimes lose data");
 }
 
 /// Counts each outcome over many seeds, to show that every possible one occurs.
@@ -255,7 +255,7 @@ fn capacity_is_enforced_and_removal_frees_space() {
     disk.set_capacity(Some(5 * 4096));
     let file = write_new(&disk, "a", &[1; 3 * 4096]);
     assert_eq!((disk.used_bytes(), disk.free_bytes(&path("a")).expect("free")), (3 * 4096, 2 * 4096));
-    file.reserve(0, 4 * 4096).expect("room for one page more");
+    file.reserve(0, 4 * 4096).expect("one more page should fit");
     let other = disk.open(&path("b"), OpenMode::Create).expect("open");
     let error = other.write_at(&[1; 2 * 4096], 0).expect_err("full");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
@@ -283,7 +283,7 @@ fn faults_match_only_their_operation_and_path() {
     b.write_at(b"b", 0).expect("it is over");
     disk.rename(&path("b"), &path("c")).expect("rename");
     disk.fail_next(Operation::Read, "d/c");
-    assert_eq!(b.read_at(&mut [0], 0).expect_err("by its present name").raw_os_error(), Some(EIO));
+    assert_eq!(b.read_at(&mut [0], 0).expect_err("the fault should match the new file name").raw_os_error(), Some(EIO));
     disk.flip_bit(&path("c"), 0).expect("flip");
     let mut byte = [0];
     b.read_exact_at(&mut byte, 0).expect("read");

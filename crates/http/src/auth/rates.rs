@@ -177,7 +177,7 @@ mod tests {
         assert_eq!((take(499), take(500), take(600)), (Err(1), Ok(()), Err(1)));
         let taken = (0..100).filter(|n| take(600 + n * 100).is_ok()).count();
         assert!((20..=22).contains(&taken), "{taken} in ten seconds");
-        assert!(rates.take_at("b", &plan, false, start).is_ok(), "another account has its own");
+        assert!(rates.take_at("b", &plan, false, start).is_ok(), "each account should have its own limit");
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn zero_rate_suggests_retry_within_an_hour() {
         let (rates, plan) = (Rates::default(), limits(Some(0), None, None));
-        assert!(rates.take("a", &plan, false).is_ok(), "the first of a burst of one");
+        assert!(rates.take("a", &plan, false).is_ok(), "the first request should be allowed");
         assert_eq!(rates.take("a", &plan, false).map(drop), Err(3_600));
     }
 }

@@ -259,8 +259,8 @@ mod tests {
                 assert_eq!(check_request(method, &[("host", "localhost"), own]), Ok(()), "{method} {own:?}");
             }
             let own = [("host", "127.0.0.1"), ("origin", "http://localhost:5173"), ("sec-fetch-site", "cross-site")];
-            assert_eq!(check_request(method, &own), Ok(()), "names of one machine are sites of their own to a browser");
-            assert_eq!(check_request(method, &[("host", "localhost")]), Ok(()), "no browser");
+            assert_eq!(check_request(method, &own), Ok(()), "a loopback origin should be allowed even if marked cross-site");
+            assert_eq!(check_request(method, &[("host", "localhost")]), Ok(()), "a request without browser headers should be allowed");
         }
         assert_eq!(check_request("OPTIONS", &[("host", "localhost"), ("origin", "https://example.com")]), Ok(()));
     }
@@ -285,7 +285,7 @@ mod tests {
                 assert_eq!(check_request(path, page), Err(Code::Forbidden), "{page} {path}");
             }
         }
-        assert_eq!(check_request("/v1/keys", "http://localhost:4437"), Ok(()), "a page of this very listener");
+        assert_eq!(check_request("/v1/keys", "http://localhost:4437"), Ok(()), "a same-origin page should be allowed");
     }
 
     #[test]

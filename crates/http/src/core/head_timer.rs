@@ -80,9 +80,9 @@ mod tests {
         drop(first);
         tokio::time::sleep(HEAD / 2).await;
         timer.sleep(HEAD).await;
-        assert!(begun.elapsed() >= HEAD / 2 + HEAD, "not at the first head's deadline");
+        assert!(begun.elapsed() >= HEAD / 2 + HEAD, "the second head should not inherit the first deadline");
         timer.sleep(HEAD).await;
-        assert!(begun.elapsed() >= HEAD / 2 + HEAD * 2, "and again");
+        assert!(begun.elapsed() >= HEAD / 2 + HEAD * 2, "the third head should get a full timeout too");
     }
 
     #[tokio::test]

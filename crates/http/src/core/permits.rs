@@ -84,14 +84,14 @@ mod tests {
         let first = take("192.0.2.1", &[]);
         let second = take("::ffff:192.0.2.1", &[]);
         assert!(first.is_some() && second.is_some());
-        assert!(take("192.0.2.1", &[]).is_none(), "the third");
-        assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(), "an exempt one");
+        assert!(take("192.0.2.1", &[]).is_none(), "a third connection should exceed the limit");
+        assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(), "an exempt address should have no limit");
         assert!(take("192.0.2.2", &[]).is_some(), "another address");
         drop(first);
         assert!(take("192.0.2.1", &[]).is_some(), "the permit was released");
         let of_a_network = [take("2001:db8::1", &[]), take("2001:db8::2", &[])];
         assert!(of_a_network.iter().all(Option::is_some));
-        assert!(take("2001:db8::3", &[]).is_none(), "addresses of one IPv6 network are one household's");
+        assert!(take("2001:db8::3", &[]).is_none(), "addresses in one IPv6 network should share a limit");
         assert!(take("2001:db8:0:1::1", &[]).is_some());
         drop(of_a_network);
         drop(second);

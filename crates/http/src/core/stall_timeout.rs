@@ -217,9 +217,9 @@ mod tests {
         let mut timed = timed(ours, 1_000, 20);
         timed.held.mark_upgraded();
         let begun = Instant::now();
-        let error = timed.write_all(&[0; 64]).await.expect_err("the peer takes nothing");
+        let error = timed.write_all(&[0; 64]).await.expect_err("the write should time out, as the peer never reads");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(begun.elapsed() >= Duration::from_millis(500), "it waits as long as a socket may");
+        assert!(begun.elapsed() >= Duration::from_millis(500), "an upgraded socket should get the longer timeout");
     }
 
     #[test]
@@ -244,7 +244,7 @@ mod tests {
     async fn stalled_reader_is_disconnected() {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut timed = timed(ours, 1_000, 20);
-        let error = timed.write_all(&[0; 64]).await.expect_err("the peer takes nothing");
+        let error = timed.write_all(&[0; 64]).await.expect_err("the write should time out, as the peer never reads");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 

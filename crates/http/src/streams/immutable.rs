@@ -31,7 +31,7 @@ const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=3153600
 pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     path: String,
-    token: &str,
+    incarnation: &str,
     rest: &[String],
     head: &Parts,
 ) -> Result<Response, Error> {
@@ -42,7 +42,7 @@ pub(crate) async fn read<S: Service>(
     if head.uri.query().is_some() {
         return Err(Error::new(Code::QueryNotAccepted, "an immutable path must not have a query string"));
     }
-    let incarnation = Incarnation::parse(token).ok_or_else(|| {
+    let incarnation = Incarnation::parse(incarnation).ok_or_else(|| {
         Error::new(Code::InvalidResource, "the incarnation ID must be exactly as the server returned it")
     })?;
     let offset = snapshot::offset(offset)

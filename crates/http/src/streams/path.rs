@@ -38,7 +38,7 @@ pub(crate) enum Part {
     DiscardParts,
     /// `…/retention/<offset>`.
     Retention(String),
-    /// `…/incarnation/<token>/` and what follows.
+    /// `…/incarnation/<id>/` and what follows.
     Immutable(String, Vec<String>),
 }
 
@@ -116,11 +116,11 @@ fn part(segments: &[String]) -> Option<(usize, Part)> {
     }
 }
 
-/// Matches `incarnation/<token>` and the segments after it.
+/// Matches `incarnation/<id>` and the segments after it.
 fn immutable(segments: &[String]) -> Option<(usize, Part)> {
     let at = segments.iter().skip(1).position(|segment| segment == "incarnation")? + 1;
-    let (token, rest) = segments.get(at + 1..)?.split_first()?;
-    Some((at, Part::Immutable(token.clone(), rest.to_vec())))
+    let (incarnation, rest) = segments.get(at + 1..)?.split_first()?;
+    Some((at, Part::Immutable(incarnation.clone(), rest.to_vec())))
 }
 
 /// Percent-encodes a stream's path for a URL.

@@ -237,7 +237,7 @@ fn shutdown_ends_waits_and_finishes_writes() {
             assert_eq!((answer.status, answer.next()), (204, 3));
             assert_eq!(reader.read(&mut [0]).ok(), Some(0), "the connection ends");
             assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
-            writer.write_all(b"34").expect("what is being written is still taken");
+            writer.write_all(b"34").expect("a request in flight should still be accepted");
             assert_eq!(RawResponse::read(&mut writer, "POST").status, 204);
         });
         server.stop();
@@ -259,7 +259,7 @@ fn shutdown_aborts_slow_requests() {
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     let mut rest = Vec::new();
     writer.read_to_end(&mut rest).ok();
-    assert_eq!(rest, b"", "no answer is better than a wrong one");
+    assert_eq!(rest, b"", "an aborted request should get no response");
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Events {
     pub fn pair(&mut self) -> (String, Event) {
         let data = self.next().expect("a data event");
         assert_eq!(data.kind, "data");
-        let control = self.next().expect("a control event behind every data event");
+        let control = self.next().expect("a control event should follow every data event");
         assert_eq!(control.kind, "control");
         (data.data, control)
     }
@@ -82,7 +82,7 @@ impl Events {
 
     fn receive(&mut self) {
         let mut buffer = [0; 65_536];
-        let count = self.stream.read(&mut buffer).expect("bytes, or the end");
+        let count = self.stream.read(&mut buffer).expect("the event stream should be readable");
         assert!(count > 0, "the connection ended inside an answer");
         self.chunked.extend_from_slice(&buffer[..count]);
         while let Some(at) = memchr::memmem::find(&self.chunked, b"\r\n") {

@@ -51,7 +51,7 @@ struct State {
     machine: Machine,
     bytes: BTreeMap<u64, Vec<u8>>,
     now: Millis,
-    token: u64,
+    last_incarnation: u64,
     faults: BTreeMap<Stage, Unavailable>,
     /// A rejection that replaces the result of the next write, head or read.
     rejection: Option<StreamRejection>,
@@ -90,7 +90,7 @@ impl Fake {
             machine: Machine::new(options),
             bytes: BTreeMap::new(),
             now: Millis(1_000),
-            token: 1 << 52,
+            last_incarnation: 1 << 52,
             faults: BTreeMap::new(),
             rejection: None,
             seen: Vec::new(),
@@ -285,8 +285,8 @@ impl Service for Fake {
 
     fn issue_incarnation(&self) -> Incarnation {
         let mut state = self.state();
-        state.token += 1;
-        Incarnation::new(state.token).expect("a token in range")
+        state.last_incarnation += 1;
+        Incarnation::new(state.last_incarnation).expect("an incarnation ID in range")
     }
 
     fn route(&self, _path: &str) -> Result<(), Unavailable> {

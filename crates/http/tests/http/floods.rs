@@ -90,7 +90,7 @@ fn declared_length_reserves_no_memory() {
     };
     let announced: Vec<_> = (0..20).map(|_| announce(32 << 20, b"nothing")).collect();
     std::thread::sleep(Duration::from_millis(200));
-    assert_eq!(server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "others write");
+    assert_eq!(server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "other clients should still be able to write");
     // Received bytes do count: together with the started uploads, 13 of 16 MiB are in use.
     let held: Vec<_> = (0..2).map(|_| announce(8 << 20, &vec![b'y'; 4 << 20])).collect();
     let start = Instant::now();
@@ -186,7 +186,7 @@ fn rapid_reset_flood_is_contained() {
     while fake.waiting() > 0 {
         assert!(
             start.elapsed() < Duration::from_secs(10),
-            "{} requests that were taken back still wait",
+            "{} cancelled requests are still waiting",
             fake.waiting()
         );
         std::thread::sleep(Duration::from_millis(20));

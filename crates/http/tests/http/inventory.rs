@@ -122,7 +122,7 @@ fn every_inventory_row_is_listed() {
         let node = row(id).expect("a published row").source == Source::Node;
         match fate {
             Coverage::Foreign(why) => assert!(!why.is_empty()),
-            Coverage::Driven | Coverage::Played => assert!(node, "{id} is not a server's answer"),
+            Coverage::Driven | Coverage::Played => assert!(node, "{id} is not a response that a node sends"),
         }
     }
 }
@@ -265,7 +265,7 @@ impl Driver<'_> {
     pub fn create(&self) -> String {
         let answer = self.server.request("PUT", PATH, &[TYPE], b"");
         assert!(matches!(answer.status, 200 | 201), "{answer:?}");
-        answer.header("stream-incarnation").expect("a token").to_owned()
+        answer.header("stream-incarnation").expect("an incarnation ID").to_owned()
     }
 
     fn post(&self, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
@@ -273,24 +273,24 @@ impl Driver<'_> {
     }
 
     /// A conditional keyed append, as the SQLite replicator sends it.
-    pub fn keyed(&self, token: &str, epoch: u64, seq: u64, body: &[u8]) -> RawResponse {
+    pub fn keyed(&self, incarnation: &str, epoch: u64, seq: u64, body: &[u8]) -> RawResponse {
         let (epoch, seq, digest) = (epoch.to_string(), seq.to_string(), digest(body));
         let key = [
             ("producer-id", "sqlite-ursula-vfs/2"),
             ("producer-epoch", epoch.as_str()),
             ("producer-seq", seq.as_str()),
             ("producer-digest", digest.as_str()),
-            ("stream-incarnation", token),
+            ("stream-incarnation", incarnation),
         ];
         self.post(&key, body)
     }
 
     /// Appends `keys` in order, and returns the last response.
     fn keys(&self, keys: &[(u64, u64)]) -> RawResponse {
-        let token = self.create();
+        let incarnation = self.create();
         let mut answer = None;
         for (epoch, seq) in keys {
-            answer = Some(self.keyed(&token, *epoch, *seq, format!("{epoch}.{seq}").as_bytes()));
+            answer = Some(self.keyed(&incarnation, *epoch, *seq, format!("{epoch}.{seq}").as_bytes()));
         }
         answer.expect("a key")
     }
@@ -366,9 +366,9 @@ impl Driver<'_> {
             "producer-epoch-closed" => self.keys(&[(1, 0), (1, 1), (2, 0), (1, 2)]),
             "producer-stale-epoch" => self.keys(&[(1, 0), (2, 0), (3, 0), (1, 1)]),
             "producer-key-conflict" => {
-                let token = self.create();
-                self.keyed(&token, 1, 0, b"one");
-                self.keyed(&token, 1, 0, b"other")
+                let incarnation = self.create();
+                self.keyed(&incarnation, 1, 0, b"one");
+                self.keyed(&incarnation, 1, 0, b"other")
             }
             "producer-seq-gap" => self.keys(&[(1, 0), (1, 1), (1, 5)]),
             "producer-epoch-not-claimed" => self.keys(&[(1, 0), (2, 3)]),
@@ -378,9 +378,9 @@ impl Driver<'_> {
             }
             "not-found" => self.keyed("4503599627370497", 1, 0, b"x"),
             "stream-closed" => {
-                let token = self.create();
+                let incarnation = self.create();
                 self.post(&[("stream-closed", "true")], b"");
-                self.keyed(&token, 1, 0, b"x")
+                self.keyed(&incarnation, 1, 0, b"x")
             }
             "stream-seq-conflict" => {
                 self.create();
@@ -398,7 +398,7 @@ impl Driver<'_> {
             "too-large" => {
                 let mut stream = self.server.connect();
                 let head = request("POST", PATH, &[TYPE, ("content-length", "33554433")], b"");
-                stream.write_all(&head).expect("the head is taken");
+                stream.write_all(&head).expect("the request head should be sent");
                 RawResponse::read(&mut stream, "POST")
             }
             _ => return None,
@@ -409,13 +409,13 @@ impl Driver<'_> {
 /// Triggers the rows that need a fault or a long wait.
 fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
     let driver = Driver { server };
-    let token = driver.create();
-    let claimed = driver.keyed(&token, 5, 0, b"claim");
+    let incarnation = driver.create();
+    let claimed = driver.keyed(&incarnation, 5, 0, b"claim");
     assert_eq!(claimed.status, 200);
     let (stage, fault) = match id {
         "producer-expired" => {
             fake.advance_clock(8 * 24 * 3_600_000);
-            return driver.keyed(&token, 5, 1, b"late");
+            return driver.keyed(&incarnation, 5, 1, b"late");
         }
         "producer-limit" => {
             let key = [("producer-id", "second"), ("producer-epoch", "1"), ("producer-seq", "0")];
@@ -442,7 +442,7 @@ fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
         "redirect" => {
             let url = "http://10.0.0.2:4437".to_owned();
             fake.fail(Stage::Route, Unavailable::LedElsewhere { group: 3, leader: 2, term: 7, url });
-            return driver.keyed(&token, 5, 1, b"next");
+            return driver.keyed(&incarnation, 5, 1, b"next");
         }
         "no-leader-before-body" => (Stage::Route, Unavailable::NoLeader { group: 3 }),
         "no-leader-before-proposal" => (Stage::Write, Unavailable::NoLeader { group: 3 }),
@@ -457,14 +457,14 @@ fn trigger_with_fake(server: &Server, fake: &Fake, id: &str) -> RawResponse {
         "apply-stopped" => (Stage::Write, Unavailable::ApplyStopped),
         "group-restarting" => (Stage::Route, Unavailable::GroupRestarting),
         "internal" => (Stage::Write, Unavailable::Internal("a fault".to_owned())),
-        other => panic!("nothing plays {other}"),
+        other => panic!("the fake cannot trigger {other}"),
     };
     let temporary = !matches!(
         fault,
         Unavailable::ApplyStopped | Unavailable::OutcomeUnknown { leadership_lost: false } | Unavailable::Internal(_)
     );
     fake.fail(stage, fault);
-    let answer = driver.keyed(&token, 5, 1, b"next");
+    let answer = driver.keyed(&incarnation, 5, 1, b"next");
     assert_eq!(answer.header("retry-after"), temporary.then_some("1"), "{id}");
     answer
 }

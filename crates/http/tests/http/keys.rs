@@ -68,7 +68,7 @@ fn the_first_key_closes_an_open_server_at_once() {
         "no key could manage the server afterwards"
     );
     let foreign = [("origin", "https://example.com")];
-    assert_eq!(server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status, 403, "nor may a page");
+    assert_eq!(server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status, 403, "a cross-origin page should not create the first key");
 
     let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"],"note":"mine"}"#);
     let admin = format!("Bearer {}", secret(&created));
@@ -80,7 +80,7 @@ fn the_first_key_closes_an_open_server_at_once() {
     }
     assert_eq!(server.request("GET", PATH, &[("authorization", &admin)], b"").text(), "x");
     for probe in ["/healthz", "/readyz"] {
-        assert_eq!(server.request("GET", probe, &[], b"").status, 200, "{probe} needs none");
+        assert_eq!(server.request("GET", probe, &[], b"").status, 200, "{probe} should need no key");
     }
     let preflight = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
     assert_eq!(server.request("OPTIONS", PATH, &preflight, b"").status, 204, "a browser sends this without a key");
@@ -266,11 +266,11 @@ fn invalid_and_expired_credentials_are_distinguished() {
     assert_eq!(keyed.request(&wrong, "GET", PATH, &[], b"").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     let later = keyed.manage("PATCH", &format!("/v1/keys/{id}"), &json!({ "expires_ms": null }));
     assert_eq!((later.status, value(&later)["state"].clone()), (200, json!("active")));
-    assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 404, "in force again");
+    assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 404, "the key should be valid again");
     assert_eq!(keyed.manage("DELETE", &format!("/v1/keys/{id}"), &Value::Null).status, 200);
     assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status_and_code(), (401, "INVALID_CREDENTIAL".to_owned()));
     let revoked = keyed.manage("PATCH", &format!("/v1/keys/{id}"), &json!({ "expires_ms": null }));
-    assert_eq!(revoked.status_and_code(), (409, "KEY_REVOKED".to_owned()), "for good");
+    assert_eq!(revoked.status_and_code(), (409, "KEY_REVOKED".to_owned()), "revocation should be permanent");
 }
 
 /// A server that does not know its keys is not open and accepts no key.
@@ -291,7 +291,7 @@ fn account_keys_reach_its_buckets_until_revoked() {
     let keyed = KeyedServer::start();
     assert_eq!(keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p" })).status, 404, "no plan yet");
     assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 201);
-    assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 200, "the same again");
+    assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 200, "repeating the create should succeed");
     let account = json!({ "name": "a", "plan": "p", "buckets": ["app"] });
     assert_eq!(keyed.manage("POST", "/v1/accounts", &account).status, 201);
     let taken = keyed.manage("POST", "/v1/accounts", &json!({ "name": "b", "plan": "p", "buckets": ["app"] }));
@@ -368,12 +368,12 @@ fn bytes_are_metered_as_they_are_read() {
     keyed.manage("POST", "/v1/plans", &json!({ "name": "thin", "append_bytes_per_second": 1000 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "thin", "buckets": ["app"] }));
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "append", "read"], "account": "a" }));
-    assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], &[b'x'; 100_000]).status, 201, "a body is taken whole");
+    assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], &[b'x'; 100_000]).status, 201, "one body may exceed the rate limit");
     let refused = keyed.request(&key, "POST", PATH, &[TEXT], b"x");
     assert_eq!(refused.status_and_code(), (429, "RATE_LIMITED".to_owned()));
     let seconds: u64 = refused.header("retry-after").and_then(|text| text.parse().ok()).expect("seconds");
     assert!((90..=100).contains(&seconds), "{seconds}");
-    assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 200, "reading is not appending");
+    assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 200, "reads should not count toward the append limit");
 }
 
 #[test]

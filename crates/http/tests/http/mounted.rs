@@ -122,7 +122,7 @@ fn unavailable_pds_gives_its_reason_and_streams_work() {
     let alone = ListenerPolicy { services: Services { xrpc: true, ..Services::NONE }, ..ListenerPolicy::default() };
     let server = self::server(alone, Some(why));
     let ready = server.request("GET", "/readyz", &[], b"");
-    assert_eq!(ready.status, 503, "it has nothing else to offer");
+    assert_eq!(ready.status, 503, "a listener that serves only the PDS should not be ready");
     assert!(!ready.text().contains(why), "the public response omits the reason");
 }
 
@@ -178,7 +178,7 @@ fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
     assert!(head.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&head));
     socket.write_all(b"hello").expect("it is taken");
     let mut received = [0; 5];
-    socket.read_exact(&mut received).expect("it is said back");
+    socket.read_exact(&mut received).expect("the socket should echo the bytes");
     assert_eq!(&received, b"hello");
     let open = || {
         let text = server.request("GET", "/metrics", &[("connection", "close")], b"").text();
@@ -189,5 +189,5 @@ fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
     server.stop();
     let mut rest = Vec::new();
     socket.read_to_end(&mut rest).expect("it ends");
-    assert_eq!(rest, b"bye", "it was ended, not cut");
+    assert_eq!(rest, b"bye", "shutdown should close the socket gracefully");
 }

@@ -57,7 +57,7 @@ fn acknowledged_writes_survive_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let created = server.request("PUT", PATH, &[TEXT], b"first ");
-    let token = created.header("stream-incarnation").expect("a token").to_owned();
+    let incarnation = created.header("stream-incarnation").expect("an incarnation ID").to_owned();
     assert_eq!(server.request("POST", PATH, &[TEXT], b"second").status, 204);
     let before = server.request("HEAD", PATH, &[], b"");
     server.stop();
@@ -68,7 +68,7 @@ fn acknowledged_writes_survive_a_restart() {
     for name in ["stream-incarnation", "stream-next-offset", "ursula-cluster-id", "content-type"] {
         assert_eq!(before.header(name), after.header(name), "{name}");
     }
-    assert_eq!(after.header("stream-incarnation"), Some(token.as_str()));
+    assert_eq!(after.header("stream-incarnation"), Some(incarnation.as_str()));
     for query in ["", "?consistency=leader"] {
         assert_eq!(server.request("GET", &format!("{PATH}{query}"), &[], b"").text(), "first second");
     }
@@ -83,22 +83,22 @@ fn a_keyed_write_is_recognised_after_a_restart() {
     let body = vec![b'k'; 100_000];
     let (node, mut server) = open(folder.path());
     let driver = Driver { server: &server };
-    let token = driver.create();
-    let claim = driver.keyed(&token, 3, 0, b"claim");
-    let written = driver.keyed(&token, 3, 1, &body);
+    let incarnation = driver.create();
+    let claim = driver.keyed(&incarnation, 3, 0, b"claim");
+    let written = driver.keyed(&incarnation, 3, 1, &body);
     assert_eq!((claim.status, written.status), (200, 200));
     server.stop();
     node.shutdown().expect("a clean end");
 
     let (node, mut server) = open(folder.path());
     let driver = Driver { server: &server };
-    let repeat = driver.keyed(&token, 3, 1, &body);
+    let repeat = driver.keyed(&incarnation, 3, 1, &body);
     assert_eq!(repeat.status, 204);
     for name in ["stream-offset", "stream-next-offset", "producer-epoch", "producer-seq"] {
         assert_eq!(repeat.header(name), written.header(name), "{name}");
     }
-    assert_eq!(driver.keyed(&token, 3, 1, b"other").status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
-    assert_eq!(driver.keyed(&token, 3, 2, b"next").next(), written.next() + 4);
+    assert_eq!(driver.keyed(&incarnation, 3, 1, b"other").status_and_code(), (403, "PRODUCER_KEY_CONFLICT".to_owned()));
+    assert_eq!(driver.keyed(&incarnation, 3, 2, b"next").next(), written.next() + 4);
     server.stop();
     node.shutdown().expect("a clean end");
 }
@@ -111,7 +111,7 @@ fn client_parses_every_server_response() {
     let url = StreamUrl::parse(&format!("http://{}{PATH}", server.address)).expect("a URL");
     let stream = Stream::new(client, url);
     let (_, gone) = stream.head();
-    assert!(gone.identity.is_some(), "a server names itself where there is no stream: {gone:?}");
+    assert!(gone.identity.is_some(), "a missing stream should still report the server's identity: {gone:?}");
 
     let (_, created) = stream.create("text/plain", None, false);
     let Some(Written::Incarnation(incarnation)) = created.done() else { panic!("not created") };
@@ -180,7 +180,7 @@ fn long_poll_sees_an_append_and_a_close() {
     let start = Instant::now();
     let end = server.request("GET", &format!("{PATH}?offset=4&live=long-poll&timeout_ms=9000"), &[], b"");
     assert_eq!((end.status, end.header("stream-closed")), (204, Some("true")));
-    assert!(start.elapsed() < Duration::from_secs(5), "a closed end does not wait");
+    assert!(start.elapsed() < Duration::from_secs(5), "a long poll at the end of a closed stream should not wait");
     server.stop();
     node.shutdown().expect("a clean end");
 }

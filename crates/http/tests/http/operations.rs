@@ -106,11 +106,11 @@ fn parse(text: &str) -> Vec<(String, Family)> {
                 "{name}"
             );
             assert!(help.ends_with('.'), "{line}");
-            assert!(!name.ends_with("_total"), "{name}: the suffix is its sample's");
+            assert!(!name.ends_with("_total"), "{name}: only samples have the _total suffix");
             families.push((name.to_owned(), Family { help: help.to_owned(), ..Family::default() }));
             continue;
         }
-        let (name, family) = families.last_mut().expect("a help comes first");
+        let (name, family) = families.last_mut().expect("a HELP line should come first");
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (of, kind) = rest.split_once(' ').expect("a kind");
             assert!(

@@ -23,7 +23,7 @@ fn break_all(fake: &Fake) {
 /// Sends only the head. These responses need no body.
 fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str)]) -> RawResponse {
     let mut stream = server.connect();
-    stream.write_all(&request(method, target, headers, b"")).expect("the head is taken");
+    stream.write_all(&request(method, target, headers, b"")).expect("the request head should be sent");
     RawResponse::read(&mut stream, method)
 }
 
@@ -66,7 +66,7 @@ fn routing_precedes_early_result_and_backpressure() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let created = server.request("PUT", PATH, &[TEXT], b"");
-    let token = created.header("stream-incarnation").expect("a token").to_owned();
+    let incarnation = created.header("stream-incarnation").expect("an incarnation ID").to_owned();
     let body = vec![7; 64 << 10];
     let digest = digest(&body);
     let key = [
@@ -75,7 +75,7 @@ fn routing_precedes_early_result_and_backpressure() {
         ("producer-epoch", "1"),
         ("producer-seq", "0"),
         ("producer-digest", &digest),
-        ("stream-incarnation", &token),
+        ("stream-incarnation", &incarnation),
     ];
     assert_eq!(server.request("POST", PATH, &key, &body).status, 200);
     fake.seen();
@@ -109,17 +109,17 @@ fn routing_precedes_early_result_and_backpressure() {
 fn only_large_or_waiting_conditional_writes_resolve_early() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let token = server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("a token").to_owned();
+    let incarnation = server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("an incarnation ID").to_owned();
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "0")];
-    let tokened = [&key[..], &[("stream-incarnation", token.as_str())]].concat();
-    let expects = [&tokened[..], &[("expect", "100-continue")]].concat();
-    assert_eq!(server.request("POST", PATH, &tokened, b"small").status, 200);
+    let conditional = [&key[..], &[("stream-incarnation", incarnation.as_str())]].concat();
+    let expects = [&conditional[..], &[("expect", "100-continue")]].concat();
+    assert_eq!(server.request("POST", PATH, &conditional, b"small").status, 200);
     for (headers, length, early) in [
-        (&tokened[..], 5, false),
+        (&conditional[..], 5, false),
         (&key[..], 64 << 10, false),
-        (&[TEXT, ("stream-incarnation", token.as_str())], 64 << 10, false),
-        (&tokened[..], (64 << 10) - 1, false),
-        (&tokened[..], 64 << 10, true),
+        (&[TEXT, ("stream-incarnation", incarnation.as_str())], 64 << 10, false),
+        (&conditional[..], (64 << 10) - 1, false),
+        (&conditional[..], 64 << 10, true),
         (&expects[..], 5, true),
     ] {
         fake.seen();

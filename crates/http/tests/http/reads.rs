@@ -79,7 +79,7 @@ fn read_reports_next_offset_and_up_to_date() {
         assert!(answer.header("stream-incarnation").is_some(), "{query}");
     }
     server.request("POST", PATH, &[("stream-closed", "true")], b"");
-    assert_eq!(get(&server, "offset=0&max_bytes=3", &[]).header("stream-closed"), None, "not at its end");
+    assert_eq!(get(&server, "offset=0&max_bytes=3", &[]).header("stream-closed"), None, "a partial read should not report the stream as closed");
     assert_eq!(get(&server, "offset=0", &[]).header("stream-closed"), Some("true"));
     assert_eq!(get(&server, "offset=now", &[]).header("stream-closed"), Some("true"));
 }
@@ -90,25 +90,25 @@ fn range_errors_precede_the_incarnation_check() {
     let server = Server::start(fake.clone());
     assert_eq!(get(&server, "offset=0", &[]).status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
     let created = server.request("PUT", PATH, &[TEXT], b"abc");
-    let token = created.header("stream-incarnation").expect("a token");
+    let incarnation = created.header("stream-incarnation").expect("an incarnation ID");
     let beyond = get(&server, "offset=4", &[("stream-incarnation", "7")]);
     assert_eq!((beyond.status_and_code(), beyond.next()), ((416, "OFFSET_OUT_OF_RANGE".to_owned()), 3));
-    assert_eq!(beyond.header("stream-incarnation"), Some(token));
+    assert_eq!(beyond.header("stream-incarnation"), Some(incarnation));
     let other = get(&server, "offset=1", &[("stream-incarnation", "7")]);
     assert_eq!(other.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
-    assert_eq!(other.header("stream-incarnation"), Some(token));
-    let incarnation = Incarnation::parse(token).expect("a token");
-    fake.reject_next(StreamRejection::Gone { retained: Offset(2), incarnation });
+    assert_eq!(other.header("stream-incarnation"), Some(incarnation));
+    let parsed = Incarnation::parse(incarnation).expect("an incarnation ID");
+    fake.reject_next(StreamRejection::Gone { retained: Offset(2), incarnation: parsed });
     let gone = get(&server, "offset=0", &[]);
     assert_eq!((gone.status_and_code(), gone.next()), ((410, "STREAM_GONE".to_owned()), 2));
-    assert_eq!(gone.header("stream-incarnation"), Some(token));
+    assert_eq!(gone.header("stream-incarnation"), Some(incarnation));
 }
 
 #[test]
 fn only_stable_responses_are_cacheable() {
     let server = Server::start(Fake::new());
     let created = server.request("PUT", PATH, &[TEXT], b"abc");
-    let token = created.header("stream-incarnation").expect("a token").to_owned();
+    let incarnation = created.header("stream-incarnation").expect("an incarnation ID").to_owned();
     for (query, headers, cache) in [
         ("offset=0", &[][..], CACHEABLE),
         ("offset=0&max_bytes=1", &[], CACHEABLE),
@@ -116,7 +116,7 @@ fn only_stable_responses_are_cacheable() {
         ("offset=3", &[], "no-store"),
         ("offset=now", &[], "no-store"),
         ("offset=0&consistency=leader", &[], "no-store"),
-        ("offset=0", &[("stream-incarnation", token.as_str())], "no-store"),
+        ("offset=0", &[("stream-incarnation", incarnation.as_str())], "no-store"),
         ("offset=9", &[], "no-store"),
         ("offset=3&live=long-poll&timeout_ms=1", &[], "no-store"),
     ] {

@@ -180,7 +180,7 @@ fn long_response_is_aborted_on_revocation() {
         let length = String::from_utf8_lossy(&rest[..head]).to_lowercase();
         let length = length.split("content-length: ").nth(1).and_then(|text| text.split("\r\n").next()?.parse().ok());
         let length: usize = length.expect("a stated length");
-        assert!(length >= 8 << 20, "{target}: more than the kernel takes for a reader who does not read");
+        assert!(length >= 8 << 20, "{target}: the response must be larger than the socket buffers");
         assert!(rest.len() - head - 4 < length, "{target}: all of {length} bytes came");
     }
 }

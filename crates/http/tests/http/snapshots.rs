@@ -17,7 +17,7 @@ const TEXT: (&str, &str) = ("content-type", "text/plain");
 fn created(server: &Server, body: &[u8]) -> String {
     let answer = server.request("PUT", PATH, &[TEXT], body);
     assert_eq!(answer.status, 201, "{answer:?}");
-    answer.header("stream-incarnation").expect("a token").to_owned()
+    answer.header("stream-incarnation").expect("an incarnation ID").to_owned()
 }
 
 fn publish(server: &Server, offset: u64, headers: &[(&str, &str)], body: &[u8]) -> RawResponse {
@@ -47,7 +47,7 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> RawResponse {
 fn oversized_snapshot_is_rejected_with_the_limit() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
     created(&server, b"0123456789");
-    assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "the bound itself");
+    assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "a snapshot of exactly the limit should be accepted");
     let too_large = |answer: RawResponse| {
         assert_eq!(answer.status_and_code(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-snapshot-bytes"), Some("12"));
@@ -64,8 +64,8 @@ fn oversized_snapshot_is_rejected_with_the_limit() {
 #[test]
 fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
-    let answer = publish(&server, 5, &[("stream-incarnation", &token)], b"the snapshot");
+    let incarnation = created(&server, b"0123456789");
+    let answer = publish(&server, 5, &[("stream-incarnation", &incarnation)], b"the snapshot");
     assert_eq!(answer.status, 204, "{answer:?}");
     let head = server.request("HEAD", PATH, &[], b"");
     let parsed = StreamHead::parse(head.pairs()).expect("a head");
@@ -76,7 +76,7 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
     let whole = read(&server, 5, &[]);
     assert_eq!((whole.status, whole.text().as_str()), (200, "the snapshot"));
     let parsed = SnapshotRead::parse(whole.pairs()).expect("a snapshot");
-    assert_eq!((parsed.snapshot, parsed.incarnation.to_string()), (named, token));
+    assert_eq!((parsed.snapshot, parsed.incarnation.to_string()), (named, incarnation));
     assert_eq!((whole.header("accept-ranges"), whole.header("content-type")), (Some("bytes"), Some("text/plain")));
     let tag = whole.header("etag").expect("a tag").to_owned();
     assert_eq!(read(&server, 5, &[("if-none-match", &tag)]).status, 304);
@@ -106,14 +106,14 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
 #[test]
 fn only_the_latest_snapshot_is_served() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
+    let incarnation = created(&server, b"0123456789");
     let none = read(&server, 5, &[]);
     assert_eq!(none.status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
-    assert_eq!(none.header("stream-incarnation"), Some(token.as_str()));
+    assert_eq!(none.header("stream-incarnation"), Some(incarnation.as_str()));
     publish(&server, 5, &[], b"older");
     publish(&server, 7, &[], b"newer");
     assert_eq!(read(&server, 5, &[]).status_and_code(), (404, "SNAPSHOT_NOT_FOUND".to_owned()));
-    assert_eq!(read(&server, 7, &[("stream-incarnation", &token)]).text(), "newer");
+    assert_eq!(read(&server, 7, &[("stream-incarnation", &incarnation)]).text(), "newer");
     let mismatch = read(&server, 7, &[("stream-incarnation", "7")]);
     assert_eq!(mismatch.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(
@@ -126,7 +126,7 @@ fn only_the_latest_snapshot_is_served() {
 #[test]
 fn conflicting_publishes_follow_the_protocol() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
+    let incarnation = created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"five").status, 204);
     let repeat = publish(&server, 5, &[], b"five");
     assert!(
@@ -145,7 +145,7 @@ fn conflicting_publishes_follow_the_protocol() {
     assert_eq!(beyond.status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()));
     assert_eq!((beyond.next(), beyond.header("stream-snapshot-offset")), (10, None));
     let mismatch = publish(&server, 9, &[("stream-incarnation", "7")], b"nine");
-    assert_eq!((mismatch.status, mismatch.header("stream-incarnation")), (412, Some(token.as_str())));
+    assert_eq!((mismatch.status, mismatch.header("stream-incarnation")), (412, Some(incarnation.as_str())));
     let altered = publish(&server, 9, &[("stream-snapshot-digest", &snapshot_digest("text/plain", b"other"))], b"nine");
     assert_eq!(altered.status_and_code(), (400, "SNAPSHOT_DIGEST_MISMATCH".to_owned()));
     let typed = [("stream-snapshot-digest", snapshot_digest("text/plain; a=b", b"nine"))];
@@ -169,13 +169,13 @@ fn identical_publish_succeeds_before_its_body_is_read() {
     let digest = snapshot_digest("text/plain", b"five");
     let headers = [TEXT, ("stream-snapshot-digest", &digest), ("content-length", "30000000")];
     let mut stream = server.connect();
-    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the head is taken");
+    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the request head should be sent");
     assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     let headers = [&headers[..], &[("stream-snapshot-parts", "4096")]].concat();
     let headers: Vec<_> = headers.into_iter().filter(|(name, _)| *name != "content-length").collect();
     let mut stream = server.connect();
     let headers = [&headers[..], &[("content-length", "9999")]].concat();
-    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the head is taken");
+    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the request head should be sent");
     assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     assert!(!fake.seen().contains(&Stage::Admit), "no memory was reserved");
 }
@@ -191,7 +191,7 @@ fn snapshot_is_its_parts_in_list_order() {
     assert_eq!(answer.status, 204, "{answer:?}");
     assert_eq!(read(&server, 5, &[]).text(), "threeone two ");
     assert_eq!(read(&server, 5, &[("range", "bytes=4-9")]).text(), "eone t");
-    assert_eq!(commit(&server, 5, &order, b"threeone two ").status, 204, "a repeat, although the parts are taken");
+    assert_eq!(commit(&server, 5, &order, b"threeone two ").status, 204, "a retry should succeed although its parts were consumed");
     assert_eq!(commit(&server, 6, &order, b"threeone two ").status_and_code(), (400, "UNKNOWN_PART".to_owned()));
 }
 
@@ -251,11 +251,11 @@ fn published_client_requests_are_understood() {
 #[test]
 fn discarded_parts_are_gone_and_the_published_ones_are_not() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
+    let incarnation = created(&server, b"0123456789");
     let (kept, gone) = (stage(&server, b"kept"), stage(&server, b"gone"));
     commit(&server, 5, &[&kept], b"kept");
     let answer = server.request("DELETE", &format!("{PATH}/snapshot/parts"), &[], b"");
-    assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(token.as_str())));
+    assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(incarnation.as_str())));
     assert_eq!(commit(&server, 6, &[&gone], b"gone").status_and_code(), (400, "UNKNOWN_PART".to_owned()));
     assert_eq!(read(&server, 5, &[]).text(), "kept");
 }
@@ -278,7 +278,7 @@ fn staging_is_limited_in_parts_and_bytes() {
 #[test]
 fn retention_follows_the_snapshot_and_never_goes_back() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
+    let incarnation = created(&server, b"0123456789");
     let retain = |offset: u64| server.request("PUT", &format!("{PATH}/retention/{offset}"), &[], b"");
     assert_eq!(retain(1).status_and_code(), (409, "SNAPSHOT_CONFLICT".to_owned()), "no snapshot yet");
     publish(&server, 5, &[], b"five");
@@ -287,7 +287,7 @@ fn retention_follows_the_snapshot_and_never_goes_back() {
     assert_eq!(above.header("stream-snapshot-offset"), Some("00000000000000000005"));
     for (offset, retained) in [(3, 3), (2, 3), (3, 3), (5, 5), (0, 5)] {
         let answer = retain(offset);
-        assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(token.as_str())));
+        assert_eq!((answer.status, answer.header("stream-incarnation")), (204, Some(incarnation.as_str())));
         assert_eq!(answer.header("stream-retained-offset"), Some(format!("{retained:020}").as_str()));
     }
     let gone = server.request("GET", &format!("{PATH}?offset=4"), &[], b"");
@@ -308,9 +308,9 @@ fn retain_malformed(server: &Server) -> String {
 fn chunk_is_immutable_only_when_final() {
     let server = Server::start(Fake::new());
     let grid = 4 << 20;
-    let token = created(&server, &vec![b'x'; grid + 3]);
+    let incarnation = created(&server, &vec![b'x'; grid + 3]);
     let chunk =
-        |offset: usize| server.request("GET", &format!("{PATH}/incarnation/{token}/chunk/{offset:020}"), &[], b"");
+        |offset: usize| server.request("GET", &format!("{PATH}/incarnation/{incarnation}/chunk/{offset:020}"), &[], b"");
     for (offset, length, mark) in [
         (0, grid, ChunkMark::Immutable),
         (grid - 1, 1, ChunkMark::Immutable),
@@ -330,7 +330,7 @@ fn chunk_is_immutable_only_when_final() {
         let expected = if mark == ChunkMark::Unmarked { "no-store" } else { "public, max-age=31536000, immutable" };
         assert_eq!(cache, expected, "{offset}");
         let tag = answer.header("etag").expect("a tag");
-        let path = format!("{PATH}/incarnation/{token}/chunk/{offset:020}");
+        let path = format!("{PATH}/incarnation/{incarnation}/chunk/{offset:020}");
         assert_eq!(server.request("GET", &path, &[("if-none-match", tag)], b"").status, 304);
         let ahead = server.request("HEAD", &path, &[], b"");
         assert_eq!((ahead.status, ahead.header("content-length")), (200, Some(length.to_string().as_str())));
@@ -347,28 +347,28 @@ fn chunk_is_immutable_only_when_final() {
 #[test]
 fn immutable_path_is_canonical_and_checks_the_incarnation() {
     let server = Server::start(Fake::new());
-    let token = created(&server, b"0123456789");
+    let incarnation = created(&server, b"0123456789");
     publish(&server, 5, &[], b"the snapshot");
     let get = |tail: &str| server.request("GET", &format!("{PATH}/incarnation/{tail}"), &[], b"");
     for (tail, expected) in [
-        (format!("{token}/chunk/0"), (400, "INVALID_RESOURCE")),
-        (format!("0{token}/chunk/00000000000000000000"), (400, "INVALID_RESOURCE")),
-        (format!("{token}/chunk/0000000000000000000x"), (400, "INVALID_RESOURCE")),
-        (format!("{token}/chunk/00000000000000000000?offset=1"), (400, "QUERY_NOT_ACCEPTED")),
-        (format!("{token}/chunk/00000000000000000000?"), (400, "QUERY_NOT_ACCEPTED")),
-        (format!("{token}/piece/00000000000000000000"), (404, "NOT_FOUND")),
-        (format!("{token}/chunk"), (404, "NOT_FOUND")),
+        (format!("{incarnation}/chunk/0"), (400, "INVALID_RESOURCE")),
+        (format!("0{incarnation}/chunk/00000000000000000000"), (400, "INVALID_RESOURCE")),
+        (format!("{incarnation}/chunk/0000000000000000000x"), (400, "INVALID_RESOURCE")),
+        (format!("{incarnation}/chunk/00000000000000000000?offset=1"), (400, "QUERY_NOT_ACCEPTED")),
+        (format!("{incarnation}/chunk/00000000000000000000?"), (400, "QUERY_NOT_ACCEPTED")),
+        (format!("{incarnation}/piece/00000000000000000000"), (404, "NOT_FOUND")),
+        (format!("{incarnation}/chunk"), (404, "NOT_FOUND")),
         ("7/chunk/00000000000000000000".to_owned(), (412, "INCARNATION_MISMATCH")),
         ("7/snapshot/00000000000000000005".to_owned(), (412, "INCARNATION_MISMATCH")),
-        (format!("{token}/snapshot/00000000000000000006"), (404, "SNAPSHOT_NOT_FOUND")),
+        (format!("{incarnation}/snapshot/00000000000000000006"), (404, "SNAPSHOT_NOT_FOUND")),
     ] {
         assert_eq!(get(&tail).status_and_code(), (expected.0, expected.1.to_owned()), "{tail}");
     }
-    let snapshot = get(&format!("{token}/snapshot/00000000000000000005"));
+    let snapshot = get(&format!("{incarnation}/snapshot/00000000000000000005"));
     assert_eq!((snapshot.status, snapshot.text().as_str()), (200, "the snapshot"));
     ImmutableSnapshotRead::parse(snapshot.pairs()).expect("marked");
     assert_eq!(snapshot.header("cache-control"), Some("public, max-age=31536000, immutable"));
-    let path = format!("{PATH}/incarnation/{token}/snapshot/00000000000000000005");
+    let path = format!("{PATH}/incarnation/{incarnation}/snapshot/00000000000000000005");
     let part = server.request("GET", &path, &[("range", "bytes=4-")], b"");
     assert_eq!((part.status, part.text().as_str()), (206, "snapshot"));
     ImmutableSnapshotRead::parse(part.pairs()).expect("marked");

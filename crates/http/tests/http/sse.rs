@@ -26,7 +26,7 @@ fn until(fake: &Fake, count: usize) {
 #[test]
 fn sse_response_has_the_right_headers() {
     let server = Server::start(Fake::new());
-    let token = server.request("PUT", PATH, &[TEXT], b"abc").header("stream-incarnation").map(str::to_owned);
+    let incarnation = server.request("PUT", PATH, &[TEXT], b"abc").header("stream-incarnation").map(str::to_owned);
     let head = open(&server, "offset=0").head;
     assert_eq!(head.header("content-type"), Some("text/event-stream"));
     assert!(head.header("cache-control").is_some_and(|value| value.contains("no-cache")));
@@ -34,7 +34,7 @@ fn sse_response_has_the_right_headers() {
     assert_eq!(head.header("transfer-encoding"), Some("chunked"));
     assert_eq!(head.header("x-content-type-options"), Some("nosniff"));
     assert_eq!(head.header("access-control-allow-origin"), Some("*"));
-    assert_eq!(head.header("stream-incarnation"), token.as_deref());
+    assert_eq!(head.header("stream-incarnation"), incarnation.as_deref());
     assert_eq!(head.header("stream-sse-data-encoding"), None);
     assert_eq!(head.header("etag"), None);
 }
@@ -163,7 +163,7 @@ fn long_stream_is_sent_in_chunks_with_offsets() {
         read.push_str(&data);
         let (offset, up_to_date, closed) = control.control_fields();
         assert_eq!(offset as usize, 7 + read.len());
-        assert_eq!((up_to_date, closed), (offset == 3_000_000, offset == 3_000_000), "only the last says so");
+        assert_eq!((up_to_date, closed), (offset == 3_000_000, offset == 3_000_000), "only the last control event should be up to date and closed");
         next = offset;
     }
     assert_eq!(read.as_bytes(), &body[7..]);
@@ -273,7 +273,7 @@ fn readers_at_the_tail_share_one_read() {
         until(&fake, 1);
     }
     let reads = fake.seen().iter().filter(|stage| **stage == Stage::Read).count();
-    assert!(reads <= 10, "{reads} reads for five events: one that finds each, and one that waits behind it");
+    assert!(reads <= 10, "{reads} reads for five events; expected at most two each");
     drop(readers.split_off(1));
     server.request("POST", PATH, &[TEXT, CLOSES], b"last");
     let last: Vec<_> = readers[0].rest().iter().map(|event| event.data.clone()).collect();

@@ -70,7 +70,7 @@ impl CertificateFiles {
     }
 
     fn load(&self) -> Tls {
-        Tls::load(self.certificate(), self.key()).expect("a pair that fits")
+        Tls::load(self.certificate(), self.key()).expect("the certificate and key should match")
     }
 }
 
@@ -212,7 +212,7 @@ fn unusable_pair_is_ignored_and_reported_once() {
         trusting(&server, &old).unwrap_or_else(|error| panic!("{what}: the old certificate stays: {error}"));
         fs::write(pair.certificate(), &certificate).expect("written");
         fs::write(pair.key(), &key).expect("written");
-        assert!(matches!(tls.reload(NOW), Reloaded::Unchanged), "{what}: as before");
+        assert!(matches!(tls.reload(NOW), Reloaded::Unchanged), "{what}: restoring the old pair should change nothing");
     }
 }
 
@@ -229,7 +229,7 @@ fn invalid_renewal_does_not_replace_a_valid_certificate() {
     assert!(matches!(tls.reload(now(2026, 6)), Reloaded::RefusedBefore), "reported once");
     pair.renew_for((2026, 9, 1), (2027, 9, 1));
     assert!(refused(&tls.reload(now(2026, 6)), CertificateStatus::NotYet));
-    assert!(matches!(tls.reload(now(2026, 10)), Reloaded::Changed), "taken when its time has begun");
+    assert!(matches!(tls.reload(now(2026, 10)), Reloaded::Changed), "the certificate should be loaded once it is valid");
     pair.renew_for((2025, 1, 1), (2026, 2, 1));
     assert!(
         matches!(tls.reload(now(2028, 1)), Reloaded::Changed),

@@ -32,16 +32,16 @@ fn a_stream_is_created_once_and_found_again() {
 fn recreated_stream_has_a_new_incarnation() {
     let server = Server::start(Fake::new());
     let first = server.request("PUT", PATH, &[TEXT], b"");
-    let token = first.header("stream-incarnation").expect("a token");
+    let incarnation = first.header("stream-incarnation").expect("an incarnation ID");
     assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", "7")], b"").status, 412);
-    assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", token)], b"").status, 204);
+    assert_eq!(server.request("DELETE", PATH, &[("stream-incarnation", incarnation)], b"").status, 204);
     assert_eq!(server.request("DELETE", PATH, &[], b"").status_and_code(), (404, "STREAM_NOT_FOUND".to_owned()));
-    let gone = server.request("PUT", PATH, &[TEXT, ("stream-incarnation", token)], b"");
+    let gone = server.request("PUT", PATH, &[TEXT, ("stream-incarnation", incarnation)], b"");
     assert_eq!(gone.status_and_code(), (412, "INCARNATION_MISMATCH".to_owned()));
     assert_eq!(gone.header("stream-incarnation"), None, "there is no stream");
     let second = server.request("PUT", PATH, &[TEXT], b"");
     assert_eq!(second.status, 201);
-    assert_ne!(second.header("stream-incarnation"), Some(token));
+    assert_ne!(second.header("stream-incarnation"), Some(incarnation));
 }
 
 /// An unsupported setting must not be ignored, or the stream would start without what its writer intended.
@@ -116,7 +116,7 @@ fn receipt_has_the_same_range_on_every_retry() {
     assert_eq!(first.header("highwater-durability"), Some("synced=1, of=1"));
     let repeat = claim(&server, "1", "0", &[], b"abc");
     assert_eq!(repeat.status, 204);
-    assert_eq!(repeat.header("highwater-durability"), Some("synced=1, of=1"), "what holds now");
+    assert_eq!(repeat.header("highwater-durability"), Some("synced=1, of=1"), "a retry should report the current durability");
     for (name, value) in expected {
         assert_eq!(repeat.header(name), Some(value));
     }
@@ -149,7 +149,7 @@ fn keyed_close_without_body_always_gets_204() {
     assert_eq!(late.status_and_code(), (409, "STREAM_CLOSED".to_owned()));
     assert_eq!((late.header("stream-closed"), late.next()), (Some("true"), 3));
     let again = server.request("POST", PATH, &[("stream-closed", "true")], b"");
-    assert_eq!((again.status, again.header("stream-closed")), (204, Some("true")), "a close alone on a closed stream");
+    assert_eq!((again.status, again.header("stream-closed")), (204, Some("true")), "closing a closed stream should succeed");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn fifty_appends_at_once_get_fifty_offsets() {
             .collect();
         writers.into_iter().map(|writer| writer.join().expect("a writer")).collect()
     });
-    assert_eq!(ends.len(), 50, "every append ends elsewhere");
+    assert_eq!(ends.len(), 50, "every append should get a distinct offset");
     assert_eq!(ends.last(), Some(&(1..=50).sum()));
     assert_eq!(server.request("GET", PATH, &[], b"").body.len(), (1..=50).sum::<usize>());
 }

@@ -126,7 +126,7 @@ mod tests {
                 read += usize::from(Validity::of(&corrupted).is_some());
             }
         }
-        assert!((1..1_200).contains(&read), "{read}: a bent byte is an answer, and no panic");
+        assert!((1..1_200).contains(&read), "some but not all corrupted certificates should parse: {read}");
     }
 
     #[test]

@@ -89,7 +89,7 @@ fn sub_resource_suffixes_are_never_streams() {
         assert_eq!(target.stream(), path, "a key is authorized against the stream");
     }
     let longest = "x".repeat(PATH_BYTES_MAX);
-    assert!(parse(&format!("{longest}/snapshot/5/parts")).is_ok(), "a stream's path is as long as it may be");
+    assert!(parse(&format!("{longest}/snapshot/5/parts")).is_ok(), "the suffix should not count toward the path limit");
     assert!(parse(&format!("x{longest}/snapshot/5/parts")).is_err());
 }
 

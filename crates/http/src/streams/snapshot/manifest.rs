@@ -83,8 +83,8 @@ mod tests {
 
     #[test]
     fn foreign_part_id_matches_no_part() {
-        let token = |number: u64| Incarnation::new(number).expect("a token");
+        let incarnation = |number: u64| Incarnation::new(number).expect("an incarnation ID");
         let parts = parse(2, b"4503599627370497\npart-1\n").expect("well formed");
-        assert_eq!(parts, [token(4_503_599_627_370_497), NO_PART]);
+        assert_eq!(parts, [incarnation(4_503_599_627_370_497), NO_PART]);
     }
 }

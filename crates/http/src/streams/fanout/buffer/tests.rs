@@ -55,7 +55,7 @@ fn readers_at_the_end_share_one_event() {
     buffer.push(event(0, 5, 10));
     let first = buffer.events[0].event.bytes.as_ptr();
     for (at, reader) in readers.iter_mut().enumerate() {
-        assert_eq!(buffer.events.len(), 1, "reader {at} has yet to take it");
+        assert_eq!(buffer.events.len(), 1, "the event should stay until reader {at} takes it");
         assert_eq!(buffer.events[0].event.bytes.as_ptr(), first);
         assert_eq!(next(&mut buffer, reader), Some(5));
         assert_eq!(next(&mut buffer, reader), None);
@@ -70,7 +70,7 @@ fn reader_at_another_position_reads_alone() {
     buffer.push(event(0, 5, 10));
     assert_eq!(buffer.register(Offset(0), &clean()), Some(lagging), "the event is still there");
     assert_eq!(buffer.register(Offset(0), &holding()), None, "it holds half a character");
-    assert_eq!(buffer.register(Offset(3), &clean()), None, "nothing begins there");
+    assert_eq!(buffer.register(Offset(3), &clean()), None, "no event starts at this offset");
     assert_eq!(buffer.register(Offset(5), &holding()), None);
     assert_eq!(buffer.register(Offset(5), &clean()), Some(Position::Before(1)));
     assert_eq!(buffer.register(Offset(6), &clean()), Some(Position::Ahead));
@@ -86,7 +86,7 @@ fn buffer_is_wanted_while_a_reader_waits() {
     let mut one = buffer.register(Offset(0), &clean());
     assert!(buffer.has_waiting_readers());
     buffer.push(event(0, 5, 10));
-    assert!(!buffer.has_waiting_readers(), "it has yet to take what is there");
+    assert!(!buffer.has_waiting_readers(), "a reader with an unread event is not waiting");
     assert_eq!(next(&mut buffer, &mut one), Some(5));
     assert!(buffer.has_waiting_readers());
     buffer.leave(one.expect("registered"));

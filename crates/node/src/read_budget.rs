@@ -255,14 +255,14 @@ mod tests {
     async fn reservation_lasts_until_the_last_slice_is_dropped() {
         let budget = ReadBudget::new(100 << 10, 20);
         let reservation = budget.wait(80 << 10, ClientId::UNMETERED).await.expect("enough space");
-        assert_eq!(budget.held(), 80 << 10, "taken before anything is fetched");
+        assert_eq!(budget.held(), 80 << 10, "memory should be reserved before the read");
         assert!(budget.wait(21 << 10, ClientId::UNMETERED).await.is_none(), "a second reservation does not fit");
-        assert!(budget.wait(UNMETERED_BYTES_MAX, ClientId::UNMETERED).await.is_some(), "small answers need none");
+        assert!(budget.wait(UNMETERED_BYTES_MAX, ClientId::UNMETERED).await.is_some(), "small responses should need no reservation");
         let bytes = reservation.around(Bytes::from(vec![7; 50 << 10]));
         assert_eq!(budget.held(), 50 << 10, "the excess is released");
         let part = bytes.slice(10..20);
         drop(bytes);
-        assert_eq!(budget.held(), 50 << 10, "a part keeps all of it in memory");
+        assert_eq!(budget.held(), 50 << 10, "a slice should keep the whole reservation");
         drop(part);
         assert_eq!(budget.held(), 0);
         let all = budget.wait(1 << 30, ONE).await.expect("an oversized request reserves the entire budget");
@@ -284,12 +284,12 @@ mod tests {
                 own += 8 << 10;
             }
             assert!(own > 0, "client {number} gets a reservation");
-            assert!(budget.wait(8 << 10, client).await.is_none(), "and waits in vain for more");
+            assert!(budget.wait(8 << 10, client).await.is_none(), "the client should get no more than its share");
             if number == 1 {
-                assert_eq!(own, 16 << 20, "the only one holds a quarter");
+                assert_eq!(own, 16 << 20, "a lone client should hold a quarter of the budget");
             }
         }
-        assert!(budget.take_now(8 << 10, ClientId::UNMETERED).is_some(), "what many read has no share of its own");
+        assert!(budget.take_now(8 << 10, ClientId::UNMETERED).is_some(), "unmetered reads should have no per-client limit");
         drop(held);
         assert_eq!(budget.held(), 0);
         assert!(budget.inner.state().held.is_empty());
@@ -304,8 +304,8 @@ mod tests {
         let mut large = pin!(budget.wait(45 << 10, TWO));
         let mut small = pin!(budget.wait(5 << 10, ClientId(3)));
         let first = poll_fn(|cx| {
-            assert!(greedy.as_mut().poll(cx).is_pending(), "it has as much as is left");
-            assert!(large.as_mut().poll(cx).is_pending(), "there are 40");
+            assert!(greedy.as_mut().poll(cx).is_pending(), "a client over its share should wait");
+            assert!(large.as_mut().poll(cx).is_pending(), "45 KiB should not fit in the free 40 KiB");
             assert!(small.as_mut().poll(cx).is_pending(), "it queued after the large request");
             Poll::Ready(())
         });
@@ -323,7 +323,7 @@ mod tests {
     async fn cancelled_waiter_releases_its_reservation() {
         let budget = ReadBudget::new(100 << 10, 1);
         let all = budget.take_now(100 << 10, ClientId::UNMETERED).expect("enough space");
-        assert!(budget.wait(50 << 10, ONE).await.is_none(), "it went away");
+        assert!(budget.wait(50 << 10, ONE).await.is_none(), "the wait should time out");
         drop(all);
         assert_eq!(budget.held(), 0);
     }

@@ -346,7 +346,7 @@ fn concurrent_publishes_leave_one_intact_snapshot() {
                     other => panic!("{other:?}"),
                 }
             }
-            assert_eq!(won.len(), 1, "one of them");
+            assert_eq!(won.len(), 1, "exactly one publish should succeed");
             assert_eq!(&snapshot(&handle, round).await, won[0]);
         }
     });
@@ -383,7 +383,7 @@ fn commits_are_limited_and_serialized_per_stream() {
         assert_eq!(answers[1], Err(Unavailable::SnapshotCommitInProgress));
         assert_eq!(handle.status().snapshot_commits, 0);
         let repeat = handle.check_publish(PATH, None, head).await.expect("serves");
-        assert!(matches!(repeat, Ok(Some(Outcome::Published { .. }))), "the repeat hears of it: {repeat:?}");
+        assert!(matches!(repeat, Ok(Some(Outcome::Published { .. }))), "a retry should find the published snapshot: {repeat:?}");
     });
     node.shutdown().expect("a clean end");
 }

@@ -60,9 +60,9 @@ mod tests {
         let overlapping = tally.begin_count(1);
         tally.end(2);
         tally.finish_count(overlapping, 0, true);
-        assert!(!tally.admit(2, 3), "the count may have missed it");
+        assert!(!tally.admit(2, 3), "an overlapping count may have missed the request");
         tally.finish_count(tally.begin_count(2), 0, false);
-        assert!(!tally.admit(2, 3), "it may be in the missing part");
+        assert!(!tally.admit(2, 3), "an incomplete count may have missed the request");
         tally.finish_count(tally.begin_count(3), 1, true);
         assert!(tally.admit(2, 3) && !tally.admit(1, 3));
     }

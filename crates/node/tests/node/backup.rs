@@ -246,7 +246,7 @@ fn corrupt_backup_names_the_stream_and_is_not_restored() {
     assert!(PATHS.contains(&stream) && verified.faults[1].what.contains("byte 4096"), "{:?}", verified.faults);
     let refused = restore(&disk, Path::new("/backup"), Path::new("/again"), false, &mut SystemRandom, &mut |_| {});
     assert!(matches!(&refused, Err(RestoreError::Damaged { path, .. }) if *path == data), "{refused:?}");
-    open(&disk, Path::new("/again")).expect_err("what was restored in part is no data directory");
+    open(&disk, Path::new("/again")).expect_err("a partially restored directory should not open");
 }
 
 #[test]
@@ -334,12 +334,12 @@ fn interrupted_restore_is_complete_or_rejected() {
             refused += 1;
             // Only an empty directory may be treated as new.
             if names.iter().any(|name| name == "store" || name == "wal") {
-                open(&disk, Path::new("/again")).expect_err("a part of a restore");
+                open(&disk, Path::new("/again")).expect_err("a partially restored directory should not open");
             }
             continue;
         }
         restored += 1;
-        assert!(names.contains(&"restored".to_owned()), "operation {stop}: a directory without its mark");
+        assert!(names.contains(&"restored".to_owned()), "operation {stop}: the restore marker is missing");
         let node = open(&disk, Path::new("/again")).unwrap_or_else(|error| panic!("operation {stop}: {error}"));
         runtime.block_on(async {
             for path in PATHS {
@@ -416,7 +416,7 @@ fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
     let node = open(&disk, again).expect("opens");
     let handle = node.handle();
     let (mut complete, mut refused) = (0, 0);
-    assert!(matches!(handle.status().groups[0].state, GroupState::Damaged(_)), "a group that is not there serves");
+    assert!(matches!(handle.status().groups[0].state, GroupState::Damaged(_)), "the missing group should be reported as corrupt");
     for path in paths_in_both_groups() {
         match runtime.block_on(handle.head(&path)) {
             Ok(head) => {
@@ -425,7 +425,7 @@ fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
                 complete += 1;
             }
             Err(why) => {
-                assert_eq!(why, Unavailable::ApplyStopped, "{path} is not said to be gone");
+                assert_eq!(why, Unavailable::ApplyStopped, "{path} should be reported as unavailable");
                 refused += 1;
             }
         }

@@ -55,7 +55,7 @@ fn with_keys(host: &mut Host) {
 fn check(view: &View) {
     assert!(view.is_keyed());
     assert_eq!(view.recheck(ADMIN, Millis(9_000)), Ok(()));
-    assert!(view.recheck(READER, Millis(9_000)).is_err(), "a key that was revoked is taken again");
+    assert!(view.recheck(READER, Millis(9_000)).is_err(), "a revoked key was accepted");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_change_is_published_before_it_is_acknowledged() {
     let token = host.token();
     let proposal = Proposal::control(Millis(1), create(ADMIN, Scope::Admin));
     host.node().turn([Input::Write { token, proposal }]);
-    assert!(!view(&mut host).is_keyed() && host.answer(token).is_none(), "neither before it is durable");
+    assert!(!view(&mut host).is_keyed() && host.answer(token).is_none(), "a change should not be published or acknowledged before it is durable");
     host.node().sync();
     assert!(view(&mut host).is_keyed());
     let Some(Answer::Control(Ok(ControlAnswer { result: Ok(Outcome::Key(key)), durability }))) = host.answer(token)
@@ -111,7 +111,7 @@ fn nothing_is_published_before_the_group_is_current() {
     let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
     let mut random = highwater_base::random::SplitMix::new(9);
     let mut node = ThreadlessNode::<u64>::open(&config(), &disk, &mut random).expect("it opens");
-    assert!(node.control().is_none(), "it does not know yet what was committed");
+    assert!(node.control().is_none(), "nothing should be published before the commit index is known");
     node.sync();
     check(node.control().expect("it serves"));
 }

@@ -48,9 +48,9 @@ fn body(path: &str, seq: u64, length: usize) -> Vec<u8> {
     (0..length).map(|i| (i as u8).wrapping_mul(7) ^ path.as_bytes()[0] ^ (seq as u8)).collect()
 }
 
-fn operation(step: Step, token: Incarnation) -> Option<(&'static str, Operation)> {
+fn operation(step: Step, incarnation: Incarnation) -> Option<(&'static str, Operation)> {
     Some(match step {
-        Step::Create(path) => (path, create(token, b"")),
+        Step::Create(path) => (path, create(incarnation, b"")),
         Step::Append(path, seq, length) => (path, keyed(Some(("p", 1, seq)), &body(path, seq, length), false)),
         Step::Close(path, seq) => (path, keyed(Some(("p", 1, seq)), b"", true)),
         Step::Delete(path) => (path, delete()),
@@ -85,8 +85,8 @@ impl Model {
 /// Runs the script from step `from` until a step gets no response, and returns that step.
 fn run(host: &mut Host, from: usize, model: &mut Model) -> usize {
     for (number, step) in SCRIPT.iter().enumerate().skip(from) {
-        let token = host.new_incarnation();
-        let Some((path, operation)) = operation(*step, token) else {
+        let incarnation = host.new_incarnation();
+        let Some((path, operation)) = operation(*step, incarnation) else {
             host.node().checkpoint();
             if host.disk.stopped() {
                 return number + 1;

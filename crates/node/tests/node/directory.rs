@@ -53,7 +53,7 @@ fn lost_wal_state_file_is_reported_by_every_group_at_every_start() {
             true => host.disk.flip_bit(state, 20).expect("a byte"),
         }
         for start in 0..2 {
-            host.open().expect("the node opens, to say so");
+            host.open().expect("the node should open so that it can report the corruption");
             for group in host.node().core().status() {
                 let GroupState::Damaged(reason) = &group.state else { panic!("start {start}: {group:?}") };
                 assert!(reason.contains("wal/state"), "start {start}: {reason}");
@@ -103,7 +103,7 @@ fn a_directory_that_lost_its_log_is_refused() {
             host.disk.remove(&path).expect("removed");
         }
     }
-    assert!(matches!(host.open(), Err(OpenError::LogMissing(_))), "acknowledged writes would be gone without a word");
+    assert!(matches!(host.open(), Err(OpenError::LogMissing(_))), "opening would silently lose acknowledged writes");
 }
 
 #[test]

@@ -18,8 +18,8 @@ fn expiring(new_incarnation: Incarnation, expiry: Expiry) -> Operation {
 /// A host with the stream `s`, whose window is two seconds.
 fn sliding(seed: u64) -> Host {
     let mut host = Host::serving(seed);
-    let token = host.new_incarnation();
-    assert!(matches!(host.write_ok("s", expiring(token, Expiry::Sliding { ttl_s: 2 })), Outcome::Created(_)));
+    let incarnation = host.new_incarnation();
+    assert!(matches!(host.write_ok("s", expiring(incarnation, Expiry::Sliding { ttl_s: 2 })), Outcome::Created(_)));
     host
 }
 
@@ -83,7 +83,7 @@ fn stream_with_a_waiting_reader_does_not_expire() {
     assert!(host.request(token, Input::Read { token, request }).is_none(), "it waits");
     host.pass(10_000);
     assert!(host.head("s").is_ok());
-    assert!(host.answer(token).is_none(), "and still does");
+    assert!(host.answer(token).is_none(), "the reader should still be waiting");
     host.write_ok("s", append(b"more"));
     let answer = host.answer(token).expect("it is woken");
     assert_eq!(host.fetch(answer).map(|read| read.map(|read| read.body.to_vec())), Ok(Ok(b"more".to_vec())));
@@ -94,9 +94,9 @@ fn stream_with_a_waiting_reader_does_not_expire() {
 #[test]
 fn fixed_expiry_ignores_readers_and_ends_their_wait() {
     let mut host = Host::serving(5);
-    let token = host.new_incarnation();
+    let incarnation = host.new_incarnation();
     let ends = host.wall().plus(2_000);
-    host.write_ok("s", expiring(token, Expiry::At(ends)));
+    host.write_ok("s", expiring(incarnation, Expiry::At(ends)));
     let (reader, wait_ms) = (host.token(), Some(30_000));
     let request = ReadRequest { wait_ms, ..Host::read_request("s", ReadFrom::Now) };
     assert!(host.request(reader, Input::Read { token: reader, request }).is_none(), "it waits");
@@ -115,8 +115,8 @@ fn recreating_an_expired_stream_starts_a_new_one() {
     let mut host = sliding(6);
     let before = host.head("s").expect("there");
     host.pass(2_300);
-    let token = host.new_incarnation();
-    let Outcome::Created(created) = host.write_ok("s", create(token, b"next")) else { panic!("it is new") };
+    let incarnation = host.new_incarnation();
+    let Outcome::Created(created) = host.write_ok("s", create(incarnation, b"next")) else { panic!("it is new") };
     assert_ne!(created.incarnation, before.incarnation);
     assert_eq!(created.next, Offset(4));
     assert_eq!(host.content("s").as_deref(), Some(&b"next"[..]));
@@ -134,8 +134,8 @@ fn repeated_create_compares_expiry_settings() {
         (Some(Expiry::At(Millis(2))), false),
         (None, false),
     ] {
-        let token = host.new_incarnation();
-        let Operation::Create(plain) = create(token, b"") else { panic!("a create") };
+        let incarnation = host.new_incarnation();
+        let Operation::Create(plain) = create(incarnation, b"") else { panic!("a create") };
         let answer = host.write("s", Operation::Create(Create { expiry, ..plain })).expect("serves");
         assert_eq!(matches!(answer.result, Ok(Outcome::Matched(_))), matches, "{expiry:?}");
     }

@@ -98,7 +98,7 @@ fn full_with_two_waiting() -> (Host, u64, u64) {
         host.append(&in_1, &[2; 9_000]);
         host.node().checkpoint();
     }
-    panic!("the disk never was full for the first one");
+    panic!("the first write never found the disk full");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn batch_is_retried_serially_on_a_full_disk() {
     let (mut host, first, second) = full_with_two_waiting();
     // Simulate a slow WAL: several ticks pass before the second attempt completes.
     host.node().pass(400);
-    assert_eq!(host.node().appends_waiting(), 1, "the same batch is with the log more than once");
+    assert_eq!(host.node().appends_waiting(), 1, "the batch should be submitted to the WAL only once at a time");
     host.disk.set_capacity(None);
     host.node().sync();
     for token in [first, second] {
@@ -150,7 +150,7 @@ fn a_node_that_starts_on_a_full_disk_opens_and_serves_once_there_is_space() {
     let mut filled = false;
     for _ in 0..20 {
         host.disk.set_capacity(Some(host.disk.used_bytes()));
-        host.open().expect("a full disk keeps no node from opening");
+        host.open().expect("the node should open on a full disk");
         if !host.node().core().ready() {
             filled = true;
             break;
@@ -159,7 +159,7 @@ fn a_node_that_starts_on_a_full_disk_opens_and_serves_once_there_is_space() {
         host.append(&in_0, &[1; 0x400]);
         host.kill();
     }
-    assert!(filled, "there always was space");
+    assert!(filled, "the disk never filled");
     assert_eq!(host.write(&in_0, append(b"x")), Err(Unavailable::WalDiskPressure));
     host.disk.set_capacity(None);
     for _ in 0..20 {
@@ -421,7 +421,7 @@ fn wal_corruption_at_runtime_stops_only_its_group() {
         let run = bytes.windows(300).position(|window| window.iter().all(|byte| *byte == 8))?;
         path.starts_with("/data/wal").then_some((path, run as u64))
     };
-    let (segment, at) = host.disk.files().into_iter().find_map(in_log).expect("the log has it");
+    let (segment, at) = host.disk.files().into_iter().find_map(in_log).expect("the payload should be in the WAL");
     host.disk.flip_bit(&segment, at + 100).expect("in the file");
     for i in 0..100u64 {
         let answer = host.write(&in_1, append(&[1; 60_000]));
@@ -430,7 +430,7 @@ fn wal_corruption_at_runtime_stops_only_its_group() {
         host.pass(500);
     }
     assert!(host.node().log_bytes() <= host.config.wal_bytes_max);
-    let GroupState::Stopped(reason) = host.node().core().status()[0].state.clone() else { panic!("it goes on") };
+    let GroupState::Stopped(reason) = host.node().core().status()[0].state.clone() else { panic!("the group should have stopped") };
     assert!(reason.contains("segment 1 is corrupt"), "{reason}");
     assert_eq!(host.write(&in_0, append(b"x")), Err(Unavailable::ApplyStopped));
     assert_eq!(host.content(&in_1).map(|content| content.len()), Some(100 * 60_000));

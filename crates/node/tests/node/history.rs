@@ -26,13 +26,13 @@ fn has_restore_marker(host: &Host) -> bool {
 
 fn append_with_incarnation(
     host: &mut Host,
-    token: highwater_base::Incarnation,
+    incarnation: highwater_base::Incarnation,
     seq: u64,
 ) -> Result<Outcome, StreamRejection> {
     let Operation::Append(append) = keyed(Some(("owner", 1, seq)), format!("write {seq}").as_bytes(), false) else {
         panic!("an append")
     };
-    let operation = Operation::Append(Append { incarnation: Some(token), ..append });
+    let operation = Operation::Append(Append { incarnation: Some(incarnation), ..append });
     host.write("db", operation).expect("serves").result
 }
 
@@ -42,14 +42,14 @@ fn append_with_incarnation(
 #[test]
 fn an_older_copy_that_was_marked_begins_a_new_history() {
     let mut host = Host::serving(1);
-    let token = host.create("db");
+    let incarnation = host.create("db");
     for seq in 0..3 {
-        assert!(append_with_incarnation(&mut host, token, seq).is_ok());
+        assert!(append_with_incarnation(&mut host, incarnation, seq).is_ok());
     }
     let copy = host.disk.fork(77);
     let kept = host.head("db").expect("there").next;
     for seq in 3..6 {
-        assert!(append_with_incarnation(&mut host, token, seq).is_ok());
+        assert!(append_with_incarnation(&mut host, incarnation, seq).is_ok());
     }
     let lost = host.head("db").expect("there").next;
     assert!(lost > kept);
@@ -58,10 +58,10 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
     mark(&host, 7);
     host.open().expect("it recovers");
     let head = host.head("db").expect("there");
-    assert_ne!(head.incarnation, token);
-    assert_eq!((head.next, head.previous), (kept, Some((token, kept))));
+    assert_ne!(head.incarnation, incarnation);
+    assert_eq!((head.next, head.previous), (kept, Some((incarnation, kept))));
     assert_eq!(
-        append_with_incarnation(&mut host, token, 6),
+        append_with_incarnation(&mut host, incarnation, 6),
         Err(StreamRejection::IncarnationMismatch { current: Some(head.incarnation) })
     );
     // With the new incarnation ID, a retry of a surviving write gets its receipt. Later sequence numbers are rejected,
@@ -73,22 +73,22 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
         let Err(StreamRejection::EpochClosedByHistory { closed }) = fenced else { panic!("{fenced:?}") };
         assert_eq!((closed.epoch, closed.last_seq), (1, 2));
     }
-    assert!(!has_restore_marker(&host), "the mark is gone once every group has its history");
+    assert!(!has_restore_marker(&host), "the marker should be removed once every group records the restore");
 }
 
 #[test]
 fn restore_changes_each_incarnation_id_once() {
     let mut host = Host::serving(3);
-    let tokens: Vec<_> = (0..20).map(|n| (format!("s{n}"), host.create(&format!("s{n}")))).collect();
+    let incarnations: Vec<_> = (0..20).map(|n| (format!("s{n}"), host.create(&format!("s{n}")))).collect();
     host.kill();
     mark(&host, 9);
     host.open().expect("it recovers");
-    let renewed: Vec<_> = tokens.iter().map(|(path, _)| host.head(path).expect("there").incarnation).collect();
-    assert!(tokens.iter().zip(&renewed).all(|((_, before), after)| before != after));
+    let renewed: Vec<_> = incarnations.iter().map(|(path, _)| host.head(path).expect("there").incarnation).collect();
+    assert!(incarnations.iter().zip(&renewed).all(|((_, before), after)| before != after));
     for _ in 0..2 {
         host.power_off();
         host.open().expect("it recovers");
-        let now: Vec<_> = tokens.iter().map(|(path, _)| host.head(path).expect("there").incarnation).collect();
+        let now: Vec<_> = incarnations.iter().map(|(path, _)| host.head(path).expect("there").incarnation).collect();
         assert_eq!(now, renewed);
     }
     assert!(host.node().core().status().iter().all(|group| group.history_events == 1));
@@ -119,7 +119,7 @@ fn restoring_a_backup_twice_gives_distinct_incarnation_ids() {
 fn a_crash_while_the_history_is_recorded_leaves_one_event() {
     for steps in 1..13 {
         let mut host = Host::serving(6);
-        let token = host.create("db");
+        let incarnation = host.create("db");
         host.power_off();
         mark(&host, 13);
         host.disk.stop_at(host.disk.operations() + steps);
@@ -130,8 +130,8 @@ fn a_crash_while_the_history_is_recorded_leaves_one_event() {
         host.power_off();
         host.open().expect("it recovers");
         let head = host.head("db").expect("there");
-        assert_ne!(head.incarnation, token, "after {steps} steps");
-        assert_eq!(head.previous, Some((token, Offset(0))));
+        assert_ne!(head.incarnation, incarnation, "after {steps} steps");
+        assert_eq!(head.previous, Some((incarnation, Offset(0))));
         assert!(host.node().core().status().iter().all(|group| group.history_events == 1), "after {steps} steps");
         assert!(!has_restore_marker(&host));
     }
@@ -179,8 +179,8 @@ fn marker_stays_while_a_group_is_corrupt() {
     let states: Vec<_> = host.node().core().status().into_iter().map(|group| group.state).collect();
     assert!(matches!(states[0], GroupState::Damaged(_)) && states[1] == GroupState::Serving, "{states:?}");
     assert!(host.node().core().history_pending());
-    assert!(has_restore_marker(&host), "for the group that has not recorded it");
-    assert!(host.node().core().ready(), "what can serve, serves");
+    assert!(has_restore_marker(&host), "the marker should stay until the corrupt group records the restore");
+    assert!(host.node().core().ready(), "the node should be ready with its intact groups");
 }
 
 /// Waiting long polls end as soon as a new history begins, because their offsets belong to the old one.

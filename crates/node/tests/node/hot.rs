@@ -56,7 +56,7 @@ fn streams(host: &mut Host) -> u64 {
 #[test]
 fn evicted_stream_is_read_written_deleted_and_recreated() {
     let mut host = host_with_evicted_streams(1);
-    assert_eq!(streams(&mut host), STREAMS as u64, "they are counted all the same");
+    assert_eq!(streams(&mut host), STREAMS as u64, "evicted streams should still be counted");
     for restart in [false, true] {
         if restart {
             host.power_off();
@@ -104,7 +104,7 @@ fn requests_waiting_for_a_load_keep_their_order() {
     for token in [first, second, reader, header] {
         assert!(host.answer(token).is_none(), "the stream is not loaded yet");
     }
-    assert_eq!(host.node().load(), 1, "one trip for all of them");
+    assert_eq!(host.node().load(), 1, "one load should serve all waiting requests");
     let start = path(5).len() as u64;
     for (token, from) in [(first, start), (second, start + 3)] {
         match host.answer(token) {

@@ -41,8 +41,8 @@ impl World {
             (0..=11, true) => self.append(path),
             (0..=11, false) => {
                 self.write_with_retries(path, |host| {
-                    let token = host.new_incarnation();
-                    create(token, b"")
+                    let incarnation = host.new_incarnation();
+                    create(incarnation, b"")
                 });
                 self.streams.insert(path, Stream::default());
             }

@@ -94,7 +94,7 @@ fn check(host: &mut Host, streams: &mut BTreeMap<String, Vec<u8>>, last: Option<
             "{what}: {path} holds {:?} bytes",
             found.map(|f| f.len())
         );
-        streams.insert(path, found.expect("it equals what is there"));
+        streams.insert(path, found.expect("the stream should exist"));
     }
 }
 
@@ -104,8 +104,8 @@ fn three_hundred_streams_created_at_once_share_their_syncs() {
     let mut host = Host::serving(5);
     let inputs: Vec<_> = (0..300)
         .map(|number| {
-            let token = host.new_incarnation();
-            host.proposal(&format!("new/{number}"), create(token, b"")).1
+            let incarnation = host.new_incarnation();
+            host.proposal(&format!("new/{number}"), create(incarnation, b"")).1
         })
         .collect();
     let before = host.disk.operations();

@@ -75,7 +75,7 @@ fn background_scrub_reports_progress_and_corruption() {
     runtime().block_on(async {
         fill(&handle, "hit").await;
         fill(&handle, "spared").await;
-        drop(handle.pin(0).await.expect("a checkpoint of all of it"));
+        drop(handle.pin(0).await.expect("the group should be checkpointed and pinned"));
         let pass = next_scrub(&handle).await;
         assert!(pass.bytes > 400_000 && pass.faults == 0 && pass.ended_ms >= Some(pass.began_ms), "{pass:?}");
         disk.flip_bit(Path::new("/data/store/g0/data-00000001"), 4096 + 9).expect("a data file");
@@ -146,7 +146,7 @@ fn long_read_is_split_at_blocks_and_reports_corruption() {
         for _ in 0..4 {
             fill(&handle, "s").await;
         }
-        drop(handle.pin(0).await.expect("a checkpoint of all of it"));
+        drop(handle.pin(0).await.expect("the group should be checkpointed and pinned"));
         let request_from = |from| ReadRequest { length_max: u64::MAX, ..read("s", from) };
         let contents = handle.read(request_from(0)).await.expect("serves").expect("readable");
         let (mut at, mut parts) = (0, Vec::new());
@@ -177,7 +177,7 @@ fn long_read_is_split_at_blocks_and_reports_corruption() {
         let reported = handle
             .read_begun(request_from(0), BLOCK, ClientId::UNMETERED)
             .await
-            .expect_err("an answer that could not be ended does not begin");
+            .expect_err("a read with a later corrupt block should fail before it starts");
         assert!(matches!(reported, Unavailable::StoredBytesDamaged(_)), "{reported}");
         let intact =
             handle.read_begun(ReadRequest { length_max: BLOCK, ..read("s", 0) }, BLOCK, ClientId::UNMETERED).await;

@@ -83,9 +83,9 @@ fn unpublished_parts_are_reclaimed_after_a_day() {
         assert!(parts.iter().all(|part| stored(&mut host, part.get(), 60_000) == left), "after {days} days");
     }
     let after = settle(&mut host);
-    assert!(after + 8 * 60_000 <= before + 50 * 30_000, "{before} bytes before, {after} after, with the filler's");
+    assert!(after + 8 * 60_000 <= before + 50 * 30_000, "the parts were not reclaimed: {before} bytes before, {after} after, filler included");
     host.kill();
-    host.open().expect("what is stored and what streams name agree");
+    host.open().expect("the stored parts should match the streams' references");
     assert!(matches!(request(&mut host, SnapshotQueryKind::Parts(parts)), Err(StreamRejection::UnknownPart { .. })));
 }
 
@@ -105,7 +105,7 @@ fn replacing_a_snapshot_removes_only_its_parts() {
             "after a checkpoint" => drop(settle(&mut host)),
             "after a crash" => {
                 host.power_off();
-                host.open().expect("what is stored and what streams name agree");
+                host.open().expect("the stored parts should match the streams' references");
             }
             _ => {}
         }
@@ -132,8 +132,8 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
     // The rounds whose snapshot and whose retention were acknowledged.
     let workload = |host: &mut Host, reached: &mut (u64, u64)| -> Option<()> {
         host.open().ok()?;
-        let token = host.new_incarnation();
-        host.try_write("s", create(token, b""))?.ok()?;
+        let incarnation = host.new_incarnation();
+        host.try_write("s", create(incarnation, b""))?.ok()?;
         for round in 1..5u64 {
             let operation = crate::harness::append(&[round as u8; 30_000]);
             host.try_write("s", operation)?.ok()?;
@@ -183,5 +183,5 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
         let below = host.try_read(Host::read_request("s", ReadFrom::Start)).expect("answered").expect("serves");
         assert_eq!(below.is_err(), head.retained > Offset(0), "stop {stop}");
     }
-    assert!(stops > 20, "{stops} of {operations} operations are no matrix");
+    assert!(stops > 20, "too few crash points: {stops} of {operations} operations");
 }

@@ -105,8 +105,8 @@ impl<T> Streams<T> {
                 self.own.accessed.insert(path);
                 continue;
             }
-            let token = self.state.machine.touch_due(&path, now.wall);
-            let Some(incarnation) = token.filter(|_| !self.own.touching.contains(&path)) else { continue };
+            let due = self.state.machine.touch_due(&path, now.wall);
+            let Some(incarnation) = due.filter(|_| !self.own.touching.contains(&path)) else { continue };
             if self.propose_internal(path.clone(), Operation::Touch { incarnation }, now.wall, uncommitted).is_some() {
                 self.own.touching.insert(path);
                 proposed = true;

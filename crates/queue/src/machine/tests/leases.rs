@@ -121,7 +121,7 @@ fn one_old_message_keeps_one_chunk() {
         spool.send(&vec![with(Content { body: vec![0; 8_000].into(), ..Content::default() }); 100]).expect("sent");
         assert!(spool.receive("q", 100).iter().all(|message| spool.settle(message, Settle::Ack)));
     }
-    assert_eq!(spool.primary.chunks.by_key.len(), 2, "its own, and the open one");
+    assert_eq!(spool.primary.chunks.by_key.len(), 2, "only the old message's chunk and the open chunk should remain");
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn missed_ticks_give_one_message() {
     spool.advance_and_commit(5 * 3_600);
     spool.advance_and_commit(3_600);
     spool.advance_and_commit(10);
-    assert_eq!(hours(&spool), ["05"], "the next tick waits for room");
+    assert_eq!(hours(&spool), ["05"], "the next tick should wait while the queue is full");
     assert_eq!(spool.describe("q").overdue_schedules, 1);
     spool.manage("q", Manage::DeleteMessage(1)).expect("deleted");
     spool.advance_and_commit(1);

@@ -156,7 +156,7 @@ mod tests {
         assert_eq!((middle.lsn, middle.checksum), (6, 170));
         assert_eq!(index.checkpoint_at(LogPosition(171)), None);
         index.trim(LogPosition(171));
-        assert_eq!(index.checkpoint_at(LogPosition(170)), Some(middle), "the base now");
+        assert_eq!(index.checkpoint_at(LogPosition(170)), Some(middle), "the boundary should remain as the new base");
         assert_eq!(index.last_lsn(), 7);
         index.trim(LogPosition(300));
         assert_eq!((index.last_lsn(), index.end(), index.lsn_below(LogPosition(300))), (7, LogPosition(300), Some(7)));

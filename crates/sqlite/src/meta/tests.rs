@@ -131,7 +131,7 @@ proptest! {
     #[test]
     fn random_bodies_never_panic(body in proptest::collection::vec(any::<u8>(), 0..600)) {
         if let Ok(meta) = Meta::decode(body.clone().into()) {
-            prop_assert_eq!(meta.encode(), body, "one spelling only");
+            prop_assert_eq!(meta.encode(), body, "the encoding should be canonical");
         }
     }
 }

@@ -67,7 +67,7 @@ impl TestDatabase {
     }
 
     fn synced(&self) {
-        self.replication.synced(Some(Duration::from_secs(30))).expect("a server that answers in the end");
+        self.replication.synced(Some(Duration::from_secs(30))).expect("the commits should be acknowledged in time");
     }
 
     fn condition(&self) -> Option<&'static str> {
@@ -111,7 +111,7 @@ fn acknowledged_commits_are_restored_on_another_machine() {
 
     let restored = restore(&disk, &server.url, second, client(), &mut |_| {}).expect("a database");
     assert_eq!((restored.lsn, restored.epoch, restored.incomplete), (22, 1, false));
-    assert!(image(&disk, second) == before, "every byte");
+    assert!(image(&disk, second) == before, "the restored file should be identical");
 
     // The restored database continues under a new epoch, and the original learns that it is fenced.
     let old = open(&disk, first);
@@ -361,7 +361,7 @@ fn restore_skips_an_incomplete_commit() {
     server.lock().faults.clear();
     database.commit(300, 1);
     database.synced();
-    assert!(server.lock().server.applied > applied + 1, "a run of parts");
+    assert!(server.lock().server.applied > applied + 1, "the commit should be sent in several parts");
     database.engine.close();
     // Remove the commit's last batch from the stream.
     let mut served = server.lock();

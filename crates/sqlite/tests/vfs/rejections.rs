@@ -63,7 +63,7 @@ fn exclusive_locking_of_an_attached_database_writes_nothing() {
     let fixture = Fixture::bound(4, 4_096, 0);
     fixture.open().execute_batch("CREATE TABLE t(a)").expect("create");
     let main = Connection::open_in_memory().expect("open");
-    main.execute_batch("PRAGMA locking_mode=EXCLUSIVE").expect("of a database in memory");
+    main.execute_batch("PRAGMA locking_mode=EXCLUSIVE").expect("an in-memory database should allow exclusive locking");
     main.execute("ATTACH ?1 AS app", [fixture.uri("app.db")]).expect("attach");
     let error = main.execute_batch("INSERT INTO app.t VALUES (1)").expect_err("refused");
     assert_eq!(error.sqlite_error_code(), Some(ErrorCode::SystemIoFailure), "{error}");
@@ -96,7 +96,7 @@ fn full_backlog_rejects_only_writes() {
     assert_eq!(refused.sqlite_error_code(), Some(ErrorCode::DiskFull));
     assert_eq!(number(&connection, "SELECT count(*) FROM t"), 0, "reads go on");
     connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("so do checkpoints");
-    assert_eq!(number(&full.open(), "SELECT count(*) FROM t"), 0, "and opens");
+    assert_eq!(number(&full.open(), "SELECT count(*) FROM t"), 0, "new connections should still open");
 }
 
 /// The limit is checked at a transaction's first write, so a commit larger than the remainder is accepted.

@@ -167,7 +167,7 @@ fn wal_shrinks_after_a_long_reader_ends() {
     }
     let logged = engine.confirmed_end().since(before);
     assert!(logged < 3_000_000, "1,000 rows of 900 bytes are logged once: {logged} bytes");
-    assert_eq!(number(&reader, "SELECT count(*) FROM t"), 10, "its snapshot");
+    assert_eq!(number(&reader, "SELECT count(*) FROM t"), 10, "the reader should keep its snapshot");
     reader.execute_batch("COMMIT").expect("end");
     writer.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
     assert_eq!(fixture.bytes("app.db-highwater/wal").len(), 0, "it shrinks when the reader ends");

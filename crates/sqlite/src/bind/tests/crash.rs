@@ -210,9 +210,9 @@ fn restore_ignores_a_voided_record() {
             assert_eq!((restoring.lsn(), restoring.partial_bytes()), (lsn as u64, run.len() as u64));
             restoring.void();
             if lsn < states.len() {
-                restoring.push(&log[baseline..ends[lsn]]).expect("the record from its first byte");
+                restoring.push(&log[baseline..ends[lsn]]).expect("the resent record should be accepted");
                 let after = ends.get(lsn + 1).copied().unwrap_or(log.len() + 1);
-                restoring.push(&log[ends[lsn]..(ends[lsn] + cut).min(after - 1)]).expect("a part, and no more");
+                restoring.push(&log[ends[lsn]..(ends[lsn] + cut).min(after - 1)]).expect("a partial record should be accepted");
             }
             let expected = lsn.min(states.len() - 1);
             restoring.finish(&stream()).expect("finish");

@@ -246,7 +246,7 @@ fn a_file_that_was_only_touched_is_verified_and_opens() {
     drop(populate(&path, 4096));
     bind_to(&path, BindOptions::default(), URL).expect("bind");
     let bytes = std::fs::read(&path).expect("read");
-    std::fs::write(&path, &bytes).expect("the same bytes, a new time");
+    std::fs::write(&path, &bytes).expect("the file should be rewritten with the same bytes");
     Engine::open(disk(), &path, options_without_timer()).expect("open").close();
 }
 

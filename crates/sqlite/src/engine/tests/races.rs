@@ -109,7 +109,7 @@ fn segment_created_during_a_sync_survives_power_loss() {
         let ((start, started), (begun, begins), (finish, finishes)) = (channel(), channel(), channel::<()>());
         hooks.at(Call::Sync, &layout().log, move || {
             start.send(()).expect("a writer");
-            begins.recv().expect("a record that is begun");
+            begins.recv().expect("the writer should begin a record");
         });
         let committing = engine.clone();
         let writer = thread::spawn(move || {
@@ -182,7 +182,7 @@ fn checkpoint_does_not_zero_pages_of_an_unconfirmed_commit() {
     let file = host.engine.database();
     host.commit(5, &[1, 2, 3, 4, 5], true).expect("grow");
     host.commit(2, &[1], true).expect("shrink");
-    host.commit(5, &[1, 5], true).expect("grow, and leave two pages out");
+    host.commit(5, &[1, 5], true).expect("a growing commit may skip pages");
     let before = host.engine.confirmed_end();
     host.append(5, &[1, 3]).expect("append");
     let page = host.guarantees.attempted.as_ref().and_then(|image| image[2].clone()).expect("page 3");
@@ -208,7 +208,7 @@ fn normal_commit_syncs_inline_if_the_timer_cannot_start() {
     commit(&engine);
     assert!(!engine.log.needs_sync(), "no timer would sync it");
     commit(&engine);
-    assert!(engine.log.needs_sync() || Instant::now() >= due, "the timer will");
+    assert!(engine.log.needs_sync() || Instant::now() >= due, "the timer should do this sync");
     eventually_synced(&engine);
     engine.close();
 }

@@ -53,7 +53,7 @@ fn full_disk_fails_only_the_current_commit() {
     drop(host.engine);
     disk.crash_process();
     let engine = open(&disk).expect("open");
-    assert_eq!(engine.progress().last_lsn, 6, "the failed ones left nothing");
+    assert_eq!(engine.progress().last_lsn, 6, "failed commits should leave nothing in the log");
     assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
 }
 
@@ -219,7 +219,7 @@ fn segments_are_deleted_after_checkpoint_and_acknowledgement() {
         host.commit(6, &[1, 2, 3, 4, 5, 6], false).expect("commit");
     }
     host.checkpoint(&*database).expect("checkpoint");
-    assert!(segments(&disk).len() > 4, "the stream does not have them");
+    assert!(segments(&disk).len() > 4, "unacknowledged segments should be kept");
     acknowledge(&mut host);
     assert!(segments(&disk).len() <= 2);
     assert!(host.engine.log.bytes() < 20_000);

@@ -106,8 +106,8 @@ mod tests {
         for (attempts, bound) in (1..).zip(bounds) {
             let waits: Vec<_> = (0..400).map(|_| backoff_ms(attempts, None, &mut random)).collect();
             assert!(waits.iter().all(|&wait| wait < bound), "attempt {attempts}");
-            assert!(waits.iter().any(|&wait| wait < bound / 4), "attempt {attempts}: jitter reaches down");
-            assert!(waits.iter().any(|&wait| wait > bound - bound / 4), "attempt {attempts}: jitter reaches up");
+            assert!(waits.iter().any(|&wait| wait < bound / 4), "attempt {attempts}: no wait in the lowest quarter");
+            assert!(waits.iter().any(|&wait| wait > bound - bound / 4), "attempt {attempts}: no wait in the highest quarter");
         }
     }
 
@@ -128,7 +128,7 @@ mod tests {
         batch_sizer.record_latency(BATCH_BYTES_FLOOR, 3);
         assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_MAX, "a fast link");
         batch_sizer.record_latency(300, 40);
-        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_MAX, "a small batch says nothing against it");
+        assert_eq!(batch_sizer.batch_bytes(), BATCH_BYTES_MAX, "a small batch should not lower the estimate");
         batch_sizer.record_latency(BATCH_BYTES_MAX, 41_943);
         assert_eq!(batch_sizer.batch_bytes(), 200_000, "100 KB/s");
         batch_sizer.record_latency(200_000, 10_000);

@@ -20,7 +20,7 @@ fn nothing_is_claimed_before_a_write_or_synced() {
     assert!(owner.sent.is_empty(), "open and idle: no request");
     owner.synced(1);
     assert_eq!(owner.writes().len(), 1, "synced() claims");
-    assert_eq!(owner.resolved.len(), 1, "and the claim, answered where we ended, is the proof");
+    assert_eq!(owner.resolved.len(), 1, "the claim's receipt should resolve synced()");
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn nothing_is_sent_before_a_won_claim() {
     assert_eq!(writes.len(), 5);
     assert_eq!(writes[0].1, 0, "a claim");
     assert!(writes[..4].iter().all(|write| *write == writes[0]), "without an answer it is repeated byte for byte");
-    assert_eq!(writes[4].1, 1, "then both commits in one batch");
+    assert_eq!(writes[4].1, 1, "the batch should follow the claim");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn head_verifies_server_and_stream_identity() {
         change(&mut found, &mut identity);
         HeadAnswer { identity, answer: done(found) }
     };
-    let other = Incarnation::new(INCARNATION + 1).expect("a token");
+    let other = Incarnation::new(INCARNATION + 1).expect("an incarnation ID");
     type Change = Box<dyn Fn(&mut Head, &mut Option<Identity>)>;
     let rows: Vec<(Change, Result<&str, StopCode>)> = vec![
         (Box::new(|_, identity| *identity = None), Ok("no_server_identity")),
@@ -324,7 +324,7 @@ fn slow_link_drains_in_batches_of_a_few_seconds() {
         Sent::Write { bytes, .. } => Some(*bytes),
         _ => None,
     });
-    assert!(longest.max() <= Some(64 << 10), "no batch for ever");
+    assert!(longest.max() <= Some(64 << 10), "batches should stay small on a slow link");
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn claim_started_before_synced_does_not_resolve_it() {
     let claim = owner.answer(&claim);
     let target_lsn = owner.log.last_lsn();
     assert_eq!(owner.step_once(Event::Synced { id: WaiterId(1), target_lsn }), None);
-    let gap = owner.step_once(claim).expect("what came before the claim");
+    let gap = owner.step_once(claim).expect("the gap before the claim should be read");
     let gap = owner.answer(&gap);
     let proof = owner.step_once(gap).expect("a read that starts after the call");
     assert!(owner.resolved.is_empty(), "the claim started before the call");

@@ -16,7 +16,7 @@ pub(in crate::replicator) const INCARNATION: u64 = 4_503_599_627_370_497;
 pub(in crate::replicator) const CLUSTER: &str = "model";
 
 pub(in crate::replicator) fn incarnation() -> Incarnation {
-    Incarnation::new(INCARNATION).expect("a token")
+    Incarnation::new(INCARNATION).expect("an incarnation ID")
 }
 
 /// A commit log whose records are real ones, of one or of very many pages.

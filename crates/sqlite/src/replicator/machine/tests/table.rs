@@ -247,7 +247,7 @@ fn expired_token_is_reported_and_a_new_one_resumes() {
     owner.token = TokenId(8);
     let writes_before = owner.writes().len();
     owner.wait(31_000);
-    assert_eq!(owner.writes().len(), writes_before + 2, "another token is given its second chance at once");
+    assert_eq!(owner.writes().len(), writes_before + 2, "a new token should get one immediate retry");
     assert_eq!((owner.condition(), owner.machine.snapshot().acknowledged_lsn), (None, 2));
 }
 

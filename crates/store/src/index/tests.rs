@@ -82,7 +82,7 @@ fn multi_block_checkpoint_is_atomic() {
         disk.open(&path(directory(), 1), OpenMode::Write).and_then(|file| file.set_length(cut)).expect("cut");
         let torn = open(&disk, 1);
         assert_eq!((torn.head.applied, torn.loaded.position.end), (1, position.end), "cut at {cut}");
-        assert!(torn.objects.values().all(|entry| entry.state[0] == 1), "nothing of the torn delta");
+        assert!(torn.objects.values().all(|entry| entry.state[0] == 1), "no part of the torn delta should be applied");
         torn.loaded.repair_tail().expect("cut");
         assert_eq!(torn.loaded.position.view.file.length().expect("length"), position.end);
     }

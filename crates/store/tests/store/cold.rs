@@ -35,7 +35,7 @@ fn offloaded_file_is_readable_across_a_restart() {
     assert!(before.0 > 3 && before.1.cold_files == 0, "{before:?}");
     let moved = world.move_all().expect("a sound object store");
     assert_eq!(moved, before.1.candidates.len());
-    assert_eq!(local_files(&disk).len(), before.0 - moved, "what moved is gone from the disk");
+    assert_eq!(local_files(&disk).len(), before.0 - moved, "offloaded files should be removed locally");
     let plan = world.store.plan_cold();
     assert_eq!((plan.cold_files, plan.candidates.len()), (moved as u64, 0));
     assert_eq!(plan.cold_bytes + plan.local_bytes, before.1.local_bytes);
@@ -64,7 +64,7 @@ fn failed_upload_verification_keeps_the_local_file() {
         let mut world = filled(&disk, with(fake.clone()));
         let (before, plan) = (local_files(&disk), world.store.plan_cold());
         fake.set(injected);
-        let error = world.move_all().expect_err("what is wrong is noticed");
+        let error = world.move_all().expect_err("verification should detect the fault");
         assert!(matches!(error, MoveError::Tier { .. } | MoveError::Differs(_)), "{injected:?}: {error}");
         assert_eq!((local_files(&disk), world.store.plan_cold()), (before, plan), "{injected:?}");
         world.check_payload();
@@ -152,7 +152,7 @@ fn missing_root_directory_is_unreachable_and_not_created() {
     let disk = new_disk(1);
     let mut world = filled(&disk, folder(&disk));
     assert!(matches!(world.move_all(), Err(MoveError::Tier { .. })));
-    assert!(names(&disk).is_empty(), "nothing is written where no folder was made");
+    assert!(names(&disk).is_empty(), "nothing should be written without the root directory");
     create_folder(&disk);
     assert!(world.move_all().expect("succeeds") > 2);
     world.check_payload();
@@ -178,10 +178,10 @@ fn mostly_dead_file_is_recalled_and_compacted() {
     world.checkpoint().expect("succeeds");
     world.compact_all();
     let plan = world.store.plan_cold();
-    assert!(!plan.recalls.is_empty() && !world.store.compaction_due(), "what is away cannot be emptied: {plan:?}");
+    assert!(!plan.recalls.is_empty() && !world.store.compaction_due(), "offloaded files need a recall before compaction: {plan:?}");
     assert_eq!(world.recall_all().expect("succeeds"), plan.recalls.len());
     world.check_payload();
-    assert!(world.store.compaction_due(), "what came back can");
+    assert!(world.store.compaction_due(), "recalled files should be due for compaction");
     assert!(world.compact_all() > 0);
     world.erase_all().expect("succeeds");
     assert!(names(&disk).len() < objects, "{:?}", names(&disk));
@@ -207,14 +207,14 @@ fn object_is_erased_only_when_unreferenced_and_unpinned() {
     world.checkpoint().expect("succeeds");
     assert_eq!(world.store.plan_cold().erasable, [], "they are being copied");
     let name = pin.files().iter().find(|file| file.name.starts_with("data-")).expect("a data file");
-    assert_eq!(pin.read(&name.name, 0, 6).expect("readable"), &b"HWDATA"[..], "a copy reads through");
+    assert_eq!(pin.read(&name.name, 0, 6).expect("readable"), &b"HWDATA"[..], "a pin should read offloaded files");
     drop(pin);
     assert_eq!(world.store.plan_cold().erasable.len(), before);
     fake.set(Injected::Down);
     assert!(world.erase_all().is_err());
     let world = world.reopen().expect("succeeds");
     fake.set(Injected::Nothing);
-    assert_eq!(world.erase_all().expect("succeeds"), before, "a restart forgets none");
+    assert_eq!(world.erase_all().expect("succeeds"), before, "pending erasures should survive a restart");
     assert!(fake.objects().is_empty());
     assert_eq!(world.reopen().expect("succeeds").store.plan_cold().erasable, []);
 }

@@ -87,7 +87,7 @@ fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
 #[test]
 fn power_loss_during_offloading_loses_no_data_or_object() {
     let (before, total) = operations();
-    assert!(total - before > 100, "{total} operations are no matrix");
+    assert!(total - before > 100, "too few crash points in {total} operations");
     // The seed decides which unsynced writes survive.
     let seeds: u64 = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(1);
     for stop in before + 1..=total {

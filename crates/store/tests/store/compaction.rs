@@ -36,7 +36,7 @@ fn mostly_dead_file_is_compacted() {
     world.check_payload();
     world.log.free_all();
     let world = world.reopen().expect("succeeds");
-    assert_eq!(world.store.status().file_bytes, after.file_bytes, "a start knows the same");
+    assert_eq!(world.store.status().file_bytes, after.file_bytes, "the file size should be the same after a restart");
     assert!(!world.store.compaction_due());
 }
 
@@ -128,7 +128,7 @@ fn power_loss_during_compaction_loses_nothing() {
     let world = world.expect("a sound disk");
     assert_eq!(done, world.commands.len() as u64);
     let total = disk.operations();
-    assert!(total > 60, "{total} operations are no matrix");
+    assert!(total > 60, "too few crash points in {total} operations");
     for (stop, seed) in (1..=total).flat_map(|stop| (0..3).map(move |seed| (stop, seed))) {
         let context = format!("operation {stop}, seed {seed}");
         let disk = new_disk(seed * 1000 + stop);

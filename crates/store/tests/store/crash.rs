@@ -54,14 +54,14 @@ fn check_after(disk: &SimDisk, reported: &ScriptProgress, dead: Option<World>, c
     // Opening checks states and payload against the commands that the found state covers.
     let mut world = open().unwrap_or_else(|error| panic!("{context}: {error}"));
     let applied = world.store.status().applied;
-    assert!(applied == reported.done || applied == reported.begun, "{context}: {applied} is no reported boundary");
+    assert!(applied == reported.done || applied == reported.begun, "{context}: {applied} is not the position of a reported checkpoint");
     world.check_payload();
     // The caller releases the WAL by the position that open reports, so no later crash may lower it.
     let fork = disk.fork(applied);
     fork.power_loss();
     let again = World::open(Arc::new(fork), small(), log.clone(), commands.clone());
     let again = again.unwrap_or_else(|error| panic!("{context}, and power loss: {error}")).store.status().applied;
-    assert_eq!(again, applied, "{context}: an open found it, and the power failed");
+    assert_eq!(again, applied, "{context}: the recovered checkpoint should survive a power loss");
     world.append(5, 70_000);
     world.checkpoint().unwrap_or_else(|error| panic!("{context}: {error}"));
     world.check_payload();
@@ -84,7 +84,7 @@ fn operations() -> u64 {
 #[test]
 fn power_loss_at_any_operation_keeps_reported_checkpoint() {
     let total = operations();
-    assert!(total > 60, "{total} operations are no matrix");
+    assert!(total > 60, "too few crash points in {total} operations");
     for stop in 1..=total {
         for seed in 0..4 {
             let disk = new_disk(seed * 1000 + stop);

@@ -66,7 +66,7 @@ fn transient_errors_lose_nothing() {
             }
         }
     }
-    assert!(failures > 100, "{failures} failures are no matrix");
+    assert!(failures > 100, "too few failures were injected: {failures}");
 }
 
 /// After a failed sync the kernel may mark the pages clean. Another sync would then succeed without making them
@@ -175,7 +175,7 @@ fn open_rewrites_delta_after_failed_sync() {
         found += u64::from(applied == 2);
         disk.power_loss();
         let mut world = world.reopen().expect("succeeds");
-        assert_eq!(world.store.status().applied, applied, "seed {seed}: the log was released by it");
+        assert_eq!(world.store.status().applied, applied, "seed {seed}: the recovered checkpoint should survive a power loss");
         world.check_payload();
     }
     assert!(found > 0);

@@ -124,7 +124,7 @@ fn release_during_checkpoint_survives_success_and_failure() {
         world.check_payload();
         let left = world.model.objects[&1].end - world.model.objects[&1].retained_from;
         let stored = world.store.status().stored_bytes;
-        assert!((left..left + 65_504).contains(&stored), "{stored} bytes for {left}");
+        assert!((left..left + 65_504).contains(&stored), "{stored} bytes are stored for {left} retained");
         world.log.free_all();
         world.reopen().expect("succeeds").check_payload();
     }

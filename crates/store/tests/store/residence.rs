@@ -22,7 +22,7 @@ fn rewritten_base(disk: &SimDisk) -> World {
 
 fn evict_all(world: &mut World) {
     let evicted = (0..100).filter(|object| world.store.evict(*object)).count();
-    assert!(evicted > 0 && world.store.resident().0 == 0, "{evicted} left, {:?} stay", world.store.resident());
+    assert!(evicted > 0 && world.store.resident().0 == 0, "{evicted} objects evicted, {:?} still resident", world.store.resident());
 }
 
 fn base(disk: &SimDisk) -> PathBuf {
@@ -102,7 +102,7 @@ fn stale_lookup_is_not_admitted() {
     }
     evict_all(&mut world);
     assert_eq!((world.store.residence(5), world.store.residence(6)), (Residence::Stored, Residence::Stored));
-    assert!(stale.iter().all(|found| !world.store.admit(found)), "it is of an older base");
+    assert!(stale.iter().all(|found| !world.store.admit(found)), "a lookup from an older base file should be rejected");
     world.check_payload();
     // With the current base, admitting twice is harmless.
     world.store.evict(5);
@@ -111,7 +111,7 @@ fn stale_lookup_is_not_admitted() {
     world.append(5, 10);
     assert!(!world.store.admit(&found[0]), "it is in memory, and newer");
     world.remove(5);
-    assert!(!world.store.admit(&found[0]), "it is gone, and nothing brings it back");
+    assert!(!world.store.admit(&found[0]), "a stale lookup should not revive a removed object");
     assert_eq!(world.store.residence(5), Residence::Absent);
 }
 
@@ -122,7 +122,7 @@ fn false_positive_is_absent_after_lookup() {
     (0..100).for_each(|object| world.append(object * 200, 10));
     world.checkpoint().expect("a fold");
     let seeming = (1..20_000).step_by(2).find(|key| world.store.residence(*key) == Residence::Stored);
-    let seeming = seeming.expect("one in a hundred");
+    let seeming = seeming.expect("some key should be a false positive");
     let found = world.store.lookup().find(&[seeming]).expect("succeeds");
     assert!(found[0].state().is_none() && world.store.admit(&found[0]));
     assert_eq!(world.store.residence(seeming), Residence::Absent);
@@ -190,7 +190,7 @@ fn restore(disk: &SimDisk, path: &Path, offset: u64) {
             return;
         }
     }
-    panic!("no bit of byte {offset} makes it sound");
+    panic!("no bit flip in byte {offset} repairs the file");
 }
 
 /// Files whose live payload belongs to evicted objects must be compacted too.
@@ -213,7 +213,7 @@ fn evicted_objects_are_compacted() {
         assert_eq!(world.store.resident().0, 0, "the index has the latest state of everything");
         copied += world.compact(100_000).expect("succeeds");
         rounds += 1;
-        assert!(rounds < 100, "it comes to an end");
+        assert!(rounds < 100, "compaction does not finish");
     }
     let after = world.store.status();
     assert!(copied > 400_000, "{copied} bytes copied");
@@ -271,7 +271,7 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
         world.log.free_all();
         let stored = world.store.status().stored_bytes;
         let mut world = world.reopen().expect("succeeds");
-        assert_eq!(world.store.status().stored_bytes, stored, "seed {seed}: a start counts the same");
+        assert_eq!(world.store.status().stored_bytes, stored, "seed {seed}: stored bytes should be the same after a restart");
         world.check_payload();
     }
 }

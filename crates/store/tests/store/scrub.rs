@@ -28,9 +28,9 @@ fn scrub(world: &World, bytes_max: u64) -> (u64, Vec<Fault>) {
     while let Some(from) = cursor {
         let slice = world.store.plan_scrub(from, bytes_max);
         let scrubbed = world.reader.scrub(&slice, &mut |_| true, &mut faults);
-        assert!(scrubbed.payload_bytes <= bytes_max.max(256 << 10), "an extent is never above a file");
+        assert!(scrubbed.payload_bytes <= bytes_max.max(256 << 10), "a slice should not exceed the limit or one file");
         bytes += scrubbed.payload_bytes;
-        assert!(scrubbed.next.is_none_or(|next| next > from), "it comes to an end");
+        assert!(scrubbed.next.is_none_or(|next| next > from), "the scrub cursor should advance");
         cursor = scrubbed.next;
     }
     assert!(world.reader.scrub_index(&world.store.plan_index_scrub(), &mut |_| true, &mut faults) > 0);
@@ -115,7 +115,7 @@ fn scrub_skips_data_deleted_after_planning() {
     for object in 10..400 {
         world.append(object, 10);
     }
-    world.checkpoint().expect("a fold, and all files of before go");
+    world.checkpoint().expect("the checkpoint should succeed");
     let mut faults = Vec::new();
     let scrubbed = world.reader.scrub(&slice, &mut |_| true, &mut faults);
     assert!(scrubbed.bytes < scrubbed.payload_bytes, "{scrubbed:?}");

@@ -97,6 +97,6 @@ fn plan_is_limited_in_bytes_and_fragments() {
     world.append(3, 9 << 20);
     assert_eq!(world.plan(3, 0, u64::MAX).length(), 8 << 20);
     world.checkpoint().expect("succeeds");
-    assert_eq!(world.plan(0, 0, u64::MAX).length(), 5000, "one run now");
+    assert_eq!(world.plan(0, 0, u64::MAX).length(), 5000, "a checkpoint should make the data contiguous");
     assert_eq!(world.read(3, 0, u64::MAX).expect("readable").len(), 8 << 20);
 }

@@ -161,12 +161,12 @@ impl Model {
             }
             Command::Remove { object } => drop(self.objects.remove(object)),
             Command::Release { object, retained_from } => {
-                let modelled = self.objects.get_mut(object).expect("only of objects that are there");
+                let modelled = self.objects.get_mut(object).expect("a released object should exist");
                 modelled.retained_from = modelled.retained_from.max(*retained_from);
                 modelled.touched = position;
             }
             Command::ReleaseRange { object, range } => {
-                let modelled = self.objects.get_mut(object).expect("only of objects that are there");
+                let modelled = self.objects.get_mut(object).expect("the object should exist");
                 modelled.holes.push(range.clone());
                 modelled.touched = position;
             }
@@ -485,7 +485,7 @@ impl World {
                 assert!(bytes == expected, "object {object} at {at}");
                 unread.extend(Some(at + bytes.len() as u64..end).filter(|rest| !rest.is_empty()));
             }
-            assert!(self.store.plan_read(*object, modelled.end, 1).is_empty(), "nothing behind the end of {object}");
+            assert!(self.store.plan_read(*object, modelled.end, 1).is_empty(), "object {object} has bytes after its end");
         }
     }
 }

@@ -103,7 +103,7 @@ pub(crate) fn check_incarnation(
 ) -> Result<Incarnation, StreamRejection> {
     let current = stream.identity(group).incarnation;
     match requested {
-        Some(token) if token != current => Err(StreamRejection::IncarnationMismatch { current: Some(current) }),
+        Some(incarnation) if incarnation != current => Err(StreamRejection::IncarnationMismatch { current: Some(current) }),
         _ => Ok(current),
     }
 }
@@ -181,7 +181,7 @@ fn recorded(
     verdict: &Verdict,
     receipt: &Receipt,
 ) -> Producer {
-    let forbidden_to_tokened = stream.floor().is_some_and(|floor| key.epoch <= floor);
+    let forbidden_if_conditional = stream.floor().is_some_and(|floor| key.epoch <= floor);
     // A claim that closes no epoch found no record, or an expired one.
     let earlier = match verdict {
         Verdict::Claim { closes: None } => None,
@@ -196,7 +196,7 @@ fn recorded(
         next: receipt.next,
         had_body: receipt.had_body,
         closed_stream: receipt.closed_stream,
-        below_floor: forbidden_to_tokened && earlier.map_or(!conditional, |earlier| earlier.below_floor),
+        below_floor: forbidden_if_conditional && earlier.map_or(!conditional, |earlier| earlier.below_floor),
         claim_digest: earlier.filter(|_| !claims).map_or(key.digest, |earlier| earlier.claim_digest),
         newest_digest: key.digest,
         closed_epoch: if claims { receipt.closed_epoch } else { earlier.and_then(|earlier| earlier.closed_epoch) },

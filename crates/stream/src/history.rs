@@ -46,18 +46,18 @@ impl Group {
         Ok(group)
     }
 
-    /// Derives a stream's current incarnation ID from `token`, the ID that it had before the latest history event.
+    /// Derives a stream's current incarnation ID from `previous`, the ID that it had before the latest history event.
     ///
     /// It is derived on demand, so a history event costs nothing per stream. The nonce distinguishes two events even if
     /// a restore undid the first.
-    pub fn token(&self, token: Incarnation) -> Incarnation {
+    pub fn incarnation(&self, previous: Incarnation) -> Incarnation {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&token.get().to_le_bytes()).update(&self.nonce.to_le_bytes());
+        hasher.update(&previous.get().to_le_bytes()).update(&self.nonce.to_le_bytes());
         let drawn = hasher.finalize();
         let first = drawn.as_bytes()[..8].try_into().expect("a hash has 32 bytes");
         let number = (1 << 52) | (u64::from_le_bytes(first) >> 12);
-        let renewed = if number == token.get() { number ^ 1 } else { number };
-        Incarnation::new(renewed).unwrap_or(token)
+        let renewed = if number == previous.get() { number ^ 1 } else { number };
+        Incarnation::new(renewed).unwrap_or(previous)
     }
 }
 
@@ -65,18 +65,18 @@ impl Group {
 mod tests {
     use super::*;
 
-    fn token(n: u64) -> Incarnation {
-        Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is a token")
+    fn incarnation_id(n: u64) -> Incarnation {
+        Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is an incarnation ID")
     }
 
     #[test]
     fn each_history_event_gives_distinct_incarnations() {
         let event = |nonce| Group { events: 1, nonce, lead: Millis(0) };
-        let tokens = |nonce| (0..100).map(move |n| event(nonce).token(token(n)));
-        assert!(tokens(7).zip(0..).all(|(renewed, n)| renewed != token(n) && renewed.get() >= 1 << 52));
-        assert!(tokens(7).zip(tokens(8)).all(|(one, other)| one != other));
+        let incarnations = |nonce| (0..100).map(move |n| event(nonce).incarnation(incarnation_id(n)));
+        assert!(incarnations(7).zip(0..).all(|(renewed, n)| renewed != incarnation_id(n) && renewed.get() >= 1 << 52));
+        assert!(incarnations(7).zip(incarnations(8)).all(|(one, other)| one != other));
         // This value is part of the format, because all nodes and versions must agree on it.
-        assert_eq!(event(7).token(token(1)).get(), 8_363_109_058_962_727);
+        assert_eq!(event(7).incarnation(incarnation_id(1)).get(), 8_363_109_058_962_727);
     }
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(Group::decode(later), Err(DecodeError::Version(2)));
         let record = group.encode();
         for cut in 1..record.len() {
-            assert!(Group::decode(record.slice(..cut)).is_err(), "whole at {cut}");
+            assert!(Group::decode(record.slice(..cut)).is_err(), "decoded although truncated at {cut}");
         }
     }
 }

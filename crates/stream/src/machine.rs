@@ -379,11 +379,11 @@ impl Machine {
 
     /// The first unused object key from `candidate_key` on. Collisions are rare, but would mix two streams' data.
     fn unused_key(&self, candidate_key: Incarnation) -> Incarnation {
-        let mut token = candidate_key;
-        while self.is_key_used(token.get()) {
-            token = next_incarnation(token);
+        let mut key = candidate_key;
+        while self.is_key_used(key.get()) {
+            key = next_incarnation(key);
         }
-        token
+        key
     }
 
     /// Whether an object in memory has this key.
@@ -419,8 +419,8 @@ impl Machine {
 }
 
 /// The next incarnation ID, wrapping around to the smallest one that is issued.
-fn next_incarnation(token: Incarnation) -> Incarnation {
-    Incarnation::new(token.get() + 1).or_else(|| Incarnation::new(1 << 52)).unwrap_or(token)
+fn next_incarnation(incarnation: Incarnation) -> Incarnation {
+    Incarnation::new(incarnation.get() + 1).or_else(|| Incarnation::new(1 << 52)).unwrap_or(incarnation)
 }
 
 #[cfg(test)]

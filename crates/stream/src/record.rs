@@ -165,7 +165,7 @@ mod tests {
         }
         let name = encode_name(&[3, 7]);
         for cut in 0..name.len() {
-            assert!(Record::decode(NAME, name.slice(..cut)).is_err(), "whole at {cut}");
+            assert!(Record::decode(NAME, name.slice(..cut)).is_err(), "decoded although truncated at {cut}");
         }
     }
 }

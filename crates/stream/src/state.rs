@@ -254,7 +254,7 @@ impl Stream {
     pub fn identity(&self, group: &Group) -> Identity {
         if self.history < group.events && !active(Bug::KeepTokens) {
             let previous = Some((self.incarnation, self.next));
-            return Identity { incarnation: group.token(self.incarnation), previous };
+            return Identity { incarnation: group.incarnation(self.incarnation), previous };
         }
         let previous = self.extras.as_deref().and_then(|extras| extras.previous);
         Identity { incarnation: self.incarnation, previous }

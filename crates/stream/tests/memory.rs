@@ -44,7 +44,7 @@ static COUNTING: Counting = Counting;
 const STREAMS: u64 = 20_000;
 
 /// Spreads incarnation IDs over the index, as random ones would be.
-fn token(n: u64) -> Incarnation {
+fn incarnation_id(n: u64) -> Incarnation {
     Incarnation::new((1 << 52) | (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 12)).expect("52 bits above 2^52")
 }
 
@@ -57,7 +57,7 @@ fn create(n: u64) -> Command {
 }
 
 fn create_at(n: u64, path: String) -> Command {
-    let create = Create::plain("application/vnd.ursula.sqlite-vfs.v2", token(n), Bytes::new());
+    let create = Create::plain("application/vnd.ursula.sqlite-vfs.v2", incarnation_id(n), Bytes::new());
     Command { at: Millis(n), path, operation: Operation::Create(create) }
 }
 
@@ -112,7 +112,7 @@ fn stream_cost_holds_for_any_path_length() {
         let reported = machine.resident().bytes as i64 / STREAMS as i64;
         println!("{each} bytes a stream with a path of {length}, and {reported} by its own word");
         assert!(each <= 300, "{each} bytes a stream with a path of {length}");
-        assert!((each - reported).abs() <= each / 4, "{each} bytes, and {reported} by its own word");
+        assert!((each - reported).abs() <= each / 4, "{each} bytes measured, but {reported} reported");
     }
 }
 

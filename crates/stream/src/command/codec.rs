@@ -211,8 +211,8 @@ fn take_publish(r: &mut Reader) -> Result<PublishSnapshot, DecodeError> {
     })
 }
 
-pub(crate) fn put_incarnation(w: &mut Writer, token: Incarnation) {
-    w.u64(token.get());
+pub(crate) fn put_incarnation(w: &mut Writer, incarnation: Incarnation) {
+    w.u64(incarnation.get());
 }
 
 pub(crate) fn take_incarnation(r: &mut Reader) -> Result<Incarnation, DecodeError> {

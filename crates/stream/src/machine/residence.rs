@@ -171,11 +171,11 @@ impl Machine {
 
     /// The first key from `candidate_key` on that is unused in memory, if the store may have a record under it.
     fn missing_candidate_key(&self, candidate_key: Incarnation, stored: &dyn Fn(u64) -> bool) -> Option<u64> {
-        let mut token = candidate_key;
-        while self.is_key_used(token.get()) {
-            token = next_incarnation(token);
+        let mut key = candidate_key;
+        while self.is_key_used(key.get()) {
+            key = next_incarnation(key);
         }
-        self.needs_load(token.get(), stored).then(|| token.get())
+        self.needs_load(key.get(), stored).then(|| key.get())
     }
 
     /// Whether a key is stored but unknown in memory.

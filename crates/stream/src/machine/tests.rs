@@ -1,19 +1,19 @@
 //! Tests of the stream state machine that need its private state: retention, and storing and loading records.
 //!
-//! A *name* record maps a path's hash to its streams, and a *part* is a piece of a snapshot. `token` builds an
-//! incarnation ID, which distinguishes streams that reuse a path.
+//! A *name* record maps a path's hash to its streams, and a *part* is a piece of a snapshot. An incarnation ID
+//! distinguishes streams that reuse a path.
 
 use super::*;
 use crate::outcome::ReadFrom;
 
-fn token(n: u64) -> Incarnation {
-    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is a token")
+fn incarnation_id(n: u64) -> Incarnation {
+    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is an incarnation ID")
 }
 
 fn with_streams(paths: &[&str]) -> Machine {
     let mut machine = Machine::new(Options::default());
     for (n, path) in (1..).zip(paths) {
-        let create = Create::plain("text/plain", token(n), Bytes::from_static(b"hello"));
+        let create = Create::plain("text/plain", incarnation_id(n), Bytes::from_static(b"hello"));
         let command = Command { at: Millis(1), path: (*path).to_owned(), operation: Operation::Create(create) };
         assert!(machine.apply(&command).result.is_ok());
     }
@@ -31,13 +31,13 @@ fn reads_below_the_retained_offset_are_gone() {
     for stream in machine.streams.values_mut() {
         stream.retained = Offset(3);
     }
-    let gone = Err(StreamRejection::Gone { retained: Offset(3), incarnation: token(1) });
+    let gone = Err(StreamRejection::Gone { retained: Offset(3), incarnation: incarnation_id(1) });
     for from in [ReadFrom::Start, ReadFrom::At(Offset(2))] {
         assert_eq!(machine.check_read("notes", Millis(1), None, from), gone);
         // This is checked before the incarnation, so that a reader of another history learns the retained offset.
-        assert_eq!(machine.check_read("notes", Millis(1), Some(token(9)), from), gone);
+        assert_eq!(machine.check_read("notes", Millis(1), Some(incarnation_id(9)), from), gone);
     }
-    let scope = machine.check_read("notes", Millis(1), Some(token(1)), ReadFrom::At(Offset(3)));
+    let scope = machine.check_read("notes", Millis(1), Some(incarnation_id(1)), ReadFrom::At(Offset(3)));
     assert_eq!(scope.map(|scope| (scope.start, scope.next)), Ok((Offset(3), Offset(5))));
     assert_eq!(machine.head("notes", Millis(1)).map(|head| head.retained), Ok(Offset(3)));
 }
@@ -59,7 +59,7 @@ fn duplicate_path_or_object_is_rejected() {
 #[test]
 fn inconsistent_name_or_part_is_rejected() {
     let mut machine = with_streams(&["a", "b"]);
-    let operation = Operation::StagePart { incarnation: None, part: token(9), body: Bytes::from_static(b"part") };
+    let operation = Operation::StagePart { incarnation: None, part: incarnation_id(9), body: Bytes::from_static(b"part") };
     assert!(machine.apply(&Command { at: Millis(2), path: "b".to_owned(), operation }).result.is_ok());
     let objects = stored(&mut machine);
     let names = objects.iter().filter(|(key, _)| record::is_name(*key)).count();
@@ -79,13 +79,13 @@ fn inconsistent_name_or_part_is_rejected() {
 #[test]
 fn only_changed_streams_are_stored_again() {
     let mut machine = with_streams(&["a", "b", "c"]);
-    assert_eq!(machine.take_changed().len(), 6, "each with its name");
+    assert_eq!(machine.take_changed().len(), 6, "each stream should change its own record and a name record");
     let delete =
-        Command { at: Millis(2), path: "b".to_owned(), operation: Operation::Delete { incarnation: Some(token(2)) } };
+        Command { at: Millis(2), path: "b".to_owned(), operation: Operation::Delete { incarnation: Some(incarnation_id(2)) } };
     let again = Command { operation: Operation::Delete { incarnation: None }, ..delete.clone() };
-    assert_eq!(machine.apply(&delete).effects, [Effect::Removed { object: token(2).get() }]);
+    assert_eq!(machine.apply(&delete).effects, [Effect::Removed { object: incarnation_id(2).get() }]);
     assert_eq!(machine.apply(&again).effects, []);
-    assert_eq!(machine.take_changed(), vec![(token(2).get(), None), (record::name_key("b"), None)]);
+    assert_eq!(machine.take_changed(), vec![(incarnation_id(2).get(), None), (record::name_key("b"), None)]);
     assert_eq!(machine.take_changed(), vec![]);
 }
 

@@ -1,7 +1,7 @@
 //! Table tests of how a write's producer key (ID, epoch, sequence number) is deduplicated or fenced.
 //!
 //! A *claim* is the write with sequence number 0 that starts an epoch. The *floor* is the highest epoch of any producer
-//! that the stream has forgotten. A "tokened" (conditional) write names the stream's incarnation ID, and a "plain" one
+//! that the stream has forgotten. A "conditional" write names the stream's incarnation ID, and a "plain" one
 //! does not. The *history* number counts restores.
 
 use super::*;
@@ -16,8 +16,8 @@ fn digest(name: &str) -> Option<Digest> {
     Some(Digest::of(name.as_bytes()))
 }
 
-fn token() -> Incarnation {
-    Incarnation::new(1 << 52).expect("2^52 is a token")
+fn incarnation_id() -> Incarnation {
+    Incarnation::new(1 << 52).expect("2^52 is an incarnation ID")
 }
 
 /// A producer in epoch 5 whose last sequence number is 3. Its previous epoch was 2.
@@ -51,7 +51,7 @@ fn receipt(seq: u64, closed_epoch: Option<ClosedEpoch>) -> Outcome {
         seq,
         start: Offset(30),
         next: Offset(40),
-        incarnation: token(),
+        incarnation: incarnation_id(),
         closed_epoch,
         closed_stream: false,
         had_body: true,
@@ -59,7 +59,7 @@ fn receipt(seq: u64, closed_epoch: Option<ClosedEpoch>) -> Outcome {
 }
 
 fn evicted(closed: Option<ClosedEpoch>) -> Outcome {
-    Outcome::Evicted { epoch: EPOCH, seq: NEWEST, incarnation: token(), closed }
+    Outcome::Evicted { epoch: EPOCH, seq: NEWEST, incarnation: incarnation_id(), closed }
 }
 
 struct Row {
@@ -102,10 +102,10 @@ fn rows_without_a_record() -> Vec<Row> {
         none(row("a claim of epoch 0 on a fresh stream", 0, 0, "x", claim(None))),
         none(row("any other claim", 9, 0, "x", claim(None))),
         none(row("a write without a claim", 0, 1, "x", gap(0, 1))),
-        floor(row("a tokened claim at the floor", 7, 0, "x", expired(7))),
-        floor(row("a tokened write below the floor", 3, 4, "x", expired(7))),
-        floor(row("a tokened claim above the floor", 8, 0, "x", claim(None))),
-        floor(row("a tokened write above the floor", 8, 2, "x", gap(0, 2))),
+        floor(row("a conditional claim at the floor", 7, 0, "x", expired(7))),
+        floor(row("a conditional write below the floor", 3, 4, "x", expired(7))),
+        floor(row("a conditional claim above the floor", 8, 0, "x", claim(None))),
+        floor(row("a conditional write above the floor", 8, 2, "x", gap(0, 2))),
         plain(row("a plain claim below the floor", 3, 0, "", claim(None))),
         plain(row("a plain write below the floor", 3, 4, "", gap(0, 4))),
         Row { floor: Some(0), ..none(row("epoch 0 at a floor of 0", 0, 0, "x", expired(0))) },
@@ -116,12 +116,12 @@ fn rows_below_the_floor() -> Vec<Row> {
     let below = |row: Row| Row { record: Some(Producer { below_floor: true, ..record() }), floor: Some(7), ..row };
     let plain = |row: Row| Row { conditional: false, ..below(row) };
     vec![
-        below(row("a tokened repeat", EPOCH, NEWEST, "newest", expired(7))),
-        below(row("a tokened next write", EPOCH, NEWEST + 1, "x", expired(7))),
-        below(row("a tokened claim above the record, at the floor", 7, 0, "x", expired(7))),
-        below(row("a tokened claim above both", 8, 0, "x", claim(Some(NOW)))),
-        below(row("a tokened write above both", 8, 1, "x", expired(7))),
-        below(row("a tokened write of an older epoch", 2, 1, "x", expired(7))),
+        below(row("a conditional repeat", EPOCH, NEWEST, "newest", expired(7))),
+        below(row("a conditional next write", EPOCH, NEWEST + 1, "x", expired(7))),
+        below(row("a conditional claim above the record, at the floor", 7, 0, "x", expired(7))),
+        below(row("a conditional claim above both", 8, 0, "x", claim(Some(NOW)))),
+        below(row("a conditional write above both", 8, 1, "x", expired(7))),
+        below(row("a conditional write of an older epoch", 2, 1, "x", expired(7))),
         plain(row("a plain repeat", EPOCH, NEWEST, "newest", known(receipt(NEWEST, None)))),
         plain(row("a plain next write", EPOCH, NEWEST + 1, "x", Ok(Verdict::Next))),
         plain(row("a plain claim at the floor", 7, 0, "x", claim(Some(NOW)))),
@@ -162,7 +162,7 @@ fn rows_of_the_epoch() -> Vec<Row> {
         },
         Row {
             conditional: false,
-            ..row("a plain write goes on under a tokened claim", EPOCH, NEWEST + 1, "", Ok(Verdict::Next))
+            ..row("a plain write goes on under a conditional claim", EPOCH, NEWEST + 1, "", Ok(Verdict::Next))
         },
     ]
 }
@@ -188,7 +188,7 @@ fn producer_key_rules_hold() {
         let (epoch, seq, digest) = row.key;
         let key = ProducerKey { id: "p".to_owned(), epoch, seq, digest };
         let context =
-            KeyContext { conditional: row.conditional, floor: row.floor, history: row.history, incarnation: token() };
+            KeyContext { conditional: row.conditional, floor: row.floor, history: row.history, incarnation: incarnation_id() };
         assert_eq!(check_key(row.record.as_ref(), &key, context), row.verdict, "{}", row.name);
     }
 }

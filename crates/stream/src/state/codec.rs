@@ -32,8 +32,8 @@ pub(crate) fn encode(w: &mut Writer, stream: &Stream) {
 }
 
 fn put_extras(w: &mut Writer, extras: &Extras) {
-    w.option(extras.previous, |w, (token, inherited)| {
-        w.u64(token.get()).u64(inherited.0);
+    w.option(extras.previous, |w, (incarnation, inherited)| {
+        w.u64(incarnation.get()).u64(inherited.0);
     });
     w.option(extras.lifetime, |w, lifetime| {
         match lifetime {

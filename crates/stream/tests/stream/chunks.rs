@@ -3,7 +3,7 @@
 //! A *chunk* is a content-addressed piece of a snapshot, and a *manifest* is a snapshot that lists chunks. A fork's
 //! *hold* on its source keeps the chunks that the fork inherited.
 
-use crate::script::token;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::codec::{Reader, Writer};
 use highwater_base::{Digest, Millis, Offset};
@@ -24,7 +24,7 @@ struct Group {
 impl Group {
     fn with_root() -> Self {
         let mut group = Self::default();
-        let create = Create::plain("text/plain", token(0), Bytes::from_static(b"0123456789"));
+        let create = Create::plain("text/plain", incarnation_id(0), Bytes::from_static(b"0123456789"));
         group.apply("0", Operation::Create(create)).expect("accepted");
         group
     }
@@ -40,7 +40,7 @@ impl Group {
 
     fn put(&mut self, path: &str, letters: &str) {
         for letter in letters.bytes() {
-            self.change(path, Change::Put { id: chunk_id(&[letter]), object: token(100) }, &[letter])
+            self.change(path, Change::Put { id: chunk_id(&[letter]), object: incarnation_id(100) }, &[letter])
                 .expect("accepted");
         }
     }
@@ -57,7 +57,7 @@ impl Group {
     ) -> Result<Outcome, StreamRejection> {
         let chunks = letters.bytes().map(|letter| chunk_id(&[letter])).collect();
         let digest = Digest::of(letters.as_bytes());
-        let publish = Publish { offset: Offset(5), digest, replaces, object: token(100), chunks };
+        let publish = Publish { offset: Offset(5), digest, replaces, object: incarnation_id(100), chunks };
         self.change(path, Change::Publish(publish), letters.as_bytes())
     }
 
@@ -69,11 +69,11 @@ impl Group {
     fn branch(&mut self, source: u64, number: u64) {
         let fork = id(number);
         let request = Request { source: source.to_string(), ..Request::default() };
-        self.apply(&fork.path, Step::Begin(token(number), request.clone())).expect("accepted");
+        self.apply(&fork.path, Step::Begin(incarnation_id(number), request.clone())).expect("accepted");
         let snapshot = self.digest(&request.source);
-        let hold = Step::HoldChunks { fork: id(number), offset: Offset(8), incarnation: token(source), snapshot };
+        let hold = Step::HoldChunks { fork: id(number), offset: Offset(8), incarnation: incarnation_id(source), snapshot };
         let Ok(Outcome::Fork(Progress::Held(grant))) = self.apply(&request.source, hold) else { panic!("not held") };
-        let stage = Step::Stage(fork.object, token(100)).into();
+        let stage = Step::Stage(fork.object, incarnation_id(100)).into();
         self.apply(&fork.path, Operation::Fork { step: stage, body: Bytes::from_static(b"m") }).expect("accepted");
         self.apply(&fork.path, Step::CommitStaged(fork.object, request, grant, (Offset(5), Digest::of(b"m"))))
             .expect("accepted");
@@ -98,7 +98,7 @@ impl Group {
 }
 
 fn id(number: u64) -> ForkId {
-    ForkId { path: number.to_string(), object: token(number).get() }
+    ForkId { path: number.to_string(), object: incarnation_id(number).get() }
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn stale_or_incomplete_manifest_changes_nothing() {
     assert!(matches!(group.publish_over("0", None, "a"), Err(StreamRejection::SnapshotConflict { .. })));
     assert!(matches!(group.publish_over("0", group.digest("0"), "az"), Err(StreamRejection::UnknownPart { .. })));
     assert!(matches!(group.publish_over("0", None, "ab"), Ok(Outcome::Published { .. })), "a repeat");
-    let hold = Step::HoldChunks { fork: id(1), offset: Offset(8), incarnation: token(0), snapshot: None };
+    let hold = Step::HoldChunks { fork: id(1), offset: Offset(8), incarnation: incarnation_id(0), snapshot: None };
     assert!(matches!(group.apply("0", hold), Err(StreamRejection::SnapshotConflict { .. })));
     assert_eq!(group.machine.fingerprint(), before);
 }
@@ -155,11 +155,11 @@ fn source_keeps_no_later_history_for_a_branch() {
     group.apply("0", Operation::Append(Append::plain("text/plain", vec![b'x'; 90].into()))).unwrap();
     let replaces = group.digest("0");
     let publish =
-        Publish { offset: Offset(95), digest: Digest::of(b"n"), replaces, object: token(100), chunks: vec![] };
+        Publish { offset: Offset(95), digest: Digest::of(b"n"), replaces, object: incarnation_id(100), chunks: vec![] };
     group.change("0", Change::Publish(publish), b"n").unwrap();
     let operation = Operation::Retain { incarnation: None, offset: Offset(95) };
     let effects = group.machine.apply(&Command { at: NOW, path: "0".into(), operation }).effects;
-    assert_eq!(effects, [Effect::Unneeded { object: token(0).get(), start: Offset(8), end: Offset(95) }]);
+    assert_eq!(effects, [Effect::Unneeded { object: incarnation_id(0).get(), start: Offset(8), end: Offset(95) }]);
     assert_eq!(group.machine.family("0", NOW).unwrap().stored_bytes, 8 + 5 + 2);
     group.delete("1");
     assert_eq!(group.machine.usage("").bytes, 5 + 1);
@@ -169,7 +169,7 @@ fn source_keeps_no_later_history_for_a_branch() {
 fn snapshot_in_one_piece_frees_all_chunks() {
     let mut group = Group::with_root();
     group.snapshot("0", "ab", "ab");
-    let source = SnapshotSource::Body { part: token(100), body: Bytes::from_static(b"s") };
+    let source = SnapshotSource::Body { part: incarnation_id(100), body: Bytes::from_static(b"s") };
     let (incarnation, offset, digest, content_type) = (None, Offset(6), Digest::of(b"s"), String::new());
     let publish = PublishSnapshot { incarnation, offset, digest, digest_matches: true, content_type, source };
     group.apply("0", Operation::PublishSnapshot(publish)).unwrap();

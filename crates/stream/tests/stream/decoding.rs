@@ -1,7 +1,7 @@
 //! Decoding of valid, corrupt and random records.
 
 use crate::model::{commands, machine_after};
-use crate::script::token;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 use highwater_base::{Digest, Millis, Offset};
@@ -34,7 +34,7 @@ proptest! {
             let range = command.body_range(record.len() as u32);
             prop_assert_eq!(&record[range.start as usize..range.end as usize], command.body());
             for cut in 0..record.len() {
-                prop_assert!(Command::decode(record.slice(..cut)).is_err(), "a cut record was whole at {}", cut);
+                prop_assert!(Command::decode(record.slice(..cut)).is_err(), "decoded although truncated at {}", cut);
             }
         }
     }
@@ -45,7 +45,7 @@ proptest! {
     ) {
         let record = corrupted(commands[0].encode(), &corruptions);
         if let Ok(command) = Command::decode(record.clone()) {
-            prop_assert_eq!(Bytes::from(command.encode()), record, "one command has two spellings");
+            prop_assert_eq!(Bytes::from(command.encode()), record, "the encoding should be canonical");
         }
     }
 
@@ -105,13 +105,13 @@ fn golden() -> [(Command, &'static [u8]); 12] {
     let create = Create {
         content_type: "text/plain".to_owned(),
         closed: true,
-        incarnation: Some(token(1)),
-        new_incarnation: token(2),
+        incarnation: Some(incarnation_id(1)),
+        new_incarnation: incarnation_id(2),
         expiry: Some(Expiry::Sliding { ttl_s: 3_600 }),
         body: Bytes::from_static(b"hello"),
     };
     let most = Append {
-        incarnation: Some(token(2)),
+        incarnation: Some(incarnation_id(2)),
         producer: Some(ProducerKey { id: "owner".to_owned(), epoch: 7, seq: 3, digest: Some(Digest::of(b"world")) }),
         body_fault: None,
         content_type: Some("text/plain".to_owned()),
@@ -130,7 +130,7 @@ fn golden() -> [(Command, &'static [u8]); 12] {
     };
     let publish = |source| {
         Operation::PublishSnapshot(PublishSnapshot {
-            incarnation: Some(token(2)),
+            incarnation: Some(incarnation_id(2)),
             offset: Offset(500),
             digest: Digest::of(b"snapshot"),
             digest_matches: true,
@@ -139,23 +139,23 @@ fn golden() -> [(Command, &'static [u8]); 12] {
         })
     };
     let body = Bytes::from_static(b"snapshot");
-    let stage = Operation::StagePart { incarnation: None, part: token(3), body: Bytes::from_static(b"part") };
+    let stage = Operation::StagePart { incarnation: None, part: incarnation_id(3), body: Bytes::from_static(b"part") };
     let group = |operation| Command { at, path: String::new(), operation };
     [
         (command(Operation::Create(create)), include_bytes!("../../golden/create-v2.bin")),
         (command(Operation::Append(most)), include_bytes!("../../golden/append-v2.bin")),
         (command(Operation::Append(least)), include_bytes!("../../golden/close-v2.bin")),
-        (command(Operation::Delete { incarnation: Some(token(2)) }), include_bytes!("../../golden/delete-v2.bin")),
-        (command(Operation::Touch { incarnation: token(2) }), include_bytes!("../../golden/touch-v2.bin")),
-        (command(Operation::Expire { incarnation: token(2) }), include_bytes!("../../golden/expire-v2.bin")),
+        (command(Operation::Delete { incarnation: Some(incarnation_id(2)) }), include_bytes!("../../golden/delete-v2.bin")),
+        (command(Operation::Touch { incarnation: incarnation_id(2) }), include_bytes!("../../golden/touch-v2.bin")),
+        (command(Operation::Expire { incarnation: incarnation_id(2) }), include_bytes!("../../golden/expire-v2.bin")),
         (command(stage), include_bytes!("../../golden/stage-part-v2.bin")),
         (command(Operation::DiscardParts { incarnation: None }), include_bytes!("../../golden/discard-parts-v2.bin")),
         (
-            command(publish(SnapshotSource::Body { part: token(4), body })),
+            command(publish(SnapshotSource::Body { part: incarnation_id(4), body })),
             include_bytes!("../../golden/publish-body-v2.bin"),
         ),
         (
-            command(publish(SnapshotSource::Parts(vec![token(3), token(5)]))),
+            command(publish(SnapshotSource::Parts(vec![incarnation_id(3), incarnation_id(5)]))),
             include_bytes!("../../golden/publish-parts-v2.bin"),
         ),
         (

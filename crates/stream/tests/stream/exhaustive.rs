@@ -2,7 +2,7 @@
 //!
 //! Only writes that apply are explored further. The search also checks that the others leave the state unchanged.
 
-use crate::script::token;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::planted::{Bug, plant};
 use highwater_base::{Digest, Millis, limits};
@@ -138,7 +138,7 @@ fn command(at: Millis, action: Action) -> Command {
         unreachable!("only writes are sent")
     };
     let append = Append {
-        incarnation: conditional.then_some(token(1)),
+        incarnation: conditional.then_some(incarnation_id(1)),
         producer: Some(ProducerKey { id: producer.to_owned(), epoch, seq, digest: Some(Digest::of(body.as_bytes())) }),
         body_fault: None,
         content_type: Some("text/plain".to_owned()),
@@ -151,7 +151,7 @@ fn command(at: Millis, action: Action) -> Command {
 
 fn explore(producers_max: usize, actions: Vec<Action>, depth: u32) -> Result<u64, String> {
     let mut machine = Machine::new(Options { producers_max, ..Options::default() });
-    let create = Create::plain("text/plain", token(1), Bytes::new());
+    let create = Create::plain("text/plain", incarnation_id(1), Bytes::new());
     let created = machine.apply(&Command { at: Millis(1), path: "s".to_owned(), operation: Operation::Create(create) });
     assert!(created.result.is_ok());
     let mut search = Search { actions, visited: 0 };
@@ -186,7 +186,7 @@ fn two_producers() -> Vec<Action> {
 #[test]
 fn producer_keys_are_unique_and_old_epochs_stay_fenced() {
     let visited = explore(4_096, two_producers(), 5).unwrap_or_else(|what| panic!("{what}"));
-    assert!(visited > 300_000, "the alphabet was cut down: {visited}");
+    assert!(visited > 300_000, "too few cases were explored: {visited}");
 }
 
 /// The stream remembers the highest epoch of any expired producer (the floor). This keeps a conditional write from

@@ -2,7 +2,7 @@
 //!
 //! A *fork* shares its source's bytes up to an offset. Its *hold* makes the source keep those bytes.
 
-use crate::script::token;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::codec::{Reader, Writer};
 use highwater_base::{Digest, Millis, Offset};
@@ -18,7 +18,7 @@ struct Group {
 impl Group {
     fn with_root() -> Self {
         let mut group = Self::default();
-        group.apply("0", Operation::Create(Create::plain("text/plain", token(0), Bytes::from_static(b"0123456789"))));
+        group.apply("0", Operation::Create(Create::plain("text/plain", incarnation_id(0), Bytes::from_static(b"0123456789"))));
         group
     }
 
@@ -30,7 +30,7 @@ impl Group {
     /// Streams are named by their numbers.
     fn fork(&mut self, source: u64, number: u64) -> Result<Outcome, StreamRejection> {
         let (fork, request) = (id(number), Request { source: source.to_string(), ..Request::default() });
-        self.apply(&fork.path, Step::Begin(token(number), request.clone())).result?;
+        self.apply(&fork.path, Step::Begin(incarnation_id(number), request.clone())).result?;
         let hold = Step::Hold { fork: id(number), offset: None, incarnation: None, content_type: None };
         let Outcome::Fork(Progress::Held(grant)) = self.apply(&request.source, hold).result? else {
             panic!("not held")
@@ -40,7 +40,7 @@ impl Group {
 }
 
 fn id(number: u64) -> ForkId {
-    ForkId { path: number.to_string(), object: token(number).get() }
+    ForkId { path: number.to_string(), object: incarnation_id(number).get() }
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn retention_frees_held_bytes_only_when_the_hold_ends() {
     assert_eq!(group.apply("0", Operation::Retain { incarnation, offset }).effects, []);
     group.fork(0, 2).unwrap();
     assert_eq!((group.machine.head("2", Millis(1)).unwrap().retained, group.machine.usage("").bytes), (offset, 10));
-    assert_eq!(group.apply("0", Step::Release(id(1))).effects, [Effect::Retained { object: token(0).get(), offset }]);
+    assert_eq!(group.apply("0", Step::Release(id(1))).effects, [Effect::Retained { object: incarnation_id(0).get(), offset }]);
     assert_eq!(group.machine.usage("").bytes, 4);
 }
 

@@ -1,6 +1,6 @@
 //! Regression tests for failures reported against this protocol and similar servers.
 
-use crate::script::{Session, token};
+use crate::script::{Session, incarnation_id};
 use bytes::Bytes;
 use highwater_base::{Digest, Millis};
 use highwater_stream::*;
@@ -9,7 +9,7 @@ fn keyed(path: &str, epoch: u64, seq: u64, body: &str) -> Command {
     let body = Bytes::copy_from_slice(body.as_bytes());
     let digest = Some(Digest::of(&body));
     let append = Append {
-        incarnation: Some(token(1)),
+        incarnation: Some(incarnation_id(1)),
         producer: Some(ProducerKey { id: "owner".to_owned(), epoch, seq, digest }),
         body_fault: None,
         content_type: Some("text/plain".to_owned()),
@@ -30,7 +30,7 @@ fn keyless(path: &str, body: &str) -> Command {
 
 fn with_stream(path: &str) -> Machine {
     let mut machine = Machine::new(Options::default());
-    let create = Create::plain("text/plain", token(1), Bytes::new());
+    let create = Create::plain("text/plain", incarnation_id(1), Bytes::new());
     let command = Command { at: Millis(1), path: path.to_owned(), operation: Operation::Create(create) };
     assert!(machine.apply(&command).result.is_ok());
     machine
@@ -80,7 +80,7 @@ fn concurrent_appends_get_distinct_offsets() {
         assert_eq!((start.0, next.0), (end, end + body.len() as u64));
         assert_eq!(
             applied.effects,
-            [Effect::Append { object: token(1).get(), start, length: body.len() as u64, closed: false }]
+            [Effect::Append { object: incarnation_id(1).get(), start, length: body.len() as u64, closed: false }]
         );
         end = next.0;
     }

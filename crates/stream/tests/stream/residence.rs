@@ -1,6 +1,6 @@
 //! Results do not depend on which records are in memory. Compares a full machine with one that evicts aggressively.
 
-use crate::script::token;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::{Digest, Millis, Offset};
 use highwater_stream::*;
@@ -98,7 +98,7 @@ enum Step {
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
-    let number = || (0..NUMBERS).prop_map(token);
+    let number = || (0..NUMBERS).prop_map(incarnation_id);
     let expiry = prop_oneof![
         3 => Just(None),
         1 => (1..4u64).prop_map(|ttl_s| Some(Expiry::Sliding { ttl_s })),
@@ -178,7 +178,7 @@ const MANIFEST: Digest = Digest([7; 32]);
 
 /// Steps in any order, which a correct driver would not send.
 fn fork_step() -> impl Strategy<Value = fork::Step> {
-    (0..11, (0..3u64).prop_map(token), 0..PATHS.len()).prop_map(|(kind, drawn, other)| {
+    (0..11, (0..3u64).prop_map(incarnation_id), 0..PATHS.len()).prop_map(|(kind, drawn, other)| {
         let (object, path) = (drawn.get(), PATHS[other].to_owned());
         let request = fork::Request { source: path.clone(), ..Default::default() };
         let grant =
@@ -194,7 +194,7 @@ fn fork_step() -> impl Strategy<Value = fork::Step> {
             2 | 3 => fork::Step::Commit(object, request, grant),
             4 => fork::Step::Resolve(object, path),
             5 => fork::Step::Forget(object),
-            6 => fork::Step::Stage(object, token(4)),
+            6 => fork::Step::Stage(object, incarnation_id(4)),
             7 => fork::Step::CommitStaged(object, request, grant, (Offset(3), MANIFEST)),
             8 => fork::Step::HoldChunks {
                 fork: fork::ForkId { path, object },
@@ -266,7 +266,7 @@ proptest! {
 }
 
 fn create(path: &str, n: u64) -> Command {
-    let create = Create::plain("text/plain", token(n), Bytes::new());
+    let create = Create::plain("text/plain", incarnation_id(n), Bytes::new());
     Command { at: Millis(n), path: path.to_owned(), operation: Operation::Create(create) }
 }
 
@@ -290,7 +290,7 @@ fn stream_in_use_stays_in_memory() {
     let loads = partial.loads;
     partial.ready(|machine, stored| machine.missing_at("bucket/7", stored));
     assert_eq!(partial.loads, loads, "it is in memory");
-    assert!(loads >= 40, "the others were not: {loads}");
+    assert!(loads >= 40, "the other streams should have needed loads: {loads}");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn dirty_records_are_not_evicted() {
     let before = partial.stored.clone();
     let delete = Command { at: Millis(2), path: "a".to_owned(), operation: Operation::Delete { incarnation: None } };
     assert!(partial.apply(&delete).result.is_ok());
-    assert_eq!(partial.machine.missing_at("a", &|_| true), [], "gone is known, whatever the index says");
+    assert_eq!(partial.machine.missing_at("a", &|_| true), [], "a deleted stream should need no load, even if the index has it");
     for (key, record) in before {
         assert_eq!(partial.machine.admit(key, record), Ok(()));
     }

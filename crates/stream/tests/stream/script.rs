@@ -2,23 +2,23 @@
 //!
 //! One line is one request:
 //! ```text
-//! create PATH [type=T] [closed] [ttl=SECONDS|ends=MS] [if=TOKEN] [new=TOKEN] [body=TEXT]
-//! append PATH [as=ID/EPOCH/SEQ] [digest[=TEXT]] [if=TOKEN] [type=T|untyped] [stream-seq=S] [close] [fault=json|array]
-//!        [body=TEXT]
-//! early  PATH as=ID/EPOCH/SEQ [digest=TEXT] if=TOKEN
-//! delete PATH [if=TOKEN]
+//! create PATH [type=T] [closed] [ttl=SECONDS|ends=MS] [if=INCARNATION] [new=INCARNATION] [body=TEXT]
+//! append PATH [as=ID/EPOCH/SEQ] [digest[=TEXT]] [if=INCARNATION] [type=T|untyped] [stream-seq=S] [close]
+//!        [fault=json|array] [body=TEXT]
+//! early  PATH as=ID/EPOCH/SEQ [digest=TEXT] if=INCARNATION
+//! delete PATH [if=INCARNATION]
 //! touch  PATH
 //! sweep
-//! stage  PATH [if=TOKEN] part=N [body=TEXT]
-//! discard PATH [if=TOKEN]
-//! publish PATH at=OFFSET [if=TOKEN] [digest=TEXT] [wrong] (parts=N,N | part=N body=TEXT)
-//! retain PATH at=OFFSET [if=TOKEN]
-//! snapshot PATH at=OFFSET [if=TOKEN]
+//! stage  PATH [if=INCARNATION] part=N [body=TEXT]
+//! discard PATH [if=INCARNATION]
+//! publish PATH at=OFFSET [if=INCARNATION] [digest=TEXT] [wrong] (parts=N,N | part=N body=TEXT)
+//! retain PATH at=OFFSET [if=INCARNATION]
+//! snapshot PATH at=OFFSET [if=INCARNATION]
 //! history nonce=N
 //! lead
 //! usage  BUCKET
 //! head   PATH
-//! read   PATH from=start|now|OFFSET [if=TOKEN]
+//! read   PATH from=start|now|OFFSET [if=INCARNATION]
 //! wait   7d|1h|2s|5ms
 //! limit  PRODUCERS [parts=N] [bytes=N] [snapshot=BYTES]
 //! reload
@@ -34,20 +34,22 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The incarnation ID that scripts call `tN`.
-pub fn token(n: u64) -> Incarnation {
-    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is a token")
+pub fn incarnation_id(n: u64) -> Incarnation {
+    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is an incarnation ID")
 }
 
-fn name(token: Incarnation) -> String {
-    match token.get() - (1 << 52) {
+pub use incarnation_id as token;
+
+fn name(incarnation: Incarnation) -> String {
+    match incarnation.get() - (1 << 52) {
         small @ 0..1_000_000 => format!("t{small}"),
-        _ => token.to_string(),
+        _ => incarnation.to_string(),
     }
 }
 
 fn parse_incarnation(text: &str) -> Incarnation {
-    let small = text.strip_prefix('t').map(|n| token(n.parse().expect("a number")));
-    small.or_else(|| Incarnation::parse(text)).expect("a token is tN or a number")
+    let small = text.strip_prefix('t').map(|n| incarnation_id(n.parse().expect("a number")));
+    small.or_else(|| Incarnation::parse(text)).expect("an incarnation ID is tN or a number")
 }
 
 /// A machine, a clock and what was stored so far.
@@ -56,13 +58,13 @@ pub struct Session {
     options: Options,
     at: Millis,
     stored: BTreeMap<u64, Bytes>,
-    next_token: u64,
+    next_incarnation: u64,
 }
 
 impl Session {
     pub fn new() -> Self {
         let options = Options::default();
-        Self { machine: Machine::new(options), options, at: Millis(1_000), stored: BTreeMap::new(), next_token: 1 }
+        Self { machine: Machine::new(options), options, at: Millis(1_000), stored: BTreeMap::new(), next_incarnation: 1 }
     }
 
     /// Runs one line and returns its output, or `None` for `wait` and `limit`.
@@ -113,7 +115,7 @@ impl Session {
     fn apply(&mut self, path: &str, operation: Operation) -> String {
         let command = Command { at: self.at, path: path.to_owned(), operation };
         let result = self.machine.apply(&command).result;
-        self.next_token += u64::from(matches!(result, Ok(Outcome::Created(_))));
+        self.next_incarnation += u64::from(matches!(result, Ok(Outcome::Created(_))));
         show(&result)
     }
 
@@ -132,7 +134,7 @@ impl Session {
     }
 
     fn snapshot(&self, path: &str, arguments: &Arguments) -> String {
-        match self.machine.check_snapshot(path, self.at, arguments.token("if"), arguments.offset("at")) {
+        match self.machine.check_snapshot(path, self.at, arguments.incarnation("if"), arguments.offset("at")) {
             Ok(scope) => {
                 let parts: Vec<String> = scope.parts.iter().map(|part| part.length.to_string()).collect();
                 let length = scope.length;
@@ -149,11 +151,11 @@ impl Session {
 
     fn operation(&mut self, verb: &str, arguments: &Arguments) -> Operation {
         let body = Bytes::from(arguments.get("body").unwrap_or_default().to_owned());
-        let incarnation = arguments.token("if");
+        let incarnation = arguments.incarnation("if");
         let content_type = arguments.get("type").unwrap_or("text/plain").to_owned();
         match verb {
             "create" => {
-                let new_incarnation = arguments.token("new").unwrap_or(token(self.next_token));
+                let new_incarnation = arguments.incarnation("new").unwrap_or(incarnation_id(self.next_incarnation));
                 let closed = arguments.has("closed");
                 let sliding = arguments.get("ttl").map(|ttl| Expiry::Sliding { ttl_s: ttl.parse().expect("seconds") });
                 let at = arguments.get("ends").map(|at| Expiry::At(Millis(at.parse().expect("milliseconds"))));
@@ -183,7 +185,7 @@ impl Session {
             }
             "delete" => Operation::Delete { incarnation },
             "stage" => {
-                let part = arguments.token("part").expect("a part has a number");
+                let part = arguments.incarnation("part").expect("a part has a number");
                 Operation::StagePart { incarnation, part, body }
             }
             "discard" => Operation::DiscardParts { incarnation },
@@ -192,7 +194,7 @@ impl Session {
                 let digest = Digest::of(arguments.get("digest").unwrap_or("snapshot").as_bytes());
                 let source = match arguments.get("parts") {
                     Some(parts) => SnapshotSource::Parts(parts.split(',').map(parse_incarnation).collect()),
-                    None => SnapshotSource::Body { part: arguments.token("part").expect("or a part"), body },
+                    None => SnapshotSource::Body { part: arguments.incarnation("part").expect("or a part"), body },
                 };
                 Operation::PublishSnapshot(PublishSnapshot {
                     incarnation,
@@ -213,7 +215,7 @@ impl Session {
             "now" => ReadFrom::Now,
             offset => ReadFrom::At(Offset(offset.parse().expect("an offset"))),
         };
-        match self.machine.check_read(path, self.at, arguments.token("if"), from) {
+        match self.machine.check_read(path, self.at, arguments.incarnation("if"), from) {
             Ok(scope) => {
                 let closed = if scope.closed { " closed" } else { "" };
                 format!("readable {}..{} {}{closed}", scope.start.0, scope.next.0, name(scope.incarnation))
@@ -224,9 +226,9 @@ impl Session {
 
     fn early(&self, path: &str, arguments: &Arguments) -> String {
         let key = arguments.key(&Bytes::new()).expect("an early question has a key");
-        let token = arguments.token("if").expect("an early question is tokened");
+        let incarnation = arguments.incarnation("if").expect("an early query needs if=");
         self.machine
-            .early(path, self.at, token, &key)
+            .early(path, self.at, incarnation, &key)
             .map_or_else(|| "read the body first".to_owned(), |answer| show(&answer))
     }
 
@@ -263,7 +265,7 @@ impl<'a> Arguments<'a> {
         Offset(self.get(name).and_then(|n| n.parse().ok()).expect("an offset"))
     }
 
-    fn token(&self, name: &str) -> Option<Incarnation> {
+    fn incarnation(&self, name: &str) -> Option<Incarnation> {
         self.get(name).map(parse_incarnation)
     }
 
@@ -366,8 +368,8 @@ fn show_head(head: Result<Head, StreamRejection>) -> String {
             if let Some(snapshot) = head.snapshot {
                 text.push_str(&format!(" snapshot={}", snapshot.offset.0));
             }
-            if let Some((token, inherited)) = head.previous {
-                text.push_str(&format!(" previous={} inherited={}", name(token), inherited.0));
+            if let Some((incarnation, inherited)) = head.previous {
+                text.push_str(&format!(" previous={} inherited={}", name(incarnation), inherited.0));
             }
             text
         }

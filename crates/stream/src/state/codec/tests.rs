@@ -5,8 +5,8 @@ use crate::record::{Record, encode_stream};
 use bytes::Bytes;
 use highwater_base::Incarnation;
 
-fn token(n: u64) -> Incarnation {
-    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is a token")
+fn incarnation_id(n: u64) -> Incarnation {
+    Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is an incarnation ID")
 }
 
 /// A stream with every field that a stream can have, and one producer with every field and one with the fewest.
@@ -42,7 +42,7 @@ fn full() -> Stream {
     assert!(producers.push_stored(producer) && producers.push_stored(plain));
     Stream {
         path: "notes/today".into(),
-        incarnation: token(2),
+        incarnation: incarnation_id(2),
         content_type: "text/plain".into(),
         next: Offset(1_000),
         retained: Offset(10),
@@ -50,7 +50,7 @@ fn full() -> Stream {
         history: 2,
         extras: Some(Box::new(Extras {
             chunks: None,
-            previous: Some((token(1), Offset(800))),
+            previous: Some((incarnation_id(1), Offset(800))),
             lifetime: Some(Lifetime::Sliding { ttl_s: 60, deadline: Millis(1_700_000_067_500) }),
             snapshot: Some(Snapshot {
                 head: SnapshotHead { offset: Offset(500), digest: Digest::of(b"snapshot") },
@@ -105,7 +105,7 @@ fn other_versions_are_rejected() {
 fn truncated_stream_is_rejected() {
     let record = Bytes::from(encode(&full()));
     for cut in 0..record.len() {
-        assert!(decode(record.slice(..cut)).is_err(), "whole at {cut}");
+        assert!(decode(record.slice(..cut)).is_err(), "decoded although truncated at {cut}");
     }
 }
 

@@ -162,7 +162,7 @@ mod tests {
             sector
         };
         assert_eq!(classify(SEGMENT_ID, 9, &marked(4)), SectorState::Unwritten);
-        assert_eq!(classify(SEGMENT_ID, 9, &marked(6)), SectorState::Garbage, "no later segment was here before");
+        assert_eq!(classify(SEGMENT_ID, 9, &marked(6)), SectorState::Garbage, "a later segment's mark cannot come from a recycled file");
         assert_eq!(classify(SEGMENT_ID, 10, &marked(5)), SectorState::Garbage, "a sector's mark includes its position");
         for bit in 0..32 {
             let mut flipped = marked(5);
@@ -171,7 +171,7 @@ mod tests {
         }
         assert_eq!(classify(SEGMENT_ID, 9, &[0; 512]), SectorState::Unwritten);
         sector[508..].fill(0);
-        assert_eq!(classify(SEGMENT_ID, 9, &sector), SectorState::Unwritten, "a write ended within it, in a new file");
+        assert_eq!(classify(SEGMENT_ID, 9, &sector), SectorState::Unwritten, "a sector without a mark should count as unwritten");
     }
 
     #[test]

@@ -82,7 +82,7 @@ fn bit_flip_in_sealed_segment_marks_only_its_owner() {
                 Verdict::Recovering { .. } => panic!("{offset}: a sealed segment was synced for certain"),
             }
         }
-        assert!(lost.len() <= 1, "{offset}: one bit takes {} frames", lost.len());
+        assert!(lost.len() <= 1, "{offset}: one flipped bit lost {} frames", lost.len());
     }
 }
 
@@ -231,7 +231,7 @@ fn later_frames_clear_owners_when_table_is_corrupt() {
         only_before && behind && recovered.verdict(OwnerId(3)).is_intact(),
         "its frames come after the corrupt one"
     );
-    assert!(!recovered.verdict(OwnerId(77)).is_intact(), "an owner with that one frame alone would be lost");
+    assert!(!recovered.verdict(OwnerId(77)).is_intact(), "an unseen owner may have written the corrupt frame");
 }
 
 #[test]
@@ -368,7 +368,7 @@ proptest! {
             let found = survivors(&recovered);
             let mut rest = all.iter();
             for frame in &found {
-                prop_assert!(rest.any(|appended| appended.frame == *frame), "invented or out of order");
+                prop_assert!(rest.any(|appended| appended.frame == *frame), "a recovered frame was never written, or is out of order");
             }
             for appended in &all {
                 prop_assert!(found.contains(&appended.frame) || !recovered.verdict(appended.frame.owner).is_intact());

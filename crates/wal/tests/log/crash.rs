@@ -234,7 +234,7 @@ fn torn_batch_overwritten_by_tables_is_still_torn() {
         let (mut log, recovered) = open(&disk);
         assert_intact(&recovered, "torn");
         disk.fail(Operation::Rename, "segment", 0, 1, EIO);
-        assert!(log.append(&[frame(1, 1, 100)]).is_err(), "the next segment gets no name");
+        assert!(log.append(&[frame(1, 1, 100)]).is_err(), "the append should fail when the segment's rename fails");
         drop(log);
         disk.clear_faults();
         disk.crash_process();

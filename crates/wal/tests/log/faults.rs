@@ -201,7 +201,7 @@ fn release_on_full_disk_is_harmless() {
     }
     disk.fail(Operation::Write, "state.new", 0, 2, ENOSPC);
     assert_eq!(log.release(OwnerId(1), 15), Err(ReleaseError::Full));
-    assert!(log.release(OwnerId(1), 15).expect("the next one finds space").segments >= 1);
+    assert!(log.release(OwnerId(1), 15).expect("the retry should find space").segments >= 1);
     log.append(&[frame(1, 21, 2500)]).expect("append");
 }
 

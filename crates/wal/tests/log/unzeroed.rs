@@ -63,7 +63,7 @@ fn an_unzeroed_segment_claims_its_space_and_a_full_disk_rejects_cleanly() {
     let (mut log, mut durable) = filled(&disk);
     write(&mut log, &mut durable, LARGE).expect("the second segment begins");
     disk.set_capacity(Some(disk.used_bytes()));
-    (1..FITTING).for_each(|_| write(&mut log, &mut durable, LARGE).expect("its space is claimed"));
+    (1..FITTING).for_each(|_| write(&mut log, &mut durable, LARGE).expect("the segment's space should be reserved"));
     assert!(matches!(write(&mut log, &mut durable, LARGE), Err(AppendError::Full { .. })));
     disk.set_capacity(None);
     write(&mut log, &mut durable, LARGE).expect("the log goes on");

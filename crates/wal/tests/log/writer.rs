@@ -32,7 +32,7 @@ fn queued_submissions_share_one_sync() {
         let locations = result_receiver.recv().expect("an answer").expect("durable");
         assert_reads(&reader, &[frame(1, position, 300), frame(2, position, 20)], &locations);
     }
-    assert_eq!(handle.metrics().syncs, 2, "one for the first, one for all that waited");
+    assert_eq!(handle.metrics().syncs, 2, "queued submissions should share the second sync");
     writer.stop().expect("stop");
     let (_, recovered) = Log::open(Arc::new(OsDisk::new()), folder.path(), options()).expect("open");
     assert_eq!(survivors(&recovered).len(), 41);
@@ -209,13 +209,13 @@ fn lone_small_submission_is_written_inline() {
     let writer = Writer::spawn(log);
     let handle = writer.handle();
     let frames = vec![frame(1, 1, 300)];
-    assert_eq!(handle.write_here(frames.clone()), Err(frames), "nothing is known of the disk yet");
+    assert_eq!(handle.write_here(frames.clone()), Err(frames), "no inline write before the disk's latency is known");
     append_via_thread(&handle, 2);
     let locations = append_inline(&handle, 3).expect("durable");
     assert_reads(&reader, &[frame(1, 3, 300)], &locations);
     assert_eq!((handle.metrics().syncs, handle.metrics().frames), (2, 2));
     let large = vec![frame(1, 4, 40_000)];
-    assert_eq!(handle.write_here(large.clone()), Err(large), "it would keep its caller for long");
+    assert_eq!(handle.write_here(large.clone()), Err(large), "a large submission should not be written inline");
     let gate = block_writer(&handle);
     let frames = vec![frame(1, 4, 300)];
     assert_eq!(handle.write_here(frames.clone()), Err(frames), "the thread writes");
@@ -249,7 +249,7 @@ fn append_inline(handle: &WriterHandle, position: u64) -> Result<Vec<Location>, 
         }
         std::thread::sleep(Duration::from_millis(1));
     }
-    panic!("the log is never free");
+    panic!("the writer never accepted an inline write");
 }
 
 #[test]

@@ -309,7 +309,10 @@ mod tests {
     fn certificate_errors_come_with_advice() {
         let own = "invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))";
         assert!(certificate_advice(own).is_some_and(|advice| advice.contains("CA:FALSE")));
-        assert!(certificate_advice("invalid peer certificate: certificate expired").is_none(), "an expired certificate needs no advice");
+        assert!(
+            certificate_advice("invalid peer certificate: certificate expired").is_none(),
+            "an expired certificate needs no advice"
+        );
         assert!(certificate_advice("Connection refused (os error 111)").is_none());
     }
 }

@@ -181,7 +181,10 @@ mod tests {
             let mut drawn = [0; 4];
             drawn[bit / 64] = 1 << (bit % 64);
             let credential = Credential::new(KeyId::new(0), drawn);
-            assert!(!credential.matches(Credential::new(KeyId::new(0), [0; 4]).hash()), "bit {bit} does not affect the secret");
+            assert!(
+                !credential.matches(Credential::new(KeyId::new(0), [0; 4]).hash()),
+                "bit {bit} does not affect the secret"
+            );
         }
     }
 

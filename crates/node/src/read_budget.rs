@@ -257,7 +257,10 @@ mod tests {
         let reservation = budget.wait(80 << 10, ClientId::UNMETERED).await.expect("enough space");
         assert_eq!(budget.held(), 80 << 10, "memory should be reserved before the read");
         assert!(budget.wait(21 << 10, ClientId::UNMETERED).await.is_none(), "a second reservation does not fit");
-        assert!(budget.wait(UNMETERED_BYTES_MAX, ClientId::UNMETERED).await.is_some(), "small responses should need no reservation");
+        assert!(
+            budget.wait(UNMETERED_BYTES_MAX, ClientId::UNMETERED).await.is_some(),
+            "small responses should need no reservation"
+        );
         let bytes = reservation.around(Bytes::from(vec![7; 50 << 10]));
         assert_eq!(budget.held(), 50 << 10, "the excess is released");
         let part = bytes.slice(10..20);
@@ -289,7 +292,10 @@ mod tests {
                 assert_eq!(own, 16 << 20, "a lone client should hold a quarter of the budget");
             }
         }
-        assert!(budget.take_now(8 << 10, ClientId::UNMETERED).is_some(), "unmetered reads should have no per-client limit");
+        assert!(
+            budget.take_now(8 << 10, ClientId::UNMETERED).is_some(),
+            "unmetered reads should have no per-client limit"
+        );
         drop(held);
         assert_eq!(budget.held(), 0);
         assert!(budget.inner.state().held.is_empty());

@@ -383,7 +383,10 @@ fn commits_are_limited_and_serialized_per_stream() {
         assert_eq!(answers[1], Err(Unavailable::SnapshotCommitInProgress));
         assert_eq!(handle.status().snapshot_commits, 0);
         let repeat = handle.check_publish(PATH, None, head).await.expect("serves");
-        assert!(matches!(repeat, Ok(Some(Outcome::Published { .. }))), "a retry should find the published snapshot: {repeat:?}");
+        assert!(
+            matches!(repeat, Ok(Some(Outcome::Published { .. }))),
+            "a retry should find the published snapshot: {repeat:?}"
+        );
     });
     node.shutdown().expect("a clean end");
 }

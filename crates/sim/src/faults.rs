@@ -178,7 +178,9 @@ impl World {
     pub(crate) fn take_over(&mut self, index: usize) -> Checked {
         let stream = self.databases[index].stream.clone();
         let processes = self.databases.iter().filter(|database| database.stream == stream).count();
-        let Some(binding) = self.database_streams.iter().find(|binding| binding.url == stream).cloned() else { return Ok(()) };
+        let Some(binding) = self.database_streams.iter().find(|binding| binding.url == stream).cloned() else {
+            return Ok(());
+        };
         // A server restore may have changed the stream's incarnation ID.
         let Some(incarnation) = self.oracle.incarnation(&stream) else { return Ok(()) };
         let binding = BoundStream { incarnation, ..binding };

@@ -93,7 +93,12 @@ pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
             hash: world.hash(),
             events: world.trace.events(),
             elapsed_ms: world.now_ms(),
-            commits: world.database_streams.iter().filter_map(|stream| world.oracle.batches(&stream.url)).map(|batches| batches.lsn()).sum(),
+            commits: world
+                .database_streams
+                .iter()
+                .filter_map(|stream| world.oracle.batches(&stream.url))
+                .map(|batches| batches.lsn())
+                .sum(),
             met: world.trace.coverage().clone(),
             verified_bytes: world.oracle.verified_bytes,
         }),
@@ -182,7 +187,8 @@ fn replace_stopped_databases(world: &mut World) -> Checked {
 
 fn converged(world: &World) -> bool {
     let clients = world.clients.iter().enumerate();
-    let idle = clients.clone().all(|(index, client)| client.is_done() && !world.has_outstanding_request(Party::Client(index)));
+    let idle =
+        clients.clone().all(|(index, client)| client.is_done() && !world.has_outstanding_request(Party::Client(index)));
     let drained = world.databases.iter().all(|database| database.is_stopped() || database.is_drained());
     let owned = world.database_streams.iter().all(|stream| {
         let mut processes = world.databases.iter().filter(|database| database.stream == stream.url);
@@ -201,7 +207,9 @@ fn durability_scan(world: &mut World) -> Checked {
     world.server.sync();
     let now_ms = world.now_ms();
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
-    hold(Invariant::AcknowledgedIsThere, verified, || "the server's data cannot be read back for verification".to_owned())?;
+    hold(Invariant::AcknowledgedIsThere, verified, || {
+        "the server's data cannot be read back for verification".to_owned()
+    })?;
     for index in 0..world.databases.len() {
         world.databases[index].crash(CrashKind::Power);
         world.with_database(index, |database, context| database.start(context))?;
@@ -227,6 +235,8 @@ fn expire_everything(world: &mut World) -> Checked {
     }
     let now_ms = world.now_ms();
     let verified = world.oracle.verify(&mut world.server, now_ms)?;
-    hold(Invariant::AcknowledgedIsThere, verified, || "the server's data cannot be read back for verification".to_owned())?;
+    hold(Invariant::AcknowledgedIsThere, verified, || {
+        "the server's data cannot be read back for verification".to_owned()
+    })?;
     world.oracle.check_all_expired(&world.server)
 }

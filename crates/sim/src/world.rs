@@ -208,7 +208,9 @@ impl World {
         }
         self.oracle.observe(&mut self.server, 0)?;
         let incarnation = self.oracle.incarnation(path);
-        hold(Invariant::Heals, incarnation == Some(new_incarnation), || format!("{path} was not created: {incarnation:?}"))?;
+        hold(Invariant::Heals, incarnation == Some(new_incarnation), || {
+            format!("{path} was not created: {incarnation:?}")
+        })?;
         let stream = BoundStream {
             url: path.to_owned(),
             incarnation: new_incarnation,

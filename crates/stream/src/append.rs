@@ -103,7 +103,9 @@ pub(crate) fn check_incarnation(
 ) -> Result<Incarnation, StreamRejection> {
     let current = stream.identity(group).incarnation;
     match requested {
-        Some(incarnation) if incarnation != current => Err(StreamRejection::IncarnationMismatch { current: Some(current) }),
+        Some(incarnation) if incarnation != current => {
+            Err(StreamRejection::IncarnationMismatch { current: Some(current) })
+        }
         _ => Ok(current),
     }
 }

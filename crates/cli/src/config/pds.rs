@@ -548,7 +548,10 @@ mod tests {
         }
         for rate in ["requests_per_5_min", "points_per_hour", "points_per_day", "sessions_per_5_min"] {
             assert_rejected(&format!("[pds]\n{rate} = 0"), &[rate, "pds.rate_limits = false"]);
-            assert!(pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(), "{rate} should be ignored when rate limits are off");
+            assert!(
+                pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(),
+                "{rate} should be ignored when rate limits are off"
+            );
         }
         assert_rejected("[pds]\nenabled = \"maybe\"", &["pds.enabled", "neither true nor false"]);
         assert_rejected("[pds]\nzones = \"a.b\"", &["pds.zones", "pds.zone"]);

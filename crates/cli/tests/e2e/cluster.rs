@@ -157,7 +157,9 @@ fn wiped_or_copied_member_needs_operator_confirmation() {
 
     lab.act("stop", 1);
     copy_folder(&data, &copy);
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).expect("the copy should replace the data directory");
+    fs::remove_dir_all(&data)
+        .and_then(|()| fs::rename(&copy, &data))
+        .expect("the copy should replace the data directory");
     append_to_all(&lab, 2, "new");
     serve(id).fails(1, &["is a copy", "mark-restored"]);
     assert!(highwater(["mark-restored", "--data", text(&data)]).ok().contains("rebuilt from the other nodes"));

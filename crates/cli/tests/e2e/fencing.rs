@@ -74,7 +74,11 @@ fn former_owner_is_fenced_and_keeps_its_files() {
     assert_eq!(page["ownership"]["reason"], "fenced", "{page}");
     pair.owner.finish();
     assert!(log(&pair.file) == before, "a fenced database's log is kept as it was");
-    assert_eq!(stock(&pair.file, "SELECT group_concat(who) FROM t"), "first,first,lost\n", "stock SQLite should still read the fenced file");
+    assert_eq!(
+        stock(&pair.file, "SELECT group_concat(who) FROM t"),
+        "first,first,lost\n",
+        "stock SQLite should still read the fenced file"
+    );
 
     // It stays fenced, and the error names the remedy.
     let mut again = Session::python();

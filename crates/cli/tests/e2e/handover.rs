@@ -159,7 +159,10 @@ fn standby_of_an_active_owner_does_not_commit_during_an_outage() {
     wait_for("the standby", || (new.value("SELECT count(*) FROM t") == 2).then_some(()));
     insert(&mut old, &site.old, 3);
     site.server.kill();
-    assert_eq!(new.run("INSERT INTO t VALUES (99)").expect_err("a possibly stale standby should not commit").name, "SQLITE_BUSY_SNAPSHOT");
+    assert_eq!(
+        new.run("INSERT INTO t VALUES (99)").expect_err("a possibly stale standby should not commit").name,
+        "SQLITE_BUSY_SNAPSHOT"
+    );
     site.server.restart();
     wait_for("the takeover", || new.run("INSERT INTO t VALUES (4)").ok());
     new.synced(&site.new);

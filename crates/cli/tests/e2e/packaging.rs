@@ -53,7 +53,10 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     }
     let seconds = |key: &str| values(&unit, key)[0].parse::<u64>().expect("seconds");
     let stop_ms = highwater_http::HttpOptions::default().shutdown_ms_max;
-    assert!(seconds("TimeoutStopSec") * 1_000 >= 2 * stop_ms, "the stop timeout should cover draining requests and closing the log");
+    assert!(
+        seconds("TimeoutStopSec") * 1_000 >= 2 * stop_ms,
+        "the stop timeout should cover draining requests and closing the log"
+    );
     assert!(seconds("WatchdogSec") >= 30, "the watchdog should outlast a brief disk stall");
     let started = values(&unit, "ExecStart")[0];
     let words: Vec<&str> = started.split(' ').collect();
@@ -71,7 +74,10 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     assert_eq!(values(&drop_in, "Environment"), [""; 0]);
     for credential in values(&drop_in, "LoadCredential") {
         let name = credential.split(':').next().expect("a name");
-        assert!(drop_in.contains(&format!("\"/run/credentials/highwater.service/{name}\"")), "the drop-in does not mention the path of credential {name}");
+        assert!(
+            drop_in.contains(&format!("\"/run/credentials/highwater.service/{name}\"")),
+            "the drop-in does not mention the path of credential {name}"
+        );
     }
     assert_eq!(values(&unit, "RestartPreventExitStatus"), ["2"], "the exit status of wrong settings");
     let verify = verified(&unit, &drop_in);

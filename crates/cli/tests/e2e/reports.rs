@@ -24,7 +24,11 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
             other => panic!("a waiting reader was answered {other:?}"),
         };
         waited_ms_max = waited_ms_max.max(begun.elapsed().as_millis());
-        assert_eq!(chunk.next.0, (bytes.len() + chunk.body.len()) as u64, "the next offset should match the bytes received");
+        assert_eq!(
+            chunk.next.0,
+            (bytes.len() + chunk.body.len()) as u64,
+            "the next offset should match the bytes received"
+        );
         bytes.extend_from_slice(&chunk.body);
         if ending && chunk.up_to_date && chunk.body.is_empty() {
             assert!(waited_ms_max < WAIT_TIMEOUT.as_millis(), "a wait of 300 ms took {waited_ms_max} ms");

@@ -88,7 +88,11 @@ fn version_1_matches_golden_files() {
         golden(&format!("{name}-v1.bin"), &encoded);
         assert_eq!(Command::decode(encoded.into()), Ok(command.clone()), "{name}");
         let deletes = name.starts_with("delete");
-        assert_eq!(machine.apply(&command).result.is_err(), deletes, "{name}: only deletes should fail, as their targets do not exist");
+        assert_eq!(
+            machine.apply(&command).result.is_err(),
+            deletes,
+            "{name}: only deletes should fail, as their targets do not exist"
+        );
     }
     let records = machine.take_changed();
     assert_eq!(records.len(), 4);

@@ -54,7 +54,11 @@ fn last_admin_key_needs_explicit_revocation() {
     assert_eq!(machine.fingerprint(), before, "a rejection changes nothing");
     revoke(&mut machine, 1, true).expect("on purpose");
     assert!(machine.view().is_keyed(), "the read key should keep authentication on");
-    assert_eq!(revoke(&mut machine, 2, false), Err(Rejection::AdminKeyLast), "revoking the last key would disable authentication");
+    assert_eq!(
+        revoke(&mut machine, 2, false),
+        Err(Rejection::AdminKeyLast),
+        "revoking the last key would disable authentication"
+    );
     revoke(&mut machine, 2, true).expect("on purpose");
     assert!(!machine.view().is_keyed());
     revoke(&mut machine, 2, false).expect("a repeat finds it revoked");

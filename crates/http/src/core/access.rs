@@ -259,8 +259,16 @@ mod tests {
                 assert_eq!(check_request(method, &[("host", "localhost"), own]), Ok(()), "{method} {own:?}");
             }
             let own = [("host", "127.0.0.1"), ("origin", "http://localhost:5173"), ("sec-fetch-site", "cross-site")];
-            assert_eq!(check_request(method, &own), Ok(()), "a loopback origin should be allowed even if marked cross-site");
-            assert_eq!(check_request(method, &[("host", "localhost")]), Ok(()), "a request without browser headers should be allowed");
+            assert_eq!(
+                check_request(method, &own),
+                Ok(()),
+                "a loopback origin should be allowed even if marked cross-site"
+            );
+            assert_eq!(
+                check_request(method, &[("host", "localhost")]),
+                Ok(()),
+                "a request without browser headers should be allowed"
+            );
         }
         assert_eq!(check_request("OPTIONS", &[("host", "localhost"), ("origin", "https://example.com")]), Ok(()));
     }

@@ -85,7 +85,10 @@ mod tests {
         let second = take("::ffff:192.0.2.1", &[]);
         assert!(first.is_some() && second.is_some());
         assert!(take("192.0.2.1", &[]).is_none(), "a third connection should exceed the limit");
-        assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(), "an exempt address should have no limit");
+        assert!(
+            take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(),
+            "an exempt address should have no limit"
+        );
         assert!(take("192.0.2.2", &[]).is_some(), "another address");
         drop(first);
         assert!(take("192.0.2.1", &[]).is_some(), "the permit was released");

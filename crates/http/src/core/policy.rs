@@ -179,7 +179,11 @@ mod tests {
         assert_eq!(client(&[], "203.0.113.9", &forwarded_for("198.51.100.1")), "203.0.113.9");
         assert_eq!(client(PROXY, "203.0.113.9", &forwarded_for("198.51.100.1")), "203.0.113.9");
         assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("198.51.100.1")), "198.51.100.1");
-        assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("6.6.6.6, 198.51.100.1")), "198.51.100.1", "the last forwarded address should be used");
+        assert_eq!(
+            client(PROXY, "10.0.0.1", &forwarded_for("6.6.6.6, 198.51.100.1")),
+            "198.51.100.1",
+            "the last forwarded address should be used"
+        );
         assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("198.51.100.1, 10.0.0.2")), "198.51.100.1", "two proxies");
         assert_eq!(client(PROXY, "10.0.0.1", &forwarded_for("unknown, 10.0.0.2")), "10.0.0.2");
         assert_eq!(client(PROXY, "10.0.0.1", &[]), "10.0.0.1");

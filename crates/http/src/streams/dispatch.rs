@@ -92,7 +92,9 @@ async fn part<S: Service>(
         Part::StageParts(offset) if *method == Method::POST => snapshot::stage(app, path, &offset, head, body).await,
         Part::DiscardParts if *method == Method::DELETE => snapshot::discard(app, path, head).await,
         Part::Retention(offset) if *method == Method::PUT => retention::retain(app, path, &offset, head).await,
-        Part::Immutable(incarnation, rest) if is_read(method) => immutable::read(app, path, &incarnation, &rest, head).await,
+        Part::Immutable(incarnation, rest) if is_read(method) => {
+            immutable::read(app, path, &incarnation, &rest, head).await
+        }
         other => Err(not_served(&other, method)),
     }
 }

@@ -54,7 +54,11 @@ fn oversized_body_is_rejected_early_and_drained() {
         assert_eq!(answer.status_and_code(), (413, "REQUEST_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-request-bytes"), Some("1048576"));
     }
-    assert_eq!(push(&mut stream, &[TEXT], &vec![0; 1 << 20]).map(|answer| answer.status), Ok(204), "a body of exactly the limit should be accepted");
+    assert_eq!(
+        push(&mut stream, &[TEXT], &vec![0; 1 << 20]).map(|answer| answer.status),
+        Ok(204),
+        "a body of exactly the limit should be accepted"
+    );
 }
 
 #[test]
@@ -142,7 +146,11 @@ fn expect_continue_gets_100_or_the_final_response() {
     stream.write_all(&head).expect("it is taken");
     let rejection = RawResponse::read(&mut stream, "POST");
     assert_eq!(rejection.status, 503, "no 100 Continue for a body that will not be read");
-    assert_eq!(rejection.header("connection"), Some("close"), "the connection should close, as the body may still arrive");
+    assert_eq!(
+        rejection.header("connection"),
+        Some("close"),
+        "the connection should close, as the body may still arrive"
+    );
 }
 
 #[test]

@@ -90,7 +90,11 @@ fn declared_length_reserves_no_memory() {
     };
     let announced: Vec<_> = (0..20).map(|_| announce(32 << 20, b"nothing")).collect();
     std::thread::sleep(Duration::from_millis(200));
-    assert_eq!(server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "other clients should still be able to write");
+    assert_eq!(
+        server.request("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status,
+        204,
+        "other clients should still be able to write"
+    );
     // Received bytes do count: together with the started uploads, 13 of 16 MiB are in use.
     let held: Vec<_> = (0..2).map(|_| announce(8 << 20, &vec![b'y'; 4 << 20])).collect();
     let start = Instant::now();
@@ -184,11 +188,7 @@ fn rapid_reset_flood_is_contained() {
     assert_eq!(server.request("GET", "/healthz", &[], b"").status, 200, "others are served");
     assert!(start.elapsed() < Duration::from_secs(5));
     while fake.waiting() > 0 {
-        assert!(
-            start.elapsed() < Duration::from_secs(10),
-            "{} cancelled requests are still waiting",
-            fake.waiting()
-        );
+        assert!(start.elapsed() < Duration::from_secs(10), "{} cancelled requests are still waiting", fake.waiting());
         std::thread::sleep(Duration::from_millis(20));
     }
     println!("the connection was ended: {ended}");

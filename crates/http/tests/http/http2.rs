@@ -74,7 +74,10 @@ fn http2_drain_has_time_and_size_limits() {
     stream
         .write_all(&[frame(DATA, 0, 1, &[b'x'; 16_000]), frame(DATA, 0, 1, &[b'x'; 16_000])].concat())
         .expect("taken");
-    assert!(kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM), "the stream should be reset after the drain limit");
+    assert!(
+        kinds_until(&mut stream, &[RST_STREAM]).contains(&RST_STREAM),
+        "the stream should be reset after the drain limit"
+    );
 }
 
 /// curl abandons a stream that is reset, whatever it received before.

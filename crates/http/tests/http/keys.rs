@@ -68,7 +68,11 @@ fn the_first_key_closes_an_open_server_at_once() {
         "no key could manage the server afterwards"
     );
     let foreign = [("origin", "https://example.com")];
-    assert_eq!(server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status, 403, "a cross-origin page should not create the first key");
+    assert_eq!(
+        server.request("POST", "/v1/keys", &foreign, br#"{"scopes":["admin"]}"#).status,
+        403,
+        "a cross-origin page should not create the first key"
+    );
 
     let created = server.request("POST", "/v1/keys", &[], br#"{"scopes":["admin"],"note":"mine"}"#);
     let admin = format!("Bearer {}", secret(&created));
@@ -291,7 +295,11 @@ fn account_keys_reach_its_buckets_until_revoked() {
     let keyed = KeyedServer::start();
     assert_eq!(keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p" })).status, 404, "no plan yet");
     assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 201);
-    assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 200, "repeating the create should succeed");
+    assert_eq!(
+        keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status,
+        200,
+        "repeating the create should succeed"
+    );
     let account = json!({ "name": "a", "plan": "p", "buckets": ["app"] });
     assert_eq!(keyed.manage("POST", "/v1/accounts", &account).status, 201);
     let taken = keyed.manage("POST", "/v1/accounts", &json!({ "name": "b", "plan": "p", "buckets": ["app"] }));
@@ -368,12 +376,20 @@ fn bytes_are_metered_as_they_are_read() {
     keyed.manage("POST", "/v1/plans", &json!({ "name": "thin", "append_bytes_per_second": 1000 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "thin", "buckets": ["app"] }));
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "append", "read"], "account": "a" }));
-    assert_eq!(keyed.request(&key, "PUT", PATH, &[TEXT], &[b'x'; 100_000]).status, 201, "one body may exceed the rate limit");
+    assert_eq!(
+        keyed.request(&key, "PUT", PATH, &[TEXT], &[b'x'; 100_000]).status,
+        201,
+        "one body may exceed the rate limit"
+    );
     let refused = keyed.request(&key, "POST", PATH, &[TEXT], b"x");
     assert_eq!(refused.status_and_code(), (429, "RATE_LIMITED".to_owned()));
     let seconds: u64 = refused.header("retry-after").and_then(|text| text.parse().ok()).expect("seconds");
     assert!((90..=100).contains(&seconds), "{seconds}");
-    assert_eq!(keyed.request(&key, "GET", PATH, &[], b"").status, 200, "reads should not count toward the append limit");
+    assert_eq!(
+        keyed.request(&key, "GET", PATH, &[], b"").status,
+        200,
+        "reads should not count toward the append limit"
+    );
 }
 
 #[test]

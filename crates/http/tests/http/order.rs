@@ -109,7 +109,8 @@ fn routing_precedes_early_result_and_backpressure() {
 fn only_large_or_waiting_conditional_writes_resolve_early() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
-    let incarnation = server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("an incarnation ID").to_owned();
+    let incarnation =
+        server.request("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("an incarnation ID").to_owned();
     let key = [TEXT, ("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "0")];
     let conditional = [&key[..], &[("stream-incarnation", incarnation.as_str())]].concat();
     let expects = [&conditional[..], &[("expect", "100-continue")]].concat();

@@ -79,7 +79,11 @@ fn read_reports_next_offset_and_up_to_date() {
         assert!(answer.header("stream-incarnation").is_some(), "{query}");
     }
     server.request("POST", PATH, &[("stream-closed", "true")], b"");
-    assert_eq!(get(&server, "offset=0&max_bytes=3", &[]).header("stream-closed"), None, "a partial read should not report the stream as closed");
+    assert_eq!(
+        get(&server, "offset=0&max_bytes=3", &[]).header("stream-closed"),
+        None,
+        "a partial read should not report the stream as closed"
+    );
     assert_eq!(get(&server, "offset=0", &[]).header("stream-closed"), Some("true"));
     assert_eq!(get(&server, "offset=now", &[]).header("stream-closed"), Some("true"));
 }

@@ -47,7 +47,11 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> RawResponse {
 fn oversized_snapshot_is_rejected_with_the_limit() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
     created(&server, b"0123456789");
-    assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "a snapshot of exactly the limit should be accepted");
+    assert_eq!(
+        publish(&server, 5, &[], b"a dozen here").status,
+        204,
+        "a snapshot of exactly the limit should be accepted"
+    );
     let too_large = |answer: RawResponse| {
         assert_eq!(answer.status_and_code(), (413, "SNAPSHOT_TOO_LARGE".to_owned()));
         assert_eq!(answer.header("ursula-max-snapshot-bytes"), Some("12"));
@@ -169,13 +173,17 @@ fn identical_publish_succeeds_before_its_body_is_read() {
     let digest = snapshot_digest("text/plain", b"five");
     let headers = [TEXT, ("stream-snapshot-digest", &digest), ("content-length", "30000000")];
     let mut stream = server.connect();
-    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the request head should be sent");
+    stream
+        .write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b""))
+        .expect("the request head should be sent");
     assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     let headers = [&headers[..], &[("stream-snapshot-parts", "4096")]].concat();
     let headers: Vec<_> = headers.into_iter().filter(|(name, _)| *name != "content-length").collect();
     let mut stream = server.connect();
     let headers = [&headers[..], &[("content-length", "9999")]].concat();
-    stream.write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b"")).expect("the request head should be sent");
+    stream
+        .write_all(&request("PUT", &format!("{PATH}/snapshot/5"), &headers, b""))
+        .expect("the request head should be sent");
     assert_eq!(RawResponse::read(&mut stream, "PUT").status, 204);
     assert!(!fake.seen().contains(&Stage::Admit), "no memory was reserved");
 }
@@ -191,7 +199,11 @@ fn snapshot_is_its_parts_in_list_order() {
     assert_eq!(answer.status, 204, "{answer:?}");
     assert_eq!(read(&server, 5, &[]).text(), "threeone two ");
     assert_eq!(read(&server, 5, &[("range", "bytes=4-9")]).text(), "eone t");
-    assert_eq!(commit(&server, 5, &order, b"threeone two ").status, 204, "a retry should succeed although its parts were consumed");
+    assert_eq!(
+        commit(&server, 5, &order, b"threeone two ").status,
+        204,
+        "a retry should succeed although its parts were consumed"
+    );
     assert_eq!(commit(&server, 6, &order, b"threeone two ").status_and_code(), (400, "UNKNOWN_PART".to_owned()));
 }
 
@@ -309,8 +321,9 @@ fn chunk_is_immutable_only_when_final() {
     let server = Server::start(Fake::new());
     let grid = 4 << 20;
     let incarnation = created(&server, &vec![b'x'; grid + 3]);
-    let chunk =
-        |offset: usize| server.request("GET", &format!("{PATH}/incarnation/{incarnation}/chunk/{offset:020}"), &[], b"");
+    let chunk = |offset: usize| {
+        server.request("GET", &format!("{PATH}/incarnation/{incarnation}/chunk/{offset:020}"), &[], b"")
+    };
     for (offset, length, mark) in [
         (0, grid, ChunkMark::Immutable),
         (grid - 1, 1, ChunkMark::Immutable),

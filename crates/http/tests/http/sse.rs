@@ -163,7 +163,11 @@ fn long_stream_is_sent_in_chunks_with_offsets() {
         read.push_str(&data);
         let (offset, up_to_date, closed) = control.control_fields();
         assert_eq!(offset as usize, 7 + read.len());
-        assert_eq!((up_to_date, closed), (offset == 3_000_000, offset == 3_000_000), "only the last control event should be up to date and closed");
+        assert_eq!(
+            (up_to_date, closed),
+            (offset == 3_000_000, offset == 3_000_000),
+            "only the last control event should be up to date and closed"
+        );
         next = offset;
     }
     assert_eq!(read.as_bytes(), &body[7..]);

@@ -229,7 +229,10 @@ fn invalid_renewal_does_not_replace_a_valid_certificate() {
     assert!(matches!(tls.reload(now(2026, 6)), Reloaded::RefusedBefore), "reported once");
     pair.renew_for((2026, 9, 1), (2027, 9, 1));
     assert!(refused(&tls.reload(now(2026, 6)), CertificateStatus::NotYet));
-    assert!(matches!(tls.reload(now(2026, 10)), Reloaded::Changed), "the certificate should be loaded once it is valid");
+    assert!(
+        matches!(tls.reload(now(2026, 10)), Reloaded::Changed),
+        "the certificate should be loaded once it is valid"
+    );
     pair.renew_for((2025, 1, 1), (2026, 2, 1));
     assert!(
         matches!(tls.reload(now(2028, 1)), Reloaded::Changed),

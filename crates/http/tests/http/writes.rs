@@ -116,7 +116,11 @@ fn receipt_has_the_same_range_on_every_retry() {
     assert_eq!(first.header("highwater-durability"), Some("synced=1, of=1"));
     let repeat = claim(&server, "1", "0", &[], b"abc");
     assert_eq!(repeat.status, 204);
-    assert_eq!(repeat.header("highwater-durability"), Some("synced=1, of=1"), "a retry should report the current durability");
+    assert_eq!(
+        repeat.header("highwater-durability"),
+        Some("synced=1, of=1"),
+        "a retry should report the current durability"
+    );
     for (name, value) in expected {
         assert_eq!(repeat.header(name), Some(value));
     }
@@ -149,7 +153,11 @@ fn keyed_close_without_body_always_gets_204() {
     assert_eq!(late.status_and_code(), (409, "STREAM_CLOSED".to_owned()));
     assert_eq!((late.header("stream-closed"), late.next()), (Some("true"), 3));
     let again = server.request("POST", PATH, &[("stream-closed", "true")], b"");
-    assert_eq!((again.status, again.header("stream-closed")), (204, Some("true")), "closing a closed stream should succeed");
+    assert_eq!(
+        (again.status, again.header("stream-closed")),
+        (204, Some("true")),
+        "closing a closed stream should succeed"
+    );
 }
 
 #[test]

@@ -182,7 +182,9 @@ mod tests {
         let (_disk, tier) = folder();
         let ours = ClaimedTier::new(tier.clone(), "hw-1".to_owned(), false);
         ours.claim().expect("unclaimed");
-        ClaimedTier::new(tier.clone(), "hw-1".to_owned(), false).claim().expect("the same cluster should be able to claim it again");
+        ClaimedTier::new(tier.clone(), "hw-1".to_owned(), false)
+            .claim()
+            .expect("the same cluster should be able to claim it again");
         let other = ClaimedTier::new(tier.clone(), "hw-2".to_owned(), false);
         assert!(matches!(other.claim(), Err(ClaimError::Foreign(_))));
         let refused = other.put("x", 1, &mut || Ok(Bytes::new()));

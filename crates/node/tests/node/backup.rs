@@ -416,7 +416,10 @@ fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
     let node = open(&disk, again).expect("opens");
     let handle = node.handle();
     let (mut complete, mut refused) = (0, 0);
-    assert!(matches!(handle.status().groups[0].state, GroupState::Damaged(_)), "the missing group should be reported as corrupt");
+    assert!(
+        matches!(handle.status().groups[0].state, GroupState::Damaged(_)),
+        "the missing group should be reported as corrupt"
+    );
     for path in paths_in_both_groups() {
         match runtime.block_on(handle.head(&path)) {
             Ok(head) => {

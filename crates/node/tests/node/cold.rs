@@ -268,7 +268,8 @@ fn foreign_or_missing_object_store_prevents_startup() {
     // An empty directory, as an unmounted volume would appear.
     disk.create_directory(Path::new("/empty")).expect("made");
     let empty: Arc<dyn ColdTier> = Arc::new(Folder::new(Arc::new(disk.clone()), "/empty"));
-    let node = open_with(&disk, config("/data", Some(empty))).expect("an unmounted object store should not prevent startup");
+    let node =
+        open_with(&disk, config("/data", Some(empty))).expect("an unmounted object store should not prevent startup");
     let handle = node.handle();
     assert_eq!(runtime.block_on(read(&handle, "a", 0)), Err(Unavailable::ColdStoreUnreachable), "nothing is lost");
     let status = wait(&handle, "the reason", |status| status.failing_since_ms.is_some());

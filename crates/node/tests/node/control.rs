@@ -65,7 +65,10 @@ fn a_change_is_published_before_it_is_acknowledged() {
     let token = host.token();
     let proposal = Proposal::control(Millis(1), create(ADMIN, Scope::Admin));
     host.node().turn([Input::Write { token, proposal }]);
-    assert!(!view(&mut host).is_keyed() && host.answer(token).is_none(), "a change should not be published or acknowledged before it is durable");
+    assert!(
+        !view(&mut host).is_keyed() && host.answer(token).is_none(),
+        "a change should not be published or acknowledged before it is durable"
+    );
     host.node().sync();
     assert!(view(&mut host).is_keyed());
     let Some(Answer::Control(Ok(ControlAnswer { result: Ok(Outcome::Key(key)), durability }))) = host.answer(token)

@@ -430,7 +430,9 @@ fn wal_corruption_at_runtime_stops_only_its_group() {
         host.pass(500);
     }
     assert!(host.node().log_bytes() <= host.config.wal_bytes_max);
-    let GroupState::Stopped(reason) = host.node().core().status()[0].state.clone() else { panic!("the group should have stopped") };
+    let GroupState::Stopped(reason) = host.node().core().status()[0].state.clone() else {
+        panic!("the group should have stopped")
+    };
     assert!(reason.contains("segment 1 is corrupt"), "{reason}");
     assert_eq!(host.write(&in_0, append(b"x")), Err(Unavailable::ApplyStopped));
     assert_eq!(host.content(&in_1).map(|content| content.len()), Some(100 * 60_000));

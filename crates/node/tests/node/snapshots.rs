@@ -83,7 +83,10 @@ fn unpublished_parts_are_reclaimed_after_a_day() {
         assert!(parts.iter().all(|part| stored(&mut host, part.get(), 60_000) == left), "after {days} days");
     }
     let after = settle(&mut host);
-    assert!(after + 8 * 60_000 <= before + 50 * 30_000, "the parts were not reclaimed: {before} bytes before, {after} after, filler included");
+    assert!(
+        after + 8 * 60_000 <= before + 50 * 30_000,
+        "the parts were not reclaimed: {before} bytes before, {after} after, filler included"
+    );
     host.kill();
     host.open().expect("the stored parts should match the streams' references");
     assert!(matches!(request(&mut host, SnapshotQueryKind::Parts(parts)), Err(StreamRejection::UnknownPart { .. })));

@@ -36,7 +36,11 @@ fn member(cluster: &Cluster) -> Member {
 }
 
 /// Submits a topology change to the control group, and returns the ID in its result, such as a new node's.
-pub(super) fn change_topology(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
+pub(super) fn change_topology(
+    cluster: &mut Cluster,
+    workload: &mut dyn Workload,
+    change: &Change,
+) -> Result<u64, Violation> {
     let write = |token| Input::Write { token, proposal: Proposal::topology(change) };
     cluster.call(
         workload,
@@ -60,7 +64,8 @@ pub(super) fn provision_with_secrets(
     let disk = SimDisk::new(cluster.random.next_u64());
     cluster.disks.insert(node, disk.clone());
     let member = Member { secret, ..member(cluster) };
-    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: STREAM_GROUPS, member, accepted_secrets };
+    let invitation =
+        Invitation { cluster_id: "simulated".to_owned(), node, groups: STREAM_GROUPS, member, accepted_secrets };
     highwater_node::open::join(&disk, Path::new(DATA), &invitation).expect("an empty disk");
     cluster.schedule.after(1, Event::Start(node));
 }
@@ -165,8 +170,8 @@ pub(super) fn random_fault_round(cluster: &mut Cluster, workload: &mut dyn Workl
         }
         _ => {
             // A primary is deposed without learning of it, and can still reach its replicas.
-            let [control, primary] =
-                [CONTROL_GROUP, cluster.fault_target(spool_partition(1))].map(|partition| cluster.leader(partition).unwrap_or(node));
+            let [control, primary] = [CONTROL_GROUP, cluster.fault_target(spool_partition(1))]
+                .map(|partition| cluster.leader(partition).unwrap_or(node));
             cluster.blocked_links.extend([(control, primary), (primary, control)]);
             cluster.run_for(3_500, workload)?;
         }

@@ -3,7 +3,9 @@
 //!
 //! `numSync` is the number of replicas, besides the primary, that must store a write before it is acknowledged.
 
-use super::faults::{change_topology, cut_all_power, heal, node_info, initialize, inject_transient_faults, isolate, provision};
+use super::faults::{
+    change_topology, cut_all_power, heal, initialize, inject_transient_faults, isolate, node_info, provision,
+};
 use super::world::{Cluster, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;

@@ -1,7 +1,10 @@
 //! Simulation scenarios with faults specific to the PDS: restores of its backups, and a writer thread that stalls
 //! beyond its node's Raft term.
 
-use super::faults::{end_faults, random_fault_round, fail_disk, grow_cluster, heal, inject_transient_faults, isolate, shut_down, pick_victim};
+use super::faults::{
+    end_faults, fail_disk, grow_cluster, heal, inject_transient_faults, isolate, pick_victim, random_fault_round,
+    shut_down,
+};
 use super::pds_workload::Pds;
 use super::world::{Cluster, DATA, PDS, Workload as _};
 use crate::invariants::{Checked, Invariant, hold};
@@ -93,7 +96,9 @@ fn inject(cluster: &mut Cluster, pds: &mut Pds, kind: FaultKind) -> Checked {
         FaultKind::Stop => shut_down(cluster, pds, 1)?,
         FaultKind::Eio => fail_disk(cluster, 1),
         FaultKind::Full => disk.set_capacity(Some(disk.used_bytes() + cluster.random.below(FREE_BYTES_MAX))),
-        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(66) => restore_single_node(cluster, pds)?,
+        FaultKind::OldFiles if pds.clients.backups.count() > 0 && cluster.chance(66) => {
+            restore_single_node(cluster, pds)?
+        }
         FaultKind::OldFiles if cluster.chance(40) => back_up_directory(cluster, pds)?,
         FaultKind::OldFiles => back_up_volume(cluster, pds)?,
     }

@@ -154,7 +154,8 @@ impl Queues {
     /// With every copy synchronous and one cut off, a send waits and a receive does not.
     fn check_send_waits_for_replica(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
         let primary = cluster.leader(spool_partition(spool)).unwrap_or(0);
-        let copies = cluster.up.values().flat_map(|process| process.threadless.core().placement(spool_partition(spool)).voters);
+        let copies =
+            cluster.up.values().flat_map(|process| process.threadless.core().placement(spool_partition(spool)).voters);
         let other = copies.filter(|node| *node != primary).max().unwrap_or(0);
         isolate(cluster, other);
         let messages = &mut self.spools.entry(spool).or_default().messages;
@@ -208,7 +209,8 @@ impl Workload for Queues {
 
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
         let id = if cluster.chance(70) { 1 } else { 2 };
-        let (Some(spool), Some(node), false) = (self.spools.get_mut(&id), cluster.leader(spool_partition(id)), self.stopped)
+        let (Some(spool), Some(node), false) =
+            (self.spools.get_mut(&id), cluster.leader(spool_partition(id)), self.stopped)
         else {
             return Ok(());
         };

@@ -84,10 +84,11 @@ fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
 /// The bytes of the stream and of the queue's messages.
 fn read_contents(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
     let whole = |token| read(token, PATH, 0, true);
-    let stream = cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, whole, |threadless, answer| match answer {
-        Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
-        _ => None,
-    })?;
+    let stream =
+        cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, whole, |threadless, answer| match answer {
+            Answer::Read(Ok(Ok(located))) => threadless.fetch(located).ok(),
+            _ => None,
+        })?;
     let mut bodies = Vec::new();
     if let Response::Messages(messages, _) = queue(cluster, &Request::Browse { state: None, from: 0, limit: 100 })? {
         messages.iter().for_each(|message| bodies.extend_from_slice(&message.content.body));

@@ -4,7 +4,7 @@
 //! The members take production's steps on their simulated disks. The simulated network has no TLS, so the run checks what a
 //! handshake would: that each member accepts the secret of every other.
 
-use super::faults::{grow_cluster, heal, provision_with_secrets, pick_victim};
+use super::faults::{grow_cluster, heal, pick_victim, provision_with_secrets};
 use super::world::{Cluster, DATA, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;

@@ -56,7 +56,9 @@ impl Streams {
 impl Workload for Streams {
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
         let path = PATHS[cluster.random.below(4) as usize];
-        let Some(node) = cluster.leader(group_of(path, STREAM_GROUPS).0).filter(|_| !self.stopped) else { return Ok(()) };
+        let Some(node) = cluster.leader(group_of(path, STREAM_GROUPS).0).filter(|_| !self.stopped) else {
+            return Ok(());
+        };
         let (end, kind, incarnation) =
             (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
         let write =

@@ -17,7 +17,8 @@ pub fn retain(context: &mut Draft<'_>, path: &str) -> ClientRequest {
     let snapshot_offset = history.and_then(|history| history.snapshots.latest()).map_or(0, |latest| latest.offset.0);
     let end = history.map_or(0, |history| history.end().0);
     let offset_max = if context.random.below(8) == 0 { end } else { snapshot_offset };
-    let offset = if context.random.below(2) == 0 { Offset(offset_max) } else { Offset(context.random.below(offset_max + 1)) };
+    let offset =
+        if context.random.below(2) == 0 { Offset(offset_max) } else { Offset(context.random.below(offset_max + 1)) };
     let write = context.oracle.register.add(path, WriteIntent::Retain(offset), incarnation, false, Bytes::new());
     ClientRequest::Write { path: path.to_owned(), operation: Operation::Retain { incarnation, offset }, write }
 }

@@ -97,7 +97,9 @@ impl History {
             None => previous == self.incarnation && inherited >= end,
         };
         hold(Invariant::RestoreIsTold, is_prefix_correct && restores > self.restores, || {
-            format!("{path} has the incarnation ID {incarnation}, and shares {inherited} bytes with {previous}, which ends at {end}")
+            format!(
+                "{path} has the incarnation ID {incarnation}, and shares {inherited} bytes with {previous}, which ends at {end}"
+            )
         })?;
         self.earlier_incarnations.push((self.incarnation, inherited));
         self.incarnation = incarnation;

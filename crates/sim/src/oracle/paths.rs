@@ -197,7 +197,9 @@ impl Oracle {
         let Some(record) = self.register.get(write) else { return Ok(()) };
         let check_stored = |incarnation: Incarnation, start: Offset, end: Offset| {
             // A delete in the same event-loop iteration may have removed the stream.
-            let Some(history) = self.history(&record.path).filter(|_| self.incarnation(&record.path) == Some(incarnation)) else {
+            let Some(history) =
+                self.history(&record.path).filter(|_| self.incarnation(&record.path) == Some(incarnation))
+            else {
                 return Ok(());
             };
             hold(Invariant::AcknowledgedIsThere, end.since(start) == record.body.len() as u64, || {
@@ -226,7 +228,9 @@ impl Oracle {
             _ => return,
         };
         let Some((path, Some(at))) = self.register.get(write).map(|record| (&record.path, record.at)) else { return };
-        let Some(state) = self.paths.get_mut(path).filter(|state| state.incarnation == Some(incarnation)) else { return };
+        let Some(state) = self.paths.get_mut(path).filter(|state| state.incarnation == Some(incarnation)) else {
+            return;
+        };
         if let Some(lifetime) = state.current.as_mut().and_then(|history| history.lifetime.as_mut()) {
             lifetime.record_write(at);
         }
@@ -395,11 +399,18 @@ impl Path {
             format!("{path}: the deleted history {incarnation} is back")
         })?;
         let created = register.of_path(path).find_map(|record| match record.deed {
-            WriteIntent::Create(new_incarnation, expiry) if new_incarnation == incarnation && record.may_be_applied() => Some((expiry, record.at)),
+            WriteIntent::Create(new_incarnation, expiry)
+                if new_incarnation == incarnation && record.may_be_applied() =>
+            {
+                Some((expiry, record.at))
+            }
             _ => None,
         });
         let Some((expiry, at)) = created else {
-            return violated(Invariant::NothingUnwritten, format!("{path}: no client created the incarnation {incarnation}"));
+            return violated(
+                Invariant::NothingUnwritten,
+                format!("{path}: no client created the incarnation {incarnation}"),
+            );
         };
         self.incarnation = Some(incarnation);
         let content = if self.batches { Content::Batches(Box::default()) } else { Content::Raw };

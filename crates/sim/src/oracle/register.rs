@@ -134,7 +134,18 @@ impl Register {
         self.by_digest.insert((path.to_owned(), Digest::of(&body)), id);
         let path = path.to_owned();
         let (applied, undecided, place, at, life) = (false, 0, None, None, 0);
-        self.writes.push(WriteRecord { path, deed: intent, token: incarnation, closes, body, applied, undecided, place, at, life });
+        self.writes.push(WriteRecord {
+            path,
+            deed: intent,
+            token: incarnation,
+            closes,
+            body,
+            applied,
+            undecided,
+            place,
+            at,
+            life,
+        });
         id
     }
 

@@ -126,7 +126,8 @@ impl Snapshots {
         if head.snapshot != latest {
             self.record_replacement(stream, latest, head.snapshot, register, server)?;
         }
-        let covered = head.retained == Offset(0) || head.snapshot.is_some_and(|snapshot_head| snapshot_head.offset >= head.retained);
+        let covered = head.retained == Offset(0)
+            || head.snapshot.is_some_and(|snapshot_head| snapshot_head.offset >= head.retained);
         hold(Invariant::SnapshotIsWhole, covered, || {
             format!("{path} is trimmed below {}, which its snapshot {:?} does not cover", head.retained, head.snapshot)
         })
@@ -164,14 +165,21 @@ impl Snapshots {
     /// Reads and checks the latest snapshot. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole`.
-    pub fn verify_latest(&self, StreamRef { path, token: incarnation }: StreamRef<'_>, server: &mut Server) -> Checked<bool> {
+    pub fn verify_latest(
+        &self,
+        StreamRef { path, token: incarnation }: StreamRef<'_>,
+        server: &mut Server,
+    ) -> Checked<bool> {
         let Some((snapshot_head, _)) = &self.latest else { return Ok(true) };
         let about = SnapshotQueryKind::Latest(snapshot_head.offset);
         let query = SnapshotQuery { path: path.to_owned(), incarnation: Some(incarnation), about };
         let scope = match server.probe_snapshot(query) {
             Some(Ok(SnapshotAnswer::Latest(scope))) => scope,
             Some(other) => {
-                return violated(Invariant::SnapshotIsWhole, format!("{path}: {snapshot_head:?} is answered with {other:?}"));
+                return violated(
+                    Invariant::SnapshotIsWhole,
+                    format!("{path}: {snapshot_head:?} is answered with {other:?}"),
+                );
             }
             None => return Ok(false),
         };

@@ -28,7 +28,9 @@ impl Oracle {
             _ => return Ok(()),
         };
         // A delete in the same event-loop iteration may have removed the stream.
-        let Some(history) = self.history_mut(&path).filter(|history| history.incarnation() == incarnation) else { return Ok(()) };
+        let Some(history) = self.history_mut(&path).filter(|history| history.incarnation() == incarnation) else {
+            return Ok(());
+        };
         let snapshots = &mut history.snapshots;
         match outcome {
             Outcome::PartStaged { part, .. } => snapshots.staged(*part, body),
@@ -63,7 +65,9 @@ impl Oracle {
     /// `SnapshotIsWhole` if all parts exist.
     pub fn check_part_rejection(&self, path: &str, parts: &[Incarnation], rejection: &StreamRejection) -> Checked {
         let StreamRejection::UnknownPart { incarnation } = rejection else { return Ok(()) };
-        let Some(history) = self.history(path).filter(|history| history.incarnation() == *incarnation) else { return Ok(()) };
+        let Some(history) = self.history(path).filter(|history| history.incarnation() == *incarnation) else {
+            return Ok(());
+        };
         let known = history.snapshots.parts();
         let must_exist = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::must_exist);
         let distinct: BTreeSet<_> = parts.iter().collect();
@@ -95,7 +99,9 @@ impl Oracle {
         for (path, known) in &self.paths {
             let bytes = buckets.entry(bucket_of(path)).or_default();
             let Some(history) = &known.current else { continue };
-            hold(Invariant::TimeIsKept, history.lifetime.is_none(), || format!("{path} still exists after its expiry"))?;
+            hold(Invariant::TimeIsKept, history.lifetime.is_none(), || {
+                format!("{path} still exists after its expiry")
+            })?;
             *bytes += history.stored_bytes();
         }
         for (bucket, stored) in buckets {
@@ -125,8 +131,9 @@ impl Oracle {
                 *most = most.saturating_add(history.stored_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.
-            let creates_expiring_stream =
-                |record: &WriteRecord| matches!(record.deed, WriteIntent::Create(_, Some(_))) && record.may_be_applied();
+            let creates_expiring_stream = |record: &WriteRecord| {
+                matches!(record.deed, WriteIntent::Create(_, Some(_))) && record.may_be_applied()
+            };
             if known.current.is_none() && self.register.of_path(path).any(creates_expiring_stream) {
                 *most = u64::MAX;
                 continue;

@@ -263,7 +263,9 @@ impl World {
                 }
             }
             Action::AwaitCommit { hurry: true, .. } => {
-                hold(Invariant::OnlyWritersClaim, !database.standby, || format!("the relay of standby {site_id} pushed"))?;
+                hold(Invariant::OnlyWritersClaim, !database.standby, || {
+                    format!("the relay of standby {site_id} pushed")
+                })?;
                 self.replicate(site_id);
             }
             _ => {}
@@ -286,7 +288,8 @@ impl World {
             _ if self.store(&jobs)? => Ok(()),
             _ => Err(cause("rejected", true)),
         };
-        self.trace.note(self.now_ms, format_args!("relay {site_id}: {} row(s) for {queue}: {result:?}", batch.rows.len()));
+        self.trace
+            .note(self.now_ms, format_args!("relay {site_id}: {} row(s) for {queue}: {result:?}", batch.rows.len()));
         match result {
             Ok(()) => self.sites[site_id].relay.sent(&queue, batch),
             Err(cause) => self.sites[site_id].relay.send_failed(&queue, batch, cause, self.now_ms, 0),

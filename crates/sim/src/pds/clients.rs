@@ -176,7 +176,9 @@ impl Clients {
             for frame in frames {
                 trace.mix(u64::from(frame.iter().fold(0u32, |sum, byte| sum.rotate_left(5) ^ u32::from(*byte))));
                 let seq = self.seen.take(frame)?;
-                hold(Invariant::SequenceHasNoGap, seq == subscriber.seq + 1, || format!("{seq} follows {}", subscriber.seq))?;
+                hold(Invariant::SequenceHasNoGap, seq == subscriber.seq + 1, || {
+                    format!("{seq} follows {}", subscriber.seq)
+                })?;
                 subscriber.seq = seq;
                 if let Some(id) = self.seen.history.window.get(&seq).and_then(|event| account_of(host, &event.did))
                     && let Some(model) = self.accounts.get_mut(&id)

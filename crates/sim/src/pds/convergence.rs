@@ -157,7 +157,9 @@ fn check_consumer(clients: &Clients, host: &Host, index: usize, includes_inactiv
         let (consumer_head, server_head) = (held.head(), row.head);
         let same = consumer_head.map(|head| (head.rev, head.commit, head.data))
             == server_head.map(|head| (head.rev, head.commit, head.data));
-        hold(Invariant::FollowersConverge, same, || seen(format!("it holds {consumer_head:?} and the server {server_head:?}")))?;
+        hold(Invariant::FollowersConverge, same, || {
+            seen(format!("it holds {consumer_head:?} and the server {server_head:?}"))
+        })?;
         let chained = clients.observers[index].chained_rev(&row.did);
         hold(Invariant::FollowersConverge, !includes_inactive || chained == server_head.map(|head| head.rev), || {
             seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {server_head:?}"))

@@ -51,7 +51,9 @@ pub fn events_after(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     while let Some(delivery) = subscription.take() {
         match delivery {
             Delivery::Frames(frames) => all.extend(frames),
-            Delivery::TooSlow => return violated(Invariant::FollowersFindNoFault, "a replay was disconnected as too slow"),
+            Delivery::TooSlow => {
+                return violated(Invariant::FollowersFindNoFault, "a replay was disconnected as too slow");
+            }
             Delivery::Ended(why) => return violated(Invariant::FramesStay, why),
         }
     }

@@ -67,7 +67,8 @@ fn resumed_restore_survives_a_second_crash() {
     let operations = restore(1, &[], CrashKind::Power).unwrap_or_else(|violation| panic!("{violation}"));
     let mut pairs = 0;
     for first in points(1..=operations, STRIDE) {
-        let left = restore(1, &[first], CrashKind::Power).unwrap_or_else(|violation| panic!("died at {first}: {violation}"));
+        let left =
+            restore(1, &[first], CrashKind::Power).unwrap_or_else(|violation| panic!("died at {first}: {violation}"));
         for second in points(1 + first % 7..=left, STRIDE) {
             let ended = restore(1, &[first, second], CrashKind::Power);
             ended.unwrap_or_else(|violation| panic!("died at {first}, then at {second}: {violation}"));

@@ -248,7 +248,11 @@ fn read(harness: &mut Harness, dids: &[(AccountId, Did)]) -> u64 {
             return minute;
         }
     }
-    panic!("it is at {:?} of {last} after five hours, having dialed {} times", harness.relay.host(), harness.dials.len());
+    panic!(
+        "it is at {:?} of {last} after five hours, having dialed {} times",
+        harness.relay.host(),
+        harness.dials.len()
+    );
 }
 
 /// The relay's limits per host are those in docs/pds/monitoring.md.

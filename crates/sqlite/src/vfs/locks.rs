@@ -300,13 +300,21 @@ mod tests {
         let checkpoint = slots(SLOT_CHECKPOINT, 1);
         let mut table = LockTable::default();
         assert_eq!(table.lock_exclusive(A, checkpoint), Ok(()));
-        assert_eq!(table.lock_exclusive(B, restart), Err(Busy), "a checkpoint should block another connection's restart");
+        assert_eq!(
+            table.lock_exclusive(B, restart),
+            Err(Busy),
+            "a checkpoint should block another connection's restart"
+        );
         assert_eq!(table.lock_exclusive(B, slots(4, 1)), Ok(()), "a single read mark is not a restart");
         table.release(B, slots(4, 1));
         assert_eq!(table.lock_exclusive(A, restart), Ok(()), "RESTART and TRUNCATE hold both themselves");
         table.forget(A);
         assert_eq!(table.lock_exclusive(B, restart), Ok(()));
-        assert_eq!(table.lock_exclusive(A, checkpoint), Err(Busy), "a restart should block another connection's checkpoint");
+        assert_eq!(
+            table.lock_exclusive(A, checkpoint),
+            Err(Busy),
+            "a restart should block another connection's checkpoint"
+        );
         table.release(B, restart);
         assert_eq!(table.lock_exclusive(A, checkpoint), Ok(()));
     }

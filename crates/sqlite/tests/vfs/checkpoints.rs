@@ -97,7 +97,10 @@ fn background_checkpoints_limit_the_lag_without_autocheckpoint() {
     assert_eq!(number(&connection, "SELECT count(*) FROM t"), 500);
     drop(connection);
     drop(database);
-    assert!(fixture.registry.find(&path("app.db")).is_none(), "the background thread should not keep the database open");
+    assert!(
+        fixture.registry.find(&path("app.db")).is_none(),
+        "the background thread should not keep the database open"
+    );
     assert_eq!(number(&fixture.open(), "SELECT count(*) FROM t"), 500);
 }
 

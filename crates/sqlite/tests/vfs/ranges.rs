@@ -85,7 +85,12 @@ fn a_partial_checkpoint_keeps_the_ranges_of_the_pages_that_it_skipped() {
     writer
         .execute_batch("UPDATE t SET text = lower(text) WHERE id = 2; PRAGMA wal_checkpoint(PASSIVE)")
         .expect("update");
-    fixture.registry.find(&path("app.db")).expect("open").sync_backfilled().expect("the checkpointed pages should sync");
+    fixture
+        .registry
+        .find(&path("app.db"))
+        .expect("open")
+        .sync_backfilled()
+        .expect("the checkpointed pages should sync");
     fixture.disk.crash_process();
     let restarted = Fixture::on(&fixture.disk);
     assert_eq!(number(&restarted.open(), "SELECT count(*) FROM t WHERE text = lower(text)"), 3);

@@ -178,7 +178,10 @@ fn mostly_dead_file_is_recalled_and_compacted() {
     world.checkpoint().expect("succeeds");
     world.compact_all();
     let plan = world.store.plan_cold();
-    assert!(!plan.recalls.is_empty() && !world.store.compaction_due(), "offloaded files need a recall before compaction: {plan:?}");
+    assert!(
+        !plan.recalls.is_empty() && !world.store.compaction_due(),
+        "offloaded files need a recall before compaction: {plan:?}"
+    );
     assert_eq!(world.recall_all().expect("succeeds"), plan.recalls.len());
     world.check_payload();
     assert!(world.store.compaction_due(), "recalled files should be due for compaction");

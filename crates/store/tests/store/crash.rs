@@ -54,7 +54,10 @@ fn check_after(disk: &SimDisk, reported: &ScriptProgress, dead: Option<World>, c
     // Opening checks states and payload against the commands that the found state covers.
     let mut world = open().unwrap_or_else(|error| panic!("{context}: {error}"));
     let applied = world.store.status().applied;
-    assert!(applied == reported.done || applied == reported.begun, "{context}: {applied} is not the position of a reported checkpoint");
+    assert!(
+        applied == reported.done || applied == reported.begun,
+        "{context}: {applied} is not the position of a reported checkpoint"
+    );
     world.check_payload();
     // The caller releases the WAL by the position that open reports, so no later crash may lower it.
     let fork = disk.fork(applied);

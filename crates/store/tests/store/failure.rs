@@ -175,7 +175,11 @@ fn open_rewrites_delta_after_failed_sync() {
         found += u64::from(applied == 2);
         disk.power_loss();
         let mut world = world.reopen().expect("succeeds");
-        assert_eq!(world.store.status().applied, applied, "seed {seed}: the recovered checkpoint should survive a power loss");
+        assert_eq!(
+            world.store.status().applied,
+            applied,
+            "seed {seed}: the recovered checkpoint should survive a power loss"
+        );
         world.check_payload();
     }
     assert!(found > 0);

@@ -22,7 +22,11 @@ fn rewritten_base(disk: &SimDisk) -> World {
 
 fn evict_all(world: &mut World) {
     let evicted = (0..100).filter(|object| world.store.evict(*object)).count();
-    assert!(evicted > 0 && world.store.resident().0 == 0, "{evicted} objects evicted, {:?} still resident", world.store.resident());
+    assert!(
+        evicted > 0 && world.store.resident().0 == 0,
+        "{evicted} objects evicted, {:?} still resident",
+        world.store.resident()
+    );
 }
 
 fn base(disk: &SimDisk) -> PathBuf {
@@ -271,7 +275,11 @@ fn objects_changed_during_a_sweep_keep_their_bytes() {
         world.log.free_all();
         let stored = world.store.status().stored_bytes;
         let mut world = world.reopen().expect("succeeds");
-        assert_eq!(world.store.status().stored_bytes, stored, "seed {seed}: stored bytes should be the same after a restart");
+        assert_eq!(
+            world.store.status().stored_bytes,
+            stored,
+            "seed {seed}: stored bytes should be the same after a restart"
+        );
         world.check_payload();
     }
 }

@@ -485,7 +485,10 @@ impl World {
                 assert!(bytes == expected, "object {object} at {at}");
                 unread.extend(Some(at + bytes.len() as u64..end).filter(|rest| !rest.is_empty()));
             }
-            assert!(self.store.plan_read(*object, modelled.end, 1).is_empty(), "object {object} has bytes after its end");
+            assert!(
+                self.store.plan_read(*object, modelled.end, 1).is_empty(),
+                "object {object} has bytes after its end"
+            );
         }
     }
 }

@@ -59,7 +59,8 @@ fn duplicate_path_or_object_is_rejected() {
 #[test]
 fn inconsistent_name_or_part_is_rejected() {
     let mut machine = with_streams(&["a", "b"]);
-    let operation = Operation::StagePart { incarnation: None, part: incarnation_id(9), body: Bytes::from_static(b"part") };
+    let operation =
+        Operation::StagePart { incarnation: None, part: incarnation_id(9), body: Bytes::from_static(b"part") };
     assert!(machine.apply(&Command { at: Millis(2), path: "b".to_owned(), operation }).result.is_ok());
     let objects = stored(&mut machine);
     let names = objects.iter().filter(|(key, _)| record::is_name(*key)).count();
@@ -80,8 +81,11 @@ fn inconsistent_name_or_part_is_rejected() {
 fn only_changed_streams_are_stored_again() {
     let mut machine = with_streams(&["a", "b", "c"]);
     assert_eq!(machine.take_changed().len(), 6, "each stream should change its own record and a name record");
-    let delete =
-        Command { at: Millis(2), path: "b".to_owned(), operation: Operation::Delete { incarnation: Some(incarnation_id(2)) } };
+    let delete = Command {
+        at: Millis(2),
+        path: "b".to_owned(),
+        operation: Operation::Delete { incarnation: Some(incarnation_id(2)) },
+    };
     let again = Command { operation: Operation::Delete { incarnation: None }, ..delete.clone() };
     assert_eq!(machine.apply(&delete).effects, [Effect::Removed { object: incarnation_id(2).get() }]);
     assert_eq!(machine.apply(&again).effects, []);

@@ -187,8 +187,12 @@ fn producer_key_rules_hold() {
     for row in tables.into_iter().flatten() {
         let (epoch, seq, digest) = row.key;
         let key = ProducerKey { id: "p".to_owned(), epoch, seq, digest };
-        let context =
-            KeyContext { conditional: row.conditional, floor: row.floor, history: row.history, incarnation: incarnation_id() };
+        let context = KeyContext {
+            conditional: row.conditional,
+            floor: row.floor,
+            history: row.history,
+            incarnation: incarnation_id(),
+        };
         assert_eq!(check_key(row.record.as_ref(), &key, context), row.verdict, "{}", row.name);
     }
 }

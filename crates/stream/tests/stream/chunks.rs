@@ -71,7 +71,8 @@ impl Group {
         let request = Request { source: source.to_string(), ..Request::default() };
         self.apply(&fork.path, Step::Begin(incarnation_id(number), request.clone())).expect("accepted");
         let snapshot = self.digest(&request.source);
-        let hold = Step::HoldChunks { fork: id(number), offset: Offset(8), incarnation: incarnation_id(source), snapshot };
+        let hold =
+            Step::HoldChunks { fork: id(number), offset: Offset(8), incarnation: incarnation_id(source), snapshot };
         let Ok(Outcome::Fork(Progress::Held(grant))) = self.apply(&request.source, hold) else { panic!("not held") };
         let stage = Step::Stage(fork.object, incarnation_id(100)).into();
         self.apply(&fork.path, Operation::Fork { step: stage, body: Bytes::from_static(b"m") }).expect("accepted");

@@ -145,7 +145,10 @@ fn golden() -> [(Command, &'static [u8]); 12] {
         (command(Operation::Create(create)), include_bytes!("../../golden/create-v2.bin")),
         (command(Operation::Append(most)), include_bytes!("../../golden/append-v2.bin")),
         (command(Operation::Append(least)), include_bytes!("../../golden/close-v2.bin")),
-        (command(Operation::Delete { incarnation: Some(incarnation_id(2)) }), include_bytes!("../../golden/delete-v2.bin")),
+        (
+            command(Operation::Delete { incarnation: Some(incarnation_id(2)) }),
+            include_bytes!("../../golden/delete-v2.bin"),
+        ),
         (command(Operation::Touch { incarnation: incarnation_id(2) }), include_bytes!("../../golden/touch-v2.bin")),
         (command(Operation::Expire { incarnation: incarnation_id(2) }), include_bytes!("../../golden/expire-v2.bin")),
         (command(stage), include_bytes!("../../golden/stage-part-v2.bin")),

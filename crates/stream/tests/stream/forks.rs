@@ -18,7 +18,10 @@ struct Group {
 impl Group {
     fn with_root() -> Self {
         let mut group = Self::default();
-        group.apply("0", Operation::Create(Create::plain("text/plain", incarnation_id(0), Bytes::from_static(b"0123456789"))));
+        group.apply(
+            "0",
+            Operation::Create(Create::plain("text/plain", incarnation_id(0), Bytes::from_static(b"0123456789"))),
+        );
         group
     }
 
@@ -89,7 +92,10 @@ fn retention_frees_held_bytes_only_when_the_hold_ends() {
     assert_eq!(group.apply("0", Operation::Retain { incarnation, offset }).effects, []);
     group.fork(0, 2).unwrap();
     assert_eq!((group.machine.head("2", Millis(1)).unwrap().retained, group.machine.usage("").bytes), (offset, 10));
-    assert_eq!(group.apply("0", Step::Release(id(1))).effects, [Effect::Retained { object: incarnation_id(0).get(), offset }]);
+    assert_eq!(
+        group.apply("0", Step::Release(id(1))).effects,
+        [Effect::Retained { object: incarnation_id(0).get(), offset }]
+    );
     assert_eq!(group.machine.usage("").bytes, 4);
 }
 

@@ -4,7 +4,7 @@
 //! A *keyed* write carries a producer ID, epoch and sequence number; number 0 *claims* the epoch. A *conditional* write
 //! names the stream's incarnation ID. The *floor* is the highest epoch of any producer that the stream has forgotten.
 
-use crate::script::token as incarnation_id;
+use crate::script::incarnation_id;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_stream::*;
@@ -122,7 +122,9 @@ impl ModelStream {
                 floor = floor.max(Some(last.key.epoch));
                 accepted.retain(|t| t.key.id != key.id);
             }
-            if let Some(known) = self.check_producer_key(key, append.incarnation.is_some(), floor, &accepted, &mut closes)? {
+            if let Some(known) =
+                self.check_producer_key(key, append.incarnation.is_some(), floor, &accepted, &mut closes)?
+            {
                 return Ok(known);
             }
         }

@@ -327,7 +327,11 @@ fn dirty_records_are_not_evicted() {
     let before = partial.stored.clone();
     let delete = Command { at: Millis(2), path: "a".to_owned(), operation: Operation::Delete { incarnation: None } };
     assert!(partial.apply(&delete).result.is_ok());
-    assert_eq!(partial.machine.missing_at("a", &|_| true), [], "a deleted stream should need no load, even if the index has it");
+    assert_eq!(
+        partial.machine.missing_at("a", &|_| true),
+        [],
+        "a deleted stream should need no load, even if the index has it"
+    );
     for (key, record) in before {
         assert_eq!(partial.machine.admit(key, record), Ok(()));
     }

@@ -38,8 +38,6 @@ pub fn incarnation_id(n: u64) -> Incarnation {
     Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is an incarnation ID")
 }
 
-pub use incarnation_id as token;
-
 fn name(incarnation: Incarnation) -> String {
     match incarnation.get() - (1 << 52) {
         small @ 0..1_000_000 => format!("t{small}"),
@@ -64,7 +62,13 @@ pub struct Session {
 impl Session {
     pub fn new() -> Self {
         let options = Options::default();
-        Self { machine: Machine::new(options), options, at: Millis(1_000), stored: BTreeMap::new(), next_incarnation: 1 }
+        Self {
+            machine: Machine::new(options),
+            options,
+            at: Millis(1_000),
+            stored: BTreeMap::new(),
+            next_incarnation: 1,
+        }
     }
 
     /// Runs one line and returns its output, or `None` for `wait` and `limit`.

@@ -209,7 +209,11 @@ fn account_limits_reject_only_additions() {
     let too_many = Err(Rejection::Limit(1, "subscriptions per account"));
     assert_eq!(s.apply(put("t", team, "b/*", &[])), too_many);
     s.apply(put("t", None, "b/*", &[])).unwrap();
-    assert_eq!(s.apply(put("t", team, "b/*", &[])), too_many, "taking over a subscription should count toward the limit");
+    assert_eq!(
+        s.apply(put("t", team, "b/*", &[])),
+        too_many,
+        "taking over a subscription should count toward the limit"
+    );
 
     s.apply(configure(3, 3)).unwrap();
     assert_eq!((s.get().overflowed, s.registry.since(0)), (false, Some(None)), "the group is scanned again");

@@ -162,7 +162,11 @@ mod tests {
             sector
         };
         assert_eq!(classify(SEGMENT_ID, 9, &marked(4)), SectorState::Unwritten);
-        assert_eq!(classify(SEGMENT_ID, 9, &marked(6)), SectorState::Garbage, "a later segment's mark cannot come from a recycled file");
+        assert_eq!(
+            classify(SEGMENT_ID, 9, &marked(6)),
+            SectorState::Garbage,
+            "a later segment's mark cannot come from a recycled file"
+        );
         assert_eq!(classify(SEGMENT_ID, 10, &marked(5)), SectorState::Garbage, "a sector's mark includes its position");
         for bit in 0..32 {
             let mut flipped = marked(5);
@@ -171,7 +175,11 @@ mod tests {
         }
         assert_eq!(classify(SEGMENT_ID, 9, &[0; 512]), SectorState::Unwritten);
         sector[508..].fill(0);
-        assert_eq!(classify(SEGMENT_ID, 9, &sector), SectorState::Unwritten, "a sector without a mark should count as unwritten");
+        assert_eq!(
+            classify(SEGMENT_ID, 9, &sector),
+            SectorState::Unwritten,
+            "a sector without a mark should count as unwritten"
+        );
     }
 
     #[test]

@@ -118,7 +118,8 @@ fn error() -> Parts {
 /// Encodes a message with some parts replaced.
 fn with(mut parts: Parts, others: &[(&'static str, &[u8])]) -> Bytes {
     for (name, bytes) in others {
-        let part = parts.iter_mut().find(|(other, _)| other == name).expect("the message should have a part with this name");
+        let part =
+            parts.iter_mut().find(|(other, _)| other == name).expect("the message should have a part with this name");
         part.1 = bytes.to_vec();
     }
     parts.into_iter().flat_map(|(_, bytes)| bytes).collect()
@@ -179,7 +180,11 @@ fn truncated_or_extended_messages_are_rejected() {
     for parts in [commit(), sync(), identity(), account(), info(), error()] {
         let intact = with(parts.clone(), &[]);
         for cut in 0..intact.len() {
-            assert!(Frame::decode(intact.slice(..cut)).is_err(), "{:?} decoded although truncated at {cut}", Frame::decode(intact));
+            assert!(
+                Frame::decode(intact.slice(..cut)).is_err(),
+                "{:?} decoded although truncated at {cut}",
+                Frame::decode(intact)
+            );
         }
         let error = Frame::decode(with(parts, &[("end", b"\xf6")])).expect_err("something follows");
         assert!(error.to_string().ends_with("1 bytes follow the value"), "{error}");

@@ -51,7 +51,10 @@ fn upload_is_readable_by_cid() {
     assert_eq!(stored.head, [5; 64]);
     files.finish_upload(&stored, || true).expect("finished");
     assert_eq!(read(&files, stored.cid, stored.bytes).expect("read"), bytes);
-    assert!(matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)), "another account should not see the blob");
+    assert!(
+        matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)),
+        "another account should not see the blob"
+    );
 }
 
 #[test]

@@ -80,7 +80,11 @@ fn verify_reports_undecryptable_secrets() {
     let intact = verify(options(), dependencies(&disk, Some(right.clone()))).expect("it opens");
     assert_eq!((intact.faults, intact.secrets), (Vec::new(), Secrets::Opened(3)));
     let unknown = verify(options(), dependencies(&disk, None)).expect("it opens");
-    assert_eq!((unknown.faults, unknown.secrets), (Vec::new(), Secrets::Unchecked), "without a key, secrets should be reported as unchecked");
+    assert_eq!(
+        (unknown.faults, unknown.secrets),
+        (Vec::new(), Secrets::Unchecked),
+        "without a key, secrets should be reported as unchecked"
+    );
     let wrong = verify(options(), dependencies(&disk, Some(key(2)))).expect_err("another key").to_string();
     assert!(wrong.contains("encrypted with key"), "{wrong}");
     // The key ID matches, but decryption fails.

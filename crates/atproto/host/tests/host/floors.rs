@@ -260,7 +260,10 @@ fn witness_is_written_before_first_account_is_acknowledged() {
 #[test]
 fn crash_after_first_account_leaves_a_witness() {
     let mut machine = Machine::new(4, beside());
-    assert!(!exists(&machine.server().disk, Path::new(BESIDE)), "a server without accounts should write no witness file");
+    assert!(
+        !exists(&machine.server().disk, Path::new(BESIDE)),
+        "a server without accounts should write no witness file"
+    );
     machine.account();
     machine.server().worker.run_once();
     let Server { disk, clock, .. } = machine.server.take().expect("it runs");

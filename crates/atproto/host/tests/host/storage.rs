@@ -302,7 +302,11 @@ fn export_survives_concurrent_compaction() {
     let mut slow = server.host.export(account).expect("begun");
     let mut joined = server.host.export(account).expect("begun");
     let first = slow.chunk().expect("a chunk").expect("a first one");
-    assert_eq!(joined.chunk().expect("a chunk").expect("a first one").as_ptr(), first.as_ptr(), "joined exports should share a buffer");
+    assert_eq!(
+        joined.chunk().expect("a chunk").expect("a first one").as_ptr(),
+        first.as_ptr(),
+        "joined exports should share a buffer"
+    );
     for round in 0..3 {
         for n in 0..40 {
             server.put(account, &format!("k{n:02}"), &format!("{round}{}", "v".repeat(20_000)));
@@ -378,7 +382,11 @@ fn export_permits_are_shared_fairly() {
     drop(joined);
     let fresh = begin(5, 3).expect("a permit");
     drop((other, again, fresh));
-    assert_eq!((0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(), 2, "all permits should be released");
+    assert_eq!(
+        (0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(),
+        2,
+        "all permits should be released"
+    );
 }
 
 /// Regression: the checkpoint queued behind a compaction that was waiting for WAL space. An account larger than the WAL

@@ -183,7 +183,10 @@ impl Server {
         for entry in &record.entries {
             match entry {
                 Entry::Event(event) => {
-                    assert!(self.seen.last().is_none_or(|last| *last < event.seq.0), "sequence numbers should increase across restarts");
+                    assert!(
+                        self.seen.last().is_none_or(|last| *last < event.seq.0),
+                        "sequence numbers should increase across restarts"
+                    );
                     self.seen.insert(event.seq.0);
                     let (account, kind, frame) = (event.account, event.kind, event.frame.clone());
                     self.directory.events.push(Sent { seq: event.seq.0, account, kind, frame });

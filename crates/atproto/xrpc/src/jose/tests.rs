@@ -60,7 +60,11 @@ fn session_token_is_valid_until_it_expires() {
         assert_eq!(key().verify(&token, US, NOW + lifetime - 1), Ok(claims(scope)));
         assert_eq!(key().verify(&token, US, NOW + lifetime), Err(TokenError::Expired));
         assert_eq!(key().verify(&token, "did:web:other.example", NOW), Err(TokenError::Audience));
-        assert_eq!(SessionKey::new([43; 32]).verify(&token, US, NOW), Err(TokenError::Signature), "another server's key should reject the token");
+        assert_eq!(
+            SessionKey::new([43; 32]).verify(&token, US, NOW),
+            Err(TokenError::Signature),
+            "another server's key should reject the token"
+        );
     }
 }
 

@@ -49,7 +49,11 @@ fn only_failed_admin_logins_are_rate_limited() {
     }
     let guess = || home.send(STATUS, &[("authorization", &basic("admin", "guess"))], None);
     assert_eq!([guess().status, guess().status, guess().status, guess().status], [401, 401, 401, 429]);
-    assert_eq!(home.admin(STATUS, None).error_code(), error_code(429, "RateLimitExceeded"), "the limit must cover the right password too, or guessing could continue");
+    assert_eq!(
+        home.admin(STATUS, None).error_code(),
+        error_code(429, "RateLimitExceeded"),
+        "the limit must cover the right password too, or guessing could continue"
+    );
     home.clock.advance_seconds(300);
     assert_eq!(home.admin(STATUS, None).status, 200);
 }

@@ -79,7 +79,11 @@ fn not_found() -> (u16, String) {
 fn blob_is_public_while_referenced() {
     let uploader = Uploader::new(AuthServer::new());
     let picture = uploader.upload("application/octet-stream", PNG);
-    assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "the media type should be detected from the content");
+    assert_eq!(
+        (&picture["mimeType"], &picture["size"]),
+        (&json!("image/png"), &json!(PNG.len())),
+        "the media type should be detected from the content"
+    );
     assert_eq!(uploader.get(&picture).error_code(), not_found(), "temporary");
     assert_eq!(uploader.listed(""), [""; 0]);
     uploader.put("one", &[&picture]).ok();
@@ -318,7 +322,11 @@ fn corrupt_blob_is_never_served_completely() {
     assert!(response.body.len() < 200_000, "it broke off at {}", response.body.len());
     let lost = uploader.row_without_bytes(b"lost");
     uploader.put("two", &[&lost]).ok();
-    assert_eq!(uploader.get(&lost).error_code(), error_code(500, "InternalServerError"), "a blob with a row but no file is a server error");
+    assert_eq!(
+        uploader.get(&lost).error_code(),
+        error_code(500, "InternalServerError"),
+        "a blob with a row but no file is a server error"
+    );
 }
 
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.

@@ -114,7 +114,10 @@ fn required_methods_are_served_or_documented() {
         for name in names {
             let nsid = if group.is_empty() { (*name).to_owned() } else { format!("{group}.{name}") };
             let served = METHODS.iter().any(|method| method.nsid == nsid);
-            assert!(served || section.contains(&format!("`{name}`")), "{nsid} is neither served nor documented as unsupported");
+            assert!(
+                served || section.contains(&format!("`{name}`")),
+                "{nsid} is neither served nor documented as unsupported"
+            );
         }
     }
 }

@@ -355,7 +355,11 @@ fn lock_and_takedown_delay_token_requests_and_spend_nothing() {
     home.call_as(&alice, "server.deactivateAccount", json!({})).ok_empty();
     let tokens = client.refresh(&tokens).ok();
     home.change(&home.row(&alice.did), Change::Decommission);
-    assert_eq!(error(&client.refresh(&tokens)), error_code(400, "invalid_grant"), "decommissioning should invalidate the grant");
+    assert_eq!(
+        error(&client.refresh(&tokens)),
+        error_code(400, "invalid_grant"),
+        "decommissioning should invalidate the grant"
+    );
 }
 
 #[test]

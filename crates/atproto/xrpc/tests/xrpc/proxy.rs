@@ -145,7 +145,12 @@ fn bodies_are_streamed_in_both_directions() {
     let mut stream = wire::connect(fixture.home.server.address);
     let headers = format!("host: pds.test\r\natproto-proxy: {SERVICE}\r\nauthorization: Bearer {}", fixture.token);
     write!(stream, "POST /xrpc/com.example.partial HTTP/1.1\r\n{headers}\r\ncontent-length: 2\r\n\r\na").expect("sent");
-    while !fixture.heads.recv_timeout(TIMEOUT).expect("the request should be forwarded before its body ends").starts_with("POST") {}
+    while !fixture
+        .heads
+        .recv_timeout(TIMEOUT)
+        .expect("the request should be forwarded before its body ends")
+        .starts_with("POST")
+    {}
     stream.write_all(b"b").expect("sent");
     assert!(BufReader::new(stream).lines().any(|line| line.expect("in time") == "first part"));
 }

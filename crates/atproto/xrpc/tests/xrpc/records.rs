@@ -271,7 +271,10 @@ fn writes_to_another_repository_are_rejected() {
     let input = json!({ "repo": other.did.as_str(), "collection": COLLECTION, "record": record("x") });
     assert_eq!(server.write(&account, "createRecord", &input).error_code(), (403, "Forbidden".to_owned()));
     let input = json!({ "repo": account.handle.as_str(), "collection": COLLECTION, "record": record("x") });
-    assert!(server.write(&account, "createRecord", &input).ok()["uri"].is_string(), "a handle should be accepted as the repo");
+    assert!(
+        server.write(&account, "createRecord", &input).ok()["uri"].is_string(),
+        "a handle should be accepted as the repo"
+    );
     let path = "/xrpc/com.atproto.repo.createRecord";
     let json = [("content-type", "application/json")];
     let response = crate::wire::request_once(server.address, "POST", path, &json, Some(input.to_string().as_bytes()));

@@ -126,7 +126,11 @@ fn restore_voids_invites_tokens_and_codes() {
     restored.try_refresh(&restored.login(&alice.did, PASSWORD).refresh).ok();
     restored.clock.advance_seconds(2 * 3_600);
     restored.login(&alice.did, PASSWORD);
-    assert_eq!(restored.row(&alice.did).credentials.sessions.len(), 2, "older sessions should end when their access tokens expire");
+    assert_eq!(
+        restored.row(&alice.did).credentials.sessions.len(),
+        2,
+        "older sessions should end when their access tokens expire"
+    );
 }
 
 #[test]

@@ -44,8 +44,7 @@ pub fn print_unverified(sequence: Option<u64>, did: &Did, unverified: Unverified
     event["event"] = "unverified".into();
     event["sequence"] = sequence.into();
     event["did"] = did.as_str().into();
-    event["reason"] =
-        format!("{}; events waiting: {}", describe_missing(unverified.lacks), unverified.events).into();
+    event["reason"] = format!("{}; events waiting: {}", describe_missing(unverified.lacks), unverified.events).into();
     print(&event, json)
 }
 

@@ -108,9 +108,17 @@ fn startup_requests_a_crawl_only_if_needed() {
     relay.respond_with(200, r#"{"hostname":"localhost","seq":7,"accountCount":250,"status":"active"}"#);
     server.restart();
     wait_for("a request to the relay", || Some(status(&server)).filter(|relay| relay["status"] == "active"));
-    assert_eq!(relay.requests(0).as_deref(), Some(&["status".to_owned()][..]), "an active relay needs no crawl request");
+    assert_eq!(
+        relay.requests(0).as_deref(),
+        Some(&["status".to_owned()][..]),
+        "an active relay needs no crawl request"
+    );
     assert_eq!(status(&server)["accounts"], 250);
-    assert!(server.log().contains("relay_account_limit"), "the relay's account limit should be logged: {}", server.log());
+    assert!(
+        server.log().contains("relay_account_limit"),
+        "the relay's account limit should be logged: {}",
+        server.log()
+    );
     server.terminate();
     relay.respond_with(500, "{}");
     server.restart();
@@ -186,7 +194,11 @@ fn announce_exit_status_reflects_every_relay() {
     let url = super::base(&server);
     let alone = highwater(["pds", "announce", "--url", &url]);
     alone.ok();
-    assert!(alone.stderr.contains("no crawl was requested"), "a local-only server should request no crawl: {}", alone.stderr);
+    assert!(
+        alone.stderr.contains("no crawl was requested"),
+        "a local-only server should request no crawl: {}",
+        alone.stderr
+    );
     server.terminate();
     server.options = ["--pds-zone", "pds.invalid"].map(str::to_owned).to_vec();
     let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();

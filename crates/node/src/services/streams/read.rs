@@ -221,7 +221,8 @@ impl<T> Streams<T> {
         // A fork's own bytes begin at a message boundary, and the byte before them is in another object.
         let reads_previous_byte =
             needs_previous_byte && self.state.machine.fork_offset(scope.object) != Some(scope.start);
-        let (from, length) = if reads_previous_byte { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
+        let (from, length) =
+            if reads_previous_byte { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
         let plan = (length > 0).then(|| self.partition.store.plan_read(scope.object, from, length));
         // A plan with very many small blocks ends early.
         let next = plan.as_ref().map_or(scope.start, |plan| Offset(plan.end()));

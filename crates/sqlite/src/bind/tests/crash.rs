@@ -212,7 +212,9 @@ fn restore_ignores_a_voided_record() {
             if lsn < states.len() {
                 restoring.push(&log[baseline..ends[lsn]]).expect("the resent record should be accepted");
                 let after = ends.get(lsn + 1).copied().unwrap_or(log.len() + 1);
-                restoring.push(&log[ends[lsn]..(ends[lsn] + cut).min(after - 1)]).expect("a partial record should be accepted");
+                restoring
+                    .push(&log[ends[lsn]..(ends[lsn] + cut).min(after - 1)])
+                    .expect("a partial record should be accepted");
             }
             let expected = lsn.min(states.len() - 1);
             restoring.finish(&stream()).expect("finish");

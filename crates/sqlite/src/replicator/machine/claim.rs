@@ -80,7 +80,9 @@ impl Machine {
             Step::Head => Request::Head,
             Step::FirstBytes => Request::Opening,
             Step::Gap => gap_request(&attempt.gap, attempt.reported_end),
-            Step::RecheckGap(receipt) => gap_request(&attempt.gap, receipt.range.map_or(attempt.reported_end, |(start, _)| start)),
+            Step::RecheckGap(receipt) => {
+                gap_request(&attempt.gap, receipt.range.map_or(attempt.reported_end, |(start, _)| start))
+            }
             Step::Claim => {
                 let claim = attempt.claim.unwrap_or_else(|| {
                     let epoch = self.epoch.max(attempt.floor).max(attempt.gap.epoch()) + 1;

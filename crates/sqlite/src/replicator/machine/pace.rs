@@ -107,7 +107,10 @@ mod tests {
             let waits: Vec<_> = (0..400).map(|_| backoff_ms(attempts, None, &mut random)).collect();
             assert!(waits.iter().all(|&wait| wait < bound), "attempt {attempts}");
             assert!(waits.iter().any(|&wait| wait < bound / 4), "attempt {attempts}: no wait in the lowest quarter");
-            assert!(waits.iter().any(|&wait| wait > bound - bound / 4), "attempt {attempts}: no wait in the highest quarter");
+            assert!(
+                waits.iter().any(|&wait| wait > bound - bound / 4),
+                "attempt {attempts}: no wait in the highest quarter"
+            );
         }
     }
 

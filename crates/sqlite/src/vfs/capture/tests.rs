@@ -44,7 +44,11 @@ fn commit_uses_the_last_frame_of_each_page() {
     for (number, page) in [(1, 3), (2, 4), (3, 3)] {
         assert_eq!(frame(&mut capture, number, page, 0), Ok(WalWrite::Plain));
     }
-    assert_eq!(capture.write(A, &[9; PAGE as usize], capture.frame_offset(2) + 24), Ok(WalWrite::Plain), "overwriting an uncommitted frame should be allowed");
+    assert_eq!(
+        capture.write(A, &[9; PAGE as usize], capture.frame_offset(2) + 24),
+        Ok(WalWrite::Plain),
+        "overwriting an uncommitted frame should be allowed"
+    );
     let images = commit(&mut capture, 4, 1, 9, 10);
     assert_eq!(images, [(1, 4), (3, 3), (4, 2)]);
 }
@@ -85,8 +89,16 @@ fn unexpected_write_patterns_are_rejected() {
     let last = Commit { frame: 1, pages_after: 9 };
     assert_eq!(frame(&mut capture, 1, 2, 9), Ok(WalWrite::CommitPage(last)));
     capture.logged(Logged { commit: last, end: LogPosition(5) });
-    assert_eq!(frame(&mut capture, 1, 2, 9), Err(Unexpected::AfterCommit { frame: 1 }), "a committed frame should not be written again");
-    assert_eq!(frame(&mut capture, 1, 3, 9), Err(Unexpected::AfterCommit { frame: 1 }), "a committed frame should not be reused for another page");
+    assert_eq!(
+        frame(&mut capture, 1, 2, 9),
+        Err(Unexpected::AfterCommit { frame: 1 }),
+        "a committed frame should not be written again"
+    );
+    assert_eq!(
+        frame(&mut capture, 1, 3, 9),
+        Err(Unexpected::AfterCommit { frame: 1 }),
+        "a committed frame should not be reused for another page"
+    );
     let (mut header, offset) = ([0; 24], capture.frame_offset(1));
     header[3] = 2;
     assert_eq!(capture.write(A, &header, offset), Ok(WalWrite::Plain), "its checksum may be rewritten");

@@ -16,6 +16,7 @@ mod sqlite;
 mod sweep;
 #[cfg(test)]
 mod tidy;
+mod tmpfs;
 mod tools;
 mod upgrade;
 mod workspace;

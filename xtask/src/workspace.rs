@@ -2,6 +2,7 @@
 
 use crate::interop::target;
 use crate::process::{command, root};
+use crate::tmpfs;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -15,6 +16,9 @@ const PARALLEL_BINARIES: usize = 2;
 
 /// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
 const END_TO_END: &str = "e2e";
+
+/// Test binaries that start many servers. Those of the storage crates always use the disk.
+const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 
 /// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
 pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
@@ -56,6 +60,10 @@ impl TestBinary {
         let mut harness = command(&self.executable);
         if self.name == END_TO_END && std::env::var_os("RUST_TEST_THREADS").is_none() {
             harness.arg(format!("--test-threads={}", std::thread::available_parallelism()?.get() + 1));
+        }
+        let memory = if IN_MEMORY.contains(&self.name.as_str()) { tmpfs::directory() } else { None };
+        if let Some(directory) = &memory {
+            harness.env("TMPDIR", directory.path());
         }
         let output = harness.current_dir(&self.package).output().context(name.clone())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

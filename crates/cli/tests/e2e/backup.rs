@@ -1,7 +1,7 @@
 //! Tests backing up a server, and restoring it after its disk is lost.
 
 use crate::content::stock;
-use crate::fixture::{Server, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{Server, disk_folder, highwater, highwater_with, text, wait_for};
 use crate::session::{Session, bound, published};
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -24,7 +24,7 @@ fn data_file(folder: &Path) -> PathBuf {
 /// backup learns that the server lost its commits.
 #[test]
 fn restore_from_backup_notifies_clients_that_wrote_later() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let (url, notes) = (server.url("apps/one"), server.url("notes"));
     let file = bound(folder.path(), &url);
@@ -60,7 +60,7 @@ fn restore_from_backup_notifies_clients_that_wrote_later() {
 
 #[test]
 fn offline_backup_includes_wal_only_data() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let notes = server.url("notes");
     highwater(["stream", "create", &notes]).ok();
@@ -82,7 +82,7 @@ fn offline_backup_includes_wal_only_data() {
 
 #[test]
 fn corrupt_backup_is_detected_and_not_restored() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let notes = server.url("notes");
     highwater(["stream", "create", &notes]).ok();
@@ -107,7 +107,7 @@ fn corrupt_backup_is_detected_and_not_restored() {
 /// request, and every command reports what it lacks.
 #[test]
 fn partial_backup_is_reported_by_every_command() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let urls: Vec<String> = (0..40).map(|number| server.url(&format!("s{number}"))).collect();
     for url in &urls {
@@ -148,7 +148,7 @@ fn partial_backup_is_reported_by_every_command() {
 #[test]
 fn data_backup_and_restore_are_private_under_any_umask() {
     use std::os::unix::fs::PermissionsExt as _;
-    let folder = folder();
+    let folder = disk_folder();
     let data = folder.path().join("data");
     let (backup, restored) = (folder.path().join("backup"), folder.path().join("restored"));
     let binary = env!("CARGO_BIN_EXE_highwater");

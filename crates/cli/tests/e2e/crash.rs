@@ -1,7 +1,7 @@
 //! Repeatedly kills a database writer with SIGKILL, alone and together with its server.
 
 use crate::content::{assert_same, stock};
-use crate::fixture::{Server, extension, folder, highwater, program, script, signal, text, wait_for};
+use crate::fixture::{Server, disk_folder, extension, highwater, program, script, signal, text, wait_for};
 use crate::session::{PYTHON, Session, bound};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader};
@@ -104,7 +104,7 @@ fn assert_restored(folder: &Path, file: &Path, url: &str, reported: u64) {
 }
 
 fn killed(name: &str, synchronous: &str, count: u64, kill_server: bool) {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url(name);
     let file = &bound(folder.path(), url);
@@ -132,7 +132,7 @@ fn writer_and_server_kills_lose_and_duplicate_nothing() {
 /// while.
 #[test]
 fn database_opens_immediately_after_sigint() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("killed/interrupted");
     let file = &bound(folder.path(), url);
@@ -151,7 +151,7 @@ fn database_opens_immediately_after_sigint() {
 /// A commit that spans many requests is interrupted by both kills, and its parts are sent again from the start.
 #[test]
 fn multi_request_commit_is_atomic_across_crashes() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("killed/large");
     let file = &bound(folder.path(), url);
@@ -189,7 +189,7 @@ fn multi_request_commit_is_atomic_across_crashes() {
 /// sending.
 #[test]
 fn a_push_that_is_killed_is_finished_by_the_next_one() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("killed/push");
     let file = &bound(folder.path(), url);

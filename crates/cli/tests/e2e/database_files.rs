@@ -1,7 +1,7 @@
 //! Tests restores, read-only copies, and how bind and restore handle existing files at their path.
 
 use crate::content::{stock, stock_write};
-use crate::fixture::{Server, folder, highwater, text};
+use crate::fixture::{Server, disk_folder, highwater, text};
 use crate::session::{Session, bound, uri};
 use highwater_disk::OsDisk;
 use highwater_sqlite::engine::{CommitShape, Engine, Layout, OpenOptions};
@@ -31,7 +31,7 @@ fn flip(path: &Path, at: u64) {
 
 #[test]
 fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
-    let folder = folder();
+    let folder = disk_folder();
     let (_server, url, file, session) = replicated(folder.path());
     session.finish();
     let copy = folder.path().join("copy.db");
@@ -71,7 +71,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
 
 #[test]
 fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/log");
     let file = &bound(folder.path(), url);
@@ -88,7 +88,7 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
 
 #[test]
 fn synced_on_a_read_only_or_unopened_copy_does_not_fence_the_owner() {
-    let folder = folder();
+    let folder = disk_folder();
     let (server, url, file, mut owner) = replicated(folder.path());
     let (copy, pending) = (folder.path().join("copy.db"), folder.path().join("pending.db"));
     highwater(["db", "restore", &url, text(&copy)]).ok();
@@ -109,7 +109,7 @@ fn synced_on_a_read_only_or_unopened_copy_does_not_fence_the_owner() {
 
 #[test]
 fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
-    let folder = folder();
+    let folder = disk_folder();
     let (server, url, _, _owner) = replicated(folder.path());
     let at = |name: &str| folder.path().join(name);
     let run = |command: &str, path: &Path| match command {
@@ -139,7 +139,7 @@ fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
 
 #[test]
 fn the_folder_has_the_owner_and_mode_of_the_database() {
-    let folder = folder();
+    let folder = disk_folder();
     let (server, url, _, _owner) = replicated(folder.path());
     let access =
         |path: &Path| path.metadata().map(|found| (found.uid(), found.gid(), found.mode() & 0o777)).expect("exists");

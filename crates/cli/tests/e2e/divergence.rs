@@ -4,7 +4,7 @@
 //! it.
 
 use crate::cluster::{corrupt, get, recover, send};
-use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{Server, copy_folder, disk_folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn divergent_replica(data: &Path, prefix: &str) -> Option<PathBuf> {
 
 #[test]
 fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
-    let folder = folder();
+    let folder = disk_folder();
     let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
     append(&lab, 1, "old");
     lab.act("stop", 3);
@@ -58,7 +58,7 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
 
 #[test]
 fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
-    let folder = folder();
+    let folder = disk_folder();
     let lab = Lab::with(folder.path(), &[], &["--groups", "1", "--scrub-bytes-per-second", "0"]);
     let backup = |name: &str| highwater(["backup", lab.url(1), text(&folder.path().join(name))]);
     let corrupt_store = |node| assert!(corrupt(&lab.data(node).join("store"), b"precious") > 0);
@@ -86,7 +86,7 @@ fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
 
 #[test]
 fn the_only_copy_of_a_spool_on_a_restored_member_is_kept_for_export() {
-    let folder = folder();
+    let folder = disk_folder();
     let lab = Lab::with(folder.path(), &[], &["--groups", "1"]);
     lab.run(1, &["spool", "create", "one", "--replicas", "1", "--sync", "0"]).ok();
     lab.run(1, &["queue", "create", "jobs", "--spool", "one"]).ok();

@@ -1,7 +1,7 @@
 //! Tests binding databases that stock SQLite created. Binding links a database file to the stream that replicates it.
 
 use crate::content::{assert_same, stock, stock_write};
-use crate::fixture::{Server, folder, highwater, text};
+use crate::fixture::{Server, disk_folder, highwater, text};
 use crate::session::Session;
 use std::path::Path;
 
@@ -35,7 +35,7 @@ fn populate(file: &Path, page_size: u32, auto_vacuum: &str) {
 
 #[test]
 fn every_page_size_and_vacuum_mode_round_trips() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     for (page_size, auto_vacuum) in SHAPES {
         let name = format!("{page_size}-{auto_vacuum}");
@@ -69,7 +69,7 @@ fn every_page_size_and_vacuum_mode_round_trips() {
 
 #[test]
 fn new_file_has_the_requested_page_size_and_vacuum_mode() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("new/shaped"), &folder.path().join("new.db"));
     highwater(["db", "bind", text(file), url, "--page-size", "1000"]).fails(2, &["invalid_option", "power of two"]);
@@ -86,7 +86,7 @@ fn new_file_has_the_requested_page_size_and_vacuum_mode() {
 /// A killed stock SQLite leaves a hot journal. Binding the file before its recovery would corrupt the database.
 #[test]
 fn file_with_a_hot_journal_is_not_bound() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("existing/hot"), &folder.path().join("hot.db"));
     stock_write(file, "PRAGMA journal_mode = WAL; CREATE TABLE t (n INTEGER); INSERT INTO t VALUES (1)");

@@ -42,8 +42,17 @@ const VARIABLES: [&str; 23] = [
     "HIGHWATER_PDS_RELAYS",
 ];
 
-/// A temporary directory in the target directory, because `/tmp` may be in memory.
+/// A temporary directory in `TMPDIR`, which `cargo xtask` puts in memory if it can. Without that variable, on disk.
 pub fn folder() -> tempfile::TempDir {
+    match std::env::var_os("TMPDIR") {
+        Some(parent) => tempfile::tempdir_in(parent).expect("a temporary folder"),
+        None => disk_folder(),
+    }
+}
+
+/// A temporary directory in the target directory, for tests of what a real file system does with copies, renames, locks
+/// and reused inodes.
+pub fn disk_folder() -> tempfile::TempDir {
     let parent = Path::new(env!("CARGO_TARGET_TMPDIR"));
     fs::create_dir_all(parent).expect("the build's folder for temporary files");
     tempfile::tempdir_in(parent).expect("a temporary folder")

@@ -6,7 +6,7 @@
 
 use crate::content::{SHELL, assert_same, stock};
 use crate::fixture::{
-    ProcessOutput, Server, copy_folder, extension, folder, highwater, program, signal, text, wait_for,
+    ProcessOutput, Server, copy_folder, disk_folder, extension, highwater, program, signal, text, wait_for,
 };
 use crate::session::{PYTHON, Session, bound, published, uri};
 use rustix::process::Signal;
@@ -25,7 +25,7 @@ struct Site {
 
 impl Site {
     fn start() -> (Self, Session) {
-        let folder = folder();
+        let folder = disk_folder();
         let server = Server::start(folder.path());
         let url = server.url("apps/site");
         let old = bound(folder.path(), &url);
@@ -49,7 +49,7 @@ impl Site {
     }
 
     fn restored_rows(&self) -> String {
-        let (folder, query) = (folder(), "SELECT group_concat(n) FROM t");
+        let (folder, query) = (disk_folder(), "SELECT group_concat(n) FROM t");
         let copy = folder.path().join("copy.db");
         highwater(["db", "restore", "--detached", &self.url, text(&copy)]).ok();
         stock(&copy, query).trim().to_owned()
@@ -362,7 +362,7 @@ fn fork_is_a_database_of_its_own() {
 
 #[test]
 fn failed_bind_leaves_no_stream_and_no_directory() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let (url, file) = (server.url("apps/text"), folder.path().join("notes.txt"));
     std::fs::write(&file, "not a database").expect("a file");

@@ -2,7 +2,9 @@
 //! were made without the SQLite extension.
 
 use crate::content::{assert_same, stock, stock_write};
-use crate::fixture::{ProcessOutput, Server, extension, folder, free_port, highwater, program, script, text, wait_for};
+use crate::fixture::{
+    ProcessOutput, Server, disk_folder, extension, free_port, highwater, program, script, text, wait_for,
+};
 use crate::session::{PYTHON, Session, bound, published, uri};
 use std::path::Path;
 
@@ -11,7 +13,7 @@ fn scenario(name: &str, file: &Path) -> String {
 }
 
 fn assert_replicated(file: &Path, url: &str) {
-    let folder = folder();
+    let folder = disk_folder();
     let copy = folder.path().join("copy.db");
     highwater(["db", "restore", "--detached", url, text(&copy)]).ok();
     assert!(std::fs::read(file).expect("the file") == std::fs::read(copy).expect("the copy"), "the restore differs");
@@ -19,7 +21,7 @@ fn assert_replicated(file: &Path, url: &str) {
 
 #[test]
 fn workers_killed_at_random_lose_no_synced_row_and_the_restore_equals_the_file() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/app");
     let file = &bound(folder.path(), url);
@@ -33,7 +35,7 @@ fn workers_killed_at_random_lose_no_synced_row_and_the_restore_equals_the_file()
 
 #[test]
 fn a_connection_per_request_keeps_one_epoch_and_its_commits_survive_exit_outage_and_crash() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/app");
     let file = &bound(folder.path(), url);
@@ -53,7 +55,7 @@ fn a_connection_per_request_keeps_one_epoch_and_its_commits_survive_exit_outage_
 
 #[test]
 fn processes_share_locks_status_the_backlog_limit_and_a_new_address() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/app");
     let file = &bound(folder.path(), url);
@@ -91,7 +93,7 @@ fn processes_share_locks_status_the_backlog_limit_and_a_new_address() {
 
 #[test]
 fn a_stock_write_is_reported_and_adopted_on_the_same_stream() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/app");
     let file = &bound(folder.path(), url);
@@ -132,7 +134,7 @@ fn a_stock_write_is_reported_and_adopted_on_the_same_stream() {
 
 #[test]
 fn a_reset_stops_every_process_and_the_discarded_commits_can_be_exported() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/app");
     let file = &bound(folder.path(), url);

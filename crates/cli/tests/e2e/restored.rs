@@ -4,7 +4,7 @@
 //! Readers and database owners (writers) then learn that the history changed.
 
 use crate::content::stock;
-use crate::fixture::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
+use crate::fixture::{Server, copy_folder, disk_folder, highwater, highwater_with, text, wait_for};
 use crate::session::{Session, bound, published};
 use serde_json::Value;
 use std::fs;
@@ -53,7 +53,7 @@ fn insert_until_stopped(owner: &mut Session, file: &Path, n: u32) -> Value {
 /// files.
 #[test]
 fn owner_stops_after_a_marked_restore() {
-    let folder = folder();
+    let folder = disk_folder();
     let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
     let url = server.url(DATABASE);
     server.restart();
@@ -92,7 +92,7 @@ fn owner_stops_after_a_marked_restore() {
 /// An owner cannot know that the restored stream has all its commits. It also stops, and keeps its files.
 #[test]
 fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
-    let folder = folder();
+    let folder = disk_folder();
     let (mut server, file, mut owner, copy) = server_with_copy(folder.path());
     restore_directory(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
@@ -106,7 +106,7 @@ fn owner_stops_after_a_lossless_restore_and_keeps_its_files() {
 /// A copied directory only causes a warning, because it may be the latest state.
 #[test]
 fn suspected_restore_warns_until_the_operator_resolves_it() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = server.url("notes");
     highwater(["stream", "create", &url, "--content-type", "text/plain"]).ok();
@@ -141,7 +141,7 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
 /// incarnation ID that it knows.
 #[test]
 fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = server.url("events");
     highwater(["stream", "create", &url, "--content-type", "text/plain"]).ok();

@@ -1,6 +1,6 @@
 //! Tests server startup, and kills, shutdowns and restarts while several writers append.
 
-use crate::fixture::{ProcessOutput, Server, folder, free_port, program, signal, text, wait_for};
+use crate::fixture::{ProcessOutput, Server, disk_folder, free_port, program, signal, text, wait_for};
 use crate::load::{CONTENT_TYPE, Load, stream, under_load};
 use rustix::process::Signal;
 use std::io::{BufRead as _, BufReader};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 #[test]
 fn repeated_kills_lose_and_duplicate_no_acknowledged_write() {
     const ROUNDS: u64 = 8;
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let load = Load::new(&server);
     under_load(&load, || {
@@ -45,7 +45,7 @@ fn repeated_kills_lose_and_duplicate_no_acknowledged_write() {
 
 #[test]
 fn sigterm_under_load_ends_cleanly_and_loses_nothing() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let load = Load::new(&server);
     under_load(&load, || {
@@ -69,7 +69,7 @@ fn sigterm_under_load_ends_cleanly_and_loses_nothing() {
 
 #[test]
 fn signals_are_handled_as_soon_as_the_server_says_that_it_is_ready() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut command = Server::command(&folder.path().join("data"), free_port());
     let mut server = command.stderr(Stdio::piped()).spawn().expect("it starts");
     let mut log = BufReader::new(server.stderr.take().expect("piped")).lines().map_while(Result::ok);
@@ -84,7 +84,7 @@ fn signals_are_handled_as_soon_as_the_server_says_that_it_is_ready() {
 #[test]
 fn server_starts_after_a_kill_during_initialization() {
     for ms in [0, 3, 8, 15, 25, 40, 70, 120] {
-        let folder = folder();
+        let folder = disk_folder();
         let mut server = Server::new(folder.path());
         server.launch();
         thread::sleep(Duration::from_millis(ms));
@@ -97,7 +97,7 @@ fn server_starts_after_a_kill_during_initialization() {
 
 #[test]
 fn second_server_on_a_directory_is_rejected() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let mut second = Server::command(&server.data, free_port());
     ProcessOutput::of(&mut second, b"").fails(5, &[text(&server.data), "in use"]);
@@ -107,7 +107,7 @@ fn second_server_on_a_directory_is_rejected() {
 
 #[test]
 fn a_port_that_is_taken_is_named() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let mut second = Server::command(&folder.path().join("other"), server.port);
     ProcessOutput::of(&mut second, b"").fails(5, &[&format!("127.0.0.1:{}", server.port), "another program"]);
@@ -115,7 +115,7 @@ fn a_port_that_is_taken_is_named() {
 
 #[test]
 fn open_mode_refuses_a_public_address() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = program(env!("CARGO_BIN_EXE_highwater"));
     server.args(["serve", "--listen", "0.0.0.0:0", "--data"]).arg(folder.path().join("data"));
     ProcessOutput::of(&mut server, b"").fails(2, &["without TLS", "highwater key create", "127.0.0.1"]);

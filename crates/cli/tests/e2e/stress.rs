@@ -1,7 +1,7 @@
 //! Stress test: concurrent writers and checkpoints on many SQLite connections of one process.
 
 use crate::content::assert_same;
-use crate::fixture::{ProcessOutput, Server, extension, folder, highwater, program, script, text};
+use crate::fixture::{ProcessOutput, Server, disk_folder, extension, highwater, program, script, text};
 use crate::session::{PYTHON, bound};
 
 /// SQLite's WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.
@@ -10,7 +10,7 @@ use crate::session::{PYTHON, bound};
 #[test]
 fn concurrent_writers_and_checkpoints_lose_no_page() {
     let seconds = std::env::var("HIGHWATER_STRESS_SECONDS").unwrap_or_else(|_| "12".to_owned());
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("stress/reset");
     let file = &bound(folder.path(), url);

@@ -1,7 +1,7 @@
 //! Tests a database whose URL now leads to a different server, a recreated stream or an older copy of its stream.
 
 use crate::content::{assert_same, stock};
-use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
+use crate::fixture::{Server, copy_folder, disk_folder, highwater, text, wait_for};
 use crate::session::{Session, bound};
 use std::path::Path;
 
@@ -18,7 +18,7 @@ fn wait_for_problem(session: &mut Session, file: &Path) -> String {
 /// Guards against a failure reported in libsql: a local database that alternated between two servers lost commits.
 #[test]
 fn replaced_server_is_reported_and_switching_back_loses_nothing() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/switched");
     let file = &bound(folder.path(), url);
@@ -49,7 +49,7 @@ fn replaced_server_is_reported_and_switching_back_loses_nothing() {
 
 #[test]
 fn recreated_stream_stops_the_database_and_keeps_its_commits() {
-    let folder = folder();
+    let folder = disk_folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/recreated");
     let file = &bound(folder.path(), url);
@@ -70,7 +70,7 @@ fn recreated_stream_stops_the_database_and_keeps_its_commits() {
 /// Restores the server's directory from an older copy, so that it holds less than it acknowledged.
 #[test]
 fn rolled_back_server_is_rejected_and_local_files_are_kept() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/older");
     let file = &bound(folder.path(), url);
@@ -111,7 +111,7 @@ fn rolled_back_server_is_rejected_and_local_files_are_kept() {
 /// Nothing is pending, but a push must still verify that the stream holds every commit.
 #[test]
 fn empty_push_detects_a_rolled_back_stream() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/nothing");
     let file = &bound(folder.path(), url);

@@ -1,7 +1,7 @@
 //! Tests that data written by a released version opens intact. `fixtures/write.sh` created the archive.
 
 use crate::content::{assert_same, stock};
-use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text};
+use crate::fixture::{ProcessOutput, Server, disk_folder, highwater, program, text};
 use crate::pds::{Account, NOTES, answer, base, get};
 use crate::session::Session;
 use serde_json::json;
@@ -20,7 +20,7 @@ struct Fixture {
 
 impl Fixture {
     fn unpack() -> Self {
-        let folder = folder();
+        let folder = disk_folder();
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/dafe6c1.tar.gz");
         ProcessOutput::of(program("tar").args(["-xzf", archive, "-C", text(folder.path())]), b"").ok();
         let lock = fs::File::create(std::env::temp_dir().join(format!("highwater-port-{PORT}.lock"))).expect("created");

@@ -2,7 +2,7 @@
 //! corrupt PDS data.
 
 use super::{Account, base, create, newest, operate};
-use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
+use crate::fixture::{Server, copy_folder, disk_folder, highwater, text, wait_for};
 use std::fs;
 use std::path::Path;
 
@@ -23,7 +23,7 @@ fn corrupt(path: &Path) {
 
 #[test]
 fn every_restore_method_raises_sequence_numbers() {
-    let folder = folder();
+    let folder = disk_folder();
     let [online, offline, separate] = ["online", "offline", "separate"].map(|name| folder.path().join(name));
     let mut server = Server::start(folder.path());
     let account = populate(&server);
@@ -68,7 +68,7 @@ fn every_restore_method_raises_sequence_numbers() {
 
 #[test]
 fn scrub_and_backup_report_corruption() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     populate(&server);
     operate(&server, &["backup", text(&folder.path().join("checkpoint"))]);

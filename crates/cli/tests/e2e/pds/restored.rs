@@ -4,7 +4,7 @@
 
 use super::consumer::Consumer;
 use super::{Account, base, create, get, newest, operate};
-use crate::fixture::{Server, copy_folder, folder, highwater, text};
+use crate::fixture::{Server, copy_folder, disk_folder, highwater, text};
 use highwater_base::random::SplitMix;
 use highwater_consumer::follower::Output;
 use highwater_disk::{OsDisk, SystemClock};
@@ -61,7 +61,7 @@ fn restore_scenario(folder: &std::path::Path) -> RestoreScenario {
 /// Restores a backup under a live consumer, which must converge. With `again`, the server restarts before the consumer
 /// reads the restore's events.
 fn check_restore_converges(again: bool) {
-    let folder = folder();
+    let folder = disk_folder();
     let RestoreScenario { mut server, mut consumer, accounts, copy, kept, cursor } = restore_scenario(folder.path());
     let before: Vec<_> = accounts.iter().map(|account| consumer.account_state(&account.did).1).collect();
     let marked = highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
@@ -128,7 +128,7 @@ fn restore_events_survive_a_second_startup() {
 /// do.
 #[test]
 fn unmarked_restore_logs_advice_on_a_future_cursor() {
-    let folder = folder();
+    let folder = disk_folder();
     let RestoreScenario { mut server, consumer, .. } = restore_scenario(folder.path());
     server.restart();
     let url = format!("{}/xrpc/com.atproto.sync.subscribeRepos?cursor={}", base(&server), consumer.cursor());
@@ -140,7 +140,7 @@ fn unmarked_restore_logs_advice_on_a_future_cursor() {
 /// One command writes the restore markers of both the streams and the PDS.
 #[test]
 fn marking_the_data_directory_marks_the_pds() {
-    let folder = folder();
+    let folder = disk_folder();
     let RestoreScenario { mut server, mut consumer, accounts, .. } = restore_scenario(folder.path());
     let marked = highwater(["mark-restored", "--data", text(&server.data), "--json"]).json();
     assert!(marked["pds"].is_string(), "{marked}");
@@ -158,7 +158,7 @@ fn marking_the_data_directory_marks_the_pds() {
 #[test]
 fn startup_events_beyond_the_ring_are_replayed() {
     const ACCOUNTS: usize = 2_100;
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     server.terminate();
     let directory = server.data.join("pds");
@@ -197,7 +197,7 @@ fn startup_events_beyond_the_ring_are_replayed() {
 /// Every listed repository has a newer commit and the backup's records.
 #[test]
 fn list_repos_shows_newer_heads_after_restore() {
-    let folder = folder();
+    let folder = disk_folder();
     let mut server = Server::start(folder.path());
     let accounts: Vec<Account> = (0..3).map(|_| create(&server, &[])).collect();
     accounts.iter().for_each(|account| account.write(&server, "kept", "kept"));

@@ -12,8 +12,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LIBRARY: &str = "libhighwater_sqlite.so";
 const LICENSES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 const EXECUTABLE_BYTES_MAX: u64 = 30_000_000;
-/// Cargo's options for a fully optimized build, without the limit on inlining of `.cargo/config.toml`.
-const DIST_PROFILE: [&str; 3] = ["--profile=dist", "--locked", "--config=build.rustflags=''"];
+const DIST_PROFILE: [&str; 2] = ["--profile=dist", "--locked"];
 
 pub struct Packages {
     pub tarball: PathBuf,

@@ -43,7 +43,9 @@ fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
     lab.healthy();
     assert_eq!(get(&lab.stream(1, "a/s")), "old new");
     wait_for("the count", || get(&format!("{}/metrics", lab.url(3))).contains("divergent_copies 1\n").then_some(()));
-    lab.run(3, &["status"]).fails(5, &["node 1", "divergent/"]);
+    // While leadership moves back to node 1, the first problem may be a group without a leader.
+    let status = wait_for("the warning", || Some(lab.run(3, &["status"])).filter(|ran| ran.stderr.contains("node 1")));
+    status.fails(5, &["node 1", "divergent/"]);
     assert!(fs::read_to_string(lab.data(1).with_extension("log")).expect("a log").contains("replica_diverged"));
 
     let (copy, mut export) = (divergent_replica(&lab.data(1), "g0-").expect("kept"), Server::new(folder.path()));

@@ -84,13 +84,14 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
 
 /// Polls until `found` returns a value. Panics with `what` after [`WAIT_TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let started = Instant::now();
     loop {
         if let Some(found) = found() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {WAIT_TIMEOUT:?} in vain for {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(started.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} in vain for {what}");
+        // Many conditions start a process, so long waits poll less often.
+        std::thread::sleep((started.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_millis(100)));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs the seeded and stress tests for longer than `cargo xtask test` does.
 
-use crate::process::command;
+use crate::{tools, workspace};
 use anyhow::{Result, ensure};
 
 /// The variables that lengthen the tests. One that is already set keeps its value.
@@ -11,25 +11,31 @@ const LONG_RUN_VARIABLES: [(&str, &str); 4] = [
     ("HIGHWATER_STRESS_SECONDS", "120"),
 ];
 
-/// Arguments of `cargo test` that select the tests which read those variables.
-const TEST_SELECTIONS: [&str; 2] = [
-    "--package highwater-sim --package highwater-sqlite --package highwater-store --package highwater-fuzz",
-    "--package highwater --test e2e -- stress:: processes::workers_killed_at_random",
+/// The test binaries that read those variables, each with its test filters.
+const TEST_BINARIES: [(&str, &[&str]); 6] = [
+    ("highwater_fuzz", &[]),
+    ("store", &[]),
+    ("highwater_sqlite", &[]),
+    ("vfs", &[]),
+    ("e2e", &["stress::", "processes::workers_killed_at_random"]),
+    ("sim", &[]),
 ];
 
-/// Runs every selection, even after a failure.
+/// Runs every binary, even after a failure.
 pub fn run() -> Result<()> {
+    tools::check(&["build", "tests"])?;
+    workspace::build()?;
     let mut failed = Vec::new();
-    for selection in TEST_SELECTIONS {
-        let mut cargo = command("cargo");
-        cargo.args(["test", "--locked", "--no-fail-fast"]).args(selection.split(' '));
+    for (binary, filters) in TEST_BINARIES {
+        println!("== {binary}");
+        let mut tests = workspace::test_command(binary)?;
         for (name, value) in LONG_RUN_VARIABLES {
-            cargo.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
+            tests.env(name, std::env::var_os(name).unwrap_or_else(|| value.into()));
         }
-        if !cargo.status()?.success() {
-            failed.push(format!("cargo test {selection}"));
+        if !tests.args(filters).status()?.success() {
+            failed.push(binary);
         }
     }
-    ensure!(failed.is_empty(), "the sweep failed in:\n{}", failed.join("\n"));
+    ensure!(failed.is_empty(), "the sweep failed in {}", failed.join(", "));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Checks the web console: types, lints, whether the committed bundle is current, and the browser tests.
+//! Checks the web console: whether the committed bundle is current, and the browser tests.
 
 use crate::{interop, process};
 use anyhow::{Result, ensure};
@@ -7,7 +7,7 @@ use std::fs::{read, read_dir};
 pub fn test() -> Result<()> {
     let (folder, built) = (process::root().join("console"), interop::target().join("console"));
     interop::install_packages(&folder)?;
-    for arguments in [&["check"][..], &["build", "--", "--outDir", &built.to_string_lossy()], &["test"]] {
+    for arguments in [&["build", "--", "--outDir", &built.to_string_lossy()][..], &["test"]] {
         let mut npm = process::command("npm");
         npm.args(["run", "--silent"])
             .args(arguments)

@@ -34,6 +34,7 @@ const STEPS: &[Step] = &[
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
     Step { name: "lints", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Clippy) },
     Step { name: "docs", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Rustdoc) },
+    Step { name: "scripts", concurrency: Background, needs: &["downloads"], run: lint_scripts },
     Step { name: "doctests", concurrency: Background, needs: BUILD, run: workspace::doctests },
 ];
 
@@ -137,6 +138,17 @@ fn downloads() -> Result<()> {
         interop::install_packages(&process::root().join(folder))?;
     }
     dist::python().map(drop)
+}
+
+/// Lints and type-checks the Python, JavaScript and TypeScript code.
+fn lint_scripts() -> Result<()> {
+    let python = dist::python()?;
+    run(&python, &["-m", "ruff", "check"])?;
+    run(&python, &["-m", "mypy"])?;
+    for (folder, script) in [("clients/node", "lint"), ("interop", "lint"), ("console", "check")] {
+        run("npm", &["run", "--silent", "--prefix", folder, script])?;
+    }
+    Ok(())
 }
 
 fn bench() -> Result<()> {

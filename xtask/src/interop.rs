@@ -17,7 +17,6 @@ pub fn suite(arguments: &[&str]) -> Result<()> {
 /// Runs the programs that use the published clients, all of them or those whose file names contain a word.
 pub fn clients(words: &[&str]) -> Result<()> {
     install_all()?;
-    run("npm", &["run", "--silent", "--prefix", &text(&folder())?, "lint"])?;
     let mut programs = Vec::new();
     for entry in std::fs::read_dir(folder().join("clients"))?.chain(std::fs::read_dir(folder().join("pds"))?) {
         let path = entry?.path();

@@ -13,7 +13,6 @@ pub fn test() -> Result<()> {
     let (site, packages) = Site::with_packages(&target().join("debug"))?;
     check_tarball(&packages.tarball)?;
     std::thread::scope(|scope| {
-        let lints = scope.spawn(lint);
         let node = scope.spawn(|| {
             let options = ["--test", "--test-concurrency=1", "--test-reporter=spec", "--test-timeout=180000"];
             site.with_server(&mut site.node("node")?, |node, _| node.args(options))
@@ -25,7 +24,7 @@ pub fn test() -> Result<()> {
             site.with_server(&mut site.node("oldest")?, |node, _| node.args(options))
         });
         site.test_python(None)?;
-        [lints, node, oldest].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
+        [node, oldest].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
     })?;
     site.measure("2")
 }
@@ -53,12 +52,6 @@ pub fn install_from_git(profile: &str) -> Result<()> {
     // Cargo installs no Python code, so the tests get it from the checkout.
     checked(command("cp").args(["-R", "clients/python/highwater_db"]).arg(site.path("tests")))?;
     site.test_python(Some(library.trim()))
-}
-
-fn lint() -> Result<()> {
-    run(&dist::python()?, &["-m", "ruff", "check"])?;
-    run(&dist::python()?, &["-m", "mypy"])?;
-    run("npm", &["run", "--silent", "--prefix", "clients/node", "lint"])
 }
 
 fn check_tarball(tarball: &Path) -> Result<()> {

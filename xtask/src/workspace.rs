@@ -130,6 +130,8 @@ fn last_messages() -> Result<Vec<Value>> {
 fn cargo() -> Command {
     let mut cargo = command("cargo");
     cargo.env("RUSTC_WORKSPACE_WRAPPER", root().join("xtask/rustc-wrapper.sh"));
+    // The compiler's allocator, jemalloc, reads this. Huge pages save about 7% of its time.
+    cargo.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     cargo
 }
 

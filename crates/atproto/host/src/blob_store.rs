@@ -7,7 +7,6 @@ use bytes::Bytes;
 use highwater_node::pds::{Command, Space};
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -44,8 +43,11 @@ impl Shared {
             match self.propose(|| vec![command.entry(&buffer[..length])], self.ordinary_space()) {
                 Ok(()) => {}
                 Err(CommitError::Full) => return Err(BlobError::Full),
-                Err(CommitError::NotLeader) => return Err(BlobError::Unavailable(NOT_SERVING)),
-                Err(why) => return Err(BlobError::Io(io::Error::other(why))),
+                // Even if the chunk was committed, the blob does not exist before its row does.
+                Err(CommitError::NotLeader | CommitError::Stopped(_)) => {
+                    return Err(BlobError::Unavailable(NOT_SERVING));
+                }
+                Err(_) => return Err(BlobError::Unavailable("the PDS is busy")),
             }
             buffer.drain(..length);
             offset += length as u64;

@@ -295,8 +295,8 @@ codes! {
     PdsBusy "PDS_BUSY" 503 Some(1), "",
         "The PDS write queue is full, or a change that this one depended on was rejected. Nothing was done.",
         "Retry.";
-    PdsUnavailable "PDS_UNAVAILABLE" 503 None, "",
-        "The PDS failed to open or its WAL failed. Streams are unaffected. Under `/xrpc` the error is \
+    PdsUnavailable "PDS_UNAVAILABLE" 503 None, "`Retry-After: 1` during a failover",
+        "The PDS has no leader, failed to open, or its WAL failed. Streams are unaffected. Under `/xrpc` the error is \
          `PdsUnavailable`.",
         "Check `highwater pds status` and the log.";
     OutcomeUnknown "OUTCOME_UNKNOWN" 503 None, "`Retry-After: 1` where leadership was lost",

@@ -61,14 +61,18 @@ fn stored_blob_bytes(server: &Server) -> u64 {
 }
 
 #[test]
-fn download_from_a_node_that_stopped_serving_can_be_retried() {
+fn transfer_on_a_node_that_stopped_serving_can_be_retried() {
     let mut server = Server::new(1);
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
     server.write(account, vec![put_with_blob("a", b"picture")]);
     let opened = server.host.open_blob(account, &Cid::of(Codec::Raw, b"picture")).expect("opened");
     let (mut reader, ..) = opened.expect("a blob");
+    let mut second = server.host.begin_blob(account, 1 << 20).expect("begun");
+    second.write(b"another").expect("written");
     server.worker.stop().expect("stopped");
+    let kept = server.host.keep_blob(second, None);
+    assert!(matches!(kept, Err(KeepError::File(BlobError::Unavailable(_)))), "{kept:?}");
     let read = reader.read();
     assert!(matches!(read, Err(BlobError::Unavailable(_))), "{read:?}");
     let reopened = server.host.open_blob(account, &Cid::of(Codec::Raw, b"picture")).err();

@@ -47,6 +47,7 @@ const FAILURES_MAX: u32 = 10;
 const FIREHOSE: &str = "/xrpc/com.atproto.sync.subscribeRepos";
 /// This route is not forwarded, because it writes to a path on the server's own machine.
 const BACKUP: &str = "/v1/pds/backup";
+const UPLOAD_BLOB: &str = "/xrpc/com.atproto.repo.uploadBlob";
 const NO_LEADER: &str = "the PDS has no leader; see `highwater cluster status`";
 
 #[derive(Clone)]
@@ -204,13 +205,19 @@ impl Gateway {
                     match self.call(node, Call::Begin(forwarded, part)).await {
                         Ok(Reply::NotServing) | Err(PeerError::NotTaken) => {}
                         Err(_) if is_repeatable => {}
-                        reply => return self.finish(node, reply.ok(), body).await,
+                        reply => {
+                            let response = self.finish(node, reply.ok(), body).await;
+                            return response.unwrap_or_else(|| leader_failed(&head));
+                        }
                     }
                 }
             }
             sleep(RETRY_PAUSE).await;
         }
-        mount::unavailable(head.uri.path(), &self.problem().unwrap_or_else(|| NO_LEADER.to_owned()))
+        match self.problem() {
+            Some(problem) => mount::unavailable(head.uri.path(), &problem),
+            None => no_leader(head.uri.path()),
+        }
     }
 
     /// Calls the front end of a node, which may be this one.
@@ -222,21 +229,17 @@ impl Gateway {
         wire::decode(&reply.unwrap_or(Err(PeerError::Lost))?).map_err(|_| PeerError::Lost)
     }
 
-    /// Sends the rest of a request's body after the leader's first reply, and returns its response.
-    async fn finish(self: &Arc<Self>, node: u64, mut reply: Option<Reply>, mut body: Body) -> Response {
+    /// Sends the rest of a request's body after the leader's first reply, and returns its response. `None` if the
+    /// leader failed.
+    async fn finish(self: &Arc<Self>, node: u64, mut reply: Option<Reply>, mut body: Body) -> Option<Response> {
         while let Some(Reply::Continue(id)) = reply {
             let Some(part) = body::read_part(&mut body).await else {
                 drop(self.call(node, Call::Close(id)).await);
-                return incomplete_body();
+                return Some(incomplete_body());
             };
             reply = self.call(node, Call::Send(id, part)).await.ok();
         }
-        let Some(Reply::Response { status, headers, length, start, rest }) = reply else {
-            return gateway_error(Error::new(
-                Name::InternalServerError,
-                "the node that leads the PDS failed; a write may have been applied",
-            ));
-        };
+        let Reply::Response { status, headers, length, start, rest } = reply? else { return None };
         let (sender, body) = body::channel(Part { data: start, is_last: rest.is_none() }, length);
         if let Some(id) = rest {
             tokio::spawn(Arc::clone(self).download(node, id, sender));
@@ -244,7 +247,7 @@ impl Gateway {
         let mut response = Response::new(body);
         *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         *response.headers_mut() = headers.into_map();
-        response
+        Some(response)
     }
 
     async fn download(self: Arc<Self>, node: u64, id: u64, sender: mpsc::Sender<Part>) {
@@ -283,8 +286,11 @@ impl Gateway {
         let client = peer(head).to_string();
         let (node, id, cursor) = match self.subscribe_at_leader(&client, cursor, deadline).await {
             Some((node, Reply::Subscribed { id, cursor })) => (node, id, cursor),
-            Some((node, rejection)) => return Ok(self.finish(node, Some(rejection), Body::empty()).await),
-            None => return Ok(mount::unavailable(FIREHOSE, NO_LEADER)),
+            Some((node, rejection)) => {
+                let response = self.finish(node, Some(rejection), Body::empty()).await;
+                return Ok(response.unwrap_or_else(|| no_leader(FIREHOSE)));
+            }
+            None => return Ok(no_leader(FIREHOSE)),
         };
         let (sender, frames) = mpsc::channel(1);
         tokio::spawn(Arc::clone(self).pull_frames((node, id), client, cursor, sender));
@@ -346,6 +352,23 @@ impl Gateway {
 /// An error response with the CORS header, which the router would otherwise have added.
 fn gateway_error(error: Error) -> Response {
     error.with(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*")).into_response()
+}
+
+fn no_leader(path: &str) -> Response {
+    let mut response = mount::unavailable(path, NO_LEADER);
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    response
+}
+
+/// The response when the leader failed during a request. A 503 invites a retry, so a write gets it only if repeating
+/// that write is harmless.
+fn leader_failed(head: &Parts) -> Response {
+    let path = head.uri.path();
+    if head.method.is_safe() || path == UPLOAD_BLOB {
+        return no_leader(path);
+    }
+    let message = "the node that leads the PDS failed; a write may have been applied";
+    gateway_error(Error::new(Name::InternalServerError, message))
 }
 
 fn incomplete_body() -> Response {

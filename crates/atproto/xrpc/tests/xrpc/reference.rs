@@ -46,7 +46,7 @@ fn page() -> String {
          | `NotFound` | 404 | The PDS is disabled, or this listener does not serve it. |\n\
          | `MisdirectedRequest` | 421 | This listener does not serve the requested host. |\n\
          | `RequestHeadersTooLarge` | 431 | More than 100 headers or 64 KiB of headers. Over HTTP/1.1 the response has no body. |\n\
-         | `PdsUnavailable` | 503 | The PDS directory could not be opened. `highwater pds status` says why. |\n",
+         | `PdsUnavailable` | 503 | The PDS has no leader, or could not be opened. `highwater pds status` says why. |\n",
     );
     page.push_str(
         "\n## Firehose errors\n\n\

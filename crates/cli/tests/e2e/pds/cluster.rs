@@ -6,6 +6,8 @@ use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wa
 use crate::lab::Lab;
 use highwater_consumer::follower::Output;
 use serde_json::json;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -39,6 +41,24 @@ pub fn publish_blob(server: &Server, account: &Account, bytes: &[u8]) -> String 
 
 pub fn download(server: &Server, path: &str) -> Vec<u8> {
     ureq::get(format!("{}{path}", base(server))).call().expect("served").body_mut().read_to_vec().expect("complete")
+}
+
+/// Uploads a blob, calls `interrupt` before its last byte, and returns the response.
+fn interrupted_upload(server: &Server, account: &Account, interrupt: impl FnOnce()) -> String {
+    // More than the socket buffers hold, so that the leader has received a part.
+    let bytes = vec![0; 16 << 20];
+    let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("connected");
+    let head = format!(
+        "POST /xrpc/com.atproto.repo.uploadBlob HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Authorization: Bearer {}\r\nContent-Length: {}\r\n\r\n",
+        account.access,
+        bytes.len() + 1
+    );
+    socket.write_all(&[head.as_bytes(), &bytes].concat()).expect("sent");
+    interrupt();
+    socket.write_all(&[0]).expect("sent");
+    let lines = BufReader::new(socket).lines().map(|line| line.expect("a response"));
+    Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n")
 }
 
 #[test]
@@ -90,8 +110,9 @@ fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
 
     lab.act("start", leader);
     let second = replicated(&lab, entry_id);
-    lab.act("kill", second);
     let rebuilt = node(&lab, if second == leader { entry_id } else { leader });
+    let response = interrupted_upload(&rebuilt, &account, || lab.act("kill", second));
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after: 1"), "{response}");
     wait_for("a write", || (account.try_write(&rebuilt, "last", "text").0 == 200).then_some(()));
     assert!(download(&rebuilt, &blob_path) == blob);
     assert_eq!(newest(&rebuilt), last + 1);

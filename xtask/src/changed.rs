@@ -42,7 +42,11 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     if selection.contains(&"highwater") {
         selection.extend(["--package", "highwater-sqlite"]);
     }
-    if selection.contains(&"highwater-sqlite") {
+    // Without `--lib`, cargo skips a library that has no tests. With it, cargo fails if no library is selected.
+    let is_selected_library = |(name, directory): &(String, PathBuf)| {
+        selection.contains(&name.as_str()) && root().join(directory).join("src/lib.rs").exists()
+    };
+    if members.iter().any(is_selected_library) {
         selection.push("--lib");
     }
     workspace::check_selection(&selection)

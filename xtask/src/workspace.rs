@@ -24,7 +24,7 @@ const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 pub const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// What the gate builds. Any other selection resolves other features and compiles again.
-const WORKSPACE: [&str; 3] = ["--locked", "--workspace", FUZZ_TARGETS];
+const WORKSPACE: [&str; 4] = ["--locked", "--workspace", "--features=highwater/s3", FUZZ_TARGETS];
 
 /// A tool whose warnings the build collects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -145,6 +145,17 @@ fn wait(handle: &Handle, what: &str, condition: impl Fn(&ColdStatus) -> bool) ->
     }
 }
 
+/// Creates a stream with the bytes of [`fill`], and waits until its start is only in the object store.
+///
+/// It takes one write. After many, a checkpoint could merge the start into a newer file, which stays local.
+fn fill_and_offload(runtime: &Runtime, handle: &Handle, path: &str) {
+    let body = Bytes::from_iter((0..CHUNKS).flat_map(|fill| [fill; CHUNK_BYTES]));
+    let create = Create::plain("application/octet-stream", handle.issue_incarnation(), body);
+    let created = runtime.block_on(handle.write(path.to_owned(), Operation::Create(create)));
+    created.expect("serves").result.expect("created");
+    wait(handle, "files to move", |status| status.moved_files >= 2);
+}
+
 fn objects(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
     let files = disk.files().into_iter().map(|(path, bytes)| (path.display().to_string(), bytes));
     files.filter(|(path, _)| path.starts_with("/cold/life-")).collect()
@@ -192,8 +203,7 @@ fn node_serves_local_data_without_its_object_store() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
-    runtime.block_on(fill(&node.handle(), "a"));
-    wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
+    fill_and_offload(&runtime, &node.handle(), "a");
     node.shutdown().expect("a clean end");
 
     tier.set(1);
@@ -225,8 +235,7 @@ fn unresponsive_object_store_blocks_no_local_io_or_shutdown() {
     settings.cold_reads_max = 2;
     let node = open_with(&disk, settings).expect("opens");
     let handle = node.handle();
-    runtime.block_on(fill(&handle, "a"));
-    wait(&handle, "files to move", |status| status.moved_files >= 2);
+    fill_and_offload(&runtime, &handle, "a");
     tier.set(2);
     let mut waiting = JoinSet::new();
     for _ in 0..6 {
@@ -256,8 +265,7 @@ fn foreign_or_missing_object_store_prevents_startup() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
-    runtime.block_on(fill(&node.handle(), "a"));
-    wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
+    fill_and_offload(&runtime, &node.handle(), "a");
     node.shutdown().expect("a clean end");
     let before = objects(&disk);
 
@@ -286,8 +294,7 @@ fn restored_directory_leaves_newer_objects_untouched() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
-    runtime.block_on(fill(&node.handle(), "a"));
-    wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
+    fill_and_offload(&runtime, &node.handle(), "a");
     let generation = cold_status(&node.handle()).life;
     node.shutdown().expect("a clean end");
     // Copy the directory, then keep writing to the original.
@@ -336,8 +343,7 @@ fn backup_includes_offloaded_data() {
     let tier = FlakyStore::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
     let handle = node.handle();
-    runtime.block_on(fill(&handle, "a"));
-    wait(&handle, "files to move", |status| status.moved_files >= 2);
+    fill_and_offload(&runtime, &handle, "a");
     let plan = runtime.block_on(handle.begin_backup(false)).expect("every group serves");
     let source = Local { handle: &handle, id: &plan.id };
     copy(&plan, &source, &disk, Path::new("/backup"), None, &mut |_| {}).expect("copied");

@@ -36,6 +36,7 @@ const STEPS: &[Step] = &[
     Step { name: "docs", concurrency: Background, needs: BUILD, run: || workspace::report_warnings(Linter::Rustdoc) },
     Step { name: "scripts", concurrency: Background, needs: &["downloads"], run: lint_scripts },
     Step { name: "doctests", concurrency: Background, needs: BUILD, run: workspace::doctests },
+    Step { name: "simulator", concurrency: Background, needs: BUILD, run: workspace::simulate },
 ];
 
 /// Runs every step, or those named. `--install` first installs the system packages that are missing.

@@ -17,6 +17,9 @@ const PARALLEL_BINARIES: usize = 2;
 /// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
 const END_TO_END: &str = "e2e";
 
+/// The simulator uses virtual time, so its tests have no timeouts and can run whenever a core is idle.
+const SIMULATOR: &str = "sim";
+
 /// Test binaries that start many servers. Those of the storage crates always use the disk.
 const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
 
@@ -91,9 +94,20 @@ pub fn doctests() -> Result<()> {
     Ok(())
 }
 
-/// Runs the test binaries of the last [`build`]. It does not call cargo, which another step may have locked.
+/// Runs the test binaries of the last [`build`], except the simulator's.
+///
+/// It does not call cargo, which another step may have locked.
 pub fn test() -> Result<()> {
-    run_tests(&last_messages()?)
+    let mut binaries = test_binaries(&last_messages()?);
+    binaries.retain(|binary| binary.name != SIMULATOR);
+    run_tests(binaries)
+}
+
+/// Runs the simulator's tests from the last [`build`].
+pub fn simulate() -> Result<()> {
+    let mut binaries = test_binaries(&last_messages()?);
+    binaries.retain(|binary| binary.name == SIMULATOR);
+    run_tests(binaries)
 }
 
 /// The command that runs one integration test binary of the last [`build`].
@@ -114,7 +128,7 @@ pub fn check_selection(selection: &[&str]) -> Result<()> {
     let messages = compile(selection)?;
     ensure_no_warnings(&messages, Linter::Clippy)?;
     ensure_no_warnings(&messages, Linter::Rustdoc)?;
-    run_tests(&messages)
+    run_tests(test_binaries(&messages))
 }
 
 fn messages_path() -> PathBuf {
@@ -171,8 +185,7 @@ fn diagnostics(messages: &[Value], linter: Linter) -> BTreeSet<&str> {
 }
 
 /// Runs all test binaries, even after a failure.
-fn run_tests(messages: &[Value]) -> Result<()> {
-    let mut binaries = test_binaries(messages);
+fn run_tests(mut binaries: Vec<TestBinary>) -> Result<()> {
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
     binaries.sort_by_key(|binary| (binary.name != END_TO_END, !binary.integration, binary.name.clone()));

@@ -1,8 +1,8 @@
 //! The credential behind a request, and its revalidation inside the transaction.
 //!
 //! A request is authenticated when it starts. While its body arrives, the session may be closed, the password changed
-//! or the account locked. The credential is therefore checked again against the row that the transaction builds on,
-//! which includes every change queued before it. See `docs/pds/accounts.md`.
+//! or the account locked. The credential is therefore checked again against the account state that the transaction
+//! builds on, which includes every change queued before it. See `docs/pds/accounts.md`.
 
 use crate::account::{Account, AccountId};
 use crate::blob;
@@ -109,7 +109,7 @@ impl Account {
 }
 
 impl Authority {
-    /// Checks that the credential is still valid for this row.
+    /// Checks that the credential is still valid for the account in this state.
     /// # Errors
     /// The reason why it is not.
     pub fn check(&self, account: &Account) -> Result<(), AccessError> {
@@ -129,7 +129,7 @@ impl Authority {
 }
 
 impl Fact {
-    /// Checks that the account's status permits this fact, regardless of the caller. Opening a session requires
+    /// Checks that the account's status permits this state change, regardless of the caller. Opening a session requires
     /// [`Account::may_have_sessions`], and the account's own actions require [`Account::may_act`]. Operator changes and
     /// revocations are always allowed.
     /// # Errors

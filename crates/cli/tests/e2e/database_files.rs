@@ -1,4 +1,7 @@
 //! Tests restores, read-only copies, and how bind and restore handle existing files at their path.
+//!
+//! `db bind` attaches a SQLite file to the stream that it replicates to. The database's *folder* is `NAME-highwater/`,
+//! beside the file. `stock` and `stock_write` run the SQLite shell without the extension.
 
 use crate::content::{stock, stock_write};
 use crate::fixture::{Server, disk_folder, highwater, text};
@@ -86,6 +89,7 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
     highwater(["db", "restore", url, text(&folder.path().join("copy.db"))]).fails(3, &["holds no commit"]);
 }
 
+/// The owner is the process that writes the stream. Another process that took the stream over would fence it.
 #[test]
 fn synced_on_a_read_only_or_unopened_copy_does_not_fence_the_owner() {
     let folder = disk_folder();

@@ -1,4 +1,4 @@
-//! The HTTP API on one node.
+//! Tests the queue HTTP API on one node. A *spool* is a replicated store that holds queues.
 
 use super::{Api, column, string};
 use crate::fixture::{Server, folder, highwater, text, wait_for};
@@ -152,7 +152,8 @@ fn scopes_prefixes_accounts_and_plans_bound_a_key() {
     let large = "x".repeat(600);
     sender.send("app-jobs", &large).is(201);
     assert!(admin.bodies("app-jobs").is_empty() && sender.get("usage")["queueBytes"].as_u64() > Some(600));
-    // The stream does not exist, so this probe stores nothing.
+    // Usage is counted with a delay, so poll with an append to a missing stream. It stores nothing, and gets 402 if it
+    // would exceed the storage quota and 404 otherwise.
     let probe = |status| {
         wait_for("the count", || {
             (admin.with("content-type", "text/plain").call("POST stream/a/s", &large).status == status).then_some(())

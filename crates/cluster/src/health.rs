@@ -13,7 +13,7 @@ pub enum Impairment {
     DiskStalled,
     /// The disk or the WAL is full, or so nearly full that sends are rejected.
     DiskFull,
-    /// It cannot exchange messages with a majority of the control group.
+    /// It cannot exchange messages with a majority of the control group (the Raft group for cluster metadata).
     Isolated,
     /// It cannot exchange messages with a node that others reach.
     BrokenLink,
@@ -35,7 +35,8 @@ impl fmt::Display for Impairment {
 pub struct Health {
     /// Its system clock.
     pub system_time: Millis,
-    /// Its system clock is earlier than its last write before it started, or is as far behind as it was then.
+    /// Its system clock is suspect: at startup it was earlier than the last WAL write, or it lags its peers as much as
+    /// before the restart. Cleared once a majority agrees on the time.
     pub clock_set_back: bool,
     /// The cluster's time, once it knows it.
     pub time: Option<Millis>,
@@ -51,7 +52,8 @@ pub struct Health {
     pub hears: Vec<u64>,
     /// Those of them that also hear it.
     pub linked: Vec<u64>,
-    /// How many spool copies its limit on open files allows, if that is too low for all.
+    /// How many replicas of spools (the stores that hold queues) its open-file limit allows. `None` if it allows as
+    /// many as a cluster may have.
     pub spools_max: Option<u32>,
 }
 

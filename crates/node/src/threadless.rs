@@ -1,4 +1,7 @@
 //! A node without threads, for simulators and tests. The caller decides the order of events.
+//!
+//! It wraps the *core* (`ShardCore`), the state machine that runs all of a node's replicated groups, and does the disk
+//! work that the core requests. A read has two steps: the core *locates* the bytes, and the caller then fetches them.
 
 use crate::api::config::Config;
 use crate::api::{ReadAnswer, ScrubStatus};
@@ -169,7 +172,7 @@ impl<T: Token> ThreadlessNode<T> {
         self.wall = Millis(self.wall.0.saturating_add_signed(milliseconds));
     }
 
-    /// The time that the node's expiry follows.
+    /// The cluster's time as this node knows it. Expiry uses it instead of the system clock.
     #[must_use]
     pub fn time(&self) -> Millis {
         self.core.clock().time(self.monotonic)
@@ -254,7 +257,8 @@ impl<T: Token> ThreadlessNode<T> {
         std::mem::take(&mut self.packets)
     }
 
-    /// Runs the oldest waiting job. Its result is for [`Self::turn`], now or later.
+    /// Runs the oldest waiting job: disk work such as fetching, installing or removing a replica. Pass its result to
+    /// [`Self::turn`], now or later.
     pub fn run_job(&mut self, export: OpenExport<'_>) -> Option<Input<T>> {
         Some(Input::JobDone(self.jobs.pop_front()?.run(export, &mut |owner| self.log.forget(owner).is_ok())))
     }
@@ -346,7 +350,7 @@ impl<T: Token> ThreadlessNode<T> {
                 Output::Load(group, load) => self.loads.push_back((group, load)),
                 Output::Reclaim(reclaim) => drop(reclaim),
                 Output::HistoryRecorded => {
-                    // A leftover marker has no effect at the next start.
+                    // A leftover restore marker has no effect at the next start.
                     if let Err(error) = Mark::remove(self.disk.as_ref(), &self.data) {
                         tracing::debug!(%error, "the mark was not removed");
                     }

@@ -1,4 +1,6 @@
-//! Settings and status of offloading to an object store.
+//! Settings and status of offloading, which moves old data files to an object store to free the local disk.
+//!
+//! To *recall* a file is to download it again, so that it can be compacted.
 
 use highwater_store::{ColdStore, ColdTier};
 use serde::Serialize;
@@ -42,7 +44,7 @@ impl ColdOptions {
 pub struct ColdStatus {
     /// Where it is, without credentials.
     pub place: String,
-    /// The directory's generation ID, as it appears in object names.
+    /// The data directory's generation ID, as it appears in object names. A restore from a backup changes it.
     pub life: String,
     /// Limit on the bytes of local data files.
     pub local_bytes_max: u64,
@@ -70,7 +72,8 @@ pub struct ColdStatus {
     pub last_error: Option<String>,
     /// Files that cannot be offloaded because they are corrupt.
     pub files_kept: u64,
-    /// Whether unreferenced objects are kept because the directory appears to be a copy.
+    /// Whether unreferenced objects are kept because the data directory appears to be a copy, whose original may
+    /// still need them.
     pub erasures_held: bool,
     /// Whether the scrub covers the object store. It does not, because reading everything costs too much. Ordinary
     /// reads are still verified.

@@ -1,4 +1,7 @@
 //! Chooses the partition to checkpoint next, so that none keeps old WAL segments from being released.
+//!
+//! A partition, also called a group, is one replicated log. All partitions of a node share its WAL. A checkpoint moves
+//! a partition's applied entries from the WAL into its data files.
 
 use super::{Now, Output, Partition, ShardCore, Slot, Token};
 use highwater_cluster::version::V3;
@@ -18,6 +21,7 @@ impl<T: Token> ShardCore<T> {
         let pinning =
             ready().filter_map(|partition| partition.checkpoint.segment_oldest().map(|s| (s, partition.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
+            // Set only if the disk cannot hold another segment. `smallest` below handles that case.
             if self.wal_free_bytes.is_some() {
                 return false;
             }
@@ -44,12 +48,13 @@ impl<T: Token> ShardCore<T> {
                 })
                 .map(|partition| partition.id)
         };
-        // A checkpoint holds only applied entries. Wait until a diverged replica has applied its whole log, or its
-        // checkpoint would be repeated without end.
+        // An unsaved tail is writes that this replica holds but its group lost. A checkpoint saves them for the
+        // operator. It holds only applied entries, so wait until the whole log is applied, or it would repeat forever.
         let may_save_tail = |partition: &Partition<T>| {
             let status = partition.replication.status();
             partition.has_unsaved_tail() && status.applied == status.last
         };
+        // `pins` are callers, such as backups, that wait for a new checkpoint to copy.
         let urgent = ready()
             .find(|partition| !partition.pins.is_empty() || may_save_tail(partition))
             .map(|partition| partition.id)
@@ -66,7 +71,7 @@ impl<T: Token> ShardCore<T> {
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = urgent.or(compacting) else { return };
         let bytes_max = if compacting.is_some() { self.compaction.begun() } else { 0 };
-        // Other nodes may install this checkpoint.
+        // Other nodes may install this checkpoint, so it includes entry checksums (the history) only if all support V3.
         let with_history = self.is_member() && self.routes().topology.supports(V3);
         if let Some(service) = self.slots.get_mut(&id.0).and_then(Slot::service_mut) {
             let changes = service.machine().checkpoint();

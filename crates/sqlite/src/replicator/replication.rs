@@ -1,4 +1,7 @@
 //! The public handle for replicating one open database: start, wait for commits (`synced()`), drain and stop.
+//!
+//! Commits are appended to the database's stream on the server. Before it appends, a process *claims* the stream: it
+//! becomes the only writer, which fences the previous one. The *status page* is the JSON document in `status.json`.
 
 use super::driver::{DIRECT, Driver, Poll};
 use super::errors::{StreamError, SyncedError};
@@ -25,7 +28,7 @@ const THREAD_RETRY: Duration = Duration::from_millis(100);
 pub struct Replication {
     driver: Arc<Driver>,
     process: u32,
-    /// Distinguishes this attachment's sync points from those of an earlier one.
+    /// Distinguishes this handle's sync points from those of an earlier handle.
     nonce: u32,
     /// Callers in this process that wait for a sync point.
     waiting: AtomicUsize,
@@ -109,11 +112,11 @@ impl Replication {
     }
 
     /// Waits until the stream has every commit logged before the call. It also waits for a round trip, started after
-    /// the call, that proves that no other writer has followed.
+    /// the call, that proves that no other writer has written to the stream since those commits.
     ///
     /// Network errors are retried. Without a timeout, it waits indefinitely.
     /// # Errors
-    /// `Timeout`; `Stopped` after a reset; `Forked` in a child process.
+    /// `Timeout`; `Stopped` if the database was closed or has stopped, as when fenced; `Forked` in a child process.
     pub fn synced(&self, timeout: Option<Duration>) -> Result<(), SyncedError> {
         let started = Instant::now();
         let point = self.begin_synced(timeout.unwrap_or(Duration::MAX))?;

@@ -1,4 +1,7 @@
-//! The data file format (`docs/formats/store.md`): a header page, then blocks.
+//! The data file format (`docs/formats/store.md`): a header page, then checksummed blocks.
+//!
+//! A file belongs to one *owner*, a Raft group or other writer that shares the WAL. Each block holds a range of one
+//! *object*, a stored byte sequence such as a stream.
 
 use highwater_base::OwnerId;
 use thiserror::Error;

@@ -1,4 +1,7 @@
 //! Reads and verifies an object's bytes from data files and the WAL, at the locations that a `ReadPlan` lists.
+//!
+//! An *object* is a stored byte sequence, such as a stream. The *object store* is unrelated: it is the external storage
+//! to which old data files may be offloaded.
 
 use crate::buffers;
 use crate::data::{BLOCK_BYTES, DataFault};
@@ -30,7 +33,7 @@ pub enum ReadError {
     /// The data is in the object store, which is unavailable. It is not known to be lost, so try again.
     #[error("{object}: {why}")]
     Unreachable {
-        /// The object's full URL.
+        /// The offloaded file's full URL.
         object: String,
         /// The cause.
         why: String,
@@ -138,7 +141,7 @@ fn capacity_bytes(plan: &ReadPlan) -> usize {
 fn scratch_bytes(fragment: &Fragment) -> usize {
     match fragment {
         Fragment::File { range, .. } => READ_STEP_BYTES.min((range.end - range.start) as usize + 2 * BLOCK_BYTES),
-        // Sector marks and the frame header add less than a fortieth of the frame, plus a page.
+        // Sector trailers and the frame header add less than a fortieth of the frame, plus a page.
         Fragment::Log { source, .. } => source.length as usize / 40 * 41 + (4 << 10),
     }
 }

@@ -35,7 +35,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
     })
 }
 
-/// The state of an owner (a writer that shares the log). Its `mark` says whether it may have lost frames.
+/// The state of an owner (a writer that shares the log). Its `Verdict` says whether it may have lost frames.
 fn owner_state() -> impl Strategy<Value = OwnerState> {
     (any::<[u64; 4]>(), verdict()).prop_map(|([first_needed, segment, offset, base_sequence], verdict)| OwnerState {
         first_needed,
@@ -139,7 +139,7 @@ proptest! {
         prop_assert_eq!(Location::decode(&mut reader), Ok(location));
     }
 
-    /// `sector::mark` computes the trailer, which is unrelated to the `mark` of an owner.
+    /// Segment files are recycled, so a sector with an earlier segment's trailer (`sector::mark`) counts as unwritten.
     #[test]
     fn sector_trailer_identifies_its_segment(segment in 1u64..1_000_000, other in 1u64..1_000_000, sector in 8u64..1_000_000) {
         let segment_id = SegmentId { segment, ..SEGMENT_ID };

@@ -1,4 +1,6 @@
 //! The errors with which a queue rejects a request, and the validation helpers that produce them.
+//!
+//! A *spool* is a set of queues that share a replicated log. A *move* transfers a queue to another spool.
 
 use crate::limits::{LEASES_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, is_name};
 use serde::{Deserialize, Serialize};
@@ -33,7 +35,7 @@ pub enum Error {
     /// There is no such task.
     #[error("the task does not exist")]
     TaskNotFound,
-    /// The queue named in this field is not in the same spool, or would not be after a move of version 1.
+    /// The queue named in this field is not in the same spool, or a move would separate the two queues.
     #[error("{0} must name an existing queue in the same spool that is not moving away")]
     OtherSpool(String),
     /// The lease has ended.
@@ -54,7 +56,7 @@ pub enum Error {
     /// The queue is in the last step of a move. The request can be repeated, in whichever spool then holds the queue.
     #[error("the queue is changing spools; try again")]
     Switching,
-    /// The request would reach a queue that the caller's prefixes do not cover.
+    /// The request would change a queue outside the name prefixes that the caller's API key allows.
     #[error("the key's prefixes do not cover every queue that this would change")]
     NotCovered,
     /// A move would separate queues that dead-letter settings link.

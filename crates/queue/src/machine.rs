@@ -2,6 +2,9 @@
 //!
 //! The primary responds to a request directly or turns it into a log record, which every replica applies. Message
 //! bodies are not kept here: applying a record yields `Effect`s, which the caller performs on the store.
+//!
+//! An *object* is a numbered item in the store. A *chunk* is a group of consecutive messages that share one object. A
+//! *move* transfers queues to another spool.
 
 mod apply;
 mod checkpoint;
@@ -82,13 +85,13 @@ struct Meta {
 /// The queues of one spool.
 #[derive(Debug, Default)]
 pub struct Machine {
-    /// The highest version among the applied records. It decides how records are applied and checkpoints are written.
+    /// The highest format version of the applied records. It decides how records apply and checkpoints are written.
     version: Version,
     meta: Meta,
     names: BTreeMap<String, u64>,
     queues: BTreeMap<u64, Queue>,
     chunks: Chunks,
-    /// Objects that changed since the last checkpoint. A page of dedup keys comes with its queue.
+    /// Objects that changed since the last checkpoint. For a page of dedup keys, the value is its queue's number.
     changed: BTreeMap<u64, u64>,
     effects: Vec<Effect>,
 
@@ -106,7 +109,7 @@ pub struct Machine {
     attempts_started: u64,
     schedules_held: bool,
     leases_held: bool,
-    /// Log time. It follows the wall clock forwards, and keeps running when that steps back.
+    /// The timestamp for new records. It follows the wall clock forwards, and keeps running when that steps back.
     now: u64,
     wall: Millis,
     monotonic: u64,

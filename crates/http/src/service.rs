@@ -2,6 +2,9 @@
 //!
 //! In a nested result, the outer error means that the node could not serve the request, and the inner one that the
 //! stream rejected it. "Nothing was proposed" means that the write never entered the Raft log, so it had no effect.
+//!
+//! A stream's path decides its Raft *group*. Its *incarnation* ID changes when it is recreated or restored. A client
+//! can upload (*stage*) a stream's snapshot in *parts*, and then publish it.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -73,8 +76,8 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// A backpressure error. Nothing was proposed.
     fn admit(&self, bytes: u64) -> Result<Self::Admission, Unavailable>;
 
-    /// Resolves a write with an incarnation precondition and a producer key from its headers alone, if it is a retry or
-    /// a key conflict.
+    /// Decides a write from its headers alone, if its producer key (producer ID, epoch and sequence number) shows a
+    /// retry or a conflict. Only for writes that name the stream's incarnation.
     /// # Errors
     /// The group is unavailable. Nothing was proposed.
     fn early(

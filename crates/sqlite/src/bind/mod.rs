@@ -30,7 +30,7 @@ use thiserror::Error;
 pub struct BoundStream {
     /// Its URL.
     pub url: String,
-    /// Its incarnation ID.
+    /// Its incarnation ID, which changes when the stream is recreated or restored.
     pub incarnation: Incarnation,
     /// The cluster ID.
     pub cluster_id: String,
@@ -222,8 +222,8 @@ fn bind_at(
     };
     existing::reject_journals(&**disk, &layout)?;
     if origin.1.is_some() {
-        // Before the binding exists, because another process may then claim the stream, which records the retention
-        // window there.
+        // Set this before binding. Afterwards another process may become the stream's writer, and it records the
+        // current retention window in the stream when it does.
         set_retention_ms(&**disk, path, Some(RETENTION_MS_DEFAULT)).map_err(&io_error)?;
     }
     match guard {

@@ -1,4 +1,5 @@
-//! Builds a database file from commit records, and installs it as a bound database or a plain SQLite file.
+//! Builds a database file from commit records, and installs it as a plain SQLite file or as a *bound* database, one
+//! that replicates to a stream.
 //!
 //! It starts from an image, which is a copy of the whole database. An image is mixed if its pages come from several
 //! commits; replaying the records up to the last of those commits makes it consistent.
@@ -27,14 +28,14 @@ const RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// A restore in progress. Nothing appears at the target path until [`Restoring::finish`].
 ///
-/// A record is applied only when it is complete, so one that is voided (cut off by a new owner's claim) leaves no
-/// trace. The first record may be a whole database, so it is applied to the empty file as it arrives.
+/// A record is applied only when it is complete, so one that is *voided* (cut off when a new writer took over the
+/// stream) leaves no trace. The first record may be a whole database, so it is applied to the empty file as it arrives.
 pub struct Restoring {
     disk: Arc<dyn Disk>,
     layout: Layout,
     _process: Arc<dyn File>,
     file: Arc<dyn File>,
-    /// Sees the bytes as they arrive.
+    /// Decodes the first record as it arrives. For later records, it only checks the bytes and finds where each ends.
     arriving: Decoder,
     record: Spool,
     state: State,
@@ -147,7 +148,8 @@ impl Restoring {
         Ok(())
     }
 
-    /// For a trial restore whose file lacks the pages that no commit will change. `checksum` covers those pages.
+    /// Supplies the checksum of pages left out of the file. A restore that only verifies an image omits the pages that
+    /// no replayed commit changes.
     pub(crate) fn omit_pages(&mut self, checksum: u64) {
         self.state.omitted = checksum;
     }
@@ -253,7 +255,7 @@ impl Restoring {
         }
     }
 
-    /// Discards an incomplete record that a claim has voided.
+    /// Discards an incomplete record, as when a new writer has taken over the stream.
     pub fn void(&mut self) {
         self.arriving.reset();
         self.record.clear();
@@ -299,7 +301,7 @@ impl Restoring {
         self.finish_as(stream, lineage)
     }
 
-    /// As [`Restoring::finish`], with a given lineage, for deterministic simulations.
+    /// As [`Restoring::finish`], with a given lineage (the local log's ID), for deterministic simulations.
     /// # Errors
     /// As [`Restoring::finish`].
     pub fn finish_as(mut self, stream: &BoundStream, lineage: Lineage) -> Result<(), BindError> {

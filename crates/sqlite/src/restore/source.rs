@@ -1,6 +1,7 @@
 //! Rebuilds a database from a snapshot image and the commits after it.
 //!
-//! An image is a copy of the database. A snapshot holds one or more, and its manifest lists them.
+//! An image is a copy of the database. A snapshot holds one or more, and its manifest lists them. The commits are
+//! read from the database's stream on the server, which has deleted everything before its *retained* offset.
 
 use super::store::{ChunkStore, corrupt_snapshot};
 use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
@@ -40,7 +41,7 @@ pub struct RestoreProgress {
 
 pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
 
-/// Takes the bytes that were read, and the last commit.
+/// Called with the number of bytes just read and the LSN of the last commit.
 pub(super) type ProgressCounter<'a> = &'a mut dyn FnMut(usize, u64);
 
 /// Adds up the progress of one attempt.
@@ -72,7 +73,7 @@ pub(crate) struct Source<'a> {
     pub remote: &'a Remote,
     pub found: StreamInfo,
     pub snapshot: SnapshotHead,
-    /// Lists only the images that the retained stream continues.
+    /// Lists only the images whose later commits are all still in the stream.
     pub manifest: Manifest,
     /// See [`StreamReader::by_arrival`].
     pub by_arrival: bool,
@@ -90,7 +91,8 @@ impl<'a> Source<'a> {
         Self::open_with(remote, false)
     }
 
-    /// With `replacing`, a corrupt manifest counts as one without images, if the server can replace it.
+    /// With `replacing`, the caller intends to overwrite a corrupt snapshot. A corrupt manifest is then treated as
+    /// empty, if the server can replace it.
     pub fn open_with(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
         match Self::find(remote, replacing) {
             // The snapshot may have been replaced between two requests.
@@ -174,7 +176,7 @@ impl<'a> Source<'a> {
         self.rebuild_once(disk, path, until, report)
     }
 
-    /// Starts from the latest image that fits, or from an older state if that image is unreadable.
+    /// Starts from the latest image at or before `until`, or from an older state if that image is unreadable.
     pub fn rebuild_once(
         &self,
         disk: &Arc<dyn Disk>,

@@ -1,7 +1,11 @@
-//! The in-memory state of one stream.
+//! The in-memory metadata of one append-only stream: its offsets, expiry, producers, snapshot and forks.
 //!
-//! The *history* number counts the group's restores, each of which gives the stream a new incarnation ID. A *hold* is a
-//! range of bytes that the stream keeps for one of its forks.
+//! A stream's *incarnation ID* changes when it is recreated, and at each *history event* of its Raft group, such as a
+//! restore from a backup. The *history* number counts those events.
+//!
+//! A *fork* is another stream that shares this one's bytes up to an offset, and a *hold* is the range kept for it. A
+//! snapshot is uploaded (*staged*) in *parts*, each an object in the store. *Chunks* are content-addressed parts that
+//! snapshots and forks share.
 
 use crate::chunk::Chunks;
 use crate::command::Expiry;
@@ -81,7 +85,7 @@ impl Residence {
 /// Fields that most streams do not use, boxed to save memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Extras {
-    /// The incarnation ID before the history of the last write, and the offset below which both have the same bytes.
+    /// The ID that `Stream::incarnation` replaced, and the offset below which both incarnations have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
     pub lifetime: Option<Lifetime>,
     pub snapshot: Option<Snapshot>,
@@ -340,7 +344,7 @@ impl Stream {
         self.extras.as_deref().and_then(|extras| extras.floor)
     }
 
-    /// Raises the floor; it never falls.
+    /// Raises the highest epoch recorded for forgotten producers. It never falls.
     pub fn raise_floor(&mut self, floor: Option<u64>) {
         if floor > self.floor() {
             self.extras_mut().floor = floor;

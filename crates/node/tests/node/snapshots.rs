@@ -1,4 +1,6 @@
-//! Step-by-step tests of how snapshot parts and retention affect the store.
+//! Tests that a node stores and reclaims stream snapshots, and that snapshots and retention survive crashes.
+//!
+//! A client uploads (*stages*) a snapshot in *parts*, and then publishes it. Each part is an object in the store.
 
 use crate::harness::{Host, config, create};
 use bytes::Bytes;

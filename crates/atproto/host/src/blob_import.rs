@@ -1,4 +1,5 @@
-//! Migrates blobs from the old directory layout 1, where each was a file, into the store while the PDS serves.
+//! Migrates blobs from the old on-disk format (layout 1), which kept each in its own file, into the node's replicated
+//! store. The PDS keeps serving meanwhile.
 //!
 //! The PDS's Raft group gets further replicas only after that, once it is recorded as *ready*.
 
@@ -63,7 +64,7 @@ fn import_file(shared: &Shared, account: AccountId, cid: Cid, bytes: u64) -> Res
     if shared.needs_blob_file(account, &cid) {
         return Err(BlobError::Full);
     }
-    // Without threads, nothing else would empty an embedded node's WAL meanwhile.
+    // A node embedded in the PDS has no threads of its own, so run its checkpoints here, or the import fills its WAL.
     if let Some(link) = shared.storage.link() {
         link.maintain(shared.clock.monotonic());
     }
@@ -71,7 +72,7 @@ fn import_file(shared: &Shared, account: AccountId, cid: Cid, bytes: u64) -> Res
 }
 
 impl Shared {
-    /// The rows of the blobs whose bytes are not in the store. `None` once this node no longer leads the PDS.
+    /// The metadata of the blobs whose bytes are not in the store. `None` once this node no longer leads the PDS.
     pub(crate) fn blobs_in_files(&self) -> Option<BTreeMap<AccountId, Blobs>> {
         let mut rows = self.state().blobs.clone();
         for (account, blobs) in &mut rows {

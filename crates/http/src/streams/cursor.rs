@@ -1,7 +1,7 @@
 //! Computes `Stream-Cursor`, a number that live readers echo in their next URL. It lets a shared cache, such as a CDN,
 //! collapse readers that wait for the same bytes. It always advances, so a reader never loops on a cached response.
 //!
-//! Source: PROTOCOL.md section 10, query-based caching and cursors.
+//! Source: Durable Streams protocol, section 10, query-based caching and cursors.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,6 +1,6 @@
 //! Parses and renders `Stream-TTL` and `Stream-Expires-At`.
 //!
-//! Source: PROTOCOL.md section 5.1; RFC 3339 section 5.6.
+//! Source: Durable Streams protocol, section 5.1; RFC 3339 section 5.6.
 
 use crate::core::date::{parse_time, render};
 use crate::core::headers::set;

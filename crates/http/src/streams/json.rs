@@ -4,7 +4,7 @@
 //! strings, so they mark the boundaries. Nothing else changes: numbers keep their digits, strings their escapes, and
 //! objects their key order and duplicates.
 //!
-//! Source: PROTOCOL.md section 9.1; RFC 8259.
+//! Source: Durable Streams protocol, section 9.1; RFC 8259.
 
 use bytes::Bytes;
 use highwater_node::api::json::BOUNDARY;

@@ -6,7 +6,7 @@
 //! A client needs no thread or task of its own, because its connection polls the response body. Dropping the body
 //! leaves the fan-out.
 //!
-//! Source: PROTOCOL.md section 5.8.
+//! Source: Durable Streams protocol, section 5.8.
 
 use crate::error::Error;
 use crate::names;

@@ -1,6 +1,6 @@
 //! Encodes a stream's bytes as server-sent events.
 //!
-//! Source: PROTOCOL.md section 5.8; the event stream format of the HTML standard (9.2.6).
+//! Source: Durable Streams protocol, section 5.8; the event stream format of the HTML standard (9.2.6).
 
 use crate::streams::json;
 use base64::Engine as _;

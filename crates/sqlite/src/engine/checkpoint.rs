@@ -179,7 +179,10 @@ impl Engine {
             meta.fingerprint == Some(fingerprint) && meta.unsynced == unsynced
         };
         if !same {
-            self.update_meta(false, |meta| (meta.fingerprint, meta.unsynced) = (Some(fingerprint), unsynced))?;
+            self.update_meta(false, |meta| {
+                meta.fingerprint = Some(fingerprint);
+                meta.unsynced = unsynced;
+            })?;
         }
         self.sync_meta()
     }

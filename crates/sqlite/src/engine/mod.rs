@@ -387,7 +387,10 @@ impl Engine {
         let before = self.synchronous.swap(synchronous as u8, Ordering::AcqRel);
         if synchronous == Synchronous::Off && before != Synchronous::Off as u8 {
             let boot_id = highwater_disk::system::boot_id(&*self.disk);
-            self.update_meta(true, |meta| (meta.unsynced, meta.boot_id) = (true, boot_id))?;
+            self.update_meta(true, |meta| {
+                meta.unsynced = true;
+                meta.boot_id = boot_id;
+            })?;
         }
         Ok(())
     }

@@ -172,7 +172,10 @@ impl<'a> Replica<'a> {
     /// Records the position that the file is about to have.
     fn announce(&mut self, next: Position) -> io::Result<()> {
         let mut positions = vec![next.clone()];
-        positions.extend(self.position.replace(next));
+        let previous = self.position.replace(next);
+        if let Some(previous) = previous {
+            positions.push(previous);
+        }
         Saved { url: self.url.clone(), positions }.write(&**self.disk, self.layout)
     }
 

@@ -161,7 +161,9 @@ impl Content {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut content, rest): (Self, _) = with_version_1(|| wire::decode_prefix(bytes))?;
         if !rest.is_empty() {
-            (content.origin, content.sqs) = wire::decode(rest)?;
+            let (origin, sqs) = wire::decode(rest)?;
+            content.origin = origin;
+            content.sqs = sqs;
         }
         Ok(content)
     }

@@ -122,10 +122,9 @@ impl Node {
         let checkpointer = checkpointer(log_reader, queue, Arc::clone(&shard)).map_err(spawn_failed)?;
         let mut pool_threads = loaders(load_queue, &shard).map_err(spawn_failed)?;
         // Up to two snapshots are fetched at a time, which can take long. The third thread stays free for other jobs.
-        pool_threads.extend(
-            pool("rebuilder", 3, job_queue, &shard, |shared, job| vec![peering::run_job(shared, job)])
-                .map_err(spawn_failed)?,
-        );
+        let rebuilders = pool("rebuilder", 3, job_queue, &shard, |shared, job| vec![peering::run_job(shared, job)])
+            .map_err(spawn_failed)?;
+        pool_threads.extend(rebuilders);
         let scrub =
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;

@@ -116,8 +116,11 @@ pub fn open<T: shard::Token>(
     // disk, but not opened as replicas), and it is rebuilt from the other nodes.
     let retire = member.is_some() && mark.is_some();
     if finish_snapshot_installs(&stores, &mut log, retire).map_err(io(&store_path))? {
-        drop((log, recovered));
-        (log, recovered) = open_log()?;
+        drop(log);
+        drop(recovered);
+        let (reopened_log, recovered_again) = open_log()?;
+        log = reopened_log;
+        recovered = recovered_again;
     }
     let first_start = !cluster.bootstrapped;
     if first_start {

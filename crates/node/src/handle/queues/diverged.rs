@@ -71,7 +71,9 @@ impl DivergedCopy {
         let Some((queue, from)) = self.remaining.pop() else { return Ok(None) };
         let page = read(&mut self.machine, &queue, Request::Browse { state: None, from, limit: BATCH_MAX })?;
         let Response::Messages(messages, next) = &page else { return Err(unexpected()) };
-        self.remaining.extend(next.map(|next| (queue.clone(), next)));
+        if let Some(next) = *next {
+            self.remaining.push((queue.clone(), next));
+        }
         let stored = messages.iter().map(|message| &message.stored);
         let plans = stored.map(|(object, at)| self.store.plan_read(*object, at.start, at.end - at.start)).collect();
         let answer = QueueAnswer { result: Ok(page), durability: None, epoch: 0 };

@@ -173,7 +173,9 @@ impl Transport {
 
     /// Queues a frame for the next flush. `false` means that it will never be sent.
     pub fn send(&self, to: u64, channel: Channel, frame: Bytes) -> bool {
-        self.read().links.get(&(to, channel)).is_some_and(|link| link.send(frame))
+        let connections = self.read();
+        let Some(link) = connections.links.get(&(to, channel)) else { return false };
+        link.send(frame)
     }
 
     /// Writes the queued frames of a channel, as far as that does not block.

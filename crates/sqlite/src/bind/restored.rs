@@ -37,7 +37,7 @@ pub struct Restoring {
     file: Arc<dyn File>,
     /// Decodes the first record as it arrives. For later records, it only checks the bytes and finds where each ends.
     arriving: Decoder,
-    record: Spool,
+    record: RecordBuffer,
     state: State,
     /// Whether the file holds nothing of a voided first record.
     emptied: bool,
@@ -111,7 +111,7 @@ impl Restoring {
             omitted: 0,
             database_bytes_max: u64::MAX,
         };
-        let record = Spool::new(disk.clone(), &layout);
+        let record = RecordBuffer::new(disk.clone(), &layout);
         Ok(Self { disk: disk.clone(), layout, _process: process, file, arriving, record, state, emptied: true })
     }
 
@@ -433,7 +433,7 @@ impl State {
 }
 
 /// Buffers the record that is arriving: in memory, or in a file if it is large.
-struct Spool {
+struct RecordBuffer {
     disk: Arc<dyn Disk>,
     path: std::path::PathBuf,
     memory: Vec<u8>,
@@ -441,7 +441,7 @@ struct Spool {
     file: Option<(Arc<dyn File>, u64)>,
 }
 
-impl Spool {
+impl RecordBuffer {
     fn new(disk: Arc<dyn Disk>, layout: &Layout) -> Self {
         Self { disk, path: layout.record_new.clone(), memory: Vec::new(), decoder: None, file: None }
     }

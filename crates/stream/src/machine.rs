@@ -32,7 +32,7 @@ pub use load::Loading;
 pub use lookup::{Family, Holder, Listed, Summary};
 pub use residence::Resident;
 
-use residence::Residence;
+use residence::MemoryUsage;
 
 /// The outcome and effects of a successful command.
 type Transition = (Outcome, Vec<Effect>);
@@ -63,7 +63,7 @@ pub struct Machine {
     due: BTreeSet<(Millis, u64)>,
     /// Objects changed since the last checkpoint.
     changed: BTreeSet<u64>,
-    residence: Residence,
+    memory_usage: MemoryUsage,
     hands: eviction::ClockHands,
     /// Fork cleanup that the last expiry sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
@@ -105,14 +105,14 @@ impl Machine {
     fn count(&mut self, object: u64, stream: &Stream) {
         self.totals.streams += 1;
         self.totals.sliding += u64::from(stream.slides());
-        self.usages.change(&stream.path, None, Some(stream.held_bytes()));
+        self.usages.change(&stream.path, None, Some(stream.stored_bytes()));
         self.schedule_expiry(object, stream);
     }
 
     fn uncount(&mut self, stream: &Stream) {
         self.totals.streams -= 1;
         self.totals.sliding -= u64::from(stream.slides());
-        self.usages.change(&stream.path, Some(stream.held_bytes()), None);
+        self.usages.change(&stream.path, Some(stream.stored_bytes()), None);
     }
 
     /// Applies one command. Nothing else changes the state, and a rejection changes nothing.
@@ -356,7 +356,7 @@ impl Machine {
     fn find(&self, path: &str, at: Millis) -> Option<(u64, &Stream)> {
         let object = self.object_at(path)?;
         let stream = self.streams.get(&object)?;
-        stream.residence.note_use();
+        stream.cache_usage.note_use();
         (stream.phase() == Phase::Live && !stream.ended(at, self.group.lead)).then_some((object, stream.as_ref()))
     }
 

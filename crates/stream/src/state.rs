@@ -41,24 +41,24 @@ pub(crate) struct Stream {
     pub extras: Option<Box<Extras>>,
     pub producers: Producers,
     /// Cache bookkeeping, which is not part of the state.
-    pub residence: Residence,
+    pub cache_usage: CacheUsage,
 }
 
 /// A stream's cache bookkeeping. It is not part of the state, so all values compare equal.
 ///
 /// The used bit and the memory size share one integer, which fits in the padding next to `closed`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Residence(Cell<u32>);
+pub(crate) struct CacheUsage(Cell<u32>);
 
-impl PartialEq for Residence {
+impl PartialEq for CacheUsage {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Residence {}
+impl Eq for CacheUsage {}
 
-impl Residence {
+impl CacheUsage {
     const USED: u32 = 1 << 31;
 
     pub fn note_use(&self) {
@@ -180,9 +180,9 @@ pub(crate) fn sliding_deadline(ttl_s: u64, at: Millis) -> Millis {
 impl Stream {
     /// An empty, open stream.
     pub fn new(path: &str, incarnation: Incarnation, content_type: &str, history: u64) -> Self {
-        let (next, retained, closed, extras, producers, residence) = Default::default();
+        let (next, retained, closed, extras, producers, cache_usage) = Default::default();
         let (path, content_type) = (path.into(), content_type.into());
-        Self { path, incarnation, content_type, next, retained, closed, history, extras, producers, residence }
+        Self { path, incarnation, content_type, next, retained, closed, history, extras, producers, cache_usage }
     }
 
     pub fn lineage(&self) -> Option<&Lineage> {
@@ -330,7 +330,7 @@ impl Stream {
     }
 
     /// Its total size: retained bytes, snapshot, staged parts and chunks.
-    pub fn held_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         let hole_bytes: u64 = self.holes().iter().map(|hole| hole.end.since(hole.start)).sum();
         self.next.since(self.stored_from()).saturating_sub(hole_bytes)
             + self.parts().map(|part| part.length).sum::<u64>()

@@ -74,7 +74,7 @@ impl Machine {
         self.hands.blocked += 1;
         let Some(key) = self.object_from(self.hands.object).or_else(|| self.object_from(0)) else { return false };
         self.hands.object = key + 1;
-        let used = self.streams.get(&key).is_some_and(|stream| stream.residence.take_used());
+        let used = self.streams.get(&key).is_some_and(|stream| stream.cache_usage.take_used());
         if self.changed.contains(&key) || !(used || try_evict(key)) {
             return false;
         }

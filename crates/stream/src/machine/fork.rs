@@ -42,7 +42,7 @@ impl Machine {
     pub fn source_of(&self, path: &str, fork: &ForkId) -> Result<Layer, StreamRejection> {
         let layer = self.object_at(path).and_then(|object| {
             let stream = self.streams.get(&object)?;
-            stream.residence.note_use();
+            stream.cache_usage.note_use();
             stream.lineage()?.holds.contains_key(fork).then(|| Layer { object, origin: stream.origin().cloned() })
         });
         layer.ok_or(StreamRejection::StreamNotFound)

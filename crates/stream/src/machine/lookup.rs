@@ -93,7 +93,7 @@ impl Machine {
         Ok(Family {
             source: stream.origin().map(|origin| origin.source.clone()),
             forks,
-            stored_bytes: stream.held_bytes(),
+            stored_bytes: stream.stored_bytes(),
         })
     }
 

@@ -18,7 +18,7 @@ pub(super) const PAIR_BYTES: u64 = 24;
 
 /// Memory accounting for eviction.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Residence {
+pub(super) struct MemoryUsage {
     /// The approximate size of the streams in memory.
     stream_bytes: u64,
     /// Whether any stored record may be absent from memory.
@@ -40,7 +40,7 @@ impl Machine {
     /// Whether all records are in memory.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        !self.residence.partial
+        !self.memory_usage.partial
     }
 
     /// The number of records changed since the last checkpoint.
@@ -51,14 +51,14 @@ impl Machine {
 
     /// Records that some stored record is not in memory.
     pub(super) fn mark_partial(&mut self) {
-        self.residence.partial = true;
+        self.memory_usage.partial = true;
     }
 
     /// Statistics of the records in memory.
     #[must_use]
     pub fn resident(&self) -> Resident {
         let (streams, pairs) = (self.streams.len() as u64, (self.names.len() + self.parts.len()) as u64);
-        Resident { streams, records: streams + pairs, bytes: self.residence.stream_bytes + PAIR_BYTES * pairs }
+        Resident { streams, records: streams + pairs, bytes: self.memory_usage.stream_bytes + PAIR_BYTES * pairs }
     }
 
     /// The keys to load before the command can be applied. Call this again after loading, because a record may lead to
@@ -205,16 +205,16 @@ impl Machine {
     /// Puts a stream into memory.
     pub(super) fn put(&mut self, object: u64, mut stream: Box<Stream>) {
         stream.content_type = self.shared_content_type(&stream.content_type);
-        stream.residence.note_use();
-        stream.residence.set_bytes(stream.memory_bytes());
-        self.residence.stream_bytes += u64::from(stream.residence.bytes());
+        stream.cache_usage.note_use();
+        stream.cache_usage.set_bytes(stream.memory_bytes());
+        self.memory_usage.stream_bytes += u64::from(stream.cache_usage.bytes());
         self.streams.insert(object, stream);
     }
 
     /// Takes a stream out of memory, and leaves its content type to the caller.
     pub(super) fn remove_from_memory(&mut self, object: u64) -> Option<Box<Stream>> {
         let stream = self.streams.remove(&object)?;
-        self.residence.stream_bytes -= u64::from(stream.residence.bytes());
+        self.memory_usage.stream_bytes -= u64::from(stream.cache_usage.bytes());
         Some(stream)
     }
 
@@ -222,10 +222,10 @@ impl Machine {
     pub(super) fn mark_changed(&mut self, object: u64) {
         self.changed.insert(object);
         if let Some(stream) = self.streams.get(&object) {
-            let (before, after) = (stream.residence.bytes(), stream.memory_bytes());
-            stream.residence.set_bytes(after);
-            self.residence.stream_bytes =
-                self.residence.stream_bytes - u64::from(before) + u64::from(stream.residence.bytes());
+            let (before, after) = (stream.cache_usage.bytes(), stream.memory_bytes());
+            stream.cache_usage.set_bytes(after);
+            self.memory_usage.stream_bytes =
+                self.memory_usage.stream_bytes - u64::from(before) + u64::from(stream.cache_usage.bytes());
         }
     }
 }

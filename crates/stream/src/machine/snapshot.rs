@@ -155,7 +155,7 @@ impl Machine {
         }
         let (object, incarnation) = self.find_checked(path, at, publish.incarnation)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
-        let before = stream.held_bytes();
+        let before = stream.stored_bytes();
         if let SnapshotSource::Body { body, .. } = &publish.source
             && body.len() as u64 > self.options.snapshot_bytes_max
         {
@@ -179,7 +179,7 @@ impl Machine {
         }
         let content_type = publish.content_type.as_str().into();
         let former = extras.snapshot.replace(Snapshot { head, content_type, parts: parts.into() });
-        let after = stream.held_bytes();
+        let after = stream.stored_bytes();
         self.usages.change(path, Some(before), Some(after));
         self.mark_changed(object);
         if let Some(part) = made {

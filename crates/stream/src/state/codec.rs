@@ -1,6 +1,6 @@
 //! The encoding of a stream's state. See `docs/formats/stream-command.md`.
 
-use super::{Extras, Lifetime, Residence, Snapshot, Staged, Stream};
+use super::{CacheUsage, Extras, Lifetime, Snapshot, Staged, Stream};
 use crate::chunk::Chunks;
 use crate::command::take_incarnation;
 use crate::fork::Lineage;
@@ -113,8 +113,8 @@ pub(crate) fn decode(
     {
         return Err(DecodeError::Invalid("snapshot offset"));
     }
-    let residence = Residence::default();
-    Ok(Stream { path, incarnation, content_type, next, retained, closed, history, extras, producers, residence })
+    let cache_usage = CacheUsage::default();
+    Ok(Stream { path, incarnation, content_type, next, retained, closed, history, extras, producers, cache_usage })
 }
 
 fn take_extras(

@@ -63,7 +63,7 @@ fn full() -> Stream {
             lineage: None,
         })),
         producers,
-        residence: Residence::default(),
+        cache_usage: CacheUsage::default(),
     }
 }
 

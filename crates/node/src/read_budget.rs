@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiters_are_served_in_order_unless_over_their_share() {
+    async fn waiters_are_served_in_order_unless_over_client_quota() {
         let budget = ReadBudget::new(100 << 10, 60_000);
         let own = budget.take_now(40 << 10, ONE).expect("enough space");
         let rest = budget.take_now(20 << 10, ClientId::UNMETERED).expect("enough space");
@@ -310,7 +310,7 @@ mod tests {
         let mut large = pin!(budget.wait(45 << 10, TWO));
         let mut small = pin!(budget.wait(5 << 10, ClientId(3)));
         let first = poll_fn(|cx| {
-            assert!(greedy.as_mut().poll(cx).is_pending(), "a client over its share should wait");
+            assert!(greedy.as_mut().poll(cx).is_pending(), "a client over its quota should wait");
             assert!(large.as_mut().poll(cx).is_pending(), "45 KiB should not fit in the free 40 KiB");
             assert!(small.as_mut().poll(cx).is_pending(), "it queued after the large request");
             Poll::Ready(())

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn small_appends_bound_extents_and_write_amplification() {
+    fn small_appends_keep_extents_and_write_amplification_within_limits() {
         for added in [4096, 5000, 16_384, 65_536, 100_000, 1 << 20] {
             let (worst, written) = grow(3000, || added);
             assert!(worst <= 16 && written <= 7.0, "{added}: {worst} extents, each byte written {written} times");

@@ -44,20 +44,20 @@ fn replication_resumes_after_key_and_account_errors() {
     session.synced(&file);
 
     let mut rows = 0;
-    let mut meet = |session: &mut Session, expected: &str| {
+    let mut insert_and_wait_for = |session: &mut Session, expected: &str| {
         session.all(&["INSERT INTO t VALUES (1)"]);
         rows += 1;
         wait_for(expected, || (condition(session, &file) == expected).then_some(()));
         rows
     };
     manage(&["key", "revoke", &first[3..15]]).ok();
-    meet(&mut session, "unauthorized");
+    insert_and_wait_for(&mut session, "unauthorized");
     fs::write(&token, new("create,append,read,snapshot")).expect("written");
     // The next attempt comes within half a minute, on a connection that the server may have closed since.
     session.value(&format!("SELECT highwater_synced('{}', 90000)", file.display()));
 
     fs::write(&token, new("read")).expect("written");
-    meet(&mut session, "forbidden");
+    insert_and_wait_for(&mut session, "forbidden");
     fs::write(&token, new("create,append,read,snapshot")).expect("written");
     // A blocked database retries every 30 seconds, but a new process tries immediately.
     session.finish();
@@ -66,7 +66,7 @@ fn replication_resumes_after_key_and_account_errors() {
     session.synced(&file);
 
     manage(&["plan", "set", "p", "--storage-bytes-max", "1"]).ok();
-    meet(&mut session, "payment_required");
+    insert_and_wait_for(&mut session, "payment_required");
     manage(&["plan", "set", "p", "--storage-bytes-max", "none"]).ok();
     session.finish();
     let mut session = Session::start(PYTHON, "sqlite3", &[("HIGHWATER_TOKEN_FILE", text(&token))]);

@@ -11,7 +11,7 @@ use highwater_node::shard::{Answer, Input, Proposal, WriteTarget};
 use std::sync::Arc;
 
 #[test]
-fn a_sync_that_fails_answers_no_one_and_stops_the_node() {
+fn failed_sync_acknowledges_nothing_and_stops_the_node() {
     let mut host = Host::serving(1);
     host.create("s");
     host.append("s", b"kept");

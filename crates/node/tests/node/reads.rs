@@ -168,7 +168,7 @@ fn waiting_readers_are_bounded() {
 }
 
 #[test]
-fn a_read_sees_every_write_that_was_answered_before_it() {
+fn read_sees_every_previously_acknowledged_write() {
     let mut host = Host::serving(1);
     host.create("s");
     for i in 1..20u64 {

@@ -8,7 +8,7 @@ use highwater_node::{Durability, Unavailable};
 use highwater_stream::{Outcome, ReadFrom, StreamRejection};
 
 #[test]
-fn a_write_is_answered_after_its_sync_and_never_before() {
+fn write_is_acknowledged_only_after_sync() {
     let mut host = Host::serving(1);
     host.create("s");
     let (token, input) = host.proposal("s", append(b"hello"));
@@ -77,7 +77,7 @@ fn concurrent_writes_share_one_sync() {
 }
 
 #[test]
-fn a_kill_between_append_and_answer_applies_the_write_exactly_once() {
+fn retry_after_crash_before_response_applies_write_once() {
     // On another server, a retry after a crash got a false conflict or was applied twice.
     for power in [false, true] {
         let mut host = Host::serving(7);

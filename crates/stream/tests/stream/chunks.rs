@@ -167,7 +167,7 @@ fn source_keeps_no_later_history_for_a_branch() {
 }
 
 #[test]
-fn snapshot_in_one_piece_frees_all_chunks() {
+fn unchunked_snapshot_frees_all_chunks() {
     let mut group = Group::with_root();
     group.snapshot("0", "ab", "ab");
     let source = SnapshotSource::Body { part: incarnation_id(100), body: Bytes::from_static(b"s") };

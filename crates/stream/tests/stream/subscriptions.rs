@@ -170,7 +170,7 @@ fn a_new_link_is_observed_from_where_it_was_looked_up() {
 }
 
 #[test]
-fn streams_beyond_the_limit_are_reported_and_scanned_for_once_there_is_room() {
+fn link_overflow_is_reported_and_rescanned_when_below_limit() {
     let (mut s, many) =
         (Fixture::new(Target::Webhook), |count, tail| (0..count).map(|n| (format!("a/{n}"), tail)).collect());
     s.observe(2, many(LINKS_MAX, tail(2, 1)));

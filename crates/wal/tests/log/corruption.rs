@@ -63,7 +63,7 @@ fn assert_verdicts_persist(disk: &SimDisk, before: &[(u64, Verdict)]) {
 }
 
 #[test]
-fn bit_flip_in_sealed_segment_marks_only_its_owner() {
+fn bit_flip_in_sealed_segment_flags_only_its_owner() {
     let (intact, all) = populated_log(1);
     for offset in (0..SEGMENT).step_by(61) {
         let disk = intact.fork(offset);
@@ -87,7 +87,7 @@ fn bit_flip_in_sealed_segment_marks_only_its_owner() {
 }
 
 #[test]
-fn bit_flip_in_newest_segment_marks_only_its_owner() {
+fn bit_flip_in_newest_segment_flags_only_its_owner() {
     let (intact, all) = populated_log(2);
     let last_batch = all[all.len() - 2].location.offset / PAGE * PAGE;
     let (mut damaged, mut recovering) = (0, 0);
@@ -164,7 +164,7 @@ fn unreadable_page_is_corruption_and_scan_continues() {
 }
 
 #[test]
-fn missing_segment_marks_its_owners() {
+fn missing_segment_flags_its_owners() {
     let (intact, all) = populated_log(5);
     for segment in 1..=newest(&all) {
         let disk = intact.fork(segment);
@@ -235,7 +235,7 @@ fn later_frames_clear_owners_when_table_is_corrupt() {
 }
 
 #[test]
-fn forget_clears_the_mark() {
+fn forget_clears_the_corruption_flag() {
     let (disk, all) = populated_log(8);
     let victim = all.iter().find(|appended| appended.location.segment == 2).expect("a frame");
     disk.flip_bit(&segment_path(2), victim.location.offset).expect("flip");
@@ -257,7 +257,7 @@ fn forget_clears_the_mark() {
 /// Corruption that may have removed all frames of an owner marks unknown owners, until such an owner is forgotten or
 /// the segment is reclaimed.
 #[test]
-fn unknown_owner_stays_marked_after_possible_loss() {
+fn unknown_owner_stays_flagged_after_possible_loss() {
     let disk = SimDisk::new(10);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 500)]).expect("append");

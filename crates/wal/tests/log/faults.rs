@@ -128,7 +128,7 @@ fn full_disk_rejects_appends_until_space_returns() {
 
 /// One failed read of the state file at startup marked every owner permanently.
 #[test]
-fn unreadable_state_file_fails_open_without_marking() {
+fn unreadable_state_file_fails_open_and_flags_no_owner() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 100)]).expect("append");
@@ -144,7 +144,7 @@ fn unreadable_state_file_fails_open_without_marking() {
 /// One transient read error hit the newest segment's header, which records where the previous segment ends. A tail that
 /// had been cut came back, and its owner was marked permanently.
 #[test]
-fn transient_read_error_at_open_marks_no_owner() {
+fn transient_read_error_at_open_flags_no_owner() {
     let mut cuts = 0;
     for seed in 0..30 {
         let disk = SimDisk::new(seed);

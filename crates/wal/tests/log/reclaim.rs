@@ -259,7 +259,7 @@ fn segments(disk: &SimDisk) -> Vec<(u64, Vec<u8>)> {
 }
 
 #[test]
-fn crash_during_quarantine_keeps_files_and_marks_owner() {
+fn crash_during_quarantine_keeps_files_and_flags_owner() {
     let intact = disk_with_two_owners(2);
     let owned: Vec<_> = segments(&intact).into_iter().map(|(number, _)| number).collect();
     let owned = &owned[..owned.len() - 1];

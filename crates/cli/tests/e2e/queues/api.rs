@@ -117,7 +117,7 @@ fn bad_requests_name_their_field_and_store_nothing() {
 }
 
 #[test]
-fn scopes_prefixes_accounts_and_plans_bound_a_key() {
+fn scopes_prefixes_accounts_and_plans_restrict_a_key() {
     let folder = folder();
     let server = Server::start(folder.path());
     let admin = Api::of(&server).with_new_key(json!({"scopes": ["admin"]}));

@@ -24,7 +24,8 @@ impl Comparison<'_> {
     /// Whether either replica has found that the other's history differs.
     #[must_use]
     pub fn conflicts_with(&self, history: &History, other: &ReplicaReport) -> bool {
-        // A spool's copy may apply entries that a later epoch drops. Its protocol repairs that before the copy reaches the epoch.
+        // A spool's replica may apply entries that a later epoch drops. Its protocol repairs that before the replica
+        // reaches the epoch.
         let same_epoch = other.v3.history.last().is_some_and(|last| last.term == history.last().term);
         let differs = (same_epoch || !self.spool) && history.contradicts(&other.v3.history);
         (differs || other.v3.conflicts.contains(&self.id)) && !active(Bug::UncheckedHistory)
@@ -42,7 +43,7 @@ impl Comparison<'_> {
         let conflicting = Vec::from_iter(conflicting.filter_map(|id| peers.live(*id, partition)));
         let all_agree =
             conflicting.iter().all(|one| conflicting.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
-        // Two copies have no majority. The control group's election of the primary decides.
+        // Two replicas have no majority. The control group's election of the primary decides.
         let loses_tie = self.spool && voters.len() == 2 && leader.is_some_and(|leader| conflicts.contains(&leader.id));
         all_agree && conflicting.len() > voters.len() / 2 || loses_tie
     }

@@ -1,8 +1,8 @@
-//! Elects the primary of each spool, and replaces its copies. Runs on the leader of the control group.
+//! Elects the primary of each spool, and replaces its replicas. Runs on the leader of the control group.
 //!
-//! A spool stores queues, and a copy is one of its replicas. An election begins when a new epoch is committed to the
-//! control log, which every node applies. Each copy then seals: it durably promises to reject older epochs, and puts
-//! the end of its log in its next status report. `numSync` is how many copies besides the primary confirm each write.
+//! A spool is a replicated log that stores queues. An election begins when a new epoch is committed to the
+//! control log, which every node applies. Each replica then seals: it durably promises to reject older epochs, and puts
+//! the end of its log in its next status report. `numSync` is how many replicas besides the primary confirm each write.
 //! See `docs/internals/spools.md`.
 
 use crate::health::Health;
@@ -26,13 +26,14 @@ const IMPAIRED_WAIT_MS: u64 = 500;
 /// About how long the control group takes to replace its leader.
 const CONTROL_ELECTION_MS: u64 = 3_000;
 
-/// How long an election that could end waits for further copies that are up.
+/// How long an election that could end waits for further replicas that are up.
 const STRAGGLER_MS: u64 = 500;
 
-/// How long it waits for the successor of a handover. The handover is abandoned if another copy is elected.
+/// How long it waits for the successor of a handover. The handover is abandoned if another replica is elected.
 const SUCCESSOR_MS: u64 = 3_000;
 
-/// How soon after one election an impaired primary may be deposed. It can win again, if no other copy has its writes.
+/// How soon after one election an impaired primary may be deposed. It can win again, if no other replica has its
+/// writes.
 const DEPOSE_PAUSE_MS: u64 = 5_000;
 
 /// One spool's deadlines. They run from when this leader first saw an event, which may be later than the event.
@@ -121,7 +122,7 @@ impl Elections {
 /// What the control leader knows about one spool at one moment.
 struct SpoolView<'a> {
     spool: &'a Spool,
-    /// Its new copies may lack acknowledged writes.
+    /// Its new replicas may lack acknowledged writes.
     is_growing: bool,
     partition: u32,
     peers: &'a Peers,
@@ -130,7 +131,7 @@ struct SpoolView<'a> {
 }
 
 impl SpoolView<'_> {
-    /// The copies that the spool's nodes have now, counted or not.
+    /// The replicas that the spool's nodes have now, counted or not.
     fn hosted(&self) -> impl Iterator<Item = &ReplicaReport> {
         self.spool.nodes.iter().filter_map(|node| self.peers.replica(*node, self.partition))
     }
@@ -148,7 +149,7 @@ impl SpoolView<'_> {
         self.spool.sync == 0 && self.spool.replicas > 1 && !self.is_growing
     }
 
-    /// Whether a primary cannot even hand over, and enough other copies can elect a successor without it.
+    /// Whether a primary cannot even hand over, and enough other replicas can elect a successor without it.
     fn should_depose(&self, primary: ReplicaId) -> bool {
         let able = || self.spool.copies.iter().filter(|id| self.live(**id).is_some() && !self.is_unable(**id)).count();
         let needed = if self.is_asynchronous() { 1 } else { self.spool.seals_needed() };
@@ -157,7 +158,7 @@ impl SpoolView<'_> {
 
     fn decide(&self, wall: Millis) -> Option<Decision> {
         let spool = self.spool;
-        // A backup copies the control group first, so a restored copy may have promised a later epoch.
+        // A backup copies the control group first, so a restored replica may have promised a later epoch.
         let epoch = self.hosted().map(|copy| copy.term).fold(spool.epoch, u64::max);
         if epoch > spool.epoch {
             return Some(Decision::Begin(epoch + 1));
@@ -170,14 +171,14 @@ impl SpoolView<'_> {
             Some(primary) if self.should_depose(primary.id) => Some(Decision::Begin(epoch + 1)),
             Some(primary) if same_process && primary.term < epoch => None,
             Some(primary) if same_process && primary.successor.is_none() => self.replace_copies(primary),
-            // A spool's only copy needs no lease, and may still be serving on the other side of a network partition.
+            // A spool's only replica needs no lease, and may still be serving on the other side of a network partition.
             None if spool.replicas == 1 && !self.peers.is_up(node) && spool.nodes.contains(&node) => None,
             None if self.peers.get(node).is_none() && self.now < self.timers.epoch_at + SILENCE_MS_MAX => None,
             _ => Some(Decision::Begin(epoch + 1)),
         }
     }
 
-    /// Ends the running election, if enough copies have sealed.
+    /// Ends the running election, if enough replicas have sealed.
     fn elect(&self, wall: Millis) -> Option<Decision> {
         let Self { spool, peers, timers, now, .. } = *self;
         let is_first = spool.copies.is_empty();
@@ -222,12 +223,12 @@ impl SpoolView<'_> {
         self.spool.history.last().map(|last| last.primary)
     }
 
-    /// Whether a copy cannot come back: its node runs without it, or is no longer one of the spool's.
+    /// Whether a replica cannot come back: its node runs without it, or is no longer one of the spool's.
     fn is_lost(&self, id: ReplicaId) -> bool {
         self.live(id).is_none() && (self.peers.is_up(id.node()) || !self.spool.nodes.contains(&id.node()))
     }
 
-    /// Whether the election still waits for copies that are up and have not sealed.
+    /// Whether the election still waits for replicas that are up and have not sealed.
     fn awaits_stragglers(&self, live: &[&ReplicaReport], sealed: &[&ReplicaReport]) -> bool {
         let expected = if self.spool.copies.is_empty() {
             self.spool.nodes.iter().filter(|node| self.peers.is_up(**node)).count()
@@ -253,18 +254,18 @@ impl SpoolView<'_> {
         }
         let deposed = self.previous_primary().and_then(|id| self.live(id)).filter(|old| self.is_unable(old.id));
         let Some(deposed) = deposed else { return self.now >= self.timers.give_up_at };
-        // Waiting for it gains nothing if another copy has everything that it reports as committed.
+        // Waiting for it gains nothing if another replica has everything that it reports as committed.
         let is_covered = sealed.iter().any(|copy| copy.sealed >= Some((deposed.term, deposed.commit)));
         is_covered || self.now >= self.timers.lease_end + IMPAIRED_WAIT_MS
     }
 
-    /// A copy with the same log as the previous primary, if that is handing over or cannot work.
+    /// A replica with the same log as the previous primary, if that is handing over or cannot work.
     fn successor_of<'r>(&self, previous: &ReplicaReport, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
         let takes_over = |id| Some(id) == previous.successor || self.is_unable(previous.id) && !self.is_unable(id);
         sealed.iter().copied().find(|copy| takes_over(copy.id) && copy.sealed == previous.sealed)
     }
 
-    /// The copy with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
+    /// The replica with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
     fn most_up_to_date<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
         sealed.iter().copied().max_by_key(|copy| {
             let log_end = copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn));
@@ -274,8 +275,8 @@ impl SpoolView<'_> {
         })
     }
 
-    /// The next step in replacing a copy. A new copy is counted before an old one leaves, which is safe because it only
-    /// raises the number of seals that an election needs.
+    /// The next step in replacing a replica. A new replica is counted before an old one leaves, which is safe because
+    /// it only raises the number of seals that an election needs.
     fn replace_copies(&self, primary: &ReplicaReport) -> Option<Decision> {
         let Spool { copies, retiring, nodes, .. } = self.spool;
         if let Some(id) = retiring.iter().find(|id| primary.dispensable.contains(id)) {

@@ -1,8 +1,8 @@
-//! Adds copies (replicas) to each account's default spool, which stores its queues, when there are nodes for them.
+//! Adds replicas to each account's default spool, which stores its queues, when there are nodes for them.
 //!
-//! `numReplicas` is the number of copies, and rises at once. `numSync` is how many besides the primary confirm each
-//! write. Its new value stays pending, and elections use the old one, until the primary reports that enough copies hold
-//! every acknowledged write. See `docs/internals/spools.md`.
+//! `numReplicas` is the number of replicas, and rises at once. `numSync` is how many besides the primary confirm each
+//! write. Its new value stays pending, and elections use the old one, until the primary reports that enough replicas
+//! hold every acknowledged write. See `docs/internals/spools.md`.
 
 use crate::partition::PartitionId;
 use crate::peers::Peers;
@@ -24,7 +24,7 @@ pub fn default_sync(replicas: usize) -> usize {
 }
 
 impl Topology {
-    /// The `numSync` that a spool gets once enough copies hold its writes.
+    /// The `numSync` that a spool gets once enough replicas hold its writes.
     #[must_use]
     pub fn pending_sync(&self, number: u32) -> Option<usize> {
         self.v3.suspended_sync.get(&number).copied()
@@ -69,7 +69,7 @@ impl Topology {
         self.v3.suspended_sync.iter().filter_map(change).collect()
     }
 
-    /// Whether a spool has less than the copies or the `numSync` that the present nodes allow it. `wanted` is its account's
+    /// Whether a spool has fewer replicas or a lower `numSync` than the present nodes allow. `wanted` is its account's
     /// `numReplicas`.
     #[must_use]
     pub fn is_growing(&self, number: u32, wanted: usize) -> bool {
@@ -123,7 +123,7 @@ mod tests {
     use crate::version::V3;
     use highwater_base::{Millis, wire};
 
-    /// Spool 1 is an active default spool, spool 2 a user's, and spool 3 an unused default spool. All have one copy.
+    /// Spool 1 is an active default spool, spool 2 a user's, and spool 3 an unused default spool. All have one replica.
     fn cluster(size: u64, version: u16) -> Topology {
         let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
         let mut changes = Vec::new();

@@ -51,7 +51,7 @@ pub struct Health {
     pub hears: Vec<u64>,
     /// Those of them that also hear it.
     pub linked: Vec<u64>,
-    /// How many spool copies its limit on open files allows, if that is too low for all.
+    /// How many spool replicas its limit on open files allows, if that is too low for all.
     pub spools_max: Option<u32>,
 }
 

@@ -5,8 +5,8 @@
 //! its group to that placement.
 //!
 //! A partition is one replicated log: a Raft group of streams, the control group (cluster metadata, keys and accounts),
-//! the PDS, or a spool. A spool stores queues. Its replicas are called copies, and the control group's leader elects
-//! one of them as its primary.
+//! the PDS, or a spool. A spool stores queues. The control group's leader elects one of its replicas as the primary.
+//! Public names such as `Spool::copies` call a spool's replica a *copy*.
 //!
 //! # Modules
 //! - `partition`: the identity of a partition
@@ -18,8 +18,8 @@
 //! - [`health`], [`monitor`]: whether a node can do its work, and how it finds out
 //! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
-//! - [`election`]: how the control leader elects primaries and replaces copies
-//! - [`growth`]: more copies for default spools when nodes arrive
+//! - [`election`]: how the control leader elects primaries and replaces replicas
+//! - [`growth`]: more replicas for default spools when nodes arrive
 //! - [`lease`]: a node's time-limited right to act as a primary
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
 //! - [`history`]: checksums of a replica's applied entries

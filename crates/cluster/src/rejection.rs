@@ -18,10 +18,10 @@ pub enum Rejection {
     /// The request conflicts with the current state.
     #[error("{0}")]
     Conflict(String),
-    /// A spool asks for more copies than there are data nodes.
+    /// A spool asks for more replicas than there are data nodes.
     #[error("numReplicas is {wanted}, but only {nodes} nodes hold data. Join more nodes or ask for fewer replicas")]
     NotEnoughNodes {
-        /// Copies asked for.
+        /// The requested number of replicas.
         wanted: usize,
         /// Data nodes.
         nodes: usize,

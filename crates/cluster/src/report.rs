@@ -1,7 +1,7 @@
 //! The status report that each node sends to the others, several times a second.
 //!
-//! It covers the node's replicas of Raft groups and of spools, which store queues. A spool's replicas are called
-//! copies. Its primary, epoch and LSN correspond to Raft's leader, term and log index.
+//! It covers the node's replicas of Raft groups and of spools, which store queues. A spool's primary, epoch and LSN
+//! correspond to Raft's leader, term and log index.
 
 use crate::health::Health;
 use crate::history::Point;
@@ -58,19 +58,19 @@ pub struct ReplicaReport {
     pub learners: Vec<ReplicaId>,
     /// Whether corruption was found in its data files.
     pub corrupt: bool,
-    /// A spool copy's last epoch and LSN, once its promise of `term` and its whole log are durable.
+    /// A spool replica's last epoch and LSN, once its promise of `term` and its whole log are durable.
     pub sealed: Option<(u64, u64)>,
-    /// The LSN that each other copy has confirmed to a primary.
+    /// The LSN that each other replica has confirmed to a primary.
     pub confirmed: BTreeMap<ReplicaId, u64>,
-    /// The copy to which a primary is ready to hand over.
+    /// The replica to which a primary is ready to hand over.
     pub successor: Option<ReplicaId>,
-    /// On a primary: the copies being removed that no acknowledged write depends on any more.
+    /// On a primary: the replicas being removed that no acknowledged write depends on any more.
     pub dispensable: Vec<ReplicaId>,
     /// Fields of protocol version 3.
     #[serde(skip)]
     pub v3: ReplicaReportV3,
-    /// Since protocol version 4: a primary has every acknowledged write on this many other copies, and keeps it so for the
-    /// rest of its epoch. Only while the spool has a pending `numSync`.
+    /// Since protocol version 4: a primary has every acknowledged write on this many other replicas, and keeps it so
+    /// for the rest of its epoch. Only while the spool has a pending `numSync`.
     #[serde(skip)]
     pub raised_sync: Option<usize>,
     /// Since protocol version 6: whether the node of a PDS replica could serve it. `None` if the PDS is disabled there.

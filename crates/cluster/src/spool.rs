@@ -1,8 +1,8 @@
 //! The control group's record of each spool, and of which spool holds each queue.
 //!
-//! A spool stores queues on `numReplicas` copies (replicas). A write commits once the primary and `numSync` other
-//! copies have it. Each epoch has at most one primary. During an election a copy seals: it durably promises to reject
-//! older epochs. An LSN is a position in the spool's log. See `docs/internals/spools.md`.
+//! A spool stores queues on `numReplicas` replicas. A write commits once the primary and `numSync` other
+//! replicas have it. Each epoch has at most one primary. During an election a replica seals: it durably promises to
+//! reject older epochs. An LSN is a position in the spool's log. See `docs/internals/spools.md`.
 
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// The spool that every account has. Users cannot create one of this name.
 pub const DEFAULT_SPOOL: &str = "default";
 
-/// The limit on spools that have copies. Each is part of every report of its nodes.
+/// The limit on spools that have replicas. Each is part of every report of its nodes.
 pub const ACTIVE_SPOOLS_MAX: usize = 1_024;
 
 /// The limit on a cluster's spools, including default spools that were never used.
@@ -24,7 +24,7 @@ pub const SPOOLS_MAX: usize = 32_768;
 /// The limit on a cluster's queues.
 pub const QUEUES_MAX: usize = 20_000;
 
-/// The limit on one spool's copies.
+/// The limit on one spool's replicas.
 pub const REPLICAS_MAX: usize = 7;
 
 /// Elections that a spool's history keeps. Those with possible loss are dropped last.
@@ -62,7 +62,8 @@ pub struct Spool {
     pub sync: usize,
     /// The nodes that should hold it, the preferred primary first.
     pub nodes: Vec<u64>,
-    /// The copies that elections count. Every acknowledged write is, or was until a disk was lost, on `sync + 1` of them.
+    /// The replicas that elections count. Every acknowledged write is, or was until a disk was lost, on `sync + 1` of
+    /// them.
     pub copies: Vec<ReplicaId>,
     /// Those of them that are leaving. Their confirmations no longer count.
     pub retiring: Vec<ReplicaId>,
@@ -83,7 +84,7 @@ impl Spool {
         self.history.last().filter(|last| last.epoch == self.epoch)
     }
 
-    /// How many copies must seal to guarantee that one of them holds every acknowledged write.
+    /// How many replicas must seal to guarantee that one of them holds every acknowledged write.
     #[must_use]
     pub fn seals_needed(&self) -> usize {
         self.copies.len().saturating_sub(self.sync).max(1)
@@ -168,7 +169,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Whether it has too few nodes, or two in one zone. A spool with a single copy is not moved off an absent node.
+    /// Whether it has too few nodes, or two in one zone. A spool with a single replica is not moved off an absent node.
     fn is_misplaced(&self, present: &[u64], absent: &[u64], zones: &Zones) -> bool {
         if self.replicas == 1 && self.nodes.iter().any(|node| absent.contains(node)) {
             return false;
@@ -187,13 +188,13 @@ pub(crate) fn outdated() -> Rejection {
 pub enum Decision {
     /// Begin the election of this epoch.
     Begin(u64),
-    /// End it. A new spool's first election also names its copies.
+    /// End it. A new spool's first election also names its replicas.
     Elect(Elected, Vec<ReplicaId>),
-    /// Start again from empty copies: all were lost, and an operator accepted that.
+    /// Start again from empty replicas: all were lost, and an operator accepted that.
     Reset,
-    /// Count a copy that has installed a snapshot.
+    /// Count a replica that has installed a snapshot.
     Add(ReplicaId),
-    /// Stop counting a copy's confirmations.
+    /// Stop counting a replica's confirmations.
     Retire(ReplicaId),
     /// Stop counting it in elections.
     Drop(ReplicaId),
@@ -228,11 +229,11 @@ pub enum SpoolChange {
         /// Its spool afterwards.
         to: Option<u32>,
     },
-    /// Asks the primary to hand over to the copy on this node.
+    /// Asks the primary to hand over to the replica on this node.
     HandOver(u32, u64),
-    /// Ends the running election with the copies that respond, accepting loss.
+    /// Ends the running election with the replicas that respond, accepting loss.
     Promote(u32),
-    /// Moves the copy on the first node to the second.
+    /// Moves the replica on the first node to the second.
     MoveCopy(u32, u64, u64),
     /// A decision of the control leader, made in this epoch.
     Decide(u32, u64, Decision),
@@ -250,7 +251,7 @@ pub struct Spools {
 }
 
 impl Spools {
-    /// The spools that have copies.
+    /// The spools that have replicas.
     pub fn active(&self) -> impl Iterator<Item = (u32, &Spool)> {
         self.by_number.iter().filter(|(_, spool)| spool.epoch > 0).map(|(number, spool)| (*number, &**spool))
     }
@@ -389,7 +390,7 @@ impl Spools {
         Ok(number)
     }
 
-    /// Raises a default spool's `numReplicas`, and places the new copies, preferably on `running` nodes.
+    /// Raises a default spool's `numReplicas`, and places the new replicas, preferably on `running` nodes.
     pub(crate) fn grow(
         &mut self,
         number: u32,
@@ -435,7 +436,7 @@ impl Spools {
         Ok(to.unwrap_or(0))
     }
 
-    /// The nodes with the fewest copies, and then the fewest primaries, first.
+    /// The nodes with the fewest replicas, and then the fewest primaries, first.
     fn by_load(&self, nodes: &[u64]) -> Vec<u64> {
         let mut nodes = nodes.to_vec();
         nodes.sort_by_cached_key(|node| {
@@ -445,8 +446,8 @@ impl Spools {
         nodes
     }
 
-    /// Gives every spool as many of the `present` data nodes as it wants. Copies on them stay, unless they share a zone.
-    /// A copy on an `absent` node stays if it is the only one, or if there is no other node for it.
+    /// Gives every spool as many of the `present` data nodes as it wants. Replicas on them stay, unless they share a
+    /// zone. A replica on an `absent` node stays if it is the only one, or if there is no other node for it.
     pub(crate) fn place(&mut self, present: &[u64], absent: &[u64], zones: &Zones) {
         let misplaced = self.active().filter(|(_, spool)| spool.is_misplaced(present, absent, zones));
         for number in Vec::from_iter(misplaced.map(|(number, _)| number)) {
@@ -470,7 +471,8 @@ impl Spools {
         }
     }
 
-    /// Restores `numSync` in the spools that have enough copies again. Only before protocol 4, which waits for the primary.
+    /// Restores `numSync` in the spools that have enough replicas again. Only before protocol 4, which waits for the
+    /// primary.
     pub(crate) fn resume_sync(&mut self, suspended: &mut BTreeMap<u32, usize>) {
         for (number, spool) in &mut self.by_number {
             if let Some(sync) = suspended.get(number).copied().filter(|sync| spool.copies.len() > *sync) {
@@ -502,7 +504,7 @@ impl Spools {
         Ok(())
     }
 
-    /// After a restore: each spool has one copy, on `node`, and its next election records possible loss.
+    /// After a restore: each spool has one replica, on `node`, and its next election records possible loss.
     pub fn restore(&mut self, node: u64) {
         for spool in self.by_number.values_mut().filter(|spool| spool.epoch > 0).map(Arc::make_mut) {
             spool.nodes = vec![node];

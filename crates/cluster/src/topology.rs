@@ -86,7 +86,7 @@ pub enum Change {
     SetReplaceAfter(Option<u64>),
     /// Records that a node has been down for that long, or that it is back.
     SetAbsent(u64, bool),
-    /// Lets a single node confirm writes to every spool, until the spool has enough copies again.
+    /// Lets a single node confirm writes to every spool, until the spool has enough replicas again.
     AcceptSingleCopy,
     /// Returns a draining node to service.
     CancelDrain(u64),
@@ -98,10 +98,10 @@ pub enum Change {
         number: u32,
         /// Its new `numReplicas`.
         replicas: usize,
-        /// The nodes that are up, which get the new copies.
+        /// The nodes that are up, which get the new replicas.
         running: Vec<u64>,
     },
-    /// Records that every acknowledged write of a spool is on its primary and `sync` other copies.
+    /// Records that every acknowledged write of a spool is on its primary and `sync` other replicas.
     RaiseSync {
         /// The spool.
         number: u32,
@@ -189,7 +189,8 @@ pub struct TopologyV3 {
     pub replace_after_ms: Option<u64>,
     /// Nodes that have been down for longer. They take no replicas until they return.
     pub absent: BTreeSet<u64>,
-    /// The `numSync` that a spool gets once enough copies hold its writes: after growth, or after it accepted a single copy.
+    /// The `numSync` that a spool gets once enough replicas hold its writes: after growth, or after it accepted a
+    /// single replica.
     pub suspended_sync: BTreeMap<u32, usize>,
 }
 
@@ -419,7 +420,7 @@ impl Topology {
         self.nodes.get_mut(&id).filter(|node| node.state != NodeState::Removed).ok_or(Rejection::UnknownNode(id))
     }
 
-    /// The partitions that exist, in a cluster of `groups` stream groups. A spool exists once it has copies.
+    /// The partitions that exist, in a cluster of `groups` stream groups. A spool exists once it has replicas.
     pub fn partitions(&self, groups: u32) -> impl Iterator<Item = PartitionId> {
         let spools = self.spools.active().map(|(spool, _)| PartitionId::Spool(spool));
         PartitionId::permanent(groups).chain(spools).chain(self.replicates_pds().then_some(PartitionId::Pds))

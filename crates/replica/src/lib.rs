@@ -1,4 +1,4 @@
-//! Primary-backup replication of the log of one spool (a set of message queues). A *copy* is a replica.
+//! Primary-backup replication of the log of one spool (a set of message queues).
 //!
 //! # Purpose
 //! A [`SpoolCopy`] is one replica of one spool. The control group (the Raft group for cluster metadata) issues epochs
@@ -8,7 +8,7 @@
 //! hard state's term is the *promised epoch*: the replica has promised to reject all earlier ones.
 //!
 //! # Modules
-//! - `copy`: what primaries and followers share: fencing older epochs (sealing), storing and applying entries
+//! - `replica`: what primaries and followers share: fencing older epochs (sealing), storing and applying entries
 //! - `primary`: streaming, the commit position, handover
 //! - `follower`: matching the primary's log
 //! - `log`: unapplied entries in memory, and access to applied entries on disk
@@ -23,12 +23,12 @@
 //! # Must not depend on
 //! Clocks, randomness or I/O.
 
-mod copy;
 mod follower;
 mod log;
 mod message;
 mod primary;
+mod replica;
 
-pub use copy::SpoolCopy;
 pub use message::Message;
 pub use primary::Directive;
+pub use replica::SpoolCopy;

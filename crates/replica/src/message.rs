@@ -1,4 +1,4 @@
-//! The replication messages between the primary of a spool's queue log and its other copies (replicas).
+//! The replication messages between the primary of a spool's queue log and its other replicas.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ pub(crate) struct EntryId {
     pub lsn: u64,
 }
 
-/// A message between a primary and another copy.
+/// A message between a primary and another replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub(crate) epoch: u64,
@@ -24,9 +24,9 @@ pub(crate) enum Body {
     Append(Append),
     /// The primary no longer has the entries up to this LSN.
     Compacted(u64),
-    /// The copy durably holds the primary's log up to this LSN.
+    /// The replica durably holds the primary's log up to this LSN.
     Confirm(u64),
-    /// The append does not match the copy's log. Try the entries after this LSN.
+    /// The append does not match the replica's log. Try the entries after this LSN.
     Reject(u64),
 }
 

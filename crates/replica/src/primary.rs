@@ -1,8 +1,8 @@
-//! The primary's side of replication for one epoch: streams the log to the other copies (replicas), advances the commit
+//! The primary's side of replication for one epoch: streams the log to the other replicas, advances the commit
 //! position, and hands over to a successor.
 //!
-//! A write commits once it is durable here and on `numSync` other copies. A *retiring* copy is being replaced, and its
-//! confirmations no longer count.
+//! A write commits once it is durable here and on `numSync` other replicas. A *retiring* replica is being replaced, and
+//! its confirmations no longer count.
 
 use crate::log::Log;
 use crate::message::{Append, Body, EntryId, Message, Record};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// A message takes no further entry once it has this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// Unconfirmed messages for each copy.
+/// Unconfirmed messages for each replica.
 const IN_FLIGHT_MAX: usize = 32;
 
 /// How long a handover may stop writes, and how soon after its start the next one may begin.
@@ -22,12 +22,12 @@ const HANDOVER_RETRY_MS: u64 = 10_000;
 /// Replaces `HANDOVER_RETRY_MS` for a primary that is impaired or shutting down.
 const YIELD_RETRY_MS: u64 = 3_000;
 
-/// A copy's view of the cluster, from its node.
+/// A replica's view of the cluster, from its node.
 #[derive(Clone, Copy)]
 pub struct Directive<'a> {
     /// The spool, as this node's control replica has it.
     pub spool: &'a Spool,
-    /// The `numSync` that the spool gets once enough copies hold its writes.
+    /// The `numSync` that the spool gets once enough replicas hold its writes.
     pub pending_sync: Option<usize>,
     /// The spool's partition number.
     pub partition: u32,
@@ -37,27 +37,27 @@ pub struct Directive<'a> {
     pub process: u64,
     /// When this node's lease ends.
     pub lease_end: u64,
-    /// Whether this copy should stop being the primary.
+    /// Whether this replica should stop being the primary.
     pub yielding: bool,
     /// Monotonic milliseconds.
     pub now: u64,
 }
 
-/// What the primary knows about one other copy.
+/// What the primary knows about one other replica.
 #[derive(Default)]
 struct Progress {
     sent: u64,
     confirmed: u64,
     round: u64,
-    /// Whether the copy has accepted this round. Until then it gets empty appends only.
+    /// Whether the replica has accepted this round. Until then it gets empty appends only.
     streaming: bool,
     /// The last LSN of each unconfirmed message.
     in_flight: VecDeque<u64>,
-    /// Each response allows one read of the archive, so that a copy paces its own catch-up.
+    /// Each response allows one read of the archive, so that a replica paces its own catch-up.
     may_read_archive: bool,
     heartbeat_due: bool,
     live: bool,
-    /// For a retiring copy: the last LSN that its confirmations can have counted for.
+    /// For a retiring replica: the last LSN that its confirmations can have counted for.
     retired_at: Option<u64>,
 }
 
@@ -102,9 +102,9 @@ pub(crate) struct Primary {
     /// The last committed LSN; 0 until the epoch's first entry is committed.
     pub commit: u64,
     lease_end: u64,
-    /// No other copy can be elected, so it serves without a lease.
+    /// No other replica can be elected, so it serves without a lease.
     lease_exempt: bool,
-    /// Another copy has reported a later epoch.
+    /// Another replica has reported a later epoch.
     pub superseded: bool,
     /// When the previous primary's lease has certainly ended.
     pub hold_end: u64,
@@ -116,7 +116,7 @@ pub(crate) struct Primary {
     copies: BTreeMap<ReplicaId, Progress>,
     retiring: bool,
     last_lsn_at_heartbeat: u64,
-    /// The last LSN one heartbeat earlier. A copy that has confirmed it counts as caught up.
+    /// The last LSN one heartbeat earlier. A replica that has confirmed it counts as caught up.
     caught_up_lsn: u64,
     pub successor: Option<ReplicaId>,
     handover_at: Option<u64>,
@@ -133,7 +133,7 @@ impl Primary {
         assert!(spool.sync < spool.replicas, "numSync is less than numReplicas");
         self.retiring = spool.retiring.contains(&own);
         self.lease_end = self.lease_end.max(directive.lease_end);
-        // A spool that grows from one copy keeps serving until its first lease arrives.
+        // A spool that grows from one replica keeps serving until its first lease arrives.
         self.lease_exempt = spool.replicas == 1 || self.lease_exempt && self.lease_end <= directive.now;
         self.lossy_epoch = spool.history.iter().rfind(|past| past.possible_loss).map_or(0, |past| past.epoch);
         self.update_copies(own, log, directive);
@@ -145,7 +145,7 @@ impl Primary {
         self.lease_exempt || now < self.lease_end
     }
 
-    /// Requires a pending `numSync` as soon as enough copies are caught up, so that writes hardly wait for them.
+    /// Requires a pending `numSync` as soon as enough replicas are caught up, so that writes hardly wait for them.
     fn update_sync(&mut self, log: &Log, directive: &Directive<'_>) {
         match directive.pending_sync {
             None => self.raised = None,
@@ -159,7 +159,7 @@ impl Primary {
         self.sync = directive.spool.sync.max(self.raised.map_or(0, |raised| raised.sync));
     }
 
-    /// Whether `sync` live copies that are not retiring, and at least one, have confirmed an LSN.
+    /// Whether `sync` live replicas that are not retiring, and at least one, have confirmed an LSN.
     fn is_on_copies(&self, lsn: u64, sync: usize) -> bool {
         let holders =
             self.copies.values().filter(|copy| copy.live && copy.retired_at.is_none() && copy.confirmed >= lsn);
@@ -188,7 +188,7 @@ impl Primary {
         }
     }
 
-    /// Abandons a handover that takes too long, and begins one if another copy should be the primary.
+    /// Abandons a handover that takes too long, and begins one if another replica should be the primary.
     fn update_handover(&mut self, own: ReplicaId, directive: &Directive<'_>) {
         let elapsed_ms = self.handover_at.map_or(u64::MAX, |at| directive.now - at);
         if elapsed_ms > HANDOVER_MS_MAX {
@@ -203,7 +203,8 @@ impl Primary {
         }
     }
 
-    /// The healthiest copy that is caught up. A primary that need not step down hands over only to the preferred node.
+    /// The healthiest replica that is caught up. A primary that need not step down hands over only to the preferred
+    /// node.
     fn choose_successor(&self, own: ReplicaId, directive: &Directive<'_>) -> Option<ReplicaId> {
         let Directive { spool, partition, peers, yielding, now, .. } = *directive;
         let must_leave = yielding || self.retiring || !spool.nodes.contains(&own.node());
@@ -226,7 +227,7 @@ impl Primary {
         }
     }
 
-    /// Takes a copy's response, and returns a notice if it needs a snapshot.
+    /// Takes a replica's response, and returns a notice if it needs a snapshot.
     pub fn take_response(&mut self, log: &Log, from: ReplicaId, round: u64, body: &Body) -> Option<Body> {
         let copy = self.copies.get_mut(&from)?;
         match *body {
@@ -293,7 +294,7 @@ impl Primary {
         );
     }
 
-    /// The last LSN of this epoch that is durable here and on `numSync` non-retiring copies; 0 if there is none.
+    /// The last LSN of this epoch that is durable here and on `numSync` non-retiring replicas; 0 if there is none.
     pub fn quorum_lsn(&self, log: &Log) -> u64 {
         let confirmations = || self.copies.values().filter(|copy| copy.retired_at.is_none()).map(|copy| copy.confirmed);
         let has_quorum = |lsn: &u64| confirmations().filter(|confirmed| confirmed >= lsn).count() >= self.sync;
@@ -301,12 +302,12 @@ impl Primary {
         candidates.filter(|lsn| *lsn > self.inherited.lsn).filter(has_quorum).max().unwrap_or(0)
     }
 
-    /// The LSN that each other copy has confirmed.
+    /// The LSN that each other replica has confirmed.
     pub fn confirmed(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         self.copies.iter().map(|(id, copy)| (*id, copy.confirmed))
     }
 
-    /// The retiring copies on which no acknowledged write depends.
+    /// The retiring replicas on which no acknowledged write depends.
     pub fn dispensable(&self, log: &Log) -> Vec<ReplicaId> {
         if self.retiring {
             return Vec::new();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct QueueAnswer {
     /// The queue's result.
     pub result: Result<Response, Error>,
-    /// For a logged write: how many copies held it.
+    /// For a logged write: how many replicas held it.
     pub durability: Option<Durability>,
     /// The spool's epoch.
     pub epoch: u64,

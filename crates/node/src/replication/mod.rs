@@ -26,7 +26,7 @@ pub(crate) struct ClusterView<'a> {
     pub placement: &'a Placement,
     pub peers: &'a Peers,
     pub spool: Option<&'a Spool>,
-    /// The `numSync` that the spool gets once enough copies hold its writes.
+    /// The `numSync` that the spool gets once enough replicas hold its writes.
     pub pending_sync: Option<usize>,
     pub process: u64,
     /// When this node's right to be a spool's primary ends.

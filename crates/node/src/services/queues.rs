@@ -1,9 +1,8 @@
 //! The queue service: one spool's queues, and the receivers that wait for them.
 //!
-//! A *spool* is a replicated log that stores queues. Its replicas are called *copies*, and each new primary has a new
-//! *epoch*. A *node lease* from the control group lets a copy act as primary; a *message lease* reserves a message for
-//! one receiver. A *last primary* has lost its node lease, and delivers only from queues that allow receives without a
-//! majority.
+//! A *spool* is a replicated log that stores queues. Each new primary has a new *epoch*. A *node lease* from the
+//! control group lets a replica act as primary; a *message lease* reserves a message for one receiver. A *last primary*
+//! has lost its node lease, and delivers only from queues that allow receives without a majority.
 
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::api::{Durability, Unavailable};
@@ -113,7 +112,7 @@ impl Unapplied {
 pub(crate) struct Queues<T> {
     pub partition: Partition<T>,
     pub machine: Machine,
-    /// Signs lease tokens; hashed again each time this copy becomes the primary.
+    /// Signs lease tokens; hashed again each time this replica becomes the primary.
     key: [u8; 32],
     /// The last epoch that this process served.
     epoch: u64,
@@ -155,7 +154,7 @@ impl<T> Queues<T> {
 }
 
 impl<T: Token> Queues<T> {
-    /// Whether this copy is the primary at this very moment: its lease may have ended while the process was paused.
+    /// Whether this replica is the primary at this very moment: its lease may have ended while the process was paused.
     fn is_serving_primary(&mut self, cx: &Context<'_, T>) -> bool {
         self.partition.replication.set_time(cx.now.monotonic);
         let serves =
@@ -167,7 +166,7 @@ impl<T: Token> Queues<T> {
         serves
     }
 
-    /// Whether this copy has served an epoch, has lost its node lease, and knows of no later epoch.
+    /// Whether this replica has served an epoch, has lost its node lease, and knows of no later epoch.
     fn is_last_primary(&self) -> bool {
         self.partition.serving.is_none() && self.partition.replication.last_known_term() == Some(self.epoch)
     }
@@ -182,7 +181,8 @@ impl<T: Token> Queues<T> {
             && settings().is_some_and(|settings| settings.receive_without_majority)
     }
 
-    /// Whether this copy may respond to waiting receivers. On a last primary, all of them are for queues that allow it.
+    /// Whether this replica may respond to waiting receivers. On a last primary, all of them are for queues that allow
+    /// it.
     fn may_deliver(&mut self, cx: &Context<'_, T>) -> bool {
         if self.is_last_primary() {
             self.machine.set_time(cx.now.monotonic, cx.now.wall);
@@ -230,7 +230,7 @@ impl<T: Token> Queues<T> {
         }
     }
 
-    /// Returns the record's LSN, unless this copy is no longer the primary.
+    /// Returns the record's LSN, unless this replica is no longer the primary.
     fn propose(&mut self, record: &Record, mut caller: Option<(T, Failure)>, cx: &mut Context<'_, T>) -> Option<u64> {
         let encoded = record.encode_after(&[0; ENTRY_HEADER_BYTES]);
         let bytes = encoded.len() as u64;

@@ -82,7 +82,7 @@ impl<T: Token> ShardCore<T> {
         !expected && snapshot.history().contradicts(&own.summary()) && !active(Bug::UncheckedHistory)
     }
 
-    /// Whether a copy that is to be removed may hold writes that an election gave up.
+    /// Whether a replica that is to be removed may hold writes that an election gave up.
     pub(super) fn holds_dropped_writes(&self, number: u32) -> bool {
         let spool = self.spool_of(number);
         spool.zip(self.running(number)).is_some_and(|(spool, partition)| {

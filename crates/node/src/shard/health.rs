@@ -28,7 +28,7 @@ pub(super) struct HealthState {
     pub commits: CommitHistory,
     /// So little space is left that sends are about to be rejected.
     pub disk_low: bool,
-    /// How many spool copies the limit on open files allows, if it is too low for all.
+    /// How many spool replicas the limit on open files allows, if it is too low for all.
     pub spools_max: Option<u32>,
 }
 

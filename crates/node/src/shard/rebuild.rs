@@ -76,7 +76,7 @@ impl<T: Token> ShardCore<T> {
             );
         }
         if self.id_of(number).is_spool() {
-            // It may turn out to be the spool's last copy.
+            // It may turn out to be the spool's last replica.
             self.begin_leaving(number, ROLLED_BACK, None);
         } else {
             self.close_for(
@@ -175,7 +175,7 @@ impl<T: Token> ShardCore<T> {
         Task::Adopt { replica: self.first_replica_id(), lineage, run: self.rebuilds.random.next_u64() }
     }
 
-    /// Creates an empty copy of a new spool.
+    /// Creates an empty replica of a new spool.
     fn create_copy(&mut self, number: u32, out: &mut Vec<Output<T>>) {
         let id = self.first_replica_id();
         self.rebuilds.generation += 1;
@@ -197,7 +197,7 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// The name under which a diverged copy is kept: its spool, its last epoch, and the LSNs that the spool lacks.
+    /// The name under which a diverged replica is kept: its spool, its last epoch, and the LSNs that the spool lacks.
     fn divergent_name(&self, partition: &Partition<T>) -> String {
         let Base { term, index, .. } = partition.replication.base();
         let spool = self.spool_of(partition.id.0);

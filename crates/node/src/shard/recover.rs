@@ -245,7 +245,7 @@ pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), String> 
 }
 
 /// Moves the WAL records of a restored member's spools and PDS into their stores, before they are retired. One of them
-/// may be the last copy.
+/// may be the last replica.
 pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
     let opener = recovery.opener(log);
     let stored = opener.stores.list().unwrap_or_default();

@@ -88,7 +88,7 @@ impl<T: Token> ShardCore<T> {
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {
-                    // The copy is about to be created.
+                    // The replica is about to be created.
                     None | Some(Slot::Down(GroupState::Starting)) => Some(Unavailable::NoLeader { group: number }),
                     Some(_) => rejection.or(pressure),
                 }
@@ -101,7 +101,7 @@ impl<T: Token> ShardCore<T> {
         self.failed.is_none() && service.partition().is_running() && service.accepts_without_quorum(request)
     }
 
-    /// The spool copies on this node: each spool's number, its queues, and whether the copy is the primary.
+    /// The spool replicas on this node: each spool's number, its queues, and whether the replica is the primary.
     pub fn spools(&self) -> impl Iterator<Item = (u32, &Machine, bool)> {
         self.slots.iter().filter_map(|(number, slot)| {
             let Slot::Queues(queues) = slot else { return None };

@@ -65,7 +65,7 @@ impl<T: Token> ShardCore<T> {
         status
     }
 
-    /// Whether this spool has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes
+    /// Whether this spool has yet to reach the number of replicas, or the `numSync`, that the cluster has enough nodes
     /// for.
     pub(crate) fn is_growing(&self, partition: u32, account: &str) -> bool {
         let Some(Slot::Control(control)) = self.slots.get(&self.control_number()) else { return false };

@@ -51,7 +51,7 @@ fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) ->
         inject_transient_faults(cluster, workload)?;
         return heal(cluster, workload);
     }
-    // Lost and late packets make the new copies lag.
+    // Lost and late packets make the new replicas lag.
     cluster.fault_percent = 20;
     let at_raise = cluster.chance(50);
     for _ in 0..1_000 {

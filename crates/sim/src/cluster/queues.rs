@@ -151,7 +151,7 @@ impl Queues {
         )
     }
 
-    /// With every copy synchronous and one cut off, a send waits and a receive does not.
+    /// With every replica synchronous and one cut off, a send waits and a receive does not.
     fn check_send_waits_for_replica(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
         let primary = cluster.leader(spool_partition(spool)).unwrap_or(0);
         let copies =

@@ -1,4 +1,4 @@
-//! Changes to a running cluster: a node's addresses and zone, re-replication, and single-copy writes.
+//! Changes to a running cluster: a node's addresses and zone, re-replication, and single-replica writes.
 
 use super::{ClusterError, NodeInfo, Rejection, conflict, peering};
 use crate::api::Unavailable;
@@ -117,7 +117,8 @@ impl Handle {
         Ok(self.change_topology(Change::SetReplaceAfter(milliseconds)).await?.map(drop)?)
     }
 
-    /// Lets a single node confirm writes to spools that want more copies, until they have them. Returns how many spools that affects.
+    /// Lets a single node confirm writes to spools that want more replicas, until they have them. Returns how many
+    /// spools that affects.
     /// # Errors
     /// [`ClusterError`], also if there are several data nodes.
     pub async fn accept_single_copy(&self) -> Result<u64, ClusterError> {

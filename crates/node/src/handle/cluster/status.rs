@@ -59,17 +59,18 @@ pub struct SpoolSummary {
     pub primary: Option<u64>,
     /// Its epoch; 0 until it is activated.
     pub epoch: u64,
-    /// The nodes that hold a copy.
+    /// The nodes that hold a replica.
     pub copies: Vec<u64>,
-    /// Whether it is inactive, or has a primary and an intact, current copy on each of its nodes, and is not growing.
+    /// Whether it is inactive, or has a primary and an intact, current replica on each of its nodes, and is not
+    /// growing.
     pub healthy: bool,
-    /// Whether it has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes for.
+    /// Whether it has yet to reach the number of replicas, or the `numSync`, that the cluster has enough nodes for.
     #[serde(default)]
     pub growing: bool,
     /// The last committed LSN.
     #[serde(default)]
     pub commit: u64,
-    /// The state of each copy.
+    /// The state of each replica.
     #[serde(default)]
     pub replicas: Vec<ReplicaStatus>,
 }
@@ -81,7 +82,7 @@ impl ClusterStatus {
         replicas.filter(move |replica| replica.node == node)
     }
 
-    /// Committed entries that those replicas and its spool copies have not applied.
+    /// Committed entries that its Raft and spool replicas have not applied.
     #[must_use]
     pub fn lag(&self, node: u64) -> u64 {
         let copies = self.spools.iter().flat_map(|spool| &spool.replicas).filter(|copy| copy.node == node);

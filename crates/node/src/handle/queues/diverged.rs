@@ -15,7 +15,7 @@ use std::io::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A cursor over the messages of a diverged copy.
+/// A cursor over the messages of a diverged replica.
 pub struct DivergedCopy {
     machine: Machine,
     store: Store,

@@ -66,7 +66,7 @@ impl From<LimitReached> for QueueError {
 pub struct Served {
     /// The response.
     pub response: Response,
-    /// For a logged write: how many copies held it.
+    /// For a logged write: how many replicas held it.
     pub durability: Option<Durability>,
     /// The spool's number.
     pub spool: u32,

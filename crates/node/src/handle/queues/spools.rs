@@ -1,7 +1,7 @@
 //! Creates spools and reports their status.
 //!
-//! A spool is a replicated log that stores queues, and its replicas are called *copies*. A spool is first registered in
-//! the control group, and then *activated*, which assigns its copies to nodes.
+//! A spool is a replicated log that stores queues. A spool is first registered in
+//! the control group, and then *activated*, which assigns its replicas to nodes.
 
 use super::{QueueError, check_name};
 use crate::handle::Handle;
@@ -25,17 +25,17 @@ pub struct SpoolStatus {
     pub spool: Spool,
     /// The node that serves it.
     pub primary: Option<u64>,
-    /// The copies that must be up for writes or, without a primary, for an election.
+    /// The replicas that must be up for writes or, without a primary, for an election.
     pub need_copies: usize,
-    /// The copies that are up and count towards a quorum.
+    /// The replicas that are up and count towards a quorum.
     pub have_copies: usize,
-    /// Whether it has yet to reach the number of copies, or the `numSync`, that the cluster has enough nodes for.
+    /// Whether it has yet to reach the number of replicas, or the `numSync`, that the cluster has enough nodes for.
     pub growing: bool,
-    /// Its copies.
+    /// Its replicas.
     pub copies: Vec<CopyStatus>,
 }
 
-/// One copy of a spool.
+/// One replica of a spool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyStatus {
     /// Its node.
@@ -48,7 +48,7 @@ pub struct CopyStatus {
     pub lag: u64,
 }
 
-/// The state of a copy.
+/// The state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyState {
     /// It confirms writes.
@@ -67,7 +67,7 @@ impl<T: Token> ShardCore<T> {
         let primary = self.routes().leaders.get(&partition).copied();
         let leader = peers.leader(partition);
         let works = |node: u64| peers.is_up(node) && !peers.health(node).is_some_and(Health::is_unable);
-        // A node without a majority still reaches its own copy.
+        // A node without a majority still reaches its own replica.
         let is_here = |node: u64| node == self.own_node() && !peers.health(node).is_some_and(|health| health.stalled);
         let copy = |node: u64| {
             let known = peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id));
@@ -95,7 +95,7 @@ impl<T: Token> ShardCore<T> {
         SpoolStatus { copies: nodes.into_iter().map(copy).collect(), growing, spool, primary, need_copies, have_copies }
     }
 
-    /// The change that gives a spool its copies, on nodes whose limit on open files allows another.
+    /// The change that gives a spool its replicas, on nodes whose limit on open files allows another.
     fn activation_change(&self, number: u32) -> Result<SpoolChange, Rejection> {
         let topology = &self.routes().topology;
         let limit_reached = |node: &u64| {

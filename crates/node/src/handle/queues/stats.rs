@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Handle {
-    /// The spools of all accounts that have copies, by number.
+    /// The spools of all accounts that have replicas, by number.
     /// # Errors
     /// After a shutdown.
     pub async fn active_spools(&self) -> Result<BTreeMap<u32, SpoolStatus>, Unavailable> {

@@ -20,7 +20,7 @@ const NACK: Settle = Settle::Nack { delay_seconds: None, reason: None };
 struct Spool {
     primary: Machine,
     copy: Machine,
-    /// The copy's checkpoint.
+    /// The replica's checkpoint.
     objects: BTreeMap<u64, Bytes>,
     /// The message data that the store would hold, by object.
     payloads: BTreeMap<u64, Vec<u8>>,
@@ -80,7 +80,7 @@ impl Spool {
         self.manage(name, Manage::Put { settings, unlisted: true }).expect("created");
     }
 
-    /// Reloads both machines from the copy's checkpoint, which must give the same state.
+    /// Reloads both machines from the replica's checkpoint, which must give the same state.
     fn fail_over(&mut self) {
         let (meta, changed) = self.copy.checkpoint();
         for (object, state) in changed {

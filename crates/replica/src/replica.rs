@@ -1,6 +1,6 @@
-//! The replication state machine of one copy (replica) of a spool's queue log, as its primary or as a follower.
+//! The replication state machine of one replica of a spool's queue log, as its primary or as a follower.
 //!
-//! The control group starts a new *epoch* for each election. A copy then *seals*: it durably promises to reject
+//! The control group starts a new *epoch* for each election. A replica then *seals*: it durably promises to reject
 //! messages of older epochs, which fences the old primary. The new primary *inherits* the entries that earlier epochs
 //! left in its log. See `docs/internals/spools.md`.
 
@@ -30,7 +30,7 @@ struct HeldResponse {
     message: Message,
 }
 
-/// One copy of one spool. The node drives it in the same way as a Raft replica.
+/// One replica of one spool. The node drives it in the same way as a Raft replica.
 pub struct SpoolCopy {
     id: ReplicaId,
     log: Log,
@@ -45,7 +45,7 @@ pub struct SpoolCopy {
     primary: Option<Primary>,
     /// The primary of the promised epoch, once known.
     leader: Option<ReplicaId>,
-    /// The copy that this one was ready to hand over to when it was sealed.
+    /// The replica that this one was ready to hand over to when it was sealed.
     successor: Option<ReplicaId>,
     replicas: usize,
     copies: Vec<ReplicaId>,
@@ -59,7 +59,7 @@ pub struct SpoolCopy {
 }
 
 impl SpoolCopy {
-    /// Opens a copy from its recovered log. It is a follower until the control group elects this process.
+    /// Opens a replica from its recovered log. It is a follower until the control group elects this process.
     #[must_use]
     pub fn open(id: ReplicaId, log: RecoveredLog, archive: Arc<dyn Archive>) -> Self {
         let last = log.last();
@@ -156,14 +156,14 @@ impl SpoolCopy {
         self.primary.as_ref().filter(|primary| primary.has_lease(self.now))
     }
 
-    /// The epoch in which this copy takes requests, if it does.
+    /// The epoch in which this replica takes requests, if it does.
     #[must_use]
     pub fn serving_epoch(&self) -> Option<u64> {
         let has_applied_inherited = self.log.applied.lsn >= self.leased()?.inherited.lsn;
         has_applied_inherited.then_some(self.promised)
     }
 
-    /// The epoch of which this copy is the primary, with or without a lease, until it learns of a later one.
+    /// The epoch of which this replica is the primary, with or without a lease, until it learns of a later one.
     #[must_use]
     pub fn last_known_epoch(&self) -> Option<u64> {
         let primary = self.primary.as_ref()?;
@@ -214,7 +214,7 @@ impl SpoolCopy {
         }
     }
 
-    /// Takes a message of another copy.
+    /// Takes a message of another replica.
     pub fn step(&mut self, from: ReplicaId, Message { epoch, round, body }: Message) {
         if epoch < self.promised && !active(Bug::SealIgnored) {
             return;
@@ -342,7 +342,7 @@ impl SpoolCopy {
         self.status()
     }
 
-    /// How many copies are known to hold an applied entry, and `numReplicas`.
+    /// How many replicas are known to hold an applied entry, and `numReplicas`.
     #[must_use]
     pub fn holders(&self, lsn: u64) -> (usize, usize) {
         let confirmations = self.primary.iter().flat_map(Primary::confirmed);
@@ -350,8 +350,8 @@ impl SpoolCopy {
         ((1 + others).min(self.replicas), self.replicas)
     }
 
-    /// This copy's input to an election: its last (epoch, LSN) once it has durably sealed, and the copy that it is
-    /// ready to hand over to.
+    /// This replica's input to an election: its last (epoch, LSN) once it has durably sealed, and the replica that it
+    /// is ready to hand over to.
     #[must_use]
     pub fn ballot(&self) -> (Option<(u64, u64)>, Option<ReplicaId>) {
         let is_sealed = self.leader.is_none() && !self.has_batch() && self.log.pending_batches.is_empty();
@@ -373,7 +373,7 @@ impl SpoolCopy {
             term: self.promised,
             leads: self.primary.is_some(),
             commit: self.log.visible,
-            // What a diverged copy has applied is not the primary's log.
+            // What a diverged replica has applied is not the primary's log.
             applied: if self.needs_snapshot() { 0 } else { self.log.applied.lsn },
             voters: self.copies.clone(),
             confirmed: self.primary.iter().flat_map(Primary::confirmed).collect(),
@@ -399,19 +399,20 @@ impl SpoolCopy {
         self.log.slice(self.log.applied.lsn, self.log.submitted)
     }
 
-    /// Whether the primary cannot bring this copy up to date from its log.
+    /// Whether the primary cannot bring this replica up to date from its log.
     #[must_use]
     pub fn needs_snapshot(&self) -> bool {
         self.follower.needs_snapshot()
     }
 
-    /// Whether this copy may hold acknowledged writes that the primary lacks.
+    /// Whether this replica may hold acknowledged writes that the primary lacks.
     #[must_use]
     pub fn holds_lost_writes(&self) -> bool {
         self.follower.holds_lost_writes
     }
 
-    /// Whether a snapshot is of the current primary's log, and holds every acknowledged write that this copy confirmed.
+    /// Whether a snapshot is of the current primary's log, and holds every acknowledged write that this replica
+    /// confirmed.
     #[must_use]
     pub fn accepts_snapshot(&self, epoch: u64, lsn: u64) -> bool {
         let last = self.log.last();

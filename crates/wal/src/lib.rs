@@ -4,8 +4,8 @@
 //! Appends the frames of many owners in batches, and makes each batch durable with one `fdatasync`. After a crash it
 //! finds which frames survived. It reclaims segments that no owner needs. `docs/formats/wal.md` describes the format.
 //!
-//! An *owner* is a partition or store that appends frames. An owner is *marked* when its recorded [`Verdict`] says that
-//! it may have lost frames.
+//! An *owner* is a partition or store that appends frames. An owner is *flagged* when its recorded [`Verdict`] says
+//! that it may have lost frames.
 //!
 //! # Modules
 //! - `format`: encoding and decoding; `files`: the directory
@@ -19,7 +19,7 @@
 //!
 //! # Invariants
 //! - `write_pos >= record_pos >= flush_pos`.
-//! - Every later open finds a frame that was reported durable, or marks its owner.
+//! - Every later open finds a frame that was reported durable, or flags its owner.
 //! - After the first failed write or sync, no frame is written again.
 //! - A segment is removed only after the state file that drops it is durable.
 //!

@@ -114,7 +114,7 @@ impl Recovered {
 
     /// Calls `each`, in log order, for every surviving frame of the owners that `wanted` selects.
     ///
-    /// A damaged owner's frames are included, with gaps.
+    /// An owner that lost frames is included, so its frames may have gaps.
     /// # Errors
     /// `Read` if a frame that recovery found valid can no longer be read; `Given` with the error of `each`.
     pub fn replay<E>(

@@ -1,7 +1,7 @@
 //! Decides during recovery whether each *owner* (a writer such as a Raft group) lost frames, from all segment scans.
 //!
 //! Each owner's frames are numbered consecutively, so a gap shows a loss. A *hole* is a place in a segment where frames
-//! of unknown owners may be missing. A *mark* is a verdict of loss that the state file records.
+//! of unknown owners may be missing. A *corruption flag* is a verdict of loss that the state file records.
 
 use crate::format::batch::Range;
 use crate::format::state::{LogOffset, OwnerState};
@@ -73,7 +73,7 @@ impl Tracker {
         self.last = log_offset;
     }
 
-    /// The owner's verdict. An earlier mark takes precedence.
+    /// The owner's verdict. A corruption flag that is already set takes precedence.
     pub(crate) fn verdict(&self) -> Verdict {
         match (self.state.mark, self.loss) {
             (Verdict::Whole, Some(loss)) => loss.verdict(),
@@ -184,7 +184,7 @@ impl RecoveryState {
         }
     }
 
-    /// Marks every owner, because the state file that listed the marked ones is lost.
+    /// Flags every owner, because the state file that listed the flagged ones is lost.
     pub(crate) fn mark_all(&mut self, log_offset: LogOffset) {
         let loss = Loss { log_offset, certain: false };
         for tracker in self.owners.values_mut() {

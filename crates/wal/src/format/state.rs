@@ -1,7 +1,7 @@
 //! Encodes and decodes the WAL's state file: how the last run ended, where the log starts, and how far it was synced.
 //!
-//! For each *owner* (a writer such as a Raft group) it also stores what is still needed, and a *mark*: the recorded
-//! verdict on whether that owner lost frames.
+//! For each *owner* (a writer such as a Raft group) it also stores what is still needed, and a corruption flag (the
+//! `mark` field), which records whether that owner may have lost frames.
 
 use super::VERSION;
 use crate::types::Verdict;

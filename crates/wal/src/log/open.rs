@@ -1,6 +1,6 @@
 //! Opens and recovers the log, and makes what survived durable before anything is appended.
 //!
-//! Recovery gives each *owner* (a writer such as a Raft group) a verdict, and *marks* those that may have lost frames.
+//! Recovery gives each *owner* (a writer such as a Raft group) a verdict, and *flags* those that may have lost frames.
 //! The *anchor*, a file outside the log that records how far it was synced, reveals a rollback to an older copy.
 
 use super::{Log, Owner, Segment, Tail};
@@ -79,10 +79,10 @@ pub(super) fn open(
     let prior = prior_state(&files, &listing, &candidates, &options)?;
     let first = prior.state.first_segment;
     // A crash came after the state file dropped these segments and before they were disposed of. If any owner is
-    // marked, they may have been due for quarantine.
-    let marked = prior.state.owners.values().any(|owner| !owner.mark.is_intact());
+    // flagged, they may have been due for quarantine.
+    let flagged = prior.state.owners.values().any(|owner| !owner.mark.is_intact());
     for number in listing.segments.iter().filter(|number| **number < first) {
-        match marked {
+        match flagged {
             true => files.quarantine(*number)?,
             false => files.remove(&files.segment_path(*number))?,
         }
@@ -203,7 +203,7 @@ fn prior_state(
             return Ok(PriorState { state, last_run, lost: false });
         }
         Some(Ok(Err(DecodeError::Version(version)))) => return Err(OpenError::Version { path, version }),
-        // The error may be transient, and treating the file as lost would mark every owner permanently.
+        // The error may be transient, and treating the file as lost would flag every owner permanently.
         Some(Err(failure)) => return Err(failure.into()),
         Some(Ok(Err(_))) | None => {}
     }
@@ -257,7 +257,7 @@ fn scan_segments(
         let mut scanned = scan(&image, known);
         let bytes = with_context(found.file.length(), "reading", &path)?;
         if is_truncated(found, bytes, &scanned, known) {
-            // Continuing would mark every owner permanently. An error lets the operator restore the complete file.
+            // Continuing would flag every owner permanently. An error lets the operator restore the complete file.
             if known.newest {
                 return Err(OpenError::Truncated { path, bytes });
             }

@@ -1,10 +1,10 @@
 //! Frees the WAL's oldest segments once no *owner* (a writer such as a Raft group) needs them, and drops owners.
 //!
-//! A *marked* owner may have lost frames, and an *abandoned* one will release nothing more until the log is reopened. A
-//! segment that only such owners need is *quarantined*: it leaves the log, but its file is kept.
+//! A *flagged* owner may have lost frames, and an *abandoned* one will release nothing more until the log is reopened.
+//! A segment that only such owners need is *quarantined*: it leaves the log, but its file is kept.
 //!
 //! The *unreleased* owners of a segment still have frames in it that they have not released. Its *retaining* owners are
-//! those among them that are not marked. Only they keep the segment in the log.
+//! those among them that are not flagged. Only they keep the segment in the log.
 
 use super::{Log, Owner, Segment};
 use crate::files::{IoFailure, Spare};
@@ -15,14 +15,14 @@ use crate::types::{ReleaseError, Released};
 use highwater_base::OwnerId;
 
 impl Log {
-    /// Reclaims the oldest segments that no owner needs, and quarantines those that only marked owners need. The
+    /// Reclaims the oldest segments that no owner needs, and quarantines those that only flagged owners need. The
     /// segment that is being written stays.
     pub(super) fn reclaim(&mut self) -> Result<Released, ReleaseError> {
         let count = self.count_removable(|log, segment| log.retaining_owners(segment).next().is_none());
         self.remove_oldest(count, &[])
     }
 
-    /// Quarantines the oldest segments that only abandoned owners need, and marks those owners. Called when the log is
+    /// Quarantines the oldest segments that only abandoned owners need, and flags those owners. Called when the log is
     /// full.
     pub(super) fn quarantine_abandoned(&mut self) -> Result<Released, ReleaseError> {
         let count = self.count_removable(|log, segment| {
@@ -42,7 +42,7 @@ impl Log {
         self.segments[..ended].iter().take_while(|segment| is_removable(self, segment)).count()
     }
 
-    /// Removes the `count` oldest segments, and marks each owner in `lost` as damaged in the given segment.
+    /// Removes the `count` oldest segments, and flags each owner in `lost` as corrupt in the given segment.
     fn remove_oldest(&mut self, count: usize, lost: &[(OwnerId, u64)]) -> Result<Released, ReleaseError> {
         if count == 0 {
             return Ok(Released::default());
@@ -85,8 +85,8 @@ impl Log {
         Ok(released)
     }
 
-    /// Quarantines a removed segment if a marked owner has unreleased frames in it. Otherwise recycles or deletes its
-    /// file. No unmarked owner may need it.
+    /// Quarantines a removed segment if a flagged owner has unreleased frames in it. Otherwise recycles or deletes its
+    /// file. No unflagged owner may need it.
     fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
         assert!(segment.number < self.first_segment, "the state file drops a segment before its file goes");
         assert!(self.retaining_owners(&segment).next().is_none(), "an owner that loses needed frames is marked");

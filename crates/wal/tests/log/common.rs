@@ -55,7 +55,7 @@ pub fn found_in(part: &[Frame], whole: &[Frame]) -> Option<usize> {
     (0..=whole.len().checked_sub(part.len())?).find(|start| whole[*start..*start + part.len()] == *part)
 }
 
-/// Asserts that recovery marked no owner (a writer that shares the log) as having possibly lost frames.
+/// Asserts that recovery flagged no owner (a writer that shares the log) as having possibly lost frames.
 pub fn assert_intact(recovered: &Recovered, context: &str) {
     for (owner, found) in recovered.owners() {
         assert!(found.verdict.is_intact(), "{context}: {owner} is {:?}", found.verdict);

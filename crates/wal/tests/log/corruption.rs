@@ -1,7 +1,7 @@
 //! Tests that flipped bits, unreadable pages and missing files are reported for exactly the owners that they affect.
 //!
-//! An *owner* is one of the writers that share the log. Recovery durably *marks* an owner that may have lost frames.
-//! `forget` drops an owner's frames and clears its mark.
+//! An *owner* is one of the writers that share the log. Recovery durably *flags* an owner that may have lost frames.
+//! `forget` drops an owner's frames and clears its corruption flag.
 
 use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
@@ -74,7 +74,7 @@ fn bit_flip_in_sealed_segment_flags_only_its_owner() {
         for (owner, state) in recovered.owners() {
             let hit = lost.iter().any(|appended| appended.frame.owner == *owner);
             match state.verdict {
-                Verdict::Whole => assert!(!hit, "{offset}: {owner} lost frames and is not marked"),
+                Verdict::Whole => assert!(!hit, "{offset}: {owner} lost frames and is not flagged"),
                 Verdict::Damaged { segment, .. } => {
                     assert!(hit, "{offset}: {owner} lost nothing and is marked");
                     assert_eq!(segment, 2);
@@ -134,7 +134,7 @@ fn bit_flip_in_state_file_or_spare_loses_no_frame() {
             disk.flip_bit(&path, offset).expect("flip");
             let (_, recovered) = open(&disk);
             assert!(survivors(&recovered) == all, "{name} {offset}");
-            // Without the state file, it is unknown which owners were marked.
+            // Without the state file, it is unknown which owners were flagged.
             let marked = name == "state";
             assert!(recovered.owners().values().all(|owner| owner.verdict.is_intact() != marked), "{name} {offset}");
             assert_eq!(recovered.verdict(OwnerId(77)).is_intact(), !marked);
@@ -254,7 +254,7 @@ fn forget_clears_the_corruption_flag() {
     assert_eq!(names(&own), [(owner.0, 1)]);
 }
 
-/// Corruption that may have removed all frames of an owner marks unknown owners, until such an owner is forgotten or
+/// Corruption that may have removed all frames of an owner flags unknown owners, until such an owner is forgotten or
 /// the segment is reclaimed.
 #[test]
 fn unknown_owner_stays_flagged_after_possible_loss() {

@@ -1,6 +1,6 @@
 //! Crashes at every disk operation, then checks that the reopened log has every durable frame that is still needed.
 //!
-//! A torn write must not be mistaken for corruption, which would *mark* its owner (the writer of the frames) as having
+//! A torn write must not be mistaken for corruption, which would *flag* its owner (the writer of the frames) as having
 //! lost data.
 
 use crate::common::{PAGE, assert_intact, found_in, frame, names, open, segment_path, survivors, try_open};
@@ -218,7 +218,7 @@ fn one_seed_gives_one_run() {
 
 /// Only the first page of an unacknowledged three-page batch reached the disk. Two restarts, each interrupted before
 /// the next segment had a name, wrote their tables into its second and third pages. With no unwritten page left, the
-/// batch looked corrupt instead of torn, and its owner was marked. A batch must end where another begins, whatever its
+/// batch looked corrupt instead of torn, and its owner was flagged. A batch must end where another begins, whatever its
 /// header says.
 #[test]
 fn torn_batch_overwritten_by_tables_is_still_torn() {
@@ -246,7 +246,7 @@ fn torn_batch_overwritten_by_tables_is_still_torn() {
 }
 
 /// A write failed inside its batch's last sector. In a new file that sector ends in zeros, not in an earlier segment's
-/// trailer, so it was classified as corrupt. Its owner was marked although the batch was never acknowledged.
+/// trailer, so it was classified as corrupt. Its owner was flagged although the batch was never acknowledged.
 #[test]
 fn partial_last_sector_in_new_file_is_torn() {
     for missing in (64..=440).step_by(8) {

@@ -1,7 +1,7 @@
 //! Tests I/O errors and a full disk. A failed write or sync *poisons* the log, so that it rejects writes until it is
 //! reopened. An append that finds no space is only rejected.
 //!
-//! No such failure may *mark* an owner (a writer that shares the log) as having lost frames.
+//! No such failure may *flag* an owner (a writer that shares the log) as having lost frames.
 
 use crate::common::{SEGMENT, assert_intact, found_in, frame, open, survivors, try_open};
 use highwater_base::OwnerId;
@@ -126,7 +126,7 @@ fn full_disk_rejects_appends_until_space_returns() {
     }
 }
 
-/// One failed read of the state file at startup marked every owner permanently.
+/// One failed read of the state file at startup flagged every owner permanently.
 #[test]
 fn unreadable_state_file_fails_open_and_flags_no_owner() {
     let disk = SimDisk::new(1);
@@ -142,7 +142,7 @@ fn unreadable_state_file_fails_open_and_flags_no_owner() {
 }
 
 /// One transient read error hit the newest segment's header, which records where the previous segment ends. A tail that
-/// had been cut came back, and its owner was marked permanently.
+/// had been cut came back, and its owner was flagged permanently.
 #[test]
 fn transient_read_error_at_open_flags_no_owner() {
     let mut cuts = 0;

@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> (Log, highwater_wal::Recovered) {
     Log::open(Arc::new(disk.clone()), Path::new(DIRECTORY), options()).expect("the log opens")
 }
 
-/// A crashed log with three segments, of which one is reclaimed, one forgotten owner and one damaged owner.
+/// A crashed log with three segments, of which one is reclaimed, one forgotten owner and one owner flagged as corrupt.
 fn generate_log_files() -> Vec<(String, Vec<u8>)> {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);

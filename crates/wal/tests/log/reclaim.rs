@@ -1,7 +1,7 @@
 //! Tests that reclaiming and recycling segments frees space and never drops a needed frame.
 //!
 //! Each *owner* (a writer that shares the log) *releases* the frames that it no longer needs. If an *abandoned* owner
-//! would fill the log, its segments are *quarantined*: kept as files outside the log. It is then *marked* as damaged.
+//! would fill the log, its segments are *quarantined*: kept as files outside the log. It is then *flagged* as corrupt.
 
 use crate::common::{
     DIRECTORY, PAGE, SEGMENT, assert_intact, frame, names, open, options, segment_path, survivors, try_open,
@@ -169,7 +169,7 @@ fn frames_after_forget_survive_power_loss() {
 }
 
 /// A segment with flipped bits in unused space was recycled. After the next crash those bits were past the log's end
-/// and looked like a lost write, so every owner was marked.
+/// and looked like a lost write, so every owner was flagged.
 #[test]
 fn corrupt_segment_is_not_recycled() {
     let disk = SimDisk::new(1);
@@ -227,7 +227,7 @@ fn disk_with_two_owners(seed: u64) -> SimDisk {
     disk
 }
 
-/// An owner that stops releasing, such as a damaged Raft group, must not fill the log and so block the writes of all
+/// An owner that stops releasing, such as a corrupt Raft group, must not fill the log and so block the writes of all
 /// other owners.
 #[test]
 fn abandoned_owner_is_quarantined_and_blocks_no_other() {

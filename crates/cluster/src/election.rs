@@ -1,4 +1,4 @@
-//! Elects the primary of each spool, and replaces its replicas. Runs on the leader of the control group.
+//! Elects the primary of each spool, and moves replicas between nodes. Runs on the leader of the control group.
 //!
 //! A spool is a replicated log that stores queues. An election begins when a new epoch is committed to the
 //! control log, which every node applies. Each replica then seals: it durably promises to reject older epochs, and puts

@@ -1,7 +1,7 @@
 //! Creates spools and reports their status.
 //!
-//! A spool is a replicated log that stores queues. A spool is first registered in
-//! the control group, and then *activated*, which assigns its replicas to nodes.
+//! A spool is a replicated log that stores queues. A spool is first registered in the control group, and then
+//! *activated*, which assigns its replicas to nodes.
 
 use super::{QueueError, check_name};
 use crate::handle::Handle;

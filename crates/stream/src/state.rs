@@ -1,7 +1,11 @@
-//! The in-memory state of one stream.
+//! The in-memory metadata of one append-only stream: its offsets, expiry, producers, snapshot and forks.
 //!
-//! The *history* number counts the group's restores, each of which gives the stream a new incarnation ID. A *hold* is a
-//! range of bytes that the stream keeps for one of its forks.
+//! A stream's *incarnation ID* changes when it is recreated, and at each *history event* of its Raft group, such as a
+//! restore from a backup. The *history* number counts those events.
+//!
+//! A *fork* is another stream that shares this one's bytes up to an offset, and a *hold* is the range kept for it. A
+//! snapshot is uploaded (*staged*) in *parts*, each an object in the store. *Chunks* are content-addressed parts that
+//! snapshots and forks share.
 
 use crate::chunk::Chunks;
 use crate::command::Expiry;
@@ -37,24 +41,24 @@ pub(crate) struct Stream {
     pub extras: Option<Box<Extras>>,
     pub producers: Producers,
     /// Cache bookkeeping, which is not part of the state.
-    pub residence: Residence,
+    pub cache_usage: CacheUsage,
 }
 
 /// A stream's cache bookkeeping. It is not part of the state, so all values compare equal.
 ///
 /// The used bit and the memory size share one integer, which fits in the padding next to `closed`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Residence(Cell<u32>);
+pub(crate) struct CacheUsage(Cell<u32>);
 
-impl PartialEq for Residence {
+impl PartialEq for CacheUsage {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Residence {}
+impl Eq for CacheUsage {}
 
-impl Residence {
+impl CacheUsage {
     const USED: u32 = 1 << 31;
 
     pub fn note_use(&self) {
@@ -81,7 +85,7 @@ impl Residence {
 /// Fields that most streams do not use, boxed to save memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Extras {
-    /// The incarnation ID before the history of the last write, and the offset below which both have the same bytes.
+    /// The ID that `Stream::incarnation` replaced, and the offset below which both incarnations have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
     pub lifetime: Option<Lifetime>,
     pub snapshot: Option<Snapshot>,
@@ -176,9 +180,9 @@ pub(crate) fn sliding_deadline(ttl_s: u64, at: Millis) -> Millis {
 impl Stream {
     /// An empty, open stream.
     pub fn new(path: &str, incarnation: Incarnation, content_type: &str, history: u64) -> Self {
-        let (next, retained, closed, extras, producers, residence) = Default::default();
+        let (next, retained, closed, extras, producers, cache_usage) = Default::default();
         let (path, content_type) = (path.into(), content_type.into());
-        Self { path, incarnation, content_type, next, retained, closed, history, extras, producers, residence }
+        Self { path, incarnation, content_type, next, retained, closed, history, extras, producers, cache_usage }
     }
 
     pub fn lineage(&self) -> Option<&Lineage> {
@@ -326,7 +330,7 @@ impl Stream {
     }
 
     /// Its total size: retained bytes, snapshot, staged parts and chunks.
-    pub fn held_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         let hole_bytes: u64 = self.holes().iter().map(|hole| hole.end.since(hole.start)).sum();
         self.next.since(self.stored_from()).saturating_sub(hole_bytes)
             + self.parts().map(|part| part.length).sum::<u64>()
@@ -340,7 +344,7 @@ impl Stream {
         self.extras.as_deref().and_then(|extras| extras.floor)
     }
 
-    /// Raises the floor; it never falls.
+    /// Raises the highest epoch recorded for forgotten producers. It never falls.
     pub fn raise_floor(&mut self, floor: Option<u64>) {
         if floor > self.floor() {
             self.extras_mut().floor = floor;

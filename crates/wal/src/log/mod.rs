@@ -1,6 +1,6 @@
 //! The write-ahead log's main type, `Log`. Its calls block on the disk, and it uses no threads or clocks.
 //!
-//! An *owner* is a writer such as a Raft group. It is *marked* if it may have lost frames. A *spare* is a preallocated
+//! An *owner* is a writer such as a Raft group. It is *flagged* if it may have lost frames. A *spare* is a preallocated
 //! segment file. The *anchor* is a file outside the log that reveals a rollback. A failed write or sync *poisons* the
 //! log, which then accepts nothing more.
 
@@ -164,7 +164,7 @@ impl Log {
         self.reclaim()
     }
 
-    /// Durably drops all frames of `owner` and clears its mark, so that it can start again under a new identity.
+    /// Durably drops all frames of `owner` and clears its flag, so that it can start again under a new identity.
     /// # Errors
     /// As [`Log::release`].
     pub fn forget(&mut self, owner: OwnerId) -> Result<Released, ReleaseError> {
@@ -175,7 +175,7 @@ impl Log {
     /// Records that `owner` will neither append nor release again until the log is reopened.
     ///
     /// Its frames stay while the log has space. When the log would be full, the segments that only it needs are
-    /// quarantined: their files are kept, they leave the log, and the owner is durably marked as damaged.
+    /// quarantined: their files are kept, they leave the log, and the owner is durably flagged as corrupt.
     pub fn abandon(&mut self, owner: OwnerId) {
         self.abandoned.insert(owner);
     }
@@ -342,7 +342,7 @@ impl Log {
         })
     }
 
-    /// The owners that keep a segment in the log, each with its highest position there. Marked owners do not count:
+    /// The owners that keep a segment in the log, each with its highest position there. Flagged owners do not count:
     /// they never release, so their segments are quarantined.
     fn retaining_owners(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
         self.unreleased_owners(segment).filter(|(owner, _)| !self.is_marked(*owner))

@@ -169,7 +169,7 @@ fn durable_commits_survive_a_crash_at_every_operation() {
     for seed in 1..=seeds {
         matrix(seed, 60, 3, &cases);
     }
-    assert!(cases.get() > 900, "{cases:?}");
+    assert!(cases.get() > 60 * seeds, "{cases:?}");
 }
 
 /// The number of crashes until the matrix detects a planted bug.

@@ -194,6 +194,8 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     cluster.disks.insert(2, old);
     cluster.note("rolled back unnoticed", 2);
     cluster.tampered.extend(1..=3);
+    // Wait for the packets in flight: one from node 1 would reveal the rollback, and node 2 would drop its replicas.
+    cluster.run_for(1_000, &mut NoClients)?;
     (2..=3).for_each(|node| cluster.schedule.after(1, Event::Start(node)));
     // Fewer or more entries than were lost.
     let count = 1 + cluster.random.below(8);

@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 const EPISODES: u32 = 4;
 const HANDOVER_MS: u64 = 10_000;
 
+/// How much longer the control group takes to replace a leader whose disk has stalled than one that is silent.
+const STALL_DETECTION_MS: u64 = 3_000;
+
 /// Longer than the retention of messages, the dedup window and the lifetime of streams in the workloads.
 const JUMP_MS: i64 = 5 * 86_400_000;
 
@@ -46,6 +49,14 @@ struct Affected {
     nodes: BTreeSet<u64>,
     /// The ends of one-way links. They still store and vote.
     link_ends: BTreeSet<u64>,
+}
+
+/// Which partitions to check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Partitions {
+    All,
+    /// All except spools with `numSync = 0`, which wait for a lost primary before they give up its latest writes.
+    Synchronous,
 }
 
 pub(super) fn impaired_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
@@ -103,6 +114,8 @@ fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
 
 fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let mut affected = Affected::default();
+    let routes = cluster.up.values().map(|process| process.threadless.core().routes());
+    let control_leaders = Vec::from_iter(routes.filter_map(|routes| routes.leaders.get(&CONTROL_GROUP).copied()));
     for _ in 0..2 {
         inject(cluster, &mut affected);
     }
@@ -112,7 +125,14 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let noticeable = !cluster.impairments.stalled.iter().any(idle);
     cluster.run_for(HANDOVER_MS - 300, workload)?;
     if noticeable {
-        check_handover(cluster, &affected)?;
+        // The control leader times a spool's wait for its lost primary, so a stalled control leader lengthens the wait.
+        let is_control_stalled = control_leaders.iter().any(|node| cluster.impairments.stalled.contains(node));
+        let has_second_fault = affected.nodes.len() > 1;
+        if is_control_stalled && has_second_fault && check_handover(cluster, &affected, Partitions::All).is_err() {
+            check_handover(cluster, &affected, Partitions::Synchronous)?;
+            cluster.run_for(STALL_DETECTION_MS, workload)?;
+        }
+        check_handover(cluster, &affected, Partitions::All)?;
     }
     let longer_ms = cluster.random.below(5_000);
     cluster.run_for(longer_ms, workload)
@@ -178,15 +198,16 @@ fn partitions(core: &ShardCore<u64>) -> impl Iterator<Item = u32> {
 
 /// Checks that every partition with enough unaffected replicas has a healthy leader. A leader that a fault hit must
 /// have recovered, and must not be reported as impaired.
-fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
+fn check_handover(cluster: &mut Cluster, affected: &Affected, checked: Partitions) -> Checked {
     let unaffected = |node: &u64| !affected.nodes.contains(node) && !affected.link_ends.contains(node);
     // The ends of a single link each form a majority with a third node.
     let one_link = affected.nodes.is_empty() && affected.link_ends.len() == 2;
     let Some((observer, process)) = cluster.up.iter().find(|(node, _)| unaffected(node)) else { return Ok(()) };
     let core = process.threadless.core();
+    let spool_of = |number: u32| core.routes().topology.spools.by_number.get(&number.saturating_sub(CONTROL_GROUP));
     let has_quorum = |number: u32| {
         let nodes = core.placement(number).voters;
-        let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(CONTROL_GROUP)) {
+        let needed = match spool_of(number) {
             Some(spool) if spool.sync == 0 => 1,
             Some(spool) => spool.seals_needed().max(spool.sync + 1),
             None => nodes.len() / 2 + 1,
@@ -198,6 +219,9 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
         return Ok(());
     }
     for number in partitions(core).filter(|number| has_quorum(*number)) {
+        if checked == Partitions::Synchronous && spool_of(number).is_some_and(|spool| spool.sync == 0) {
+            continue;
+        }
         let leader = core.routes().leaders.get(&number);
         // If one end of a broken link has another fault too, the link is no reason for the other end to step down.
         let link_matters = affected.link_ends.is_disjoint(&affected.nodes);

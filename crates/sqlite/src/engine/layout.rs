@@ -101,6 +101,7 @@ impl Layout {
     }
 
     #[doc(hidden)]
+    #[deprecated = "renamed to `sidecar`"]
     #[must_use]
     pub fn beside(&self, suffix: &str) -> PathBuf {
         self.sidecar(suffix)

@@ -182,6 +182,7 @@ impl Database {
     }
 
     #[doc(hidden)]
+    #[deprecated = "renamed to `check_not_forked`"]
     pub fn ours(&self) -> Result<(), Failure> {
         self.check_not_forked()
     }

@@ -44,7 +44,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
         assert!(!Layout::of(&copy).folder.exists());
         let rows = stock(&copy, "SELECT group_concat(n) FROM t");
         for suffix in ["", "-wal", "-shm"] {
-            drop(fs::remove_file(Layout::of(&copy).beside(suffix)));
+            drop(fs::remove_file(Layout::of(&copy).sidecar(suffix)));
         }
         rows
     };
@@ -125,7 +125,7 @@ fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
         let (target, link) = (at(command), at(&format!("{command}.link")));
         symlink(command, &link).expect("linked");
         for suffix in ["-wal", "-shm", "-journal"] {
-            let leftover = Layout::of(&target).beside(suffix);
+            let leftover = Layout::of(&target).sidecar(suffix);
             fs::write(&leftover, b"leftover").expect("written");
             run(command, &link).fails(1, &[text(&leftover)]);
             assert!(!target.exists());

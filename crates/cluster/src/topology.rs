@@ -157,6 +157,16 @@ impl Placement {
     pub fn contains(&self, node: u64) -> bool {
         self.nodes().any(|other| other == node)
     }
+
+    /// Whether these are exactly the voters and learners, one on each node. A voter that has yet to leave raises the
+    /// quorum, so the partition may not survive the failures that its placement allows.
+    #[must_use]
+    pub fn is_met_by(&self, voters: &[ReplicaId], learners: &[ReplicaId]) -> bool {
+        let fills = |nodes: &[u64], replicas: &[ReplicaId]| {
+            replicas.len() == nodes.len() && nodes.iter().all(|node| replicas.iter().any(|id| id.node() == *node))
+        };
+        fills(&self.voters, voters) && fills(&self.learners, learners)
+    }
 }
 
 /// The replicated cluster metadata. A single node has no entry in `nodes`.

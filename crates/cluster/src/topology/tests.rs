@@ -113,3 +113,17 @@ fn changes_and_their_result_keep_the_bytes_of_version_1() {
     assert!(matches!(topology.apply(Change::Drain { id: 4, force: false }), Err(Rejection::Conflict(_))));
     assert_eq!(decode(include_bytes!("../../golden/topology-1.bin")), Ok((changes, topology)));
 }
+
+#[test]
+fn a_placement_is_met_only_by_exactly_its_voters_and_learners() {
+    let placement = Placement { voters: vec![3, 1, 2], learners: vec![4] };
+    let is_met = |voters: &[u64], learners: &[u64]| {
+        let replicas = |nodes: &[u64]| Vec::from_iter(nodes.iter().map(|node| ReplicaId::new(*node, 7)));
+        placement.is_met_by(&replicas(voters), &replicas(learners))
+    };
+    assert!(is_met(&[1, 2, 3], &[4]));
+    assert!(!is_met(&[1, 2, 3, 4], &[]), "node 4 still votes");
+    assert!(!is_met(&[1, 2], &[3, 4]), "node 3 does not vote yet");
+    assert!(!is_met(&[1, 2, 3], &[5]), "node 4 has no replica");
+    assert!(!is_met(&[1, 2, 3], &[4, 5]), "node 5 has not left");
+}

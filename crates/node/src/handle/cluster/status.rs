@@ -61,8 +61,8 @@ pub struct SpoolSummary {
     pub epoch: u64,
     /// The nodes that hold a replica.
     pub copies: Vec<u64>,
-    /// Whether it is inactive, or has a primary and an intact, current replica on each of its nodes, and is not
-    /// growing.
+    /// Whether it is inactive, or has a primary and an intact, current replica on each of its nodes and on no other,
+    /// and is not growing.
     pub healthy: bool,
     /// Whether it has yet to reach the number of replicas, or the `numSync`, that the cluster has enough nodes for.
     #[serde(default)]
@@ -193,7 +193,7 @@ impl<T: Token> ShardCore<T> {
         let mut copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
         copies.sort_unstable();
         let intact = spool.copies.iter().all(|id| self.peers().live(*id, partition).is_some_and(|copy| !copy.corrupt));
-        let placed = spool.nodes.iter().all(|node| copies.contains(node));
+        let placed = self.placement(partition).is_met_by(&spool.copies, &[]);
         let PartitionStatus { commit, replicas, .. } = self.partition_status(partition);
         let current = replicas.iter().all(|copy| !copy.stale);
         let diverged = replicas.iter().any(|copy| copy.diverged);
@@ -233,8 +233,7 @@ impl<T: Token> ShardCore<T> {
         replicas.sort_by_key(|replica| replica.node);
         voters.sort_unstable();
         let agrees = |member| peers.live(member, id).is_some_and(|known| !known.corrupt && known.voters == best.voters);
-        let placed =
-            replicas.len() == placement.nodes().count() && placement.voters.iter().all(|node| voters.contains(node));
+        let placed = placement.is_met_by(&best.voters, &best.learners);
         let diverged = replicas.iter().any(|replica| replica.diverged);
         let current = replicas.iter().all(|replica| !replica.stale);
         let healthy = leader.is_some() && !diverged && placed && current && best.members().all(agrees);

@@ -13,6 +13,10 @@ pub(crate) struct Follower {
     pub inherited: Option<EntryId>,
     /// The primary's log begins after this LSN.
     compacted: Option<u64>,
+    /// The latest epoch whose election may have lost writes, according to the primary.
+    lossy_epoch: u64,
+    /// Whether an election gave up the end of this log. `None` until this node knows the election of this epoch.
+    pub is_tail_dropped: Option<bool>,
     /// The log differs from the primary's and cannot be truncated to a common entry.
     diverged: bool,
     /// Its tail may hold acknowledged writes that the primary lacks.
@@ -24,8 +28,16 @@ impl Follower {
         self.diverged || self.compacted > self.matched
     }
 
-    pub fn note_compacted(&mut self, lsn: u64) {
-        self.compacted = self.compacted.max(Some(lsn));
+    /// Notes that the primary's log begins after `lsn`. The logs cannot be compared then, so only the election history
+    /// shows whether a snapshot would replace lost writes.
+    pub fn note_compacted(&mut self, log: &mut Log, lsn: u64) {
+        let last = log.last();
+        match self.is_tail_dropped {
+            Some(true) if self.matched < Some(last.lsn) => self.diverge(log, true),
+            // Wait for the history. The primary repeats its notice with each heartbeat.
+            None if last.epoch < self.lossy_epoch => {}
+            _ => self.compacted = self.compacted.max(Some(lsn)),
+        }
     }
 
     /// Takes an append of `epoch` and returns the response, which must wait until the log is durable.
@@ -33,6 +45,7 @@ impl Follower {
         let Append { inherited, lossy_epoch, previous, commit, records } = append;
         let last = log.last();
         self.inherited = Some(inherited);
+        self.lossy_epoch = lossy_epoch;
         if self.diverged {
             return None;
         }

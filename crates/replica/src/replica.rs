@@ -104,6 +104,8 @@ impl SpoolCopy {
         if let Some(elected) = spool.elected().filter(|elected| elected.epoch == self.promised) {
             self.leader = Some(elected.primary);
             self.successor = None;
+            let last = self.log.last();
+            self.follower.is_tail_dropped = Some(spool.may_have_dropped(last.epoch, last.lsn));
             let same_process = elected.process == directive.process || active(Bug::ResumeEpoch);
             if elected.primary == self.id && same_process && self.primary.is_none() {
                 self.become_primary(directive.now + elected.hold_ms);
@@ -227,7 +229,7 @@ impl SpoolCopy {
                 }
             }
             (None, Body::Append(append)) => self.take_append(from, epoch, round, append),
-            (None, Body::Compacted(lsn)) => self.follower.note_compacted(lsn),
+            (None, Body::Compacted(lsn)) => self.follower.note_compacted(&mut self.log, lsn),
             (None, Body::Confirm(_) | Body::Reject(_)) => {}
         }
     }
@@ -421,3 +423,6 @@ impl SpoolCopy {
         self.needs_snapshot() && is_current && covers_confirmed
     }
 }
+
+#[cfg(test)]
+mod tests;

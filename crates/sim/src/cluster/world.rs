@@ -472,11 +472,6 @@ impl Cluster {
         }
         for (number, state) in core.states() {
             let diverged = matches!(state, GroupState::Damaged(why) if why.contains("history differs"));
-            // If the primary's log is compacted, a replica notices writes that an election gave up only by its history.
-            let spool = core.routes().topology.spools.by_number.get(&number.saturating_sub(CONTROL_GROUP));
-            if diverged && spool.is_some_and(|spool| spool.history.iter().any(|election| election.possible_loss)) {
-                continue;
-            }
             hold(Invariant::ReplicasAgree, tampered || !diverged, || {
                 format!("node {node}, partition {number}: {state:?}")
             })?;

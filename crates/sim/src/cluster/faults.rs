@@ -299,7 +299,8 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
     Err(Invariant::Heals.violation(why))
 }
 
-fn unhealthy(cluster: &Cluster) -> Option<String> {
+/// Why the cluster is not healthy, if it is not.
+pub(super) fn unhealthy(cluster: &Cluster) -> Option<String> {
     let problem = cluster.up.iter().find_map(|(node, process)| {
         let core = process.threadless.core();
         let topology = &core.routes().topology;

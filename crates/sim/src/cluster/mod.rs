@@ -54,6 +54,13 @@ pub fn run_operations<W: Workload + Default>(seed: u64, print: bool) -> Result<R
     run_scenario::<W>(seed, print, operations::operator_actions, "operations")
 }
 
+/// Runs one seed in which the power fails as soon as a node is replaced, and only a majority restarts.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_replacement<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<W>(seed, print, operations::outage_after_replacement, "replacement")
+}
+
 /// Runs one seed in which a spool loses two primaries in quick succession.
 /// # Errors
 /// The first invariant that broke.

@@ -1,7 +1,7 @@
 //! A cluster simulation scenario of operator actions and outages, such as replacing a node, changing its address or
 //! losing a zone. After each change, the power fails and only a majority restarts at first, which must elect leaders.
 
-use super::faults::{change_topology, grow_cluster, heal, pick_victim, provision, random_fault_round};
+use super::faults::{change_topology, grow_cluster, heal, pick_victim, provision, random_fault_round, unhealthy};
 use super::world::{CONTROL_GROUP, Cluster, DATA, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
@@ -15,6 +15,10 @@ const CHANGES: u32 = 3;
 
 /// How long the nodes of an outage stay down. The others must serve before they return.
 const OUTAGE_MS: u64 = 12_000;
+
+/// How long a replacement may take, and how often its end is checked for.
+const REPLACEMENT_MS_MAX: u64 = 60_000;
+const REPLACEMENT_POLL_MS: u64 = 10;
 
 pub(super) fn operator_actions(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let zoned = cluster.chance(20);
@@ -38,11 +42,30 @@ pub(super) fn operator_actions(cluster: &mut Cluster, workload: &mut dyn Workloa
     workload.finish(cluster)
 }
 
-fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+/// Cuts the power as soon as a replacement is reported as complete, before a later write can store the commit index of
+/// the last membership change.
+pub(super) fn outage_after_replacement(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    grow_cluster(cluster, workload)?;
+    workload.begin(cluster)?;
+    begin_replacement(cluster);
+    let end = cluster.now() + REPLACEMENT_MS_MAX;
+    while let Some(reason) = unhealthy(cluster) {
+        hold(Invariant::Heals, cluster.now() < end, || reason.clone())?;
+        cluster.run_for(REPLACEMENT_POLL_MS, workload)?;
+    }
+    restart_majority(cluster, workload)?;
+    workload.finish(cluster)
+}
+
+fn begin_replacement(cluster: &mut Cluster) {
     let node = pick_victim(cluster);
     cluster.note("replaced", node);
     cluster.crash(node, true, 1);
     provision(cluster, node);
+}
+
+fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    begin_replacement(cluster);
     heal(cluster, workload)
 }
 

@@ -3,12 +3,12 @@
 //! A *coverage event* is a situation that the runs must reach, such as a power cut. `HIGHWATER_SIM_CLUSTER_SEEDS` sets
 //! how many seeds run, and `HIGHWATER_SIM_CLUSTER_SEED` replays one.
 
-use crate::worlds::Run;
+use crate::worlds::{Run, parse_corpus};
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
     Branches, Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations,
-    run_recovery, run_rollback, run_rotation,
+    run_recovery, run_replacement, run_rollback, run_rotation,
 };
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -77,6 +77,13 @@ pub fn explore(run: Run, seeds: u64, expected: &[&str]) {
     assert_eq!(reports[0], run_checked(first, false), "one seed gives one run");
 }
 
+/// Runs each seed of a corpus file.
+pub fn replay(run: Run, corpus: &str) {
+    for seed in parse_corpus(corpus) {
+        run(seed, false).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+}
+
 /// Enables `bug`, and checks that some seed violates an invariant in `detected_by` and passes without the bug. The
 /// search begins at `first`, a seed that is known to find the bug, to keep the test short.
 pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]) {
@@ -92,6 +99,14 @@ pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]
         writeln!(std::io::stderr(), "slow search: start {bug:?} at seed {}", failure.seed).expect("written");
     }
     run(failure.seed, false).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn the_corpus_breaks_no_invariant() {
+    replay(run::<Queues>, include_str!("../../corpus/spools.txt"));
+    replay(run_operations::<Queues>, include_str!("../../corpus/spool-operations.txt"));
+    replay(run_impaired::<Queues>, include_str!("../../corpus/spool-impairments.txt"));
+    replay(run_rollback, include_str!("../../corpus/rollback.txt"));
 }
 
 #[test]
@@ -129,8 +144,14 @@ fn operations_lose_no_message_and_any_majority_restarts() {
 }
 
 #[test]
+fn replacement_survives_a_power_cut_at_its_end() {
+    explore(run_replacement::<Streams>, 2, &["majority restarted"]);
+    explore(run_replacement::<Queues>, 2, &["majority restarted"]);
+}
+
+#[test]
 fn an_unpersisted_promotion_is_found() {
-    assert_detected(run_operations::<Streams>, Bug::UnpersistedMembership, 229, &[MajorityServes]);
+    assert_detected(run_replacement::<Streams>, Bug::UnpersistedMembership, 1, &[MajorityServes]);
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Simulates the PDS in a cluster, under random faults and with deliberate bugs that must be found. `cluster.rs`
 //! describes the environment variables that select the seeds.
 
-use crate::cluster::{assert_detected, explore};
-use crate::worlds::parse_corpus;
+use crate::cluster::{assert_detected, explore, replay};
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant::*;
 use highwater_sim::cluster::{Pds, run, run_impaired, run_operations, run_pds};
@@ -29,9 +28,7 @@ fn restores_announce_what_they_lost_and_stale_writers_are_rejected() {
 
 #[test]
 fn cluster_corpus_breaks_no_invariant() {
-    for seed in parse_corpus(include_str!("../../corpus/pds-cluster.txt")) {
-        run_pds(seed, false).unwrap_or_else(|failure| panic!("{failure}"));
-    }
+    replay(run_pds, include_str!("../../corpus/pds-cluster.txt"));
 }
 
 /// The replicas notice the repeated sequence number, or else the consumers do.

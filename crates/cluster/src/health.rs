@@ -38,19 +38,19 @@ pub struct Health {
     /// Its system clock is suspect: at startup it was earlier than the last WAL write, or it lags its peers as much as
     /// before the restart. Cleared once a majority agrees on the time.
     pub clock_set_back: bool,
-    /// The cluster's time, once it knows it.
+    /// The cluster's time, or `None` until this node learns it.
     pub time: Option<Millis>,
-    /// What keeps it from working.
+    /// The fault that makes it give up its leaderships, if any.
     pub impairment: Option<Impairment>,
-    /// Its WAL stores nothing, because the disk hangs or is full.
+    /// Its WAL accepts no writes, because the disk hangs or is full.
     pub stalled: bool,
     /// It was impaired a short while ago.
     pub recovering: bool,
     /// It is shutting down.
     pub leaving: bool,
-    /// The other nodes that it hears.
+    /// The other nodes from which it receives messages.
     pub hears: Vec<u64>,
-    /// Those of them that also hear it.
+    /// The nodes in `hears` that also receive its messages.
     pub linked: Vec<u64>,
     /// How many replicas of spools (the stores that hold queues) its open-file limit allows. `None` if it allows as
     /// many as a cluster may have.

@@ -540,5 +540,6 @@ impl std::fmt::Debug for Group {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::RaftStatus as Standing;

@@ -169,5 +169,6 @@ fn with_counts(plan: PlanV1, counts: Counts) -> Arc<Plan> {
     Arc::new(Plan { limits, ..Arc::unwrap_or_clone(plan) })
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Rejection as Refusal;

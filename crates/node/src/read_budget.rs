@@ -234,6 +234,7 @@ impl AsRef<[u8]> for ReservedBytes {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ClientId as Asker;
 #[doc(hidden)]

@@ -57,7 +57,7 @@ impl<T: Token> ThreadlessNode<T> {
         Self::open_at(config, disk, random, Millis(0))
     }
 
-    /// As [`Self::open`], at a time of the wall clock.
+    /// As [`Self::open`], with the wall clock set to `wall`.
     /// # Errors
     /// [`OpenError`].
     pub fn open_at(
@@ -189,7 +189,7 @@ impl<T: Token> ThreadlessNode<T> {
         self.wall = self.wall.plus(milliseconds);
     }
 
-    /// Lets time pass, a tick at each 100 ms.
+    /// Advances both clocks in steps of 100 ms, with a tick after each. A remainder is ignored.
     pub fn pass(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / 100 {
             self.monotonic += 100;
@@ -216,7 +216,7 @@ impl<T: Token> ThreadlessNode<T> {
         if let Some(job) = self.log.prepare()
             && let Err(error) = self.log.take_spare(job.run())
         {
-            tracing::debug!(%error, "no file was made");
+            tracing::debug!(%error, "cannot preallocate a WAL segment");
         }
         self.turn([Input::LogRoom(self.log.free_bytes())]);
     }
@@ -288,7 +288,7 @@ impl<T: Token> ThreadlessNode<T> {
 
     /// Fetches the bytes of a read that was located.
     /// # Errors
-    /// `Moved` if it must be located again, or what is wrong.
+    /// `Moved` if it must be located again, or else the read error.
     pub fn fetch(&self, located: ReadLocated) -> Result<ReadAnswer, ReadError> {
         let reader = self.readers.get(located.group.0 as usize).and_then(Option::as_ref);
         located.fetch(reader)
@@ -296,7 +296,7 @@ impl<T: Token> ThreadlessNode<T> {
 
     /// Reads the messages of a queue's response.
     /// # Errors
-    /// `Moved` if the request must be repeated, or what is wrong.
+    /// `Moved` if the request must be repeated, or else the read error.
     pub fn fetch_messages(
         &self,
         located: crate::shard::QueueLocated,
@@ -307,7 +307,7 @@ impl<T: Token> ThreadlessNode<T> {
 
     /// Fetches bytes of a snapshot's part that were located.
     /// # Errors
-    /// `Moved` if they must be located again, or what is wrong.
+    /// `Moved` if they must be located again, or else the read error.
     pub fn fetch_object(&self, located: &ObjectLocated) -> Result<Bytes, ReadError> {
         let reader = self.readers.get(located.group.0 as usize).and_then(Option::as_ref);
         let missing = || ReadError::Log("the group's files are not open".to_owned());
@@ -331,7 +331,7 @@ impl<T: Token> ThreadlessNode<T> {
 
     /// Closes the log cleanly.
     /// # Errors
-    /// What the log had failed with.
+    /// The WAL's failure, if it had one.
     pub fn close(self) -> Result<(), String> {
         self.log.close().map_err(|poisoned| poisoned.to_string())
     }
@@ -352,13 +352,13 @@ impl<T: Token> ThreadlessNode<T> {
                 Output::HistoryRecorded => {
                     // A leftover restore marker has no effect at the next start.
                     if let Err(error) = Mark::remove(self.disk.as_ref(), &self.data) {
-                        tracing::debug!(%error, "the mark was not removed");
+                        tracing::debug!(%error, "cannot remove the restore marker");
                     }
                 }
                 Output::Release(owner, first_needed) => {
                     // The next release repeats a failed one. A failed WAL reports its error at the next append.
                     if let Err(error) = self.log.release(owner, first_needed) {
-                        tracing::debug!(%error, "the log gave nothing back");
+                        tracing::debug!(%error, "cannot release WAL segments");
                     }
                 }
                 Output::Send(node, packet) => self.packets.push((node, packet)),
@@ -379,5 +379,6 @@ impl<T: Token> ThreadlessNode<T> {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ThreadlessNode as Solo;

@@ -201,5 +201,6 @@ impl Reply {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ClientRequest as Ask;

@@ -97,6 +97,7 @@ impl Network {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::TIMEOUT_MS as PATIENCE_MS;
 

@@ -333,5 +333,6 @@ impl Server {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::CrashKind as Death;

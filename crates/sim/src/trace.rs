@@ -133,5 +133,6 @@ impl Trace {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::COVERAGE_EVENTS as MEETINGS;

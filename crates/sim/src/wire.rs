@@ -268,5 +268,6 @@ fn unavailable_response(unavailable: &Unavailable) -> HttpResponse {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::read_response as piece;

@@ -100,6 +100,7 @@ impl ReadPlan {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::FRAGMENTS_MAX as PIECES_MAX;
 

@@ -434,5 +434,6 @@ pub struct SnapshotPart {
     pub length: u64,
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::StreamRejection as Refusal;

@@ -344,5 +344,6 @@ impl OpenError {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::CommitError as Unsettled;

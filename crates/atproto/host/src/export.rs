@@ -298,5 +298,6 @@ impl Drop for SharedExport {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ExportRequest as Wanted;

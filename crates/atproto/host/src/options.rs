@@ -100,6 +100,7 @@ pub struct Dependencies {
     pub sealer: Option<Arc<dyn SecretCipher>>,
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Dependencies as Seams;
 

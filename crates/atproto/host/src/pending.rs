@@ -111,6 +111,7 @@ impl<T> std::fmt::Debug for Pending<T> {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ResultSender as Answer;
 

@@ -153,5 +153,6 @@ impl Host {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::RestoreStats as RestoreFigures;

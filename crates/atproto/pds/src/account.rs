@@ -427,5 +427,6 @@ pub(crate) fn decode_tid(input: &mut Reader) -> Result<Tid, DecodeError> {
     Tid::from_bits(input.u64()?).ok_or(DecodeError::Invalid("TID"))
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::StatusFlags as Standing;

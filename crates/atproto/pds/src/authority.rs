@@ -65,7 +65,7 @@ pub enum AccessError {
     /// The account has not been activated.
     #[error("the account is not active yet: ask the operator to activate it")]
     NotActivated,
-    /// The owner deactivated the account, and can only reactivate it.
+    /// The owner deactivated the account.
     #[error("the account is deactivated: activate it first")]
     Deactivated,
 }
@@ -149,6 +149,7 @@ impl Fact {
 #[cfg(test)]
 mod tests;
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Caller as Asker;
 

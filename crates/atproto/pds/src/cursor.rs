@@ -76,5 +76,6 @@ pub fn is_omitted(state: &State, account: AccountId, kind: Kind) -> bool {
     kind != Kind::Account && state.accounts.get(&account).is_some_and(|account| account.standing.erased)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::is_omitted as is_left_out;

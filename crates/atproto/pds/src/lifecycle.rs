@@ -147,5 +147,6 @@ fn flags_after(before: StatusFlags, change: Change) -> Result<StatusFlags, Refus
     Ok(after)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Transition as Turned;

@@ -28,5 +28,6 @@ pub fn fuzz_request(data: &[u8]) -> bool {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::fuzz_request as request_anything;

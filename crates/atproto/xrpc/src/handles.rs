@@ -42,7 +42,7 @@ pub(crate) async fn parse_and_check(context: &Context, text: &str, did: Option<&
 /// Adds the document's handle to `update`, or else records the mismatch.
 pub(crate) async fn follow(context: &Context, row: &Account, document: &Document, update: &mut Update) {
     let Some(published) = document.handle().filter(|published| *published != row.handle) else { return };
-    // The owner's own rotation key can put any handle in the document.
+    // Validate it, because the owner can put any handle in the document with their own rotation key.
     let is_free = context.host.check_handle(&published).is_ok();
     if is_free && parse_and_check(context, published.as_str(), Some(row.did.as_str())).await.is_ok() {
         update.handle = Some(published);

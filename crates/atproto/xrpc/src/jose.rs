@@ -76,5 +76,6 @@ pub fn fuzz_token(bytes: &[u8]) -> bool {
         || ClientToken::parse(token).is_some_and(|proof| proof.verify(&proof.header["jwk"]).is_some())
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::fuzz_token as token_anything;

@@ -240,6 +240,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Requester as Whom;
 

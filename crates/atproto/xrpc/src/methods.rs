@@ -216,5 +216,6 @@ pub fn find(nsid: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.nsid == nsid)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ResponseFuture as Answering;

@@ -208,5 +208,6 @@ pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
         .map_err(|error| Failure::new("INVALID_REQUEST", format!("invalid request body: {error}")))
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::CrawlOutcome as Asked;

@@ -171,5 +171,6 @@ pub fn verify_app_password(password: &str, kept: &AppPassword) -> bool {
     app_digest(password, &kept.salt).ct_eq(&kept.digest).into()
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::verify_app_password as fits_app_password;

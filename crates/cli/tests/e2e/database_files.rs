@@ -53,7 +53,7 @@ fn detached_restores_are_plain_files_and_recover_a_stream_with_a_bad_record() {
     restore("--commit=5").fails(3, &["no commit 5", "last commit is 4"]);
     restore("--commit=0").fails(2, &["--commit"]);
 
-    // Without the VFS, the engine does not verify the page that this commit replaces.
+    // Put a bad record in the stream: corrupt a page and commit over it. Only the VFS would verify the old page.
     flip(&file, 5_000);
     let engine = Engine::open(Arc::new(OsDisk::new()), &file, OpenOptions::default()).expect("opens");
     let commit = CommitShape { page_size: 4_096, pages_after: 2, pages: &[2] };
@@ -78,8 +78,8 @@ fn a_log_record_corrupted_before_it_is_sent_stays_out_of_the_stream() {
     let server = Server::start(folder.path());
     let url = &server.url("apps/log");
     let file = &bound(folder.path(), url);
-    // Opening starts to send the first commit, and reads its log record once the server has accepted the claim (the
-    // request to become the stream's writer).
+    // Pause the server, so that the first commit's record can be corrupted before it is read. It is read only after
+    // the server accepts this process as the stream's writer.
     server.pause();
     let mut session = Session::on(file);
     flip(&Layout::of(file).segment(Default::default()), highwater_sqlite::log::SEGMENT_HEADER_BYTES + 70);

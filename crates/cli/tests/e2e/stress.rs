@@ -4,9 +4,10 @@ use crate::content::assert_same;
 use crate::fixture::{ProcessOutput, Server, disk_folder, extension, highwater, program, script, text};
 use crate::session::{PYTHON, bound};
 
-/// SQLite's WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.
+/// A restore must match the database. SQLite's race on resetting the WAL is too narrow to hit here; the extension's
+/// `wal_reset.py` forces it.
 ///
-/// `HIGHWATER_STRESS_SECONDS` runs it for longer.
+/// `HIGHWATER_STRESS_SECONDS` sets the duration of this test.
 #[test]
 fn concurrent_writers_and_checkpoints_lose_no_page() {
     let seconds = std::env::var("HIGHWATER_STRESS_SECONDS").unwrap_or_else(|_| "12".to_owned());

@@ -130,5 +130,6 @@ pub(crate) fn xrpc_error(error: &Error) -> Response {
     response
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::StatusSource as Told;

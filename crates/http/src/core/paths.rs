@@ -11,12 +11,12 @@ pub(crate) fn below_streams(path: &str) -> Option<&str> {
     if below.is_empty() { Some("") } else { below.strip_prefix('/') }
 }
 
-/// Whether a path lists or branches databases.
+/// Whether a path is the endpoint for listing and branching databases.
 pub(crate) fn is_databases(path: &str) -> bool {
     path == "/v1/databases"
 }
 
-/// Whether a path is the AT Protocol's.
+/// Whether the PDS serves a path: XRPC, OAuth and their metadata.
 pub(crate) fn is_xrpc(path: &str) -> bool {
     is_under(path, "/xrpc") || is_under(path, "/oauth") || is_under(path, "/.well-known") || path == "/robots.txt"
 }
@@ -28,7 +28,7 @@ pub(crate) fn is_sqs(method: &Method, path: &str, headers: &HeaderMap) -> bool {
         && (headers.contains_key("x-amz-target") || headers.contains_key("x-amz-date"))
 }
 
-/// Whether a path is `/ACCOUNT/NAME` with an account of 12 digits. Every request passes here, so it does not search.
+/// Whether a path is `/ACCOUNT/NAME` with an account of 12 digits. The fixed offset rejects other paths cheaply.
 fn is_sqs_queue_url(path: &str) -> bool {
     let Some((account, rest)) = path.strip_prefix('/').and_then(|rest| rest.split_at_checked(12)) else { return false };
     account.bytes().all(|byte| byte.is_ascii_digit()) && rest.strip_prefix('/').is_some_and(|name| !name.contains('/'))
@@ -45,7 +45,7 @@ pub(crate) fn is_operator(path: &str) -> bool {
     is_under(path, "/v1/pds")
 }
 
-/// Whether a path belongs to the queue API.
+/// Whether a path belongs to the queue API, excluding its admin paths.
 pub(crate) fn is_queues(path: &str) -> bool {
     ["/v1/queues", "/v1/spools", "/v1/tasks", "/v1/limits", "/v1/usage", "/openapi.json"]
         .iter()

@@ -153,6 +153,7 @@ pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
     Some(format!("{scheme}://{host}{path}"))
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ListenerPolicy as Front;
 

@@ -96,6 +96,7 @@ impl ConnectionThread {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::ConnectionThreads as Lanes;
 

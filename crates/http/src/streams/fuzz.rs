@@ -28,7 +28,8 @@ pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
     let _waits = headers::expects_continue(&headers);
 }
 
-/// Splits a JSON body into messages and renders them as a read response. Returns `None` if it has none.
+/// Runs the subscription parsers on a body, then splits it into JSON messages and renders them as a read response.
+/// Returns `None` if it cannot be split.
 #[must_use]
 pub fn json_anything(body: &[u8]) -> Option<Vec<u8>> {
     subscriptions::parse_anything(body);

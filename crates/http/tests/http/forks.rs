@@ -22,7 +22,7 @@ fn a_fork_copies_nothing_and_outlives_retention_deletion_and_a_restart() {
     assert!(stored < data.len() as u64 * 101 / 100, "{stored}");
     assert!(real.get("b").text() == data + "own");
     assert_eq!(value(&real.get("/v1/admin/streams"))["streams"].as_array().unwrap().len(), 1);
-    assert_eq!(real.send("PUT", "b", &[FROM_A], "own").status, 200, "a repeat needs no source");
+    assert_eq!(real.send("PUT", "b", &[FROM_A], "own").status, 200, "a repeated request succeeds without the source");
     assert_eq!([0; 2].map(|_| real.send("DELETE", "b", &[], "").status), [204, 404]);
     eventually(|| real.node.handle().status().groups.iter().all(|group| group.streams == 0));
 }
@@ -49,8 +49,8 @@ fn an_expired_fork_frees_its_deleted_source() {
     eventually(|| real.get("a").status == 404);
 }
 
-/// A hold is the source's promise to keep a fork's bytes. A backup can lack it, by copying the source before the fork
-/// was created and the fork afterwards.
+/// A hold makes the source retain the bytes that a fork shares. It is missing from a backup that copied the source
+/// before the fork was created, and the fork afterwards.
 #[test]
 fn a_fork_without_its_hold_fails_instead_of_returning_other_bytes() {
     let real = RealNode::start();

@@ -47,6 +47,7 @@ pub fn complete_messages_bytes(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte == BOUNDARY).map_or(0, |at| at + 1)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::complete_messages_bytes as whole_bytes;
 

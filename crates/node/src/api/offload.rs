@@ -11,16 +11,16 @@ use std::sync::Arc;
 /// At 500 MB/s of writes, the local limit can be exceeded by 2.5 GB in that time.
 pub const OFFLOAD_INTERVAL_MS: u64 = 5_000;
 
-/// The object store of a node.
+/// A node's offload settings.
 #[derive(Debug, Clone)]
 pub struct ColdOptions {
-    /// Where it is.
+    /// The object store.
     pub store: ColdStore,
     /// Limit on the bytes of local data files. Above it, the oldest full files are offloaded.
     pub local_bytes_max: u64,
     /// Bytes per second for uploads, verification reads and recalls together.
     ///
-    /// Half of a gigabit link.
+    /// The default, 64 MiB/s, is about half of a gigabit link.
     pub bytes_per_second: u64,
     /// Milliseconds between two offload passes.
     pub interval_ms: u64,
@@ -39,10 +39,10 @@ impl ColdOptions {
     }
 }
 
-/// The object store, for the status page.
+/// The progress of offloading, for the status page.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct ColdStatus {
-    /// Where it is, without credentials.
+    /// The object store's location, without credentials.
     pub place: String,
     /// The data directory's generation ID, as it appears in object names. A restore from a backup changes it.
     pub life: String,
@@ -75,7 +75,6 @@ pub struct ColdStatus {
     /// Whether unreferenced objects are kept because the data directory appears to be a copy, whose original may
     /// still need them.
     pub erasures_held: bool,
-    /// Whether the scrub covers the object store. It does not, because reading everything costs too much. Ordinary
-    /// reads are still verified.
+    /// Always false: scrubbing the object store would cost too much. Ordinary reads are still verified.
     pub scrubbed: bool,
 }

@@ -35,5 +35,6 @@ fn owner_of(folder: &str) -> Option<OwnerId> {
     Some(owner).filter(|owner| owner.to_string() == folder)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::CHUNK_BYTES as PIECE_BYTES;

@@ -1,5 +1,5 @@
 //! Files for API keys that were created while a cluster member was stopped. The node proposes them to the control group
-//! once it runs and reaches a majority.
+//! (the Raft group for cluster metadata) once it runs and reaches a majority.
 
 use crate::data_dir::small_file::{read, with_digest, write};
 use crate::data_dir::{OpenError, restore_marker};
@@ -14,7 +14,7 @@ const PREFIX: &str = "pending-key-";
 const MAGIC: &[u8; 8] = b"HWNEWKEY";
 const VERSION: u16 = 1;
 
-/// Leaves a key in a stopped member's directory.
+/// Writes a pending API key to the data directory of a stopped member.
 /// # Errors
 /// If the directory is in use or cannot be written.
 pub fn add(disk: &dyn Disk, data: &Path, key: CreateKey) -> Result<(), OpenError> {
@@ -36,7 +36,7 @@ pub(crate) fn list(disk: &dyn Disk, data: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(disk.list(data)?.iter().filter(|name| name.starts_with(PREFIX)).map(|name| data.join(name)).collect())
 }
 
-/// The operation that creates a pending key.
+/// Reads a pending key's file, and returns the operation to propose.
 pub(crate) fn load(disk: &dyn Disk, path: &Path) -> io::Result<Operation> {
     let body = read(disk, path, MAGIC, VERSION)?.ok_or(io::ErrorKind::NotFound)?;
     Ok(Command::decode(body).map_err(io::Error::other)?.operation)

@@ -236,6 +236,7 @@ fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, String> {
 #[cfg(test)]
 mod tests;
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::DirectoryIdentity as Place;
 

@@ -397,6 +397,7 @@ impl<T: Token> ShardCore<T> {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::WriteTarget as Place;
 

@@ -56,5 +56,6 @@ impl Client {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::KeylessClient as Visitor;

@@ -457,5 +457,6 @@ impl Oracle {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::SavedState as Memory;

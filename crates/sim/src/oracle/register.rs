@@ -278,6 +278,7 @@ pub fn body_head(bytes: &[u8]) -> Option<(WriteId, usize)> {
     Some((WriteId(usize::try_from(u64::from_le_bytes(id)).ok()?), u32::from_le_bytes(length) as usize))
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::WriteIntent as Deed;
 

@@ -258,5 +258,6 @@ impl Snapshots {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::StreamRef as Place;

@@ -27,9 +27,9 @@ pub struct ModelWrite {
     pub action: Action,
     /// The record's path.
     pub path: String,
-    /// The record.
+    /// The new record's CID, or `None` to delete it.
     pub cid: Option<Cid>,
-    /// The expected current record.
+    /// The expected current record: `None` for no check, and `Some(None)` if it must not exist.
     pub swap: Option<Option<Cid>>,
 }
 
@@ -352,6 +352,7 @@ impl AccountModel {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::PendingRequest as Asked;
 

@@ -206,6 +206,7 @@ fn lost_run(world: &mut World) -> Checked {
     write_to_all_accounts(world)
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::mixed_workload as life;
 

@@ -217,5 +217,6 @@ pub fn take_result<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
     result
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::take_result as taken;

@@ -355,6 +355,7 @@ impl Clients {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::StateSummary as Before;
 

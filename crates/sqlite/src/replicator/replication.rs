@@ -34,7 +34,7 @@ pub struct Replication {
     waiting: AtomicUsize,
 }
 
-/// A `synced()` call that can be waited for repeatedly.
+/// A token for a `synced()` call that has started. It can be waited for more than once.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct SyncPoint {
     nonce: u32,
@@ -46,7 +46,7 @@ impl Replication {
     /// Starts replicating an open database. Nothing is sent, and no thread started, before the first commit, the first
     /// `synced()` or [`Replication::push`].
     ///
-    /// The engine's close drains and stops it.
+    /// Closing the engine drains and stops replication.
     /// # Errors
     /// `Url` and `Setup`. Starting does not use the network.
     pub fn start(engine: Arc<Engine>, client: highwater_client::Options) -> Result<Arc<Self>, StreamError> {
@@ -169,7 +169,7 @@ impl Replication {
         Err(SyncedError::Timeout { commits, waited_ms: started.elapsed().as_millis() as u64, trouble: self.trouble() })
     }
 
-    /// `done` gets the time that is left. Returns `false` on timeout.
+    /// Waits until `done`, which gets the remaining time, returns true. Returns `false` on timeout.
     fn wait_until(&self, timeout: Duration, done: impl Fn(Duration) -> bool) -> Result<bool, SyncedError> {
         let progress = self.driver.engine.shared.word(Word::Progress);
         let started = Instant::now();

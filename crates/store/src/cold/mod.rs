@@ -138,6 +138,7 @@ impl RemoteLocation {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::GenerationId as Life;
 

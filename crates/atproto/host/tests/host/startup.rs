@@ -1,4 +1,4 @@
-//! Tests which firehose events, warnings and errors the PDS produces at startup.
+//! Tests PDS startup (firehose events, warnings and errors), unlocking, and eviction of idle accounts.
 //!
 //! To *announce* an account's status is to send it on the firehose, and to *lift* a lock is to unlock the account. The
 //! *zone* is the domain that accounts are named under. A *witness* is a file outside the PDS directory that records the

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 /// Messages up to this size are coalesced, because a copy is cheaper than a write. Larger ones are written from the
 /// shared buffer.
 const COPIED_BYTES_MAX: usize = 8 << 10;
-/// The size limit of a socket's coalescing buffer.
+/// Coalescing stops once a socket's buffer reaches this size.
 const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes for one write, and whether they end at a message boundary.

@@ -60,6 +60,7 @@ impl Authenticator for RejectAll {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Authenticator as Gatekeeper;
 

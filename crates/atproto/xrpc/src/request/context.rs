@@ -151,5 +151,6 @@ pub(crate) fn server_did(zone: &Zone) -> String {
     format!("did:web:{}", zone.to_string().replace(':', "%3A"))
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::Dependencies as Seams;

@@ -137,7 +137,7 @@ impl<'a> Injector<'a> {
     }
 }
 
-/// Waits until another node reports these nodes as impaired, and every group and spool as served elsewhere.
+/// Waits until another node reports one of these nodes as impaired, and none of them leads a group or a spool.
 fn wait_for_handover(clients: &Clients, impaired: &[u64]) {
     let (began, observer) = (Instant::now(), (1..=3).find(|node| !impaired.contains(node)).expect("a third node"));
     wait_for("the handover", || {

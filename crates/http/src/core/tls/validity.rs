@@ -79,6 +79,7 @@ impl Validity {
     }
 }
 
+// Hidden aliases keep released names working.
 #[doc(hidden)]
 pub use self::CertificateStatus as Standing;
 

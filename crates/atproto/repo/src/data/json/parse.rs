@@ -225,7 +225,7 @@ impl Visitor<'_> for Keys<'_> {
     }
 }
 
-/// Deserializes the value of `$link` or `$bytes`. An invalid one matters only if it is the object's only entry.
+/// Deserializes the value of `$link` or `$bytes`. Its error is deferred, so that an extra key is reported first.
 struct Wrapped<'a> {
     what: Kind,
     /// The enclosing object's state. One byte has been charged for its header.

@@ -82,9 +82,10 @@ impl ServerValues {
         let mut values = BTreeMap::new();
         for _ in 0..input.u32()? {
             let value = ServerValue::decode(input)?;
-            if values.insert(value.name.clone(), value).is_some() {
-                return Err(DecodeError::Invalid("server value"));
+            if values.last_key_value().is_some_and(|(last, _)| *last >= value.name) {
+                return Err(DecodeError::Invalid("order of server values"));
             }
+            values.insert(value.name.clone(), value);
         }
         if values.is_empty() { Err(DecodeError::Invalid("server values")) } else { Ok(Self(values)) }
     }

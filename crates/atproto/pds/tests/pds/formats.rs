@@ -277,4 +277,9 @@ fn identity_facts_and_server_values_keep_their_format() {
     let values = State::decode_rest(state.encode_rest()).expect("a state").values;
     assert_eq!(values, state.values);
     assert!(values.get("challenge.b", BEGIN).is_some() && values.get("challenge.b", BEGIN.plus_seconds(60)).is_none());
+
+    let mut unordered = state.encode_rest().to_vec();
+    let first_name = unordered.windows(9).position(|window| window == b"challenge").expect("a name");
+    unordered[first_name] = b'z';
+    assert_eq!(State::decode_rest(unordered.into()).err(), Some(DecodeError::Invalid("order of server values")));
 }

@@ -145,6 +145,9 @@ pub fn open<T: shard::Token>(
         mark,
         hot_metadata_bytes: config.hot_metadata_bytes,
     };
+    if member.is_some() {
+        shard::salvage_spools(&recovery, &log.reader());
+    }
     if retire {
         shard::checkpoint_spools(&recovery, &log.reader());
         Mark::remove(disk.as_ref(), data).map_err(io(data))?;

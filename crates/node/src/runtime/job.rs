@@ -260,15 +260,21 @@ impl Job {
         // Files that cannot be read may hold anything.
         let (epoch, lsn) = end.unwrap_or((0, u64::MAX));
         let restarts_empty = spool.rewound && spool.copies.is_empty();
-        if lsn > 1 && (restarts_empty || spool.may_have_dropped(epoch, lsn)) {
-            let name = divergent_name(owner, epoch, end.map_or(0, |(_, lsn)| lsn));
-            stores.copy(&path, &stores.divergent(&name), &mut |_, _| {})?;
-            tracing::warn!(
-                event = "divergent_tail",
-                spool = spool.name,
-                "this copy has writes that its spool lost; they are kept in divergent/{name}"
-            );
+        let has_lost_writes = lsn > 1 && (restarts_empty || spool.may_have_dropped(epoch, lsn));
+        // A replica stores its whole log before it is retired. Any other was closed by a fault, and its log may go on.
+        let is_whole = end.is_some() && stores.is_retired(&path)?;
+        let may_have_had_more = !is_whole && spool.may_have_dropped(epoch, u64::MAX);
+        if !has_lost_writes && !may_have_had_more {
+            return Ok(());
         }
+        let name = divergent_name(owner, epoch, end.map_or(0, |(_, lsn)| lsn));
+        stores.copy(&path, &stores.divergent(&name), &mut |_, _| {})?;
+        let message = if is_whole {
+            "this copy has writes that its spool lost; they are kept"
+        } else {
+            "this copy is corrupt and may have had writes that its spool lost; those before the corruption are kept"
+        };
+        tracing::warn!(event = "divergent_tail", spool = spool.name, "{message} in divergent/{name}");
         Ok(())
     }
 

@@ -19,6 +19,7 @@ pub(crate) mod pds;
 mod rebuild;
 mod recover;
 mod requests;
+mod salvage;
 mod scrub;
 mod status;
 
@@ -32,7 +33,8 @@ pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, check_no_wal_gap, checkpoint_spools, open_group, replay};
+pub(crate) use recover::{begin_group, check_no_wal_gap, open_group, replay};
+pub(crate) use salvage::{checkpoint_spools, salvage_spools};
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;

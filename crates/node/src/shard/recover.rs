@@ -244,32 +244,6 @@ pub(crate) fn check_no_wal_gap(start: u64, released: u64) -> Result<(), String> 
     Ok(())
 }
 
-/// Moves the WAL records of a restored member's spools and PDS into their stores, before they are retired. One of them
-/// may be the last replica.
-pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
-    let opener = recovery.opener(log);
-    let stored = opener.stores.list().unwrap_or_default();
-    let spools = BTreeSet::from_iter(
-        stored
-            .iter()
-            .map(|(number, _)| *number)
-            .filter(|number| matches!(opener.stores.id(*number), PartitionId::Spool(_) | PartitionId::Pds)),
-    );
-    let open = |number: u32| (opener.stores.owner(number), open_group(recovery, &opener, number, true));
-    let mut replays = spools.into_iter().map(open).collect();
-    replay(recovery.recovered, &mut replays);
-    for (owner, found) in replays {
-        let Some(copy) = found.transpose() else { continue };
-        let stored = copy.and_then(|mut copy| {
-            copy.apply_all()?;
-            copy.write_checkpoint(log)
-        });
-        if let Err(error) = stored {
-            tracing::warn!(event = "checkpoint_failed", group = %owner, error, "cannot store the latest writes of a restored copy");
-        }
-    }
-}
-
 /// Reads every surviving frame once, in the log's order; returns the newest segment.
 pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
     let mut newest = 0;

@@ -192,13 +192,11 @@ impl<T: Token> ShardCore<T> {
         let primary = self.routes().leaders.get(&partition).copied();
         let mut copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
         copies.sort_unstable();
-        let intact = spool.copies.iter().all(|id| self.peers().live(*id, partition).is_some_and(|copy| !copy.corrupt));
+        // The control group counts the replicas for elections, and the primary for commits. Either may be ahead.
         let placed = self.placement(partition).is_met_by(&spool.copies, &[]);
-        let PartitionStatus { commit, replicas, .. } = self.partition_status(partition);
-        let current = replicas.iter().all(|copy| !copy.stale);
-        let diverged = replicas.iter().any(|copy| copy.diverged);
+        let PartitionStatus { commit, replicas, healthy: replicas_healthy, .. } = self.partition_status(partition);
         let growing = self.is_growing(partition, &spool.account);
-        let healthy = spool.epoch == 0 || primary.is_some() && !diverged && intact && placed && current && !growing;
+        let healthy = spool.epoch == 0 || replicas_healthy && placed && !growing;
         SpoolSummary {
             account: spool.account.clone(),
             name: spool.name.clone(),

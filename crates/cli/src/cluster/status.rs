@@ -110,7 +110,9 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     }
     for spool in &status.spools {
         let name = spool_name(spool);
-        if spool.growing {
+        if let Some(copy) = spool.replicas.iter().find(|copy| copy.corrupt) {
+            println!("{name} is corrupt on node {}; see docs/operations/corruption.md", copy.node);
+        } else if spool.growing {
             println!(
                 "{name} is short of copies, and may not survive the loss of a node yet; see `highwater spool show`"
             );

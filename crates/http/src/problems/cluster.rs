@@ -39,24 +39,22 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
         return Vec::new();
     }
     let groups = || status.groups.iter().chain([&status.control]).chain(&status.pds);
+    let replicas = || logs(status).flat_map(|(.., replicas)| replicas);
     let counts = [
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
         (
-            "spools without a primary, or with missing or stale copies",
+            "spools without a primary, or with missing, stale or moving copies",
             status.spools.iter().filter(|spool| !spool.healthy && !spool.growing).count(),
         ),
         ("spools that are still short of copies", status.spools.iter().filter(|spool| spool.growing).count()),
-        (
-            "diverged replicas",
-            logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.diverged).count(),
-        ),
-        ("corrupt replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.corrupt).count()),
+        ("diverged replicas", replicas().filter(|replica| replica.diverged).count()),
+        ("corrupt replicas", replicas().filter(|replica| replica.corrupt).count()),
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(what, count)| format!("{what}: {count}"));
     let down = members(status).filter(|node| !node.up).map(|node| format!("node {} is down", node.id));
     let impaired = members(status).filter_map(|node| Some(format!("node {} {}", node.id, node.impairment?)));
-    let stale = logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.up && replica.stale);
+    let stale = replicas().filter(|replica| replica.up && replica.stale);
     let stale = BTreeSet::from_iter(stale.map(|replica| replica.node)).into_iter();
     let stale = stale.map(|node| format!("node {node} is {} entries behind", status.lag(node)));
     let pds = format!("node {} cannot open the PDS; run `highwater status` there", status.pds_node);

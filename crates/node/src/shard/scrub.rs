@@ -1,7 +1,7 @@
 //! Access to a group's files for the scrub, backups and the offloader.
 
-use super::{Answer, Output, Partition, ShardCore, Token};
-use crate::api::Unavailable;
+use super::{Answer, Output, Partition, ShardCore, Slot, Token};
+use crate::api::{StorageFault, Unavailable};
 use highwater_base::GroupId;
 use highwater_store::{ColdPlan, IndexSlice, Residence, ScrubCursor, ScrubSlice};
 
@@ -42,6 +42,16 @@ impl<T: Token> ShardCore<T> {
     #[must_use]
     pub fn is_removed(&self, id: GroupId, object: u64) -> bool {
         self.group(id).is_some_and(|group| group.store.residence(object) == Residence::Absent)
+    }
+
+    /// Counts a replica as intact again once its corrupt data is deleted. A spool's only replica is never rebuilt, and
+    /// would otherwise be reported as corrupt until a restart.
+    pub(crate) fn clear_corruption_except(&mut self, faults: &[StorageFault]) {
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            if faults.iter().all(|fault| fault.group != partition.id.0) {
+                partition.corrupt_since = None;
+            }
+        }
     }
 
     /// Pins a fresh checkpoint for a backup. It must hold every acknowledged write, so the leadership is confirmed

@@ -4,6 +4,7 @@
 //! `numSync` other copies confirm each write. Each test spool holds a queue of the same name.
 
 use super::{Api, Reply, column, string};
+use crate::cluster::corrupt;
 use crate::fixture::{folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use highwater_client::queue::NewMessage;
@@ -247,6 +248,75 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
 }
 
 #[test]
+fn lost_writes_before_a_corrupt_wal_record_can_be_exported() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "2", "--witnesses", "1"], &["--groups", "1"]);
+    let spool = Spool::new(&Api::new(lab.url(3)), (2, 0), &[2, 1]);
+    lab.act("kill", 1);
+    // Returns once the control group has a leader again.
+    spool.api.retried("POST plans", json!({"name": "p"}));
+    spool.until(|status| status["writable"] == true);
+    for body in ["lost", "unreadable", "later"] {
+        spool.confirmed(&spool.send(body, 30));
+    }
+    lab.act("kill", 2);
+    lab.act("start", 1);
+    assert!(spool.bodies() == ["first"] && spool.reports_loss());
+
+    assert!(corrupt(&lab.data(2).join("wal"), b"unreadable") > 0);
+    lab.act("start", 2);
+    let kept = wait_for("the diverged copy", || lab.data(2).join("divergent").read_dir().ok()?.next()?.ok()).path();
+    spool.caught_up();
+    let exported = highwater(["spool", "export-lost", text(&kept)]).ok();
+    let body = |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["message"]["body"].clone();
+    assert_eq!(Vec::from_iter(exported.lines().map(body)), ["first", "lost"]);
+}
+
+#[test]
+fn a_moved_spool_is_healthy_only_once_its_old_copy_has_left() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);
+    let spool = Spool::new(&Api::new(lab.url(1)), (2, 1), &[1, 2]);
+    for (from, to) in [(2, 3), (3, 2), (2, 3)] {
+        spool.operate(&format!("copies/{from}/replace"), json!({"to": to}));
+        let summary = wait_for("the move", || {
+            let status = spool.api.get("admin/cluster");
+            let summary = status["spools"].as_array()?.iter().find(|summary| summary["name"] == spool.name)?;
+            (summary["healthy"] == true && summary["copies"] != json!([1, from])).then(|| summary.clone())
+        });
+        assert_eq!(summary["copies"], json!([1, to]));
+        assert_eq!(column(&summary["replicas"], "node"), [1, to]);
+    }
+}
+
+#[test]
+fn corruption_in_an_only_copy_names_the_message_and_ends_with_its_deletion() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1"]);
+    let spool = Spool::new(&Api::new(lab.url(1)), (1, 0), &[1]);
+    let name = &spool.name;
+    // A chunk of messages is freed only once it is full.
+    spool.confirmed(&spool.api.send(name, &"x".repeat(64 << 10)));
+    // The move puts the messages into a data file.
+    spool.operate("copies/1/replace", json!({"to": 2}));
+    spool.until(|status| status["primary"] == 2 && column(&status["copies"], "node") == [2]);
+    lab.healthy();
+    assert!(corrupt(&lab.data(2).join("store"), b"first") > 0);
+
+    let problem = spool.api.call(&format!("POST queues/{name}/receive"), json!({})).fails(500, "data_corrupt");
+    assert!(string(&problem["detail"]).ends_with("in message 1"), "{problem}");
+    let reported = format!("spool {name} is corrupt on node 2");
+    wait_for("the report", || {
+        let status = String::from_utf8(lab.run(1, &["cluster", "status"]).stdout).expect("text");
+        (status.contains("corrupt replicas: 1") && status.contains(&reported)).then_some(())
+    });
+    for id in ["1", "2"] {
+        lab.run(1, &["queue", "delete-message", name, id]).ok();
+    }
+    lab.healthy();
+}
+
+#[test]
 fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it() {
     let folder = folder();
     // The witness has no vote. It is there to be restarted without current keys.
@@ -328,7 +398,7 @@ fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
     // The first rebuild puts the message into a data file for the second.
     for part in ["wal", "store"] {
         lab.act("kill", 3);
-        assert!(crate::cluster::corrupt(&lab.data(3).join(part), b"precious") > 0, "{part}");
+        assert!(corrupt(&lab.data(3).join(part), b"precious") > 0, "{part}");
         let before = log().len();
         lab.act("start", 3);
         wait_for("a rebuild", || {

@@ -54,6 +54,28 @@ fn releases(answer: &QueueAnswer) -> Vec<(String, Settle)> {
     messages.iter().filter_map(|message| Some((message.lease.clone()?.0, Settle::Release))).collect()
 }
 
+fn message_ids(answer: &QueueAnswer) -> Vec<u64> {
+    let Ok(Response::Messages(messages, _)) = &answer.result else { return Vec::new() };
+    messages.iter().map(|message| message.id).collect()
+}
+
+/// The store object that holds all of a response's messages, if one does.
+fn only_object(answer: &QueueAnswer) -> Option<u64> {
+    let Ok(Response::Messages(messages, _)) = &answer.result else { return None };
+    let (object, _) = messages.first()?.stored;
+    messages.iter().all(|message| message.stored.0 == object).then_some(object)
+}
+
+/// Names the messages of a read that failed, so that the queue's owner can delete them.
+fn describe_corruption(fault: &str, ids: &[u64]) -> String {
+    let listed = Vec::from_iter(ids.iter().map(u64::to_string)).join(", ");
+    match ids {
+        [] => fault.to_owned(),
+        [_] => format!("{fault}, in message {listed}"),
+        _ => format!("{fault}, in at least one of the messages {listed}"),
+    }
+}
+
 impl Drop for Undelivered<'_> {
     fn drop(&mut self) {
         self.response.close();
@@ -170,6 +192,8 @@ impl Handle {
             located.plans.iter().find(|plan| reader.as_ref().is_some_and(|reader| reader.reads_object_store(plan)));
         let permit = self.cold_read_permit(cold, group).await?;
         let bytes = located.plans.iter().map(ReadPlan::length).sum();
+        let ids = message_ids(&located.answer);
+        let object = only_object(&located.answer);
         let fetched = if permit.is_none() && bytes <= FETCH_INLINE_BYTES_MAX {
             located.fetch(reader.as_deref())
         } else {
@@ -190,17 +214,10 @@ impl Handle {
             Err(error) => return Err(self.read_failed(&error)),
         };
         let file = file.display().to_string();
-        let error = Unavailable::StoredBytesDamaged(what.clone());
-        self.shared.storage.note(StorageFault {
-            group: group.0,
-            file,
-            position,
-            what,
-            stream: None,
-            snapshot: false,
-            from: None,
-            to: None,
-        });
+        let error = Unavailable::StoredBytesDamaged(describe_corruption(&what, &ids));
+        let fault =
+            StorageFault { group: group.0, file, position, what, stream: None, snapshot: false, from: None, to: None };
+        self.shared.storage.note_in(object, fault);
         Err(error)
     }
 }

@@ -53,6 +53,8 @@ pub struct Oracle {
     /// Keys, accounts and plans.
     pub control: Control,
     pub(super) paths: BTreeMap<String, Path>,
+    /// Writes that the server may have timestamped before a clock jump, and confirms only after it.
+    pub(super) undecided_at_clock_jump: BTreeSet<WriteId>,
     /// The number of server crashes and stops.
     server_run: u64,
     /// The number of server restores.
@@ -149,6 +151,7 @@ impl Oracle {
 
     /// Records a jump of the wall clock, after which staged snapshot parts may have expired.
     pub fn clock_jumped(&mut self) {
+        self.undecided_at_clock_jump.extend(self.register.undecided());
         self.paths
             .values_mut()
             .filter_map(|state| state.current.as_mut())

@@ -166,6 +166,11 @@ impl Register {
         self.writes.iter().filter(move |record| record.path == path)
     }
 
+    /// The writes that reached the server and have no known outcome.
+    pub(super) fn undecided(&self) -> impl Iterator<Item = WriteId> {
+        self.writes.iter().enumerate().filter(|(_, record)| record.undecided > 0).map(|(index, _)| WriteId(index))
+    }
+
     /// Records that a request with this write reached the server.
     pub fn arrived(&mut self, id: WriteId, wall: Millis, server_run: u64) {
         let record = &mut self.writes[id.0];

@@ -27,13 +27,19 @@ impl Oracle {
             | Outcome::Retained { incarnation, .. } => *incarnation,
             _ => return Ok(()),
         };
+        let spans_clock_jump = self.undecided_at_clock_jump.contains(&write);
         // A delete in the same event-loop iteration may have removed the stream.
         let Some(history) = self.history_mut(&path).filter(|history| history.incarnation() == incarnation) else {
             return Ok(());
         };
         let snapshots = &mut history.snapshots;
         match outcome {
-            Outcome::PartStaged { part, .. } => snapshots.staged(*part, body),
+            Outcome::PartStaged { part, .. } => {
+                snapshots.staged(*part, body);
+                if spans_clock_jump {
+                    snapshots.mark_possibly_expired();
+                }
+            }
             Outcome::PartsDiscarded { .. } => snapshots.discarded(),
             Outcome::Published { snapshot, .. } => {
                 if let WriteIntent::Publish { parts, honest, .. } = &deed {

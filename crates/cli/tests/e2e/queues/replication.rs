@@ -249,6 +249,16 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
 
 #[test]
 fn lost_writes_before_a_corrupt_wal_record_can_be_exported() {
+    assert_eq!(export_after_corrupt_wal(&["lost", "unreadable", "later"]), ["first", "lost"]);
+}
+
+#[test]
+fn a_copy_is_kept_even_if_its_first_lost_write_is_corrupt() {
+    assert_eq!(export_after_corrupt_wal(&["unreadable", "later"]), ["first"]);
+}
+
+/// Loses these messages in a failover, corrupts "unreadable" in the old primary's WAL, and returns what it exports.
+fn export_after_corrupt_wal(lost: &[&str]) -> Vec<Value> {
     let folder = folder();
     let lab = Lab::with(folder.path(), &["--nodes", "2", "--witnesses", "1"], &["--groups", "1"]);
     let spool = Spool::new(&Api::new(lab.url(3)), (2, 0), &[2, 1]);
@@ -256,7 +266,7 @@ fn lost_writes_before_a_corrupt_wal_record_can_be_exported() {
     // Returns once the control group has a leader again.
     spool.api.retried("POST plans", json!({"name": "p"}));
     spool.until(|status| status["writable"] == true);
-    for body in ["lost", "unreadable", "later"] {
+    for body in lost {
         spool.confirmed(&spool.send(body, 30));
     }
     lab.act("kill", 2);
@@ -269,7 +279,7 @@ fn lost_writes_before_a_corrupt_wal_record_can_be_exported() {
     spool.caught_up();
     let exported = highwater(["spool", "export-lost", text(&kept)]).ok();
     let body = |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["message"]["body"].clone();
-    assert_eq!(Vec::from_iter(exported.lines().map(body)), ["first", "lost"]);
+    exported.lines().map(body).collect()
 }
 
 #[test]

@@ -18,5 +18,8 @@ pub const V5: u16 = 5;
 /// Adds the replicated PDS.
 pub const V6: u16 = 6;
 
+/// Adds ownership checks on streams and queues, and version 4 of queue records.
+pub const V7: u16 = 7;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V6;
+pub const NEWEST: u16 = V7;

@@ -1,7 +1,8 @@
 //! The versions of records, checkpoints and forwarded requests (`docs/formats/queue.md`).
 //!
 //! All use the same types. Version 2 adds enum variants at the end, and the fields marked `since_2`. [`Version1`]
-//! leaves those fields out, at any depth. Version 3 changes only how a send is applied.
+//! leaves those fields out, at any depth. Version 3 changes only how a send is applied. Version 4 adds more variants,
+//! and the fields marked `since_4`.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -20,6 +21,8 @@ pub enum Version {
     Two = 2,
     /// Needs peer protocol 6 on every node.
     Three = 3,
+    /// Needs peer protocol 7 on every node.
+    Four = 4,
 }
 
 impl Version {
@@ -28,42 +31,44 @@ impl Version {
             1 => Ok(Self::One),
             2 => Ok(Self::Two),
             3 => Ok(Self::Three),
+            4 => Ok(Self::Four),
             other => Err(DecodeError::Version(other)),
         }
     }
 
     pub(crate) fn encode<T: Serialize>(self, prefix: &[u8], value: &T) -> Vec<u8> {
-        match self {
-            Self::One => with_version_1(|| wire::encode(prefix, value)),
-            Self::Two | Self::Three => wire::encode(prefix, value),
-        }
+        self.scope(|| wire::encode(prefix, value))
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, DecodeError> {
-        match self {
-            Self::One => with_version_1(|| wire::decode(bytes)),
-            Self::Two | Self::Three => wire::decode(bytes),
+        self.scope(|| wire::decode(bytes))
+    }
+
+    /// Runs an encoder or a decoder that leaves out the fields of later versions.
+    pub(crate) fn scope<R>(self, run: impl FnOnce() -> R) -> R {
+        struct VersionGuard(Version);
+
+        impl Drop for VersionGuard {
+            fn drop(&mut self) {
+                IN_SCOPE.set(self.0);
+            }
         }
+
+        let _restore = VersionGuard(IN_SCOPE.replace(self));
+        run()
     }
 }
 
 thread_local! {
     /// Serde passes no context to a field's encoder, so the version travels beside the call.
-    static IN_VERSION_1: Cell<bool> = const { Cell::new(false) };
+    ///
+    /// Outside any scope, values have the encoding that peer protocols 4 to 6 expect.
+    static IN_SCOPE: Cell<Version> = const { Cell::new(Version::Three) };
 }
 
 /// Runs an encoder or a decoder that leaves out the fields of version 2.
 pub(crate) fn with_version_1<R>(run: impl FnOnce() -> R) -> R {
-    struct VersionGuard(bool);
-
-    impl Drop for VersionGuard {
-        fn drop(&mut self) {
-            IN_VERSION_1.set(self.0);
-        }
-    }
-
-    let _restore = VersionGuard(IN_VERSION_1.replace(true));
-    run()
+    Version::One.scope(run)
 }
 
 /// A value that is encoded without the fields of version 2. They decode as their defaults.
@@ -88,16 +93,27 @@ pub(crate) fn without_version_2_fields<T: Serialize + DeserializeOwned>(value: &
     Version::One.decode(&bytes).expect("a value decodes from its own encoding")
 }
 
-/// For `#[serde(with)]` on a field that version 2 added.
-pub(crate) mod since_2 {
-    use super::IN_VERSION_1;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+/// Defines a module for `#[serde(with)]` on the fields that a version added. Earlier versions decode them as defaults.
+macro_rules! since {
+    ($module:ident, $version:ident) => {
+        pub(crate) mod $module {
+            use super::{IN_SCOPE, Version};
+            use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
-        if IN_VERSION_1.get() { serializer.serialize_unit() } else { value.serialize(serializer) }
-    }
+            pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+                if IN_SCOPE.get() < Version::$version { to.serialize_unit() } else { value.serialize(to) }
+            }
 
-    pub fn deserialize<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
-        if IN_VERSION_1.get() { Ok(T::default()) } else { T::deserialize(from) }
-    }
+            pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+            where
+                T: Deserialize<'de> + Default,
+                D: Deserializer<'de>,
+            {
+                if IN_SCOPE.get() < Version::$version { Ok(T::default()) } else { T::deserialize(from) }
+            }
+        }
+    };
 }
+
+since!(since_2, Two);
+since!(since_4, Four);

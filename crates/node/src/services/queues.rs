@@ -12,7 +12,7 @@ use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::request::Request as ServiceRequest;
 use crate::runtime::service::{Applied, Context, Service};
-use highwater_cluster::version::{V4, V6};
+use highwater_cluster::version::{V4, V6, V7};
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
@@ -147,7 +147,8 @@ impl<T> Queues<T> {
         let version = match protocol {
             ..V4 => Version::One,
             V4..V6 => Version::Two,
-            V6.. => Version::Three,
+            V6..V7 => Version::Three,
+            V7.. => Version::Four,
         };
         self.machine.set_cluster_version(version);
     }

@@ -90,22 +90,29 @@ impl Machine {
 
     /// Converts the state to a later version. The next checkpoint rewrites every object whose encoding changes.
     pub(super) fn upgrade(&mut self, version: Version) {
-        if std::mem::replace(&mut self.version, version) > Version::One {
-            return;
+        let previous = std::mem::replace(&mut self.version, version);
+        if previous == Version::One {
+            self.upgrade_version_1();
         }
+        // Versions 2 and 3 share an encoding, and pages of dedup keys have the same one in every version.
+        if previous == Version::One || version >= Version::Four {
+            self.changed.extend(self.queues.keys().map(|number| (*number, *number)));
+            self.changed.extend(self.chunks.by_key.keys().map(|key| (CHUNK + key, 0)));
+        }
+    }
+
+    fn upgrade_version_1(&mut self) {
         // Checkpoints of version 1 dropped these fields, so only replicas that have not restarted still have them.
         self.meta = without_version_2_fields(&self.meta);
-        for (number, queue) in &mut self.queues {
+        for queue in self.queues.values_mut() {
             queue.stored = without_version_2_fields(&queue.stored);
-            self.changed.insert(*number, *number);
         }
-        for (key, chunk) in &mut self.chunks.by_key {
+        for chunk in self.chunks.by_key.values_mut() {
             for detail in chunk.details_mut() {
                 let source = detail.failed_in.and_then(|number| self.queues.get(&number));
                 detail.failure =
                     source.map(|queue| Box::new(Failure { queue: queue.stored.name.clone(), attempts: None }));
             }
-            self.changed.insert(CHUNK + key, 0);
         }
     }
 }

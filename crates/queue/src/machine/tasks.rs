@@ -252,7 +252,7 @@ impl Machine {
         let source_by_number = || Some(self.queues.get(&detail.failed_in?)?.stored.name.as_str());
         let source = match self.version {
             Version::One => source_by_number(),
-            Version::Two | Version::Three => detail.failure.as_ref().map(|failure| failure.queue.as_str()),
+            _ => detail.failure.as_ref().map(|failure| failure.queue.as_str()),
         };
         let name = to.or(source).ok_or("the queue in which a message failed was deleted. Name a target queue")?;
         if !prefixes_cover(&caller.prefixes, name) {

@@ -87,6 +87,22 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Version1<T> {
     }
 }
 
+/// A value that is encoded with the fields of version 4, for a peer of protocol 7 or later.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Version4<T>(pub T);
+
+impl<T: Serialize> Serialize for Version4<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Version::Four.scope(|| self.0.serialize(serializer))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Version4<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Version::Four.scope(|| T::deserialize(deserializer)).map(Self)
+    }
+}
+
 /// A copy of `value` whose fields of version 2 have their defaults.
 pub(crate) fn without_version_2_fields<T: Serialize + DeserializeOwned>(value: &T) -> T {
     let bytes = Version::One.encode(&[], value);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use highwater_base::{Incarnation, wire};
 use highwater_cluster::Change;
 use highwater_cluster::version::V3;
-use highwater_queue::format::Version1;
+use highwater_queue::format::{Version1, Version4};
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -78,6 +78,8 @@ pub(crate) enum Request {
     Pds(Chunk),
     /// Since version 6: what backups and restores need to know of the node's replica of the PDS.
     PdsSummary,
+    /// Since version 7: as `Queue`, but the request and its response include the fields of queue format 4.
+    QueueVersion4(u32, String, Version4<highwater_queue::Request>),
 }
 
 impl Encode for Request {

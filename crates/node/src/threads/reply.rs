@@ -6,7 +6,7 @@ use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
 use crate::network::{CallId, Network};
 use crate::shard::{Answer, ObjectLocated, QueueLocated, ReadLocated, SnapshotAnswer, Token};
 use highwater_cluster::Rejection;
-use highwater_queue::format::Version1;
+use highwater_queue::format::{Version1, Version4};
 use highwater_store::Pin;
 use highwater_stream::{Head, StreamRejection};
 use std::sync::Arc;
@@ -20,6 +20,8 @@ pub(crate) enum Reply {
     Forwarded(Arc<Network>, CallId),
     /// The same for a queue write in format version 1.
     ForwardedVersion1(Arc<Network>, CallId),
+    /// The same in format version 4.
+    ForwardedVersion4(Arc<Network>, CallId),
     Queue(Sender<Result<QueueLocated, Unavailable>>),
     Topology(Sender<Result<Result<u64, Rejection>, Unavailable>>),
     Control(Sender<Result<ControlAnswer, Unavailable>>),
@@ -48,6 +50,9 @@ impl Reply {
             (Self::ForwardedVersion1(network, call), Answer::Queue(located)) => {
                 return network.respond(call, &located.map(|located| Version1(located.answer)));
             }
+            (Self::ForwardedVersion4(network, call), Answer::Queue(located)) => {
+                return network.respond(call, &located.map(|located| Version4(located.answer)));
+            }
             (Self::Queue(sender), Answer::Queue(answer)) => sender.send(answer).is_err(),
             (Self::Topology(sender), Answer::Topology(answer)) => sender.send(answer).is_err(),
             (Self::Control(sender), Answer::Control(answer)) => sender.send(answer).is_err(),
@@ -71,7 +76,9 @@ impl Token for Reply {
     fn abandoned(&self) -> bool {
         match self {
             Self::Write(sender, _) => sender.is_closed(),
-            Self::Forwarded(..) | Self::ForwardedVersion1(..) | Self::Callback(_) => false,
+            Self::Forwarded(..) | Self::ForwardedVersion1(..) | Self::ForwardedVersion4(..) | Self::Callback(_) => {
+                false
+            }
             Self::Queue(sender) => sender.is_closed(),
             Self::Topology(sender) => sender.is_closed(),
             Self::Control(sender) => sender.is_closed(),

@@ -10,6 +10,7 @@ use crate::chunk::{Chunk, MESSAGES_MAX};
 use crate::dedup::{DedupKey, KeyPosition};
 use crate::delivery::Hold;
 use crate::error::{Error, conflict};
+use crate::format::Version;
 use crate::queue::{Queue, ShiftedIds, Stored};
 use crate::record::Operation;
 use crate::task::{Attempt, Task, TaskKind, TaskState};
@@ -257,6 +258,7 @@ impl Machine {
         session.prepare_for(number);
         let mut builder = PageBuilder::default();
         builder.page.number = number;
+        builder.page.needs_version_4 = self.version >= Version::Four;
         let mut cursors = session.cursors.clone();
         while !builder.is_full()
             && let Some(key) = session.take_stale()

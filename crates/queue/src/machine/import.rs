@@ -8,6 +8,7 @@ use crate::api::Response;
 use crate::chunk::Chunk;
 use crate::delivery::{Hold, Lease};
 use crate::error::{Error, conflict};
+use crate::format::Version;
 use crate::queue::{Arrival, ArrivalPhase, Queue, Stored};
 use crate::record::{Operation, Record};
 use crate::settings::Settings;
@@ -26,7 +27,12 @@ fn superseded() -> Error {
 
 impl Machine {
     pub(super) fn propose_import(&self, import: Import) -> Handled {
-        let record = self.record("", Operation::Import(import.attempt, Box::new(import.step)));
+        let needs_version_4 = matches!(&import.step, ImportStep::Page(page) if page.needs_version_4);
+        let mut record = self.record("", Operation::Import(import.attempt, Box::new(import.step)));
+        if needs_version_4 {
+            // The source's version shows that every node can apply it, even if this node has not heard so yet.
+            record.version = record.version.max(Version::Four);
+        }
         Handled::Propose(Record { payload: import.payload, ..record })
     }
 

@@ -5,6 +5,7 @@
 
 use crate::chunk::Chunk;
 use crate::dedup::DedupKey;
+use crate::format::since_4;
 use crate::queue::Stored;
 use crate::task::Attempt;
 use bytes::Bytes;
@@ -122,6 +123,9 @@ pub(crate) struct Page {
     pub leases: Vec<LeaseCopy>,
     /// Only in the last page: each queue's settings and counters.
     pub queues: Vec<(u64, Stored)>,
+    /// Whether the source is at format version 4, so that the page may hold fields which earlier versions leave out.
+    #[serde(with = "since_4")]
+    pub needs_version_4: bool,
 }
 
 /// The current state of a chunk. It replaces any earlier copy.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
 use highwater_peer::{Channel, Receiver, Transport, hello};
-use highwater_queue::format::Version1;
+use highwater_queue::format::{Version1, Version4};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
@@ -210,6 +210,10 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
                 let token = Reply::ForwardedVersion1(Arc::clone(network), call);
                 return Some(Input::Queue { token, spool, queue, request });
             }
+            Request::QueueVersion4(spool, queue, Version4(request)) if request.is_write() => {
+                let token = Reply::ForwardedVersion4(Arc::clone(network), call);
+                return Some(Input::Queue { token, spool, queue, request });
+            }
             request => {
                 let mut calls = network.calls();
                 let task = network.runtime.spawn(serve(Arc::clone(handle), Arc::clone(network), call, request));
@@ -239,6 +243,9 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::QueueVersion1(spool, queue, Version1(request)) => {
             network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version1))
+        }
+        Request::QueueVersion4(spool, queue, Version4(request)) => {
+            network.respond(call, &handle.queue_here(spool, &queue, &request).await.map(Version4))
         }
         Request::Spent(accounts) => {
             if let Some(limiter) = handle.shared.usage.limiter.get() {

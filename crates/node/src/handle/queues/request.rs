@@ -12,9 +12,9 @@ use crate::read_budget::ClientId;
 use crate::shard::Input;
 use crate::threads::Reply;
 use highwater_cluster::PartitionId;
-use highwater_cluster::version::V4;
+use highwater_cluster::version::{V4, V7};
 use highwater_queue::api::{Receive, Settle};
-use highwater_queue::format::Version1;
+use highwater_queue::format::{Version1, Version4};
 use highwater_queue::{Error, Request, Response};
 use highwater_store::{ReadError, ReadPlan};
 use std::borrow::Cow;
@@ -134,7 +134,12 @@ impl Handle {
         request: Request,
     ) -> Result<Result<QueueAnswer, Unavailable>, CallError> {
         let network = self.forwarding().ok_or(CallError::NotSent)?;
-        if network.transport.version(node).ok_or(CallError::NotSent)? >= V4 {
+        let version = network.transport.version(node).ok_or(CallError::NotSent)?;
+        if version >= V7 {
+            let call = forward::Request::QueueVersion4(spool, queue.to_owned(), Version4(request));
+            return Ok(network.call(node, &call).await?.map(|Version4(answer)| answer));
+        }
+        if version >= V4 {
             return network.call(node, &forward::Request::Queue(spool, queue.to_owned(), request)).await;
         }
         if !request.is_in_version_1() {

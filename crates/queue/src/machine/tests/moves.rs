@@ -5,8 +5,9 @@
 
 use super::random::{Workload, check_counts_and_drain, settings};
 use super::*;
+use crate::format::Version4;
 use crate::transfer::{Listing, Mover, Step};
-use highwater_base::Random as _;
+use highwater_base::{Random as _, wire};
 
 const SOURCE: u32 = 1;
 
@@ -87,7 +88,10 @@ impl World {
                 }
                 self.source.commit(handled)
             }
-            Step::Target(request) => self.target.run("", request),
+            Step::Target(request) => {
+                let Version4(forwarded) = wire::decode(&wire::encode(&[], &Version4(request))).expect("its own");
+                self.target.run("", forwarded)
+            }
             Step::Bind(queue) => {
                 self.listing.at_source.retain(|listed| *listed != queue);
                 Ok(Response::Done)
@@ -171,6 +175,19 @@ fn move_carries_delays_keys_and_leases() {
     target.advance_and_commit(1);
     assert_eq!(target.describe("q").delayed, 0);
     assert!(world.source.primary.queues.is_empty() && world.source.payloads.is_empty());
+}
+
+#[test]
+fn target_stores_pages_in_the_version_of_their_source() {
+    for version in [Version::Two, Version::Four] {
+        let mut world = World::new(1, true);
+        world.source.primary.set_cluster_version(version);
+        world.source.fill(3);
+        world.start();
+        world.finish();
+        assert_eq!((world.target.copy.version, world.target.counts("q")), (version, [3, 0, 0, 0]));
+        world.target.fail_over();
+    }
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod pds;
 mod queue;
 mod serve;
 mod status;
+mod stderr;
 mod stream;
 mod subscription;
 mod values;

@@ -14,7 +14,9 @@ macro_rules! println {
 }
 
 macro_rules! eprintln {
-    ($($format:tt)+) => { std::eprintln!("{}", $crate::output::escape_lines(&format!($($format)+))) };
+    ($($format:tt)+) => {
+        $crate::stderr::write_line(($crate::output::escape_lines(&format!($($format)+)) + "\n").as_bytes())
+    };
 }
 
 /// Escapes what could control a terminal, begin a line or reverse the text. The escapes are also valid in JSON strings.

@@ -1,6 +1,7 @@
 //! Configures the destination and format of the server's log.
 
 use crate::config::Settings;
+use crate::stderr;
 use anyhow::{Context as _, Result, bail};
 use std::io::IsTerminal as _;
 use tracing_subscriber::EnvFilter;
@@ -11,7 +12,8 @@ use tracing_subscriber::EnvFilter;
 /// If the settings name no filter or no format.
 pub fn start(settings: &Settings) -> Result<()> {
     let filter = filter(settings)?;
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    stderr::stop_blocking().context("cannot start the log's thread")?;
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| stderr::Log);
     if settings.log_is_json()? {
         lines.json().flatten_event(true).with_current_span(false).with_span_list(false).init();
     } else {

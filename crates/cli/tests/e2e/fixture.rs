@@ -146,6 +146,8 @@ pub struct Server {
     pub open_files: Option<&'static str>,
     /// A library for `LD_PRELOAD`.
     pub preload: Option<PathBuf>,
+    /// Extra environment variables.
+    pub environment: Vec<(&'static str, &'static str)>,
     process: Option<Child>,
 }
 
@@ -159,6 +161,7 @@ impl Server {
             config: None,
             open_files: None,
             preload: None,
+            environment: Vec::new(),
             process: None,
         }
     }
@@ -207,6 +210,7 @@ impl Server {
             command.arg(format!("--nofile={limits}")).arg(server.get_program()).args(server.get_args());
         }
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        command.envs(self.environment.iter().copied());
         let process = command.args(&self.options).stdout(Stdio::null()).stderr(log).spawn();
         self.process = Some(process.expect("highwater can be run"));
     }

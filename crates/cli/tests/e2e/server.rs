@@ -124,3 +124,23 @@ fn open_mode_refuses_a_public_address() {
         .fails(2, &["no API keys", "reached from other machines", "highwater key create"]);
     assert!(!folder.path().join("data").exists(), "nothing was made");
 }
+
+/// The server used to abort at the first line that it could not write.
+#[test]
+fn full_log_disk_stops_neither_the_server_nor_a_command() {
+    let folder = disk_folder();
+    let full = || std::fs::File::options().write(true).open("/dev/full").expect("it exists");
+    let mut server = Server::new(folder.path());
+    std::os::unix::fs::symlink("/dev/full", server.data.with_extension("log")).expect("a link");
+    server.launch();
+    let metrics = format!("http://127.0.0.1:{}/metrics", server.port);
+    let dropped = |page: String| {
+        let line = page.lines().find_map(|line| line.strip_prefix("highwater_log_lines_dropped_total "));
+        line.filter(|count| *count != "0").map(drop)
+    };
+    wait_for("dropped lines", || dropped(ureq::get(&metrics).call().ok()?.body_mut().read_to_string().ok()?));
+    let mut missing = program(env!("CARGO_BIN_EXE_highwater"));
+    let status = missing.args(["stream", "head", &server.url("missing")]).stderr(full()).status().expect("it runs");
+    assert_eq!(status.code(), Some(3));
+    assert!(server.terminate().success());
+}

@@ -4,7 +4,7 @@ mod backup;
 pub(crate) mod cluster;
 mod history;
 mod manage;
-mod process;
+pub(crate) mod process;
 mod queues;
 mod state;
 mod status;

@@ -1,3 +1,4 @@
+import contextlib
 import threading
 from argparse import ArgumentParser
 from queue import SimpleQueue
@@ -43,7 +44,9 @@ class Command(BaseCommand):
         try:
             workers = [TaskWorker(backend, queue, options) for queue in queues]
             if given["verbosity"] > 0:
-                self.stderr.write(f"Running tasks from {', '.join(queues)}", style_func=str)
+                # A full log disk must not stop the worker.
+                with contextlib.suppress(OSError):
+                    self.stderr.write(f"Running tasks from {', '.join(queues)}", style_func=str)
             _run(workers, stop)
         except (Error, QueueError) as error:
             raise CommandError(error) from error

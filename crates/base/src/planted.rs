@@ -20,6 +20,10 @@ pub enum Bug {
     SkipCatchUp,
     /// `synced()` takes ownership of the stream although it has nothing to send.
     IdleClaim,
+    /// Any copy of a database takes snapshots and applies retention, without an epoch.
+    CopyTrims,
+    /// Time during which the server was down counts toward expiry.
+    DowntimeExpires,
     /// Retention uses only the application's clock.
     TrustLocalClock,
     /// Retention uses only the time that a commit carries.

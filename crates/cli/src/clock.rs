@@ -11,7 +11,7 @@ use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a single node follow its system clock after a jump; data that has expired by that clock is deleted
+    /// Make a single node follow its system clock after a jump; streams and keys that have expired by it end
     Accept {
         #[command(flatten)]
         target: Target,

@@ -10,7 +10,7 @@ pub use crate::message::State;
 pub use crate::task::{Caller, Task, TaskKind, TaskState};
 
 use crate::error::{Error, check_count, check_name, check_range, check_text};
-use crate::format::{since_2, without_version_2_fields};
+use crate::format::{since_2, since_4, without_version_2_fields};
 use crate::limits::{
     BATCH_MAX, LABEL_CHARS_MAX, LEASE_SECONDS_MAX, REASON_CHARS_MAX, RETENTION_SECONDS_MAX, TAG_CHARS_MAX, TAGS_MAX,
     WAIT_SECONDS_MAX,
@@ -271,7 +271,7 @@ pub struct Description {
     /// Schedules whose next message is more than a few seconds overdue.
     #[serde(with = "since_2")]
     pub overdue_schedules: u64,
-    /// Sources with a watermark.
+    /// Outbox sources that are not retired.
     #[serde(with = "since_2")]
     pub sources: u64,
     /// Log time of its creation.
@@ -280,6 +280,9 @@ pub struct Description {
     /// Log time of the last change of its settings.
     #[serde(with = "since_2")]
     pub modified_at: u64,
+    /// Messages that are older than the retention, and stay because an outage does not count toward it.
+    #[serde(with = "since_4")]
+    pub overdue: u64,
 }
 
 impl Delivery {

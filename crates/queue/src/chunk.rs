@@ -254,6 +254,13 @@ impl Chunk {
         delays.map(move |(index, delay)| (index, first_sent + u64::from(*delay)))
     }
 
+    /// The number of plain messages, from an index on, that were sent by `time`.
+    pub fn count_plain(&self, from: usize, time: u64) -> usize {
+        let later = self.times.iter().find(|(_, sent)| *sent > time);
+        let end = later.map_or(self.len(), |(first, _)| usize::from(*first));
+        (from..end).filter(|index| self.plain[index / 64] >> (index % 64) & 1 == 1).count()
+    }
+
     pub fn next_plain(&self, from: usize) -> Option<usize> {
         self.plain.iter().enumerate().skip(from / 64).find_map(|(index, word)| {
             let word = word & u64::MAX << from.saturating_sub(index * 64);

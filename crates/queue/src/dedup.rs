@@ -1,6 +1,6 @@
-//! The deduplication keys of one queue, in pages that are stored and dropped as a whole.
+//! The deduplication keys and retired outbox sources of one queue, in pages that are stored and dropped as a whole.
 
-use crate::message::Hash;
+use crate::message::{Hash, Sequence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -16,23 +16,53 @@ pub struct DedupKey {
     pub(crate) at: u64,
 }
 
+/// The watermark of an outbox source that has been idle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RetiredSource {
+    pub source: Hash,
+    pub sequence: Sequence,
+}
+
+/// An entry of [`Pages`].
+pub(crate) trait Entry {
+    fn key(&self) -> Hash;
+}
+
+impl Entry for DedupKey {
+    fn key(&self) -> Hash {
+        self.key
+    }
+}
+
+impl Entry for RetiredSource {
+    fn key(&self) -> Hash {
+        self.source
+    }
+}
+
 /// A page's store object, and an index into the page.
 pub(crate) type KeyPosition = (u64, usize);
 
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct DedupKeys {
-    /// Keys in the order of their sends, by store object.
-    pub pages: BTreeMap<u64, Vec<DedupKey>>,
+#[derive(Debug, Serialize)]
+pub(crate) struct Pages<T> {
+    /// Entries in the order in which they were added, by store object.
+    pub pages: BTreeMap<u64, Vec<T>>,
     /// The latest entry of each key.
     latest: BTreeMap<Hash, KeyPosition>,
 }
 
-impl DedupKeys {
+impl<T> Default for Pages<T> {
+    fn default() -> Self {
+        Self { pages: BTreeMap::new(), latest: BTreeMap::new() }
+    }
+}
+
+impl<T: Entry> Pages<T> {
     pub fn len(&self) -> usize {
         self.latest.len()
     }
 
-    pub fn get(&self, key: &Hash) -> Option<&DedupKey> {
+    pub fn get(&self, key: &Hash) -> Option<&T> {
         let (object, index) = self.latest.get(key)?;
         Some(&self.pages[object][*index])
     }
@@ -43,23 +73,26 @@ impl DedupKeys {
         (keys.len() < KEYS_PER_PAGE).then_some(*object)
     }
 
-    pub fn push(&mut self, object: u64, key: DedupKey) {
+    pub fn push(&mut self, object: u64, key: T) {
         let page = self.pages.entry(object).or_default();
-        self.latest.insert(key.key, (object, page.len()));
+        self.latest.insert(key.key(), (object, page.len()));
         page.push(key);
     }
 
-    pub fn remove_page(&mut self, object: u64) {
-        for DedupKey { key, .. } in self.pages.remove(&object).unwrap_or_default() {
-            // The key may have been used again since.
-            if self.latest.get(&key).is_some_and(|(page, _)| *page == object) {
-                self.latest.remove(&key);
+    /// Returns the page's entries that no later one has replaced.
+    pub fn remove_page(&mut self, object: u64) -> Vec<T> {
+        let mut removed = Vec::new();
+        for (index, entry) in self.pages.remove(&object).unwrap_or_default().into_iter().enumerate() {
+            if self.latest.get(&entry.key()) == Some(&(object, index)) {
+                self.latest.remove(&entry.key());
+                removed.push(entry);
             }
         }
+        removed
     }
 
     /// The keys from a position on, each with its position.
-    pub fn starting_at(&self, start: KeyPosition) -> impl Iterator<Item = (KeyPosition, &DedupKey)> {
+    pub fn starting_at(&self, start: KeyPosition) -> impl Iterator<Item = (KeyPosition, &T)> {
         let pages = self.pages.range(start.0..);
         let keys = pages.flat_map(|(object, keys)| keys.iter().enumerate().map(|(index, key)| ((*object, index), key)));
         keys.skip_while(move |(position, _)| *position < start)

@@ -30,6 +30,7 @@ pub mod format;
 pub mod limits;
 mod machine;
 pub mod message;
+mod outages;
 mod queue;
 mod record;
 pub mod schedule;

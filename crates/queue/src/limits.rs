@@ -31,8 +31,11 @@ pub const LEASES_MAX: usize = 120_000;
 /// Dedup keys of one queue. Each takes about 120 bytes of memory.
 pub const DEDUP_KEYS_MAX: usize = 2_000_000;
 
-/// Outbox sources for which one queue keeps a watermark (the highest stored sequence).
+/// Outbox sources whose watermarks (highest stored sequences) are part of one queue's own state, which each checkpoint
+/// rewrites. The others are retired.
 pub const SOURCES_MAX: usize = 10_000;
+/// Retired sources that one queue remembers: 500 a day for five years. Each takes about 90 bytes of memory.
+pub const RETIRED_SOURCES_MAX: usize = 1_000_000;
 /// Schedules of one queue.
 pub const SCHEDULES_MAX: usize = 32;
 /// Bytes of the body and attributes of a schedule's message.

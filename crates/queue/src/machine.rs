@@ -18,6 +18,7 @@ mod receive;
 mod schedules;
 mod send;
 mod settle;
+mod sources;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -37,9 +38,11 @@ use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first object keys of chunks and of dedup key pages. Objects are loaded in key order: queues, chunks, pages.
+/// The first object keys of chunks, of pages of dedup keys and of pages of retired sources. Objects are loaded in key
+/// order: queues, chunks, pages.
 const CHUNK: u64 = 1 << 60;
 const KEY_PAGE: u64 = 2 << 60;
+const RETIRED_PAGE: u64 = 3 << 60;
 
 /// Messages that one timer pass or one step of a task covers.
 const STEP_MAX: usize = 4_096;
@@ -91,7 +94,7 @@ pub struct Machine {
     names: BTreeMap<String, u64>,
     queues: BTreeMap<u64, Queue>,
     chunks: Chunks,
-    /// Objects that changed since the last checkpoint. For a page of dedup keys, the value is its queue's number.
+    /// Objects that changed since the last checkpoint. For a page, the value is its queue's number.
     changed: BTreeMap<u64, u64>,
     effects: Vec<Effect>,
 

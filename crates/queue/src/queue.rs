@@ -4,10 +4,11 @@
 //! *move* transfers a queue between spools, which are sets of queues that share a replicated log.
 
 use crate::chunk::{Chunk, Chunks, Detail, Slot};
-use crate::dedup::{DedupKey, DedupKeys};
+use crate::dedup::{DedupKey, Pages, RetiredSource};
 use crate::delivery::{DeliveryIndex, Hold, Lease};
-use crate::format::since_2;
-use crate::message::{Hash, Sequence, State};
+use crate::format::{since_2, since_4};
+use crate::message::{Hash, Sequence, State, hash};
+use crate::outages::Outages;
 use crate::schedule::Schedule;
 use crate::settings::Settings;
 use crate::task::Attempt;
@@ -42,15 +43,28 @@ pub(crate) struct Stored {
     pub tags: BTreeMap<String, String>,
     #[serde(with = "since_2")]
     pub schedules: BTreeMap<String, Schedule>,
-    /// The highest stored sequence of each source.
+    /// The highest stored sequence of each source that is not retired.
     #[serde(with = "since_2")]
-    pub watermarks: BTreeMap<String, Sequence>,
+    pub watermarks: BTreeMap<String, Watermark>,
     /// Set if a move brought it here.
     #[serde(with = "since_2")]
     pub arrival: Option<Arrival>,
     /// The IDs that moves gave its messages in this spool, in order. Callers still see the original ones.
     #[serde(with = "since_2")]
     pub shifted_ids: Vec<ShiftedIds>,
+    /// When to look for idle sources next.
+    #[serde(with = "since_4")]
+    pub retire_at: u64,
+    #[serde(with = "since_4")]
+    pub outages: Outages,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Watermark {
+    pub sequence: Sequence,
+    /// Log time of the source's last stored message.
+    #[serde(with = "since_4")]
+    pub used_at: u64,
 }
 
 /// A range of message IDs, each `offset` above the ID that its message was sent with.
@@ -88,7 +102,8 @@ pub(crate) struct Queue {
     pub dead: u64,
     /// In an ordered queue: the messages of each group that are not dead.
     members: BTreeSet<(Box<str>, u64)>,
-    pub keys: DedupKeys,
+    pub keys: Pages<DedupKey>,
+    pub retired: Pages<RetiredSource>,
     pub delivery: DeliveryIndex,
 }
 
@@ -281,6 +296,14 @@ impl Queue {
     /// The earlier send with this key, if it is within the dedup window.
     pub fn recent_key(&self, key: &Hash, now: u64) -> Option<&DedupKey> {
         self.keys.get(key).filter(|key| self.in_window(key, now))
+    }
+
+    /// The highest stored sequence of a source, retired or not.
+    pub fn watermark(&self, source: &str) -> Option<Sequence> {
+        match self.stored.watermarks.get(source) {
+            Some(watermark) => Some(watermark.sequence),
+            None => self.retired.get(&hash(source.as_bytes())).map(|retired| retired.sequence),
+        }
     }
 
     /// The oldest page of keys, if all of them have left the window.

@@ -55,7 +55,13 @@ fn a_single_node_deletes_nothing_by_a_clock_that_jumped_until_it_is_accepted() {
     assert_eq!(kept(), (true, true));
 
     assert!(highwater(["clock", "accept", "--url", &base]).ok().contains("5days ahead"));
-    wait_for("the data to expire", || (kept() == (false, false) && !recorded.exists()).then_some(()));
+    wait_for("the stream to expire", || (!kept().0 && !recorded.exists()).then_some(()));
+    // No consumer could run in the days that the clock skipped.
+    let overdue = || get_json(&format!("{base}/v1/queues/jobs/stats"))["overdue"] == 1;
+    wait_for("the message to be overdue", || overdue().then_some(()));
+    assert_eq!(kept(), (false, true));
+    highwater(["status", &base]).fails(5, &["jobs"]);
+    highwater(["queue", "purge", "jobs", "--yes", "--url", &base]).ok();
     highwater(["status", &base]).ok();
 }
 
@@ -165,7 +171,7 @@ fn status_shows_a_blocked_drain_and_works_without_a_majority() {
     let authorized = [("authorization", bearer.as_str())];
     lab.key = Some(key);
     let cluster = || lab.run(1, &["cluster", "status", "--json"]).json();
-    wait_for("the protocol version", || (cluster()["protocol"] == 6).then_some(()));
+    wait_for("the protocol version", || (cluster()["protocol"] == 7).then_some(()));
 
     // Node 2 cannot leave while the groups need its vote.
     lab.act("kill", 3);

@@ -1,9 +1,11 @@
-//! Renders the metrics of spools (replicated sets of queues), and of the queues whose primary is this node.
+//! Renders the metrics of spools (replicated sets of queues) and of the queues whose primary is this node, and lists
+//! the queues with overdue messages.
 
 use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
 use highwater_node::handle::queues::{CopyState, SpoolStatus};
 use highwater_queue::api::Description;
+use serde_json::{Value, json};
 
 /// A metric family: its name, type, help text, and a function that extracts the value.
 type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
@@ -30,6 +32,7 @@ const QUEUES: &[Family<Description>] = &[
     ("highwater_queue_blocked", "gauge", "Ready messages that wait for their ordered group.", |queue| queue.blocked),
     ("highwater_queue_paused", "gauge", "Whether deliveries are paused.", |queue| queue.paused.into()),
     ("highwater_queue_overdue_schedules", "gauge", "Schedules that cannot send.", |queue| queue.overdue_schedules),
+    ("highwater_queue_overdue", "gauge", "Messages that only an outage keeps from expiring.", |queue| queue.overdue),
     ("highwater_queue_delayed", "gauge", "Delayed messages.", |queue| queue.delayed),
     ("highwater_queue_leased", "gauge", "Leased messages.", |queue| queue.leased),
     ("highwater_queue_dead", "gauge", "Dead messages.", |queue| queue.dead),
@@ -58,6 +61,20 @@ pub(super) async fn metrics(node: &Handle) -> String {
     });
     render(QUEUES, &Vec::from_iter(queues), &mut out);
     out
+}
+
+/// The queues with messages that only an outage keeps from expiring, for the status.
+pub(super) async fn overdue(node: &Handle) -> Vec<Value> {
+    let spools = node.active_spools().await.unwrap_or_default();
+
+    let mut overdue = Vec::new();
+    for (number, queues) in node.describe_queues(spools.keys().copied().collect()).await {
+        let account = &spools[&number].spool.account;
+        for queue in queues.values().filter(|queue| queue.overdue > 0) {
+            overdue.push(json!({ "account": account, "queue": queue.name, "messages": queue.overdue }));
+        }
+    }
+    overdue
 }
 
 fn render<T>(families: &[Family<T>], rows: &[(Labels, &T)], out: &mut String) {

@@ -168,6 +168,9 @@ async fn describe<S: Service>(app: &Admin<S>, head: &Parts) -> Result<Value, Err
             "certificates": app.certificates.iter().map(|tls| certificate(tls, now)).collect::<Vec<_>>(),
         },
     });
+    if let Some(node) = app.of_node() {
+        status["overdue_queues"] = super::queues::overdue(&node.service).await.into();
+    }
     for source in &app.metrics {
         source.describe(&mut status);
     }

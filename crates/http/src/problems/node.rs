@@ -14,6 +14,7 @@ pub const NO_ZONE: &str =
 const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
 
 const SUBSCRIPTIONS_SHOWN: usize = 5;
+const QUEUES_SHOWN: usize = 5;
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
@@ -70,6 +71,7 @@ pub(super) fn problems_with_majority_state(status: &Value, has_majority: bool) -
     if let more @ 1.. = failed.count() {
         problems.push(format!("{more} more subscriptions do not work; see `highwater subscription list`"));
     }
+    problems.extend(overdue_problems(status));
     // A PDS that runs on another member, or has no zone, is absent by configuration.
     let reason = text(&pds["reason"]);
     if has_majority
@@ -80,6 +82,30 @@ pub(super) fn problems_with_majority_state(status: &Value, has_majority: bool) -
     }
     if let Some(why) = pds["cannot_lead"].as_str() {
         problems.push(format!("this node could not take over the PDS: {why}"));
+    }
+    problems
+}
+
+/// Data that outlived its expiry during an outage, and will be deleted unless it is taken.
+fn overdue_problems(status: &Value) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut queues = list(&status["overdue_queues"]);
+    for queue in queues.by_ref().take(QUEUES_SHOWN) {
+        let owner = queue["account"].as_str().filter(|name| !name.is_empty());
+        let owner = owner.map(|name| format!(" of account {name}")).unwrap_or_default();
+        problems.push(format!(
+            "the queue {}{owner} has {} messages that passed their retention during an outage. Consume them soon, or \
+             pause the queue",
+            text(&queue["queue"]),
+            queue["messages"]
+        ));
+    }
+    if let more @ 1.. = queues.count() {
+        problems.push(format!("{more} more queues have such messages; see `overdue` in `highwater queue list --json`"));
+    }
+    let streams: u64 = list(&status["node"]["groups"]).filter_map(|group| group["overdue"].as_u64()).sum();
+    if streams > 0 {
+        problems.push(format!("{streams} streams passed their expiry during an outage, and stay for up to a day"));
     }
     problems
 }

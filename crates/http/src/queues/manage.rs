@@ -95,6 +95,8 @@ pub(super) struct Stats {
     acked: u64,
     /// Messages whose retention or time to live ended.
     expired: u64,
+    /// Messages that are older than the retention, and stay because an outage does not count toward it.
+    overdue: u64,
     /// Writes of the whole spool that wait for a sync or for confirmations.
     waiting_writes: u64,
 }
@@ -180,6 +182,7 @@ impl Queue {
             sent: queue.sent,
             acked: queue.acked,
             expired: queue.expired,
+            overdue: queue.overdue,
             waiting_writes: queue.waiting_writes,
         };
         let settings = queue.settings;

@@ -13,6 +13,7 @@ impl Machine {
         if record.version > self.version {
             self.upgrade(record.version);
         }
+        self.note_outage(record.at);
         self.meta.time = self.meta.time.max(record.at);
         let queue = self.writable(&record.queue);
         let payload_bytes = record.payload.len() as u32;

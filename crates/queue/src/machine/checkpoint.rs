@@ -1,9 +1,9 @@
 //! Writes and loads incremental checkpoints of the queue state machine, and upgrades their format
 //! (`docs/formats/queue.md`).
 
-use super::{CHUNK, KEY_PAGE, Machine};
+use super::{CHUNK, KEY_PAGE, Machine, RETIRED_PAGE};
 use crate::chunk::{Chunk, Failure};
-use crate::dedup::DedupKey;
+use crate::dedup::{DedupKey, RetiredSource};
 use crate::format::{Version, without_version_2_fields};
 use crate::queue::Queue;
 use bytes::Bytes;
@@ -33,7 +33,14 @@ impl Machine {
                 self.queues.insert(object, queue);
             }
             CHUNK..KEY_PAGE => self.load_chunk(object - CHUNK, self.version.decode(state)?)?,
-            KEY_PAGE.. => {
+            RETIRED_PAGE.. => {
+                let (number, sources): (u64, Vec<RetiredSource>) = self.version.decode(state)?;
+                let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
+                for source in sources {
+                    queue.retired.push(object, source);
+                }
+            }
+            KEY_PAGE..RETIRED_PAGE => {
                 let (number, keys): (u64, Vec<DedupKey>) = self.version.decode(state)?;
                 let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
                 for key in keys {
@@ -66,7 +73,10 @@ impl Machine {
         let bytes = match object {
             ..CHUNK => self.version.encode(&[], &self.queues.get(&object)?.stored),
             CHUNK..KEY_PAGE => self.version.encode(&[], self.chunks.by_key.get(&(object - CHUNK))?),
-            KEY_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.keys.pages.get(&object)?)),
+            RETIRED_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.retired.pages.get(&object)?)),
+            KEY_PAGE..RETIRED_PAGE => {
+                self.version.encode(&[], &(queue, self.queues.get(&queue)?.keys.pages.get(&object)?))
+            }
         };
         Some(bytes.into())
     }
@@ -85,7 +95,11 @@ impl Machine {
         let queues =
             self.queues.iter().map(|(number, queue)| (number, &queue.stored, &queue.keys, &queue.plain_chunks));
         let state = (&self.meta, Vec::from_iter(queues), &self.chunks.by_key);
-        Digest(*blake3::hash(&self.version.encode(&[], &state)).as_bytes())
+        let mut bytes = self.version.encode(&[], &state);
+        for queue in self.queues.values().filter(|queue| queue.retired.len() > 0) {
+            bytes.extend(self.version.encode(&[], &queue.retired.pages));
+        }
+        Digest(*blake3::hash(&bytes).as_bytes())
     }
 
     /// Converts the state to a later version. The next checkpoint rewrites every object whose encoding changes.

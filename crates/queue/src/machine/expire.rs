@@ -1,7 +1,7 @@
 //! Expires old messages and deduplication keys.
 //!
 //! The retention period runs only while a message could be delivered. It does not run while the message is leased,
-//! waits for a retry or for its ordered group, or is in a paused queue.
+//! waits for a retry or for its ordered group, or is in a paused queue, or during an outage of the spool.
 //!
 //! A *plain* message has no state of its own, and is stored as one bit in its chunk.
 
@@ -10,7 +10,9 @@ use crate::chunk::Detail;
 use crate::dedup::KEYS_PER_PAGE;
 use crate::delivery::Hold;
 use crate::format::Version;
+use crate::outages::{GAP_MS_MIN, heartbeat_interval_ms};
 use crate::queue::Queue;
+use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 /// The maximum number of messages, or of deduplication keys, that one log record expires.
@@ -19,12 +21,62 @@ const EXPIRED_MAX: usize = 10_000;
 /// A message has expired if its retention period began at or before the returned time. `None` if no message can have
 /// expired.
 fn retention_cutoff(queue: &Queue, now: u64) -> Option<u64> {
+    let outages = &queue.stored.outages;
+    let cutoff = outages.discount(cutoff_without_outages(queue, now)?);
+    (now >= outages.grace_end(retention_ms(queue)) && queue.stored.resumed_at <= cutoff).then_some(cutoff)
+}
+
+fn cutoff_without_outages(queue: &Queue, now: u64) -> Option<u64> {
     // Allow one extra second: a plain message's stored send time can be up to a second early.
-    let cutoff = now.checked_sub(queue.stored.settings.retention_seconds * 1_000 + 1_000)?;
+    let cutoff = now.checked_sub(retention_ms(queue) + 1_000)?;
     (!queue.stored.paused && queue.stored.resumed_at <= cutoff).then_some(cutoff)
 }
 
+fn retention_ms(queue: &Queue) -> u64 {
+    queue.stored.settings.retention_seconds * 1_000
+}
+
 impl Machine {
+    /// Whether the primary must log a record to show that the spool is serving. See [`crate::outages`].
+    pub(super) fn is_heartbeat_due(&self, queue: &Queue) -> bool {
+        self.write_version() >= Version::Four
+            && queue.stored.messages > 0
+            && self.now >= self.meta.time + heartbeat_interval_ms(retention_ms(queue))
+    }
+
+    /// Records the gap before a record of this time as an outage of each queue that expected a heartbeat in it.
+    pub(super) fn note_outage(&mut self, at: u64) {
+        let gap_ms = at.saturating_sub(self.meta.time);
+        if gap_ms < GAP_MS_MIN || self.version < Version::Four || active(Bug::DowntimeExpires) {
+            return;
+        }
+        for (number, queue) in &mut self.queues {
+            let retention_ms = retention_ms(queue);
+            if queue.stored.messages > 0 && gap_ms >= 2 * heartbeat_interval_ms(retention_ms) {
+                queue.stored.outages.add(at, gap_ms, retention_ms);
+                self.changed.insert(*number, *number);
+            }
+        }
+    }
+
+    /// The number of ready and dead messages that would have expired by now if outages counted.
+    pub(super) fn overdue_messages(&self, queue: &Queue) -> u64 {
+        let Some(cutoff) = cutoff_without_outages(queue, self.now) else { return 0 };
+        if retention_cutoff(queue, self.now) == Some(cutoff) {
+            return 0;
+        }
+        let index = &queue.delivery;
+        let mut count = 0;
+        for by_age in [&index.ready_by_age, &index.dead_by_age, &index.blocked] {
+            count += by_age.range(..=(cutoff, u64::MAX)).count();
+        }
+        // Plain messages below the cursor are leased or in those indexes.
+        for key in &queue.plain_chunks {
+            count += self.chunks.by_key[key].count_plain(index.cursor.saturating_sub(*key) as usize, cutoff);
+        }
+        count as u64
+    }
+
     /// The messages that the primary should expire now.
     pub(super) fn expired_messages(&self, queue: &Queue) -> Vec<u64> {
         let index = &queue.delivery;
@@ -98,6 +150,7 @@ impl Machine {
                 self.set_state(id, None);
             }
         }
+        self.retire_idle_sources(number);
         for _ in 0..EXPIRED_MAX / KEYS_PER_PAGE {
             let Some(object) = self.queues[&number].expired_key_page(self.meta.time) else { break };
             self.changed.insert(object, number);

@@ -49,10 +49,11 @@ enum Phase {
     Switching,
 }
 
-/// For each queue, the next dedup key and the next lease to copy.
+/// For each queue, the next dedup key, retired source and lease to copy.
 #[derive(Debug, Clone, Default)]
 struct Cursors {
     keys: BTreeMap<u64, KeyPosition>,
+    retired: BTreeMap<u64, KeyPosition>,
     leases: BTreeMap<u64, u64>,
 }
 
@@ -268,6 +269,7 @@ impl Machine {
         let is_frozen = session.phase != Phase::Copying;
         for queue in &session.queues {
             self.copy_keys(*queue, translation, &mut cursors, &mut builder);
+            self.copy_retired(*queue, translation, &mut cursors, &mut builder);
             // Leases change too often to be worth copying earlier.
             if is_frozen {
                 self.copy_leases(*queue, translation, &mut cursors, &mut builder);
@@ -320,6 +322,18 @@ impl Machine {
         }
     }
 
+    fn copy_retired(&self, number: u64, translation: &Translation, cursors: &mut Cursors, builder: &mut PageBuilder) {
+        let cursor = cursors.retired.entry(number).or_default();
+        for ((object, index), source) in self.queues[&number].retired.starting_at(*cursor) {
+            if builder.is_full() {
+                return;
+            }
+            builder.page.retired.push((translation.queue(number), *source));
+            builder.bytes += KEY_BYTES;
+            *cursor = (object, index + 1);
+        }
+    }
+
     fn copy_leases(&self, number: u64, translation: &Translation, cursors: &mut Cursors, builder: &mut PageBuilder) {
         let index = &self.queues[&number].delivery;
         let adopted = self.tokens.adopted_by(number);
@@ -357,9 +371,10 @@ impl Machine {
             let queue = &self.queues[number];
             let shifted_ids = self.shifted_ids(queue, &chunks, translation);
             let resumed_at = translation.time(queue.stored.resumed_at);
+            let outages = queue.stored.outages.translated(|time| translation.time(time));
             (
                 translation.queue(*number),
-                Stored { open: None, moving: None, resumed_at, shifted_ids, ..queue.stored.clone() },
+                Stored { open: None, moving: None, resumed_at, shifted_ids, outages, ..queue.stored.clone() },
             )
         };
         numbers.iter().map(translate).collect()

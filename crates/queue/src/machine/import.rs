@@ -118,6 +118,9 @@ impl Machine {
         for (number, key) in page.keys {
             self.add_key(number, key);
         }
+        for (number, source) in page.retired {
+            self.add_retired(number, source);
+        }
         for lease in page.leases {
             self.adopt_lease(lease);
         }

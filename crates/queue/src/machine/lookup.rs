@@ -38,6 +38,7 @@ impl Machine {
             overdue_schedules: stored.schedules.values().filter(|schedule| schedule.is_overdue(self.wall)).count()
                 as u64,
             sources: stored.watermarks.len() as u64,
+            overdue: self.overdue_messages(queue),
             created_at: stored.created,
             modified_at: stored.modified.max(stored.created),
         }

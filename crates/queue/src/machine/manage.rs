@@ -193,7 +193,8 @@ impl Machine {
     pub(super) fn delete(&mut self, number: u64) {
         self.purge(number, true);
         self.tokens.forget_queue(number);
-        let Some(Queue { stored, .. }) = self.queues.remove(&number) else { return };
+        let Some(Queue { stored, retired, .. }) = self.queues.remove(&number) else { return };
+        self.changed.extend(retired.pages.into_keys().map(|object| (object, number)));
         self.names.remove(&stored.name);
         self.cancel_tasks_of(&stored.name);
     }
@@ -206,6 +207,7 @@ impl Machine {
         let purged = old.stored.messages;
         keys.extend(old.stored.open);
         queue.stored = Stored { messages: 0, bytes: 0, open: None, ..old.stored };
+        queue.retired = old.retired;
         if !clear_dedup {
             queue.keys = std::mem::take(&mut old.keys);
         }

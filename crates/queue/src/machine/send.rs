@@ -48,12 +48,12 @@ struct Additions<'a> {
 
 impl<'a> Additions<'a> {
     /// Whether the message is above its source's watermark, or has no source.
-    fn advances_watermark(&mut self, queue: &Queue, item: &'a Item) -> Result<bool, Error> {
+    fn advances_watermark(&mut self, queue: &Queue, item: &'a Item, version: Version) -> Result<bool, Error> {
         let Some(origin) = &item.origin else { return Ok(true) };
-        let stored = &queue.stored.watermarks;
-        match self.watermarks.get(origin.source.as_str()).or(stored.get(&origin.source)) {
-            Some(watermark) if origin.sequence <= *watermark => return Ok(false),
-            None if stored.len() >= SOURCES_MAX => return Err(Error::QueueFull("sources".to_owned())),
+        let is_full = version < Version::Four && queue.stored.watermarks.len() >= SOURCES_MAX;
+        match self.watermarks.get(origin.source.as_str()).copied().or_else(|| queue.watermark(&origin.source)) {
+            Some(watermark) if origin.sequence <= watermark => return Ok(false),
+            None if is_full => return Err(Error::QueueFull("sources".to_owned())),
             _ => {}
         }
         self.watermarks.insert(&origin.source, origin.sequence);
@@ -110,7 +110,9 @@ impl Machine {
         let mut added = Additions::default();
         for (index, item) in items.iter().enumerate() {
             check_sqs_settings(&stored.settings, item).map_err(|error| Error::Item(index, error))?;
-            if !added.advances_watermark(queue, item)? || !added.has_new_key(queue, index, item, self.meta.time)? {
+            if !added.advances_watermark(queue, item, self.version)?
+                || !added.has_new_key(queue, index, item, self.meta.time)?
+            {
                 continue;
             }
             let bytes_before = stored.bytes + added.bytes;
@@ -143,15 +145,14 @@ impl Machine {
     fn send_one(&mut self, number: u64, mut item: Item, from_end: u32) -> (u64, bool) {
         let is_from_outbox = item.origin.is_some();
         if let Some(origin) = item.origin.take() {
-            let watermarks = &mut self.edit(number).stored.watermarks;
-            let is_repeat = |watermark: &Sequence| {
-                origin.sequence < *watermark
-                    || (origin.sequence == *watermark && !planted::active(Bug::WatermarkOffByOne))
+            let is_repeat = |watermark: Sequence| {
+                origin.sequence < watermark
+                    || (origin.sequence == watermark && !planted::active(Bug::WatermarkOffByOne))
             };
-            if watermarks.get(&origin.source).is_some_and(is_repeat) {
+            if self.queues[&number].watermark(&origin.source).is_some_and(is_repeat) {
                 return (0, true);
             }
-            watermarks.insert(origin.source, origin.sequence);
+            self.raise_watermark(number, *origin);
         }
         let now = self.meta.time;
         let queue = &self.queues[&number];

@@ -97,8 +97,12 @@ impl Machine {
         if !attempts.is_empty() {
             records.push(self.record(name, Operation::Attempts(attempts)));
         }
-        let expired = self.expired_messages(queue);
-        let mut needs_expire = queue.expired_key_page(self.now).is_some();
+        // The heartbeat may reveal an outage, so expiry waits for it. Any record serves as one.
+        let is_heartbeat_due = self.is_heartbeat_due(queue);
+        let expired = if is_heartbeat_due { Vec::new() } else { self.expired_messages(queue) };
+        let mut needs_expire = queue.expired_key_page(self.now).is_some()
+            || self.is_retirement_due(queue)
+            || (is_heartbeat_due && records.is_empty());
         if self.write_version() == Version::One {
             needs_expire |= !expired.is_empty();
         } else if !expired.is_empty() {

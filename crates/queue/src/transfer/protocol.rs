@@ -4,7 +4,7 @@
 //! The target builds *staged* queues, which clients cannot see until they are activated.
 
 use crate::chunk::Chunk;
-use crate::dedup::DedupKey;
+use crate::dedup::{DedupKey, RetiredSource};
 use crate::format::since_4;
 use crate::queue::Stored;
 use crate::task::Attempt;
@@ -126,6 +126,9 @@ pub(crate) struct Page {
     /// Whether the source is at format version 4, so that the page may hold fields which earlier versions leave out.
     #[serde(with = "since_4")]
     pub needs_version_4: bool,
+    /// Each with its queue.
+    #[serde(with = "since_4")]
+    pub retired: Vec<(u64, RetiredSource)>,
 }
 
 /// The current state of a chunk. It replaces any earlier copy.
@@ -154,7 +157,7 @@ impl Page {
         let chunks = || self.chunks.iter().filter_map(|copy| copy.chunk.as_ref());
         let owners = chunks().filter(|chunk| chunk.has_plain() || chunk.has_delayed()).map(|chunk| chunk.queue);
         let details = chunks().flat_map(Chunk::details).map(|(_, detail)| detail.queue);
-        let keys = self.keys.iter().map(|(queue, _)| *queue);
+        let keys = self.keys.iter().map(|(queue, _)| *queue).chain(self.retired.iter().map(|(queue, _)| *queue));
         let leases = self.leases.iter().map(|lease| lease.queue);
         owners.chain(details).chain(keys).chain(leases).chain(self.queues.iter().map(|(queue, _)| *queue))
     }

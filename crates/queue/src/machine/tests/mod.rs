@@ -5,8 +5,10 @@ mod expiry;
 mod formats;
 mod leases;
 mod moves;
+mod outages;
 mod random;
 mod schedules;
+mod sources;
 
 use super::*;
 use crate::api::{Caller, Delivery, Description, Manage, Receive, Settle, State, TaskKind, TaskState};

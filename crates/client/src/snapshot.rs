@@ -36,6 +36,10 @@ pub struct SnapshotHead {
     pub takes_chunks: bool,
     /// The URL path of the stream that a database's stream is a fork of.
     pub forked_from: Option<String>,
+    /// When the stream's latest outage ended, in Unix milliseconds. Only a database's owner is told.
+    pub outage_end_ms: Option<u64>,
+    /// The length of that outage.
+    pub outage_ms: Option<u64>,
 }
 
 /// What a snapshot is published from.
@@ -72,6 +76,8 @@ impl<'a> Snapshots<'a> {
                 digest: headers.parsed("stream-snapshot-digest", Digest::parse).ok().flatten(),
                 takes_chunks: headers.has("highwater-max-chunks"),
                 forked_from: headers.text("stream-forked-from").ok()?.map(str::to_owned),
+                outage_end_ms: headers.parsed("highwater-outage-end", canonical_decimal).ok()?,
+                outage_ms: headers.parsed("highwater-outage-ms", canonical_decimal).ok()?,
             })
         })
     }
@@ -179,6 +185,7 @@ impl<'a> Snapshots<'a> {
 
     fn request<'b>(self, method: Method, path: &str, body: Option<&'b [u8]>) -> Request<'b> {
         let mut headers = vec![("stream-incarnation", self.incarnation.to_string())];
+        headers.extend(self.stream.owner_header());
         headers.extend(body.map(|_| ("content-type", CONTENT_TYPE.to_owned())));
         let url = format!("{}{path}", self.stream.url());
         Request { method, url, headers, body, answer_bytes_max: ERROR_BODY_BYTES_MAX as u64 }

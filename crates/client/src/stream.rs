@@ -125,13 +125,25 @@ pub struct HeadAnswer {
 pub struct Stream {
     client: Arc<Client>,
     url: StreamUrl,
+    owner_epoch: Option<u64>,
 }
 
 impl Stream {
     /// Creates a handle without contacting the server.
     #[must_use]
     pub fn new(client: Arc<Client>, url: StreamUrl) -> Self {
-        Self { client, url }
+        Self { client, url, owner_epoch: None }
+    }
+
+    /// A handle whose appends and snapshot requests state the epoch under which the caller owns the stream's database.
+    /// The server rejects snapshot and retention requests of any other epoch.
+    #[must_use]
+    pub fn with_owner_epoch(&self, epoch: u64) -> Self {
+        Self { owner_epoch: Some(epoch), ..self.clone() }
+    }
+
+    pub(crate) fn owner_header(&self) -> Option<(&'static str, String)> {
+        self.owner_epoch.map(|epoch| ("highwater-owner-epoch", epoch.to_string()))
     }
 
     /// The stream's address.
@@ -192,6 +204,7 @@ impl Stream {
     #[must_use]
     pub fn append_in_order(&self, append: &Append<'_>, stream_seq: Option<&str>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", append.content_type.to_owned())];
+        headers.extend(self.owner_header());
         headers.extend(stream_seq.map(|seq| ("stream-seq", seq.to_owned())));
         headers.extend(append.incarnation.map(|id| ("stream-incarnation", id.to_string())));
         if append.close {

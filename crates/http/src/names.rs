@@ -85,6 +85,12 @@ names! {
     URSULA_MAX_REQUEST_BYTES = "ursula-max-request-bytes";
     /// The limit on a stream's chunks. Absent while the server takes none.
     HIGHWATER_MAX_CHUNKS = "highwater-max-chunks";
+    /// The epoch under which the sender owns a database; request.
+    HIGHWATER_OWNER_EPOCH = "highwater-owner-epoch";
+    /// When the latest outage of a database's stream ended, in Unix milliseconds.
+    HIGHWATER_OUTAGE_END = "highwater-outage-end";
+    /// Its length in milliseconds.
+    HIGHWATER_OUTAGE_MS = "highwater-outage-ms";
     /// The largest snapshot.
     URSULA_MAX_SNAPSHOT_BYTES = "ursula-max-snapshot-bytes";
     /// Parts that may be staged for one stream and not used.

@@ -30,8 +30,11 @@ impl World {
             self.schedule.after(copy.delay_ms, Event::Arrive(call, copy.returns));
         }
         self.schedule.after(TIMEOUT_MS, Event::GiveUp(call));
+        // A database's snapshots run beside its replicator, which does not wait for them.
+        if !matches!(from, Party::Database(_)) || !request.has_text_reply() {
+            self.outstanding.insert(from, call);
+        }
         self.calls.insert(call, Call { from, request });
-        self.outstanding.insert(from, call);
     }
 
     pub(crate) fn deliver_request(&mut self, call: u64, returns: ReplyDelivery) {
@@ -291,6 +294,7 @@ pub(crate) fn count_coverage(trace: &mut Trace, answer: &Result<WriteAnswer, Una
             StreamRejection::EpochClosedByClaim { .. } | StreamRejection::EpochStale { .. } => {
                 "a raw producer was fenced"
             }
+            StreamRejection::NotOwner => "a fenced database tried to take a snapshot",
             StreamRejection::ProducerExpired { .. } => "a raw producer was forgotten",
             StreamRejection::SnapshotDigestMismatch => "a snapshot had another digest",
             StreamRejection::UnknownPart { .. } => "a part was gone when a snapshot was made of it",

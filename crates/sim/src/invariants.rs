@@ -29,6 +29,8 @@ pub enum Invariant {
     SnapshotIsWhole,
     /// A stream with an expiry exists until that time, and not after.
     TimeIsKept,
+    /// Messages and streams outlast an outage during which they would have expired.
+    DowntimeDeletesNothing,
     /// After a server restore, every stream has a new incarnation ID and reports how much it shares with the old one.
     RestoreIsTold,
     /// A revoked key stays revoked across crashes.
@@ -53,6 +55,8 @@ pub enum Invariant {
     StandbyCatchesUp,
     /// A process that has nothing to send does not claim the stream.
     OnlyWritersClaim,
+    /// No copy of a database without the current epoch changes its stream.
+    OnlyOwnersChange,
     /// A wrong application clock expires no history.
     NoEarlyHistoryExpiry,
     /// Once the faults stop, everything converges: writes succeed, replicators drain, `synced()` resolves, and the PDS
@@ -155,6 +159,7 @@ impl Invariant {
             Self::EpochsInOrder => "each sequence number applies once and in order, and a claim fences older epochs",
             Self::RetainedNeverGoesBack => "a stream's retention start offset never decreases",
             Self::SnapshotIsWhole => "published snapshots and acknowledged parts stay intact",
+            Self::DowntimeDeletesNothing => "time during which the cluster is down expires nothing",
             Self::TimeIsKept => "a stream with an expiry exists until that time, and not after",
             Self::RestoreIsTold => "after a server restore, every stream has a new incarnation ID",
             Self::RevokedStaysRevoked => "a revoked key stays revoked across crashes",
@@ -167,6 +172,7 @@ impl Invariant {
             Self::ConfirmedSurvives => "synced or sent commits survive a power loss",
             Self::StopHasACause => "a database stops only if another process took over its stream",
             Self::StandbyCatchesUp => "a file whose commits are all in the stream catches up with it",
+            Self::OnlyOwnersChange => "only a database's current owner changes its stream",
             Self::OnlyWritersClaim => "a process that has nothing to send does not claim the stream",
             Self::NoEarlyHistoryExpiry => "a wrong application clock expires no history",
             Self::Heals => "once the faults are over everything converges",

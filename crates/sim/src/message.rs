@@ -71,10 +71,11 @@ impl ClientRequest {
     /// The kind of write, which decides what a successful response must contain.
     #[must_use]
     pub fn kind(&self) -> WriteKind {
-        match self {
-            Self::Write { operation: Operation::Create(_), .. } => WriteKind::Create,
-            Self::Write { operation: Operation::Append(append), .. } if append.producer.is_some() => WriteKind::Keyed,
-            Self::Write { operation: Operation::Append(_), .. } => WriteKind::Keyless,
+        let Self::Write { operation, .. } = self else { return WriteKind::Delete };
+        match operation.inner() {
+            Operation::Create(_) => WriteKind::Create,
+            Operation::Append(append) if append.producer.is_some() => WriteKind::Keyed,
+            Operation::Append(_) => WriteKind::Keyless,
             _ => WriteKind::Delete,
         }
     }
@@ -85,7 +86,7 @@ impl ClientRequest {
         match self {
             Self::Commit { .. } | Self::Snapshot { .. } | Self::Control { .. } => true,
             Self::Write { operation, .. } => {
-                !matches!(operation, Operation::Create(_) | Operation::Append(_) | Operation::Delete { .. })
+                !matches!(operation.inner(), Operation::Create(_) | Operation::Append(_) | Operation::Delete { .. })
             }
             Self::Head { .. } | Self::Read(_) => false,
         }
@@ -123,7 +124,7 @@ impl ClientRequest {
             Self::Snapshot { path, offset, .. } => format!("snapshot {offset} of {path}"),
             Self::Control { operation, order } => format!("{operation:?}, order {}", order.0),
             Self::Write { path, operation, write } => {
-                let what = match operation {
+                let what = match operation.inner() {
                     Operation::StagePart { part, body, .. } => format!("stage {} bytes as {part}", body.len()),
                     Operation::PublishSnapshot(publish) => format!("publish {}", publish.offset),
                     Operation::Create(create) => format!("create {}", create.new_incarnation),
@@ -135,6 +136,8 @@ impl ClientRequest {
                     | Operation::History { .. }
                     | Operation::Fork { .. }
                     | Operation::Chunks { .. }
+                    | Operation::AsOwner { .. }
+                    | Operation::Heartbeat { .. }
                     | Operation::Lead => format!("{operation:?}"),
                     Operation::Append(append) => match &append.producer {
                         Some(key) => format!("append {}/{}/{}", key.id, key.epoch, key.seq),

@@ -4,6 +4,7 @@
 //! A snapshot is stored as one or more *parts*, each an object in the server's store. A *token* identifies a request in
 //! progress on the server.
 
+use crate::database::check_sent_by_owner;
 use crate::exchange::count_coverage;
 use crate::invariants::{Checked, Invariant, violated};
 use crate::message::{ClientRequest, Reply};
@@ -173,6 +174,9 @@ impl World {
                 (Answer::Write(answer), _) => {
                     let Some(write) = *write else { continue };
                     count_coverage(&mut self.trace, answer);
+                    if let Ok(WriteAnswer { result: Ok(_), .. }) = answer {
+                        check_sent_by_owner(request, &self.oracle)?;
+                    }
                     self.oracle.answered(write, answer)?;
                 }
                 (Answer::Control(answer), ClientRequest::Control { order, .. }) => {

@@ -217,7 +217,7 @@ impl Server {
     /// Queues a precheck, in which the node tries to decide an append from its headers, before the body is read.
     /// Returns `false` and queues nothing unless the write has a producer key and an incarnation ID.
     pub fn precheck_write(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
-        let Operation::Append(append) = operation else { return false };
+        let Operation::Append(append) = operation.inner() else { return false };
         let (Some(incarnation), Some(key)) = (append.incarnation, append.producer.clone()) else { return false };
         self.inbox.push(Input::Early { token, path: path.to_owned(), incarnation, key });
         true

@@ -8,7 +8,7 @@ use std::fmt;
 const LINES_MAX: usize = 400;
 
 /// Coverage events. Runs that never reach one prove nothing about it.
-pub const COVERAGE_EVENTS: [&str; 40] = [
+pub const COVERAGE_EVENTS: [&str; 41] = [
     "the server died in the middle of a write",
     "the server's machine lost power",
     "the server's log failed",
@@ -23,6 +23,7 @@ pub const COVERAGE_EVENTS: [&str; 40] = [
     "a raw stream was closed",
     "a raw producer was fenced",
     "a raw producer was forgotten",
+    "a fenced database tried to take a snapshot",
     "a part was staged",
     "parts were discarded",
     "a snapshot was published",

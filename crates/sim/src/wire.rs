@@ -178,6 +178,7 @@ fn rejection_response(rejection: &StreamRejection) -> HttpResponse {
         StreamRejection::IncarnationMismatch { current: Some(current) } => {
             HttpResponse::rejection(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
         }
+        StreamRejection::NotOwner => HttpResponse::rejection(409, "NOT_DATABASE_OWNER"),
         StreamRejection::AlreadyExists => HttpResponse::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
         StreamRejection::EpochClosedByClaim { current, closed } => {
             fence("PRODUCER_EPOCH_CLOSED", *current, "epoch-closed;by=claim").closed(Some(*closed))

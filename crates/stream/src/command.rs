@@ -97,6 +97,18 @@ pub enum Operation {
         /// The chunk or the manifest.
         body: Bytes,
     },
+    /// Applies an operation, unless the stream holds a database that another writer owns. Since peer protocol 7.
+    AsOwner {
+        /// The epoch under which the sender owns the database, or is claiming it. `None` if it stated none.
+        epoch: Option<u64>,
+        /// An operation of any other kind.
+        operation: Box<Operation>,
+    },
+    /// Records that the group is serving, which dates the start of a later outage. Since peer protocol 7.
+    Heartbeat {
+        /// Whether the group may have been down since the last heartbeat.
+        after_outage: bool,
+    },
 }
 
 /// The settings of a new stream.
@@ -222,11 +234,32 @@ impl From<Step> for Operation {
 }
 
 impl Operation {
+    /// Wraps this in [`Self::AsOwner`].
+    #[must_use]
+    pub fn for_owner(self, epoch: Option<u64>) -> Self {
+        Self::AsOwner { epoch, operation: Box::new(self) }
+    }
+
+    /// Wraps this in [`Self::AsOwner`] if its sender stated an epoch.
+    #[must_use]
+    pub fn under(self, epoch: Option<u64>) -> Self {
+        if epoch.is_some() { self.for_owner(epoch) } else { self }
+    }
+
+    /// The operation itself, without [`Self::AsOwner`] around it.
+    #[must_use]
+    pub fn inner(&self) -> &Self {
+        match self {
+            Self::AsOwner { operation, .. } => operation,
+            other => other,
+        }
+    }
+
     /// The data to store, or empty.
     #[must_use]
     pub fn body(&self) -> &Bytes {
         static NONE: Bytes = Bytes::new();
-        match self {
+        match self.inner() {
             Self::Create(Create { body, .. })
             | Self::Append(Append { body, .. })
             | Self::StagePart { body, .. }
@@ -250,7 +283,8 @@ impl Operation {
             | Self::Chunks { incarnation, .. }
             | Self::Retain { incarnation, .. } => *incarnation,
             Self::Touch { incarnation } | Self::Expire { incarnation } => Some(*incarnation),
-            Self::History { .. } | Self::Lead | Self::Fork { .. } => None,
+            Self::AsOwner { operation, .. } => operation.precondition(),
+            Self::History { .. } | Self::Lead | Self::Heartbeat { .. } | Self::Fork { .. } => None,
         }
     }
 }

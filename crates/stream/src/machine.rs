@@ -7,9 +7,9 @@ use crate::fork::{Cleanup, Phase, Progress};
 use crate::history::Group;
 pub use crate::options::Options;
 use crate::outcome::{Applied, Created, ForkError, Outcome, SnapshotPart, StreamRejection};
-use crate::record;
 use crate::state::{Lifetime, Stream};
 use crate::usage::{Usage, Usages};
+use crate::{owner, record};
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -61,6 +61,8 @@ pub struct Machine {
     /// When to check each stream for expiry, whether or not it is in memory. An entry is never later than the expiry of
     /// the stream or its staged parts. This is derived state.
     due: BTreeSet<(Millis, u64)>,
+    /// The fixed expiry of each stream that has one, whether or not it is in memory. This is derived state.
+    fixed: BTreeSet<(Millis, u64)>,
     /// Objects changed since the last checkpoint.
     changed: BTreeSet<u64>,
     memory_usage: MemoryUsage,
@@ -75,6 +77,8 @@ struct Totals {
     streams: u64,
     /// Streams with a sliding expiry.
     sliding: u64,
+    /// Streams that hold a database.
+    databases: u64,
 }
 
 impl Machine {
@@ -105,21 +109,64 @@ impl Machine {
     fn count(&mut self, object: u64, stream: &Stream) {
         self.totals.streams += 1;
         self.totals.sliding += u64::from(stream.slides());
+        self.totals.databases += u64::from(stream.is_database());
+        self.fixed.extend(stream.fixed_expiry().map(|at| (at, object)));
         self.usages.change(&stream.path, None, Some(stream.stored_bytes()));
         self.schedule_expiry(object, stream);
     }
 
-    fn uncount(&mut self, stream: &Stream) {
+    fn uncount(&mut self, object: u64, stream: &Stream) {
         self.totals.streams -= 1;
         self.totals.sliding -= u64::from(stream.slides());
+        self.totals.databases -= u64::from(stream.is_database());
+        if let Some(at) = stream.fixed_expiry() {
+            self.fixed.remove(&(at, object));
+        }
         self.usages.change(&stream.path, Some(stream.stored_bytes()), None);
     }
 
     /// Applies one command. Nothing else changes the state, and a rejection changes nothing.
     pub fn apply(&mut self, command: &Command) -> Applied {
         let Command { at, path, operation } = command;
-        let at = *at;
-        let done = match operation {
+        let done = if owner::is_checked(operation) {
+            self.apply_checked(path, *at, operation)
+        } else {
+            self.apply_operation(path, *at, operation)
+        };
+        match done {
+            Ok((outcome, effects)) => Applied { result: Ok(outcome), effects },
+            Err(rejection) => Applied { result: Err(rejection), effects: Vec::new() },
+        }
+    }
+
+    /// Applies an operation that, on a database's stream, only the owner may send.
+    fn apply_checked(&mut self, path: &str, at: Millis, operation: &Operation) -> Result<Transition, StreamRejection> {
+        // The operation itself reports a missing or replaced stream.
+        let Ok((object, _)) = self.find_checked(path, at, operation.precondition()) else {
+            return self.apply_operation(path, at, operation);
+        };
+        owner::check(&self.streams[&object], operation)?;
+        let (outcome, mut effects) = self.apply_operation(path, at, operation)?;
+        if let Operation::AsOwner { epoch: epoch @ Some(_), .. } = *operation
+            && let Some(stream) = self.streams.get_mut(&object)
+            && stream.owner_epoch() == epoch
+            && stream.stated_epoch() != epoch
+        {
+            stream.extras_mut().stated_epoch = epoch;
+            self.mark_changed(object);
+            effects.push(Effect::Touched { object });
+        }
+        Ok((outcome, effects))
+    }
+
+    fn apply_operation(
+        &mut self,
+        path: &str,
+        at: Millis,
+        operation: &Operation,
+    ) -> Result<Transition, StreamRejection> {
+        match operation {
+            Operation::AsOwner { operation, .. } => self.apply_operation(path, at, operation),
             Operation::Create(create) => self.create(path, at, create),
             Operation::Append(append) => self.append(path, at, append),
             Operation::Delete { incarnation } => self.delete(path, at, *incarnation),
@@ -133,14 +180,11 @@ impl Machine {
             Operation::Retain { incarnation, offset } => self.retain(path, at, *incarnation, *offset),
             Operation::History { nonce } => Ok(self.begin_history(*nonce)),
             Operation::Lead => Ok(self.lead(at)),
+            Operation::Heartbeat { after_outage } => Ok(self.heartbeat(at, *after_outage)),
             Operation::Fork { step, body } => self.fork(path, at, step, body.len() as u64),
             Operation::Chunks { incarnation, change, body } => {
                 self.change_chunks((path, *incarnation), at, change, body.len() as u64)
             }
-        };
-        match done {
-            Ok((outcome, effects)) => Applied { result: Ok(outcome), effects },
-            Err(rejection) => Applied { result: Err(rejection), effects: Vec::new() },
         }
     }
 
@@ -239,7 +283,7 @@ impl Machine {
     /// Removes a stream from every index and from the store.
     fn remove(&mut self, object: u64) -> Vec<Effect> {
         let Some(stream) = self.remove_from_memory(object) else { return Vec::new() };
-        self.uncount(&stream);
+        self.uncount(object, &stream);
         let name = record::name_key(&stream.path);
         self.names.remove(&(name, object));
         self.changed.extend([object, name]);
@@ -357,7 +401,7 @@ impl Machine {
         let object = self.object_at(path)?;
         let stream = self.streams.get(&object)?;
         stream.cache_usage.note_use();
-        (stream.phase() == Phase::Live && !stream.ended(at, self.group.lead)).then_some((object, stream.as_ref()))
+        (stream.phase() == Phase::Live && !stream.ended(at, &self.group)).then_some((object, stream.as_ref()))
     }
 
     /// Like [`Self::find`], with an incarnation precondition.

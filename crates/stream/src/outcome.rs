@@ -80,7 +80,7 @@ pub enum Outcome {
     },
     /// The history event (such as a restore) is now, or already was, recorded.
     HistoryBegun,
-    /// Sliding expiries were restarted.
+    /// Sliding expiries were restarted, or a heartbeat was recorded.
     Led,
     /// A fork step was applied, or a fork was deleted.
     Fork(Progress),
@@ -307,6 +307,12 @@ pub enum StreamRejection {
     /// The read begins in bytes that a fork inherits. The node completes it from the source; clients never see this.
     #[error("the bytes are stored with the fork's source")]
     Inherited(Box<(ReadScope, Origin)>),
+    /// `NOT_DATABASE_OWNER`, 409. Since peer protocol 7.
+    #[error(
+        "this stream holds a database, which only its current owner may change; write to the database through the \
+         SQLite extension, or choose another stream"
+    )]
+    NotOwner,
 }
 
 /// Why a fork was not created, or prevented the creation of a stream.

@@ -4,7 +4,7 @@
 //! them. Its key is a hash of the path, and it lists the streams with that hash, normally one.
 
 use crate::command::take_postcard;
-use crate::state::{self, Stream};
+use crate::state::{self, Extras, Stream};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::wire;
@@ -19,6 +19,8 @@ const KIND_NAME: u8 = 3;
 const KIND_LINKED: u8 = 4;
 /// A stream that has chunks, or holds them for forks.
 const KIND_CHUNKED: u8 = 5;
+/// A database's stream whose owner has stated its epoch.
+const KIND_OWNED: u8 = 6;
 
 /// The bit that distinguishes name keys from object keys.
 const NAME: u64 = 1 << 63;
@@ -61,10 +63,11 @@ fn record_writer(kind: u8) -> Writer {
 }
 
 pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
-    let (kind, prefix) = match (stream.lineage(), stream.chunks()) {
-        (lineage, Some(chunks)) => (KIND_CHUNKED, Some(wire::encode(&[], &(lineage, chunks)))),
-        (Some(lineage), None) => (KIND_LINKED, Some(wire::encode(&[], lineage))),
-        (None, None) => (KIND_STREAM, None),
+    let (kind, prefix) = match (stream.lineage(), stream.chunks(), stream.stated_epoch()) {
+        (lineage, chunks, Some(epoch)) => (KIND_OWNED, Some(wire::encode(&[], &(lineage, chunks, epoch)))),
+        (lineage, Some(chunks), None) => (KIND_CHUNKED, Some(wire::encode(&[], &(lineage, chunks)))),
+        (Some(lineage), None, None) => (KIND_LINKED, Some(wire::encode(&[], lineage))),
+        (None, None, None) => (KIND_STREAM, None),
     };
     let mut w = record_writer(kind);
     if let Some(prefix) = prefix {
@@ -99,14 +102,22 @@ impl Record {
         }
         let kind = r.u8()?;
         let decoded = match kind {
-            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r, None, None)?)),
+            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r, Extras::default())?)),
             KIND_LINKED => {
                 let lineage = take_postcard(&mut r)?;
-                Self::Stream(Box::new(state::decode(&mut r, Some(lineage), None)?))
+                Self::Stream(Box::new(state::decode(&mut r, Extras { lineage: Some(lineage), ..Extras::default() })?))
             }
             KIND_CHUNKED => {
                 let (lineage, chunks) = take_postcard(&mut r)?;
-                Self::Stream(Box::new(state::decode(&mut r, lineage, Some(chunks))?))
+                Self::Stream(Box::new(state::decode(
+                    &mut r,
+                    Extras { lineage, chunks: Some(chunks), ..Extras::default() },
+                )?))
+            }
+            KIND_OWNED => {
+                let (lineage, chunks, epoch) = take_postcard(&mut r)?;
+                let prefix = Extras { lineage, chunks, stated_epoch: Some(epoch), ..Extras::default() };
+                Self::Stream(Box::new(state::decode(&mut r, prefix)?))
             }
             KIND_PART => Self::Part(r.u64()?),
             KIND_NAME => Self::Name(take_objects(&mut r)?),

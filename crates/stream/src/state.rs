@@ -97,6 +97,8 @@ pub(crate) struct Extras {
     pub floor: Option<u64>,
     pub lineage: Option<Box<Lineage>>,
     pub chunks: Option<Box<Chunks>>,
+    /// The latest epoch that a database's owner has stated. See [`crate::owner`].
+    pub stated_epoch: Option<u64>,
 }
 
 /// When a stream expires.
@@ -164,11 +166,11 @@ impl Lifetime {
         }
     }
 
-    /// The expiry time, given that the current leader took over at `lead`.
-    pub fn deadline(self, lead: Millis) -> Millis {
+    /// The expiry time, which a change of leader or an outage can postpone.
+    pub fn deadline(self, group: &Group) -> Millis {
         match self {
-            Self::Sliding { ttl_s, deadline } => deadline.max(sliding_deadline(ttl_s, lead)),
-            Self::At(at) => at,
+            Self::Sliding { ttl_s, deadline } => deadline.max(sliding_deadline(ttl_s, group.lead)),
+            Self::At(at) => group.outage.postponed(at),
         }
     }
 }
@@ -281,9 +283,16 @@ impl Stream {
         matches!(self.lifetime(), Some(Lifetime::Sliding { .. }))
     }
 
+    pub fn fixed_expiry(&self) -> Option<Millis> {
+        match self.lifetime()? {
+            Lifetime::At(at) => Some(at),
+            Lifetime::Sliding { .. } => None,
+        }
+    }
+
     /// Whether it has expired at `at`.
-    pub fn ended(&self, at: Millis, lead: Millis) -> bool {
-        self.lifetime().is_some_and(|lifetime| lifetime.deadline(lead) <= at)
+    pub fn ended(&self, at: Millis, group: &Group) -> bool {
+        self.lifetime().is_some_and(|lifetime| lifetime.deadline(group) <= at)
     }
 
     /// Restarts its sliding expiry, and returns whether the deadline moved. It never moves backwards.

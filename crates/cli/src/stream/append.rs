@@ -21,6 +21,15 @@ const RETRY_FOR: Duration = Duration::from_secs(30);
 /// Appends everything that the input holds.
 pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, close: bool, json: bool) -> Result<()> {
     let head = fetch_head(stream)?;
+    // The server accepts other bytes until the database has an owner, so that a stream can be copied.
+    if head.content_type == highwater_sqlite::batch::CONTENT_TYPE {
+        let text = format!(
+            "{} holds a database, and an append would make it unreadable; write to the database through the SQLite \
+             extension, or choose another stream",
+            stream.url()
+        );
+        return Err(exit::with(exit::Status::Wrong, text));
+    }
     let input = match file.filter(|path| *path != "-" || path.exists()) {
         Some(path) => {
             File::open(path).with_context(|| format!("cannot read {}", path.display())).map_err(exit::usage_error)?

@@ -163,6 +163,9 @@ fn unbound_and_missing_files_have_distinct_errors() {
     highwater(["db", "restore", url, text(file)]).fails(3, &["not_found"]);
     highwater(["stream", "create", url, "--content-type", "application/vnd.ursula.sqlite-vfs.v2"]).ok();
     highwater(["db", "restore", url, text(file)]).fails(3, &["empty"]);
+    highwater_with(["stream", "append", url], b"something else").fails(2, &["holds a database"]);
+    let url = &server.url("apps/other");
+    highwater(["stream", "create", url]).ok();
     highwater_with(["stream", "append", url], b"something else").ok();
     highwater(["db", "restore", url, text(file)]).fails(1, &["rejected", "another URL"]);
     highwater(["db", "bind", text(file), url]).fails(1, &["rejected", "another URL"]);

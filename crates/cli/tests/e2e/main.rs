@@ -10,6 +10,7 @@ mod cold;
 mod command_line;
 mod commands;
 mod content;
+mod copies;
 mod crash;
 mod database;
 mod database_files;

@@ -67,6 +67,7 @@ impl From<StreamRejection> for Error {
             | StreamRejection::SoftDeleted
             | StreamRejection::Fork(_)
             | StreamRejection::Inherited(_)
+            | StreamRejection::NotOwner
             | StreamRejection::EmptyArray
             | StreamRejection::NotJsonBoundary
             | StreamRejection::IncarnationMismatch { current: None }
@@ -109,6 +110,7 @@ fn code(rejection: &StreamRejection) -> Code {
         StreamRejection::Fork(ForkError::PastEnd | ForkError::SubOffsetTooLarge) => Code::InvalidOffset,
         StreamRejection::Fork(ForkError::Limit) => Code::LimitReached,
         StreamRejection::Inherited(_) => Code::Internal,
+        StreamRejection::NotOwner => Code::NotDatabaseOwner,
         StreamRejection::SnapshotConflict { .. } | StreamRejection::SnapshotBeyondEnd { .. } => Code::SnapshotConflict,
         StreamRejection::SnapshotNotFound { .. } => Code::SnapshotNotFound,
         StreamRejection::SnapshotDigestMismatch => Code::SnapshotDigestMismatch,

@@ -169,6 +169,9 @@ codes! {
     StreamSeqConflict "STREAM_SEQ_CONFLICT" 409 None, "`Stream-Last-Seq`",
         "`Stream-Seq` is not greater, as bytes, than the last accepted one.",
         "Read the other writer's data, then retry.";
+    NotDatabaseOwner "NOT_DATABASE_OWNER" 409 None, "",
+        "The stream holds a database, and the request is not from its current owner. Nothing was changed.",
+        "Write through the SQLite extension, or correct the path. Take snapshots on the machine that writes.";
     SnapshotConflict "SNAPSHOT_CONFLICT" 409 None,
         "`Stream-Snapshot-Offset` and `Stream-Snapshot-Digest` of the latest snapshot, or `Stream-Next-Offset` alone beyond the end",
         "The offset conflicts with the latest snapshot, or no snapshot covers the retention offset.",

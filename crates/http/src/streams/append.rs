@@ -6,8 +6,8 @@ use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::fields;
 use crate::streams::json::{self, JsonError};
-use crate::streams::response;
 use crate::streams::state::Streams;
+use crate::streams::{owner, response};
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_node::api::json::{BOUNDARY, is_json};
-use highwater_stream::{Append, BodyFault, Operation, ProducerKey, StreamRejection};
+use highwater_stream::{Append, BodyFault, ProducerKey, StreamRejection};
 use hyper::body::Body as _;
 
 /// The body size from which the producer key is checked before the body is read. Above it, the check is cheaper than
@@ -30,6 +30,7 @@ struct AppendHead {
     content_type: Option<String>,
     stream_seq: Option<String>,
     close: bool,
+    owner_epoch: Option<u64>,
 }
 
 impl AppendHead {
@@ -44,6 +45,7 @@ impl AppendHead {
             content_type: fields::content_type(headers)?,
             stream_seq: fields::stream_seq(headers)?,
             close: fields::closes(headers)?,
+            owner_epoch: fields::owner_epoch(headers)?,
         })
     }
 }
@@ -73,7 +75,7 @@ pub(crate) async fn append<S: Service>(
     let is_json = requested.content_type.as_deref().is_some_and(is_json);
     let (body, fault) = if is_json { Box::pin(messages(whole.bytes)).await } else { (whole.bytes, None) };
     let body_fault = if digest_matches { fault.map(JsonError::kind) } else { Some(BodyFault::DigestMismatch) };
-    let operation = Operation::Append(Append {
+    let append = Append {
         incarnation: requested.incarnation,
         producer: requested.producer,
         body_fault,
@@ -81,7 +83,8 @@ pub(crate) async fn append<S: Service>(
         stream_seq: requested.stream_seq,
         close: requested.close,
         body,
-    });
+    };
+    let operation = owner::append(app, append, requested.owner_epoch);
     let answer = app.service.write(path, operation, whole.admission).await?;
     if let (Err(StreamRejection::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));

@@ -25,6 +25,14 @@ pub(crate) fn incarnation(headers: &HeaderMap) -> Result<Option<Incarnation>, Er
         .transpose()
 }
 
+/// The epoch under which the sender owns a database.
+pub(crate) fn owner_epoch(headers: &HeaderMap) -> Result<Option<u64>, Error> {
+    let name = names::HIGHWATER_OWNER_EPOCH;
+    single(headers, &name, Code::InvalidHeader)?
+        .map(|text| text.parse().map_err(|_| malformed(&name, "a decimal number")))
+        .transpose()
+}
+
 /// Whether the request closes the stream. Only `true`, in any case, counts.
 pub(crate) fn closes(headers: &HeaderMap) -> Result<bool, Error> {
     if headers.get_all(names::STREAM_CLOSED).iter().count() > 1 {

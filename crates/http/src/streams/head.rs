@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::names;
 use crate::service::Service;
 use crate::streams::state::Streams;
-use crate::streams::{expiry, fields, path};
+use crate::streams::{expiry, fields, owner, path};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -13,9 +13,7 @@ use highwater_base::limits;
 use highwater_node::Identity;
 use highwater_stream::StreamRejection;
 use highwater_stream::chunk::CHUNKS_MAX;
-
-/// The content type of a database's stream.
-pub(super) const DATABASE_CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vfs.v2";
+pub(super) use highwater_stream::owner::DATABASE_CONTENT_TYPE;
 
 /// Handles HEAD on a stream.
 pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts) -> Result<Response, Error> {
@@ -53,6 +51,13 @@ pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts)
         // A second query, so only for databases: a restored one must know that it is a branch.
         if let Some(source) = node.service.family(path).await??.source {
             set(headers, names::STREAM_FORKED_FROM, format_args!("/v1/stream/{}", path::encode(&source)));
+        }
+        // Only an owner applies retention, so only it needs a third.
+        if owner::epoch(Some(node), &head.headers)?.is_some()
+            && let Some(outage) = node.service.outage(path).await?
+        {
+            set(headers, names::HIGHWATER_OUTAGE_END, outage.end.0);
+            set(headers, names::HIGHWATER_OUTAGE_MS, outage.length_ms);
         }
     }
     Ok(response)

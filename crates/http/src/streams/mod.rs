@@ -19,6 +19,7 @@ mod fuzz;
 mod head;
 mod immutable;
 mod json;
+mod owner;
 mod path;
 mod query;
 mod read;

@@ -3,9 +3,9 @@
 use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::fields;
-use crate::streams::response;
 use crate::streams::snapshot;
 use crate::streams::state::Streams;
+use crate::streams::{owner, response};
 use axum::http::request::Parts;
 use axum::response::Response;
 use highwater_stream::Operation;
@@ -22,8 +22,9 @@ pub(crate) async fn retain<S: Service>(
     }
     let offset = snapshot::offset(path_offset)?;
     let incarnation = fields::incarnation(&head.headers)?;
+    let operation = Operation::Retain { incarnation, offset }.under(owner::epoch(app.of_node(), &head.headers)?);
     app.service.route(&path)?;
     snapshot::check_boundary(app, &path, incarnation, offset).await?;
     let admission = app.service.admit(0)?;
-    response::write(app.service.write(path, Operation::Retain { incarnation, offset }, admission).await?, head)
+    response::write(app.service.write(path, operation, admission).await?, head)
 }

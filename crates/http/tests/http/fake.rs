@@ -225,6 +225,7 @@ impl Service for Fake {
             storage: highwater_node::StorageBytes { dead: 7, ..Default::default() },
             unmoved_bytes: 0,
             hot: HotStatus { streams: 3, ..HotStatus::default() },
+            overdue: 0,
             history_events: 0,
             state: if ready { GroupState::Serving } else { reason() },
         };

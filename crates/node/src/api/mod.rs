@@ -261,6 +261,8 @@ pub struct GroupStatus {
     pub hot: HotStatus,
     /// The number of history events: restores from a backup that the operator declared.
     pub history_events: u64,
+    /// Streams that are past their fixed expiry, and stay for now because it fell into an outage.
+    pub overdue: u64,
     /// What it is doing.
     #[serde(flatten)]
     pub state: GroupState,
@@ -292,6 +294,7 @@ impl GroupStatus {
             storage,
             hot,
             history_events,
+            overdue: 0,
             state,
         }
     }

@@ -5,6 +5,7 @@ use highwater_store::ReadPlan;
 use highwater_stream::chunk::ChunkId;
 use highwater_stream::fork::{ForkId, Layer};
 use highwater_stream::machine::Family;
+use highwater_stream::outage::Outage;
 use highwater_stream::tail::{Position, Tail};
 use highwater_stream::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,8 @@ pub enum SnapshotQueryKind {
     Chunk(ChunkId, Option<ForkId>),
     /// The stream's source and forks.
     Family,
+    /// The group's latest outage. Needs peer protocol version 7.
+    Outage,
 }
 
 /// The reply to each kind of snapshot query.
@@ -60,6 +63,8 @@ pub enum SnapshotAnswer {
     Chunk(Option<SnapshotPart>, Layer),
     /// The stream's source and forks.
     Family(Family),
+    /// The group's latest outage, if it has had one.
+    Outage(Option<Outage>),
 }
 
 /// The location of an object's bytes.

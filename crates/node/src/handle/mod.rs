@@ -7,6 +7,7 @@ pub(crate) mod forward;
 mod inherited;
 mod limits;
 mod list;
+mod owner;
 pub mod queues;
 pub(crate) mod read;
 pub mod snapshots;

@@ -184,21 +184,29 @@ impl Handle {
     pub async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let PartsCommit { path, incarnation, head, content_type, parts } = &commit;
         let request = || Request::CommitParts(path.clone(), *incarnation, *head, content_type.clone(), parts.clone());
-        self.routed(self.group(path), Retry::SNAPSHOT, request, || self.commit_here(commit.clone())).await
+        self.routed(self.group(path), Retry::SNAPSHOT, request, || self.commit_here(commit.clone(), None)).await
     }
 
-    async fn commit_here(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
+    pub(super) async fn commit_here(
+        &self,
+        commit: PartsCommit,
+        owner_epoch: Option<u64>,
+    ) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let running = self.shared.commits.begin(&commit.path)?;
         let handle = self.clone();
         let task = tokio::spawn(async move {
-            let answer = handle.commit(commit).await;
+            let answer = handle.commit(commit, owner_epoch).await;
             drop(running);
             answer
         });
         task.await.unwrap_or_else(|error| Err(Unavailable::Internal(error.to_string())))
     }
 
-    async fn commit(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
+    async fn commit(
+        &self,
+        commit: PartsCommit,
+        owner_epoch: Option<u64>,
+    ) -> Result<Result<WriteAnswer, StreamRejection>, Unavailable> {
         let about = SnapshotQueryKind::Parts(commit.parts.clone());
         let digest_matches = match self.query_snapshot(&commit.path, commit.incarnation, about).await? {
             Ok(SnapshotAnswer::Parts(parts)) => self.has_digest(&commit, &parts).await?,
@@ -213,7 +221,7 @@ impl Handle {
             content_type: commit.content_type,
             source: SnapshotSource::Parts(commit.parts),
         };
-        self.write(commit.path, Operation::PublishSnapshot(publish)).await.map(Ok)
+        self.write(commit.path, Operation::PublishSnapshot(publish).under(owner_epoch)).await.map(Ok)
     }
 
     /// Whether the concatenated parts have the digest that the commit states.

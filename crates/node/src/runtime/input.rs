@@ -75,7 +75,7 @@ impl Proposal {
     #[must_use]
     pub fn new(at: Millis, path: String, operation: Operation) -> Self {
         let makes_room = matches!(
-            operation,
+            operation.inner(),
             Operation::Delete { .. }
                 | Operation::DiscardParts { .. }
                 | Operation::Retain { .. }

@@ -156,6 +156,40 @@ fn ttl_restarts_after_downtime() {
     assert_eq!(host.head("s"), Err(StreamRejection::StreamNotFound));
 }
 
+#[test]
+fn fixed_expiry_during_downtime_leaves_time_to_read_the_stream() {
+    let mut host = Host::serving(12);
+    for (path, seconds) in [("before", 1), ("during", 10), ("after", 25)] {
+        let create = expiring(host.new_incarnation(), Expiry::At(host.wall().plus(seconds * 1_000)));
+        host.write_ok(path, create);
+    }
+    host.pass(3_000);
+    host.kill();
+    host.skip(20_000);
+    host.open().expect("it recovers");
+    host.pass(5_000);
+    let overdue = |host: &mut Host| host.node().core().status().iter().map(|group| group.overdue).sum::<u64>();
+    assert_eq!(["before", "during", "after"].map(|path| host.head(path).is_ok()), [false, true, false]);
+    assert_eq!(overdue(&mut host), 1);
+    host.pass(590_000);
+    assert_eq!(host.content("during").as_deref(), Some(&b"hello"[..]));
+    host.pass(7_000);
+    assert_eq!((streams(&mut host), overdue(&mut host)), (0, 0));
+}
+
+/// A suspended machine keeps its leadership, and serves no request either.
+#[test]
+fn paused_process_expires_nothing() {
+    let mut host = sliding(13);
+    let create = expiring(host.new_incarnation(), Expiry::At(host.wall().plus(10_000)));
+    host.write_ok("fixed", create);
+    host.pass(500);
+    host.skip(20_000);
+    host.node().advance(20_000);
+    host.pass(1_000);
+    assert!(host.head("s").is_ok() && host.head("fixed").is_ok());
+}
+
 /// A crash must not shorten a TTL that a read has renewed.
 #[test]
 fn touches_survive_a_loss_of_power() {

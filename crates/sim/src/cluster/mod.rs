@@ -3,6 +3,7 @@
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
+mod downtime;
 mod failover;
 mod faults;
 mod fiber;
@@ -80,6 +81,13 @@ pub fn run_isolation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_growth(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<Queues>(seed, print, growth::grow_default_spool, "growth")
+}
+
+/// Runs one seed in which the cluster is down for longer than a queue's retention and a stream's life.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_downtime(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, downtime::long_outage, "downtime")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

@@ -18,8 +18,8 @@ use highwater_stream::{Append, Create, Operation};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const PATH: &str = "b/a";
-const CONTENT_TYPE: &str = "application/octet-stream";
+pub(super) const PATH: &str = "b/a";
+pub(super) const CONTENT_TYPE: &str = "application/octet-stream";
 const SPOOL: u32 = 1;
 
 /// Longer than any run.
@@ -43,13 +43,13 @@ impl Workload for NoClients {
     }
 }
 
-fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
+pub(super) fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
     let write = |token| Input::Write { token, proposal: Proposal::new(Millis(0), PATH.to_owned(), operation.clone()) };
     let accept = |_: &_, answer| matches!(answer, Answer::Write(Ok(written)) if written.result.is_ok()).then_some(());
     cluster.call(&mut NoClients, group_of(PATH, STREAM_GROUPS).0, write, accept)
 }
 
-fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
+pub(super) fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
     let input = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request: request.clone() };
     cluster.call(&mut NoClients, spool_partition(SPOOL), input, |threadless, answer| match answer {
         Answer::Queue(Ok(located)) => threadless.fetch_messages(located).ok()?.result.ok(),
@@ -58,7 +58,7 @@ fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
 }
 
 /// Three nodes with one stream and one queue.
-fn set_up(cluster: &mut Cluster) -> Checked {
+pub(super) fn set_up(cluster: &mut Cluster) -> Checked {
     cluster.size = 3;
     grow_cluster(cluster, &mut NoClients)?;
     let create = SpoolChange::Create { account: String::new(), name: "s".to_owned(), replicas: 3, sync: 1 };
@@ -71,7 +71,7 @@ fn set_up(cluster: &mut Cluster) -> Checked {
 }
 
 /// Writes records to the stream and the queue, and returns them.
-fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
+pub(super) fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
     let records = Vec::from_iter((0..count).map(|number| Bytes::from(format!("<{name} {number}>"))));
     for record in &records {
         stream(cluster, &Operation::Append(Append::plain(CONTENT_TYPE, record.clone())))?;
@@ -96,7 +96,7 @@ fn read_contents(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
     Ok([stream.body.to_vec(), bodies])
 }
 
-fn contains(bytes: &[u8], record: &[u8]) -> bool {
+pub(super) fn contains(bytes: &[u8], record: &[u8]) -> bool {
     bytes.windows(record.len()).any(|window| window == record)
 }
 

@@ -141,7 +141,10 @@ impl Database {
                 }
             }
             16..=18 => self.synced(context),
-            _ => self.back_up(context.oracle),
+            _ => {
+                self.back_up(context.oracle);
+                self.publish_snapshot(context);
+            }
         }
     }
 }

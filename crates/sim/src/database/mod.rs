@@ -6,6 +6,7 @@
 
 pub mod commit;
 pub mod model;
+mod ownership;
 pub mod pages;
 pub mod replicate;
 pub mod restore;
@@ -24,6 +25,8 @@ use highwater_disk::{Disk, SimDisk};
 use highwater_sqlite::bind::{BindOptions, BoundStream, bind_as};
 use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, StopReason};
 use highwater_sqlite::replicator::machine::{Machine, Start};
+pub(crate) use ownership::check_sent_by_owner;
+
 use model::{Image, Model, Page};
 use replicate::Replicator;
 use std::collections::BTreeMap;

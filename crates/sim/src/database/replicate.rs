@@ -355,6 +355,7 @@ impl Database {
             close: false,
             body,
         });
+        let operation = operation.under((seq == 0).then_some(epoch));
         Prepared { outgoing: ClientRequest::Write { path: self.stream.clone(), operation, write }, sent }
     }
 

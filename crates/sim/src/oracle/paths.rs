@@ -297,6 +297,9 @@ impl Oracle {
         hold(Invariant::RestoreIsTold, history.restores() == restores, || {
             format!("{path} still has the incarnation ID {} after a restore of the server's files", head.incarnation)
         })?;
+        if let Some(lifetime) = &mut history.lifetime {
+            lifetime.record_seen(wall, self.server_run);
+        }
         let is_expired = history.lifetime.is_some_and(|lifetime| lifetime.must_have_expired(wall));
         hold(Invariant::TimeIsKept, !is_expired, || format!("{path} exists at {wall:?}, after its expiry"))?;
         history.check_head(path, head.next, head.closed)?;

@@ -102,6 +102,12 @@ pub fn assert_detected(run: Run, bug: Bug, first: u64, detected_by: &[Invariant]
 }
 
 #[test]
+fn downtime_expires_nothing() {
+    explore(highwater_sim::cluster::run_downtime, 3, &["power cut", "majority down", "all paused"]);
+    assert_detected(highwater_sim::cluster::run_downtime, Bug::DowntimeExpires, 1, &[DowntimeDeletesNothing]);
+}
+
+#[test]
 fn the_corpus_breaks_no_invariant() {
     replay(run::<Queues>, include_str!("../../corpus/spools.txt"));
     replay(run_operations::<Queues>, include_str!("../../corpus/spool-operations.txt"));

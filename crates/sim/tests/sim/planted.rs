@@ -39,6 +39,7 @@ planted! {
     reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, 60, [StopHasACause];
     a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [StandbyCatchesUp];
     a_claim_without_a_write_is_found: STREAMS, IdleClaim, 60, [OnlyWritersClaim];
+    a_snapshot_by_a_copy_is_found: STREAMS, CopyTrims, 60, [OnlyOwnersChange];
     expiry_by_a_clock_that_is_ahead_is_found: STREAMS, TrustLocalClock, 60, [NoEarlyHistoryExpiry];
     expiry_by_a_slow_commit_clock_is_found: STREAMS, TrustCommitTime, 60, [NoEarlyHistoryExpiry];
     an_unpersisted_retention_offset_is_found: STREAMS, ForgetRetained, 100, [RetainedNeverGoesBack];

@@ -4,6 +4,7 @@
 
 use crate::ffi::code;
 use crate::host;
+use crate::replicator::report::Report;
 use crate::replicator::{Replication, SyncPoint, SyncedError};
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
@@ -46,16 +47,17 @@ fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, 
     host::registry().with_replication(path, |database, replication| body(database, replication.ok_or_else(closed)?))
 }
 
-/// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream.
+/// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream, unless the
+/// stream has lost it.
 fn begin(database: &Database, replication: &Replication, timeout: Duration) -> Result<Option<SyncPoint>, Failure> {
     if database.engine.is_standby() && database.engine.stop_reason().is_none() {
-        return Ok(None);
+        return check_not_stale(database).map(|()| None);
     }
     let progress = database.engine.progress();
     let pending = progress.acknowledged < progress.confirmed_end;
     let read_only = !database.has_writer() && database.is_connected();
     if !pending && read_only {
-        return Ok(None);
+        return check_not_stale(database).map(|()| None);
     }
     if read_only {
         let text = "read_only: commits are pending, and a read-only connection does not claim the stream; open the \
@@ -63,6 +65,10 @@ fn begin(database: &Database, replication: &Replication, timeout: Duration) -> R
         return Err(Failure::new(code::ERROR, text));
     }
     replication.begin_synced(timeout).map(Some).map_err(failure)
+}
+
+fn check_not_stale(database: &Database) -> Result<(), Failure> {
+    Report::load(&database.engine.shared).staleness().map_or(Ok(()), |why| Err(Failure::new(code::ERROR, why)))
 }
 
 fn finish(

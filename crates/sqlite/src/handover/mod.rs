@@ -7,6 +7,7 @@
 mod apply;
 mod closed;
 mod fetch;
+mod stale;
 pub(crate) mod standby;
 
 pub use crate::engine::lost::SetAside;

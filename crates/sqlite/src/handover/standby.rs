@@ -1,14 +1,19 @@
 //! A standby: an open database that applies another machine's commits until its own first write takes the stream over.
 //!
-//! To take over, it appends a claim with a higher producer epoch, which fences the previous owner.
+//! To take over, it appends a claim with a higher producer epoch, which fences the previous owner. A former owner
+//! does not follow the stream, but finds out here that it is stale.
 
 use super::fetch::{self, Round};
+use super::stale::{self, Staleness};
 use crate::batch::{CONTENT_TYPE, Claim, ClaimNote, PRODUCER_ID, encode_claim};
+use crate::bind::BindError;
 use crate::engine::{ClaimWon, Engine, StopCode, StopReason, wall};
 use crate::guard::lock;
 use crate::replicator::connect::Remote;
+use crate::replicator::machine::gap::Gap;
 use crate::replicator::report::Report;
 use crate::replicator::{ConnectOptions, StreamError};
+use crate::restore::source::READ_BYTES;
 use crate::settings;
 use crate::shared::Word;
 use highwater_base::Offset;
@@ -40,6 +45,19 @@ pub(crate) struct Standby {
     failing: AtomicBool,
 }
 
+/// Why the stream was not read.
+enum NotFollowing {
+    /// The request may succeed later.
+    Failed(StreamError),
+    Stale(Staleness),
+}
+
+impl From<StreamError> for NotFollowing {
+    fn from(error: StreamError) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// Why the running transaction must not commit: the stream has, or probably has, commits that it did not see.
 pub(crate) struct Stale(pub &'static str);
 
@@ -57,7 +75,45 @@ impl Standby {
     /// Checks whether the stream has commits to apply.
     pub fn is_behind(&self) -> bool {
         let head = self.remote(Duration::ZERO).and_then(|remote| self.head(&remote));
-        self.record(head).flatten().is_some_and(|head| self.has_unread_commits(&head))
+        self.record(head).is_some_and(|head| self.has_unread_commits(&head))
+    }
+
+    /// For an owner with nothing to send, which would otherwise not hear of a change to its stream: reports in the
+    /// status if the file has become stale. A failed request is no news, because nothing waits for it.
+    pub fn check_ownership(&self) {
+        let before = self.engine.progress();
+        let is_idle = || {
+            let now = self.engine.progress();
+            now.acknowledged == now.confirmed_end && now.in_flight.is_none() && now.stream_end == before.stream_end
+        };
+        if !is_idle() {
+            return;
+        }
+        match self.remote(Duration::ZERO).and_then(|remote| self.find_other_writer(&remote)) {
+            Err(NotFollowing::Failed(_)) => {}
+            // What followed may have been a commit of this database.
+            _ if !is_idle() => {}
+            result => {
+                self.record(result);
+            }
+        }
+    }
+
+    fn find_other_writer(&self, remote: &Remote) -> Result<(), NotFollowing> {
+        let mut gap = Gap::after(&self.engine.meta());
+        let head = self.continued_head(remote)?;
+        if head.next <= gap.next() {
+            return Ok(());
+        }
+        if head.retained > gap.next() {
+            return Err(NotFollowing::Stale(Staleness::Overtaken));
+        }
+        // Nothing is pending, so only claims can be this database's own.
+        let chunk = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
+        match gap.push(&chunk.body, &|_, _| Ok(false)).map_err(|error| StreamError::from(BindError::Io(error)))? {
+            Some(_) => Err(NotFollowing::Stale(Staleness::Overtaken)),
+            None => Ok(()),
+        }
     }
 
     /// Applies new commits. The caller holds the write lock. Returns whether this changed the database and reached the head.
@@ -67,8 +123,8 @@ impl Standby {
         }
         let before = self.engine.progress().last_lsn;
         let round = self.remote(Duration::ZERO).and_then(|remote| match self.head(&remote)? {
-            Some(head) if self.has_unread_commits(&head) => {
-                fetch::round(&self.engine, &remote, &head, ROUND_BYTES, &mut |_| ())
+            head if self.has_unread_commits(&head) => {
+                Ok(fetch::round(&self.engine, &remote, &head, ROUND_BYTES, &mut |_| ())?)
             }
             _ => Ok(Round::Complete),
         });
@@ -87,7 +143,12 @@ impl Standby {
     /// later. If an owner was active, this file probably lacks commits, and a local commit would get it fenced.
     pub fn take_over(&self) -> Result<(), Stale> {
         let found = self.remote(TAKEOVER_TIMEOUT).and_then(|remote| Ok((self.head(&remote)?, remote)));
-        if let Some((Some(head), remote)) = self.record(found) {
+        if let Err(NotFollowing::Stale(_)) = found {
+            // The replicator finds the same, and stops or keeps the commit.
+            self.engine.leave_standby();
+            return Ok(());
+        }
+        if let Some((head, remote)) = self.record(found) {
             let progress = self.engine.progress();
             // The old owner keeps the stream until this file is nearly current.
             if head.next.since(progress.stream_end) > ROUND_BYTES || progress.last_lsn > progress.acknowledged_lsn {
@@ -129,7 +190,8 @@ impl Standby {
             let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
             let incarnation = Some(head.incarnation);
             let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
-            match remote.with_retries(|| remote.stream.append(&append).1).ok()?.outcome {
+            let stream = remote.stream.with_owner_epoch(epoch);
+            match remote.with_retries(|| stream.append(&append).1).ok()?.outcome {
                 Outcome::Done(Written::Receipt(receipt)) if receipt.epoch == epoch && receipt.seq == 0 => {
                     let (start, stream_end) = receipt.range?;
                     return Some((start, ClaimWon { epoch, stream_end, resume: progress.acknowledged, next_seq: 1 }));
@@ -159,19 +221,28 @@ impl Standby {
         }
     }
 
-    /// The stream's head, or `None` if the stream is gone or was replaced. That ends the standby: the replicator
-    /// reports what happened to the stream when it is next used.
-    fn head(&self, remote: &Remote) -> Result<Option<Head>, StreamError> {
-        let head = fetch::head_of(remote, &self.engine.binding())?;
+    /// The stream's head. Notes whether an owner is writing.
+    fn head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
+        let head = self.continued_head(remote)?;
         let shared = &self.engine.shared;
         let now = wall().0;
-        match &head {
-            None => self.engine.leave_standby(),
-            Some(head) if self.has_unread_commits(head) => shared.set(Word::OwnerSeenAt, now),
-            Some(_) if now.abs_diff(shared.get(Word::OwnerSeenAt)) > OWNER_IDLE_MS => shared.set(Word::OwnerSeenAt, 0),
-            Some(_) => {}
+        if self.has_unread_commits(&head) {
+            shared.set(Word::OwnerSeenAt, now);
+        } else if now.abs_diff(shared.get(Word::OwnerSeenAt)) > OWNER_IDLE_MS {
+            shared.set(Word::OwnerSeenAt, 0);
         }
         Ok(head)
+    }
+
+    fn continued_head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
+        // Read first, because another process may apply commits during the request.
+        let stream_end = self.engine.progress().stream_end;
+        let found = match remote.find() {
+            // A deleted stream that has branches.
+            Err(StreamError::NotFound { .. }) => None,
+            found => found?,
+        };
+        stale::continued(found, &self.engine.binding(), stream_end).map_err(NotFollowing::Stale)
     }
 
     fn has_unread_commits(&self, head: &Head) -> bool {
@@ -179,17 +250,22 @@ impl Standby {
     }
 
     /// Shows a failure in the status.
-    fn record<T>(&self, result: Result<T, StreamError>) -> Option<T> {
+    fn record<T>(&self, result: Result<T, NotFollowing>) -> Option<T> {
         let was_failing = self.failing.swap(result.is_err(), Relaxed);
-        if (was_failing || result.is_err()) && self.engine.is_standby() {
-            Report::store_standby(&self.engine.shared, result.as_ref().err());
+        let shared = &self.engine.shared;
+        let is_news = match &result {
+            Ok(_) => was_failing && Report::clear_following(shared),
+            Err(NotFollowing::Failed(error)) => self.engine.is_standby() && Report::store_retrying(shared, error),
+            Err(NotFollowing::Stale(why)) => Report::store_stale(shared, why),
+        };
+        if is_news {
             self.engine.status_changed();
         }
         result.ok()
     }
 
     /// A connection to the stream's current address that retries for `timeout`.
-    fn remote(&self, timeout: Duration) -> Result<Remote, StreamError> {
+    fn remote(&self, timeout: Duration) -> Result<Remote, NotFollowing> {
         let url = self.engine.binding().url;
         let mut cached = lock(&self.remote);
         let remote = match cached.take().filter(|remote| remote.url() == url) {

@@ -4,8 +4,10 @@
 use super::errors::StreamError;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
+use crate::engine::Engine;
 use crate::replicator::nodes::ConnectOptions;
 use highwater_base::{Incarnation, Millis, Offset, Random};
+use highwater_client::snapshot::Snapshots;
 use highwater_client::{
     Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
 };
@@ -25,6 +27,8 @@ pub(crate) struct Remote {
     attempts_max: u32,
     /// The time after which no further attempt is made.
     deadline: Option<Instant>,
+    /// The database whose epoch snapshot requests state.
+    owner: Option<Arc<Engine>>,
 }
 
 /// A stream's metadata, and the identity of the server.
@@ -36,7 +40,29 @@ pub(crate) struct StreamInfo {
 impl Remote {
     pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
         let url = StreamUrl::parse(url)?;
-        Ok(Self { stream: Stream::new(Arc::new(client.connect()?), url), attempts_max: ATTEMPTS_MAX, deadline: None })
+        let stream = Stream::new(Arc::new(client.connect()?), url);
+        Ok(Self { stream, attempts_max: ATTEMPTS_MAX, deadline: None, owner: None })
+    }
+
+    /// Makes [`Self::snapshot_request`] state this database's epoch.
+    pub(crate) fn owned_by(self, engine: Arc<Engine>) -> Self {
+        Self { owner: Some(engine), ..self }
+    }
+
+    /// Sends a snapshot or retention request, with retries. The epoch is read each time, because the owner may claim
+    /// again during a long snapshot.
+    pub(crate) fn snapshot_request<T>(
+        &self,
+        incarnation: Incarnation,
+        attempt: impl Fn(Snapshots<'_>) -> Answer<T>,
+    ) -> Result<T, StreamError> {
+        self.request(|| match &self.owner {
+            Some(engine) => {
+                let stream = self.stream.with_owner_epoch(engine.progress().epoch);
+                attempt(Snapshots::new(&stream, incarnation))
+            }
+            None => attempt(Snapshots::new(&self.stream, incarnation)),
+        })
     }
 
     /// Sets the deadline for retries.
@@ -190,6 +216,7 @@ impl Remote {
     fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
         let code = match (&answer.outcome, answer.status) {
             (Outcome::Redirected, _) | (Outcome::Unknown, 301..=303) => "redirected",
+            _ if answer.code == "NOT_DATABASE_OWNER" => "fenced",
             (_, 401) => "unauthorized",
             (_, 402) => "payment_required",
             (_, 403) => "forbidden",

@@ -149,8 +149,10 @@ impl Performer {
         let started = now_ms();
         let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq });
         let incarnation = Some(self.incarnation);
+        let append = Append { body, content_type: CONTENT_TYPE, incarnation, key, close: false };
+        // A claim that states its epoch makes the server reject snapshot requests without one.
         let (token, answer) =
-            self.stream.append(&Append { body, content_type: CONTENT_TYPE, incarnation, key, close: false });
+            if seq == 0 { self.stream.with_owner_epoch(epoch).append(&append) } else { self.stream.append(&append) };
         let took_ms = now_ms().saturating_sub(started);
         (token, Reply::Written { answer, body_bytes: body.len() as u64, digest, took_ms })
     }

@@ -1,11 +1,14 @@
 //! The replicator's status in shared memory, so that every process reports the latest attempt, whichever one made it.
 
-use super::errors::StreamError;
 use super::machine::{Condition, Snapshot};
 use crate::engine::{StatusParts, wall};
 use crate::shared::{Lock, Shared, Text};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::fmt::Display;
+
+/// The condition of a file that can no longer follow its stream.
+const STALE: &str = "stale";
 
 /// Characters of an error that fit into shared memory after JSON escaping.
 const ERROR_CHARACTERS_MAX: usize = 600;
@@ -55,18 +58,46 @@ impl Report {
             == (b.state, b.condition, b.attempts, b.retry_at, &b.last_error, b.batch_bytes)
     }
 
-    /// Stores the result of a standby's last attempt to follow the stream.
-    pub fn store_standby(shared: &Shared, error: Option<&StreamError>) {
-        let Some(_only_writer) = shared.try_lock(Lock::Replicator) else { return };
-        let before = Self::load(shared);
-        let report = error.map_or_else(Self::default, |error| Self {
-            condition: Some(Condition::Retrying.as_str().to_owned()),
-            since: before.since.or(Some(wall().0)),
-            attempts: before.attempts.saturating_add(1),
+    /// Stores that a standby's attempt to follow the stream failed. Returns whether the report changed.
+    pub fn store_retrying(shared: &Shared, error: &dyn Display) -> bool {
+        Self::update(shared, |before| {
+            let attempts = before.attempts.saturating_add(1);
+            Self { attempts, ..before.with_condition(Condition::Retrying.as_str(), error) }
+        })
+    }
+
+    /// Stores why the file no longer shows its stream. Returns whether the report changed.
+    pub fn store_stale(shared: &Shared, why: &dyn Display) -> bool {
+        Self::update(shared, |before| before.with_condition(STALE, why))
+    }
+
+    /// Removes what the two functions above stored. Returns whether the report changed.
+    pub fn clear_following(shared: &Shared) -> bool {
+        Self::update(shared, |before| Self { state: before.state.clone(), ..Self::default() })
+    }
+
+    fn with_condition(&self, condition: &str, error: &dyn Display) -> Self {
+        Self {
+            state: self.state.clone(),
+            condition: Some(condition.to_owned()),
+            since: self.since.or(Some(wall().0)),
             last_error: Some(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect()),
             ..Self::default()
-        });
+        }
+    }
+
+    /// Does nothing while a replicator runs, whose own report is newer.
+    fn update(shared: &Shared, change: impl FnOnce(&Self) -> Self) -> bool {
+        let Some(_only_writer) = shared.try_lock(Lock::Replicator) else { return false };
+        let before = Self::load(shared);
+        let report = change(&before);
         shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
+        report != before
+    }
+
+    /// Why the file no longer shows its stream, if that is known. It begins with an error code.
+    pub fn staleness(self) -> Option<String> {
+        self.last_error.filter(|_| self.condition.as_deref() == Some(STALE))
     }
 
     pub fn retry_in_ms(&self) -> Option<u64> {

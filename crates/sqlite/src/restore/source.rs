@@ -11,6 +11,7 @@ use crate::replicator::StreamError;
 use crate::replicator::connect::{Remote, StreamInfo};
 use bytes::Bytes;
 use highwater_base::Offset;
+use highwater_client::Answer;
 use highwater_client::snapshot::{SnapshotHead, Snapshots};
 use highwater_disk::Disk;
 use std::io;
@@ -107,7 +108,7 @@ impl<'a> Source<'a> {
             return Err(StreamError::Empty { url: remote.url() });
         }
         let snapshots = Snapshots::new(&remote.stream, found.head.incarnation);
-        let snapshot = remote.request(|| snapshots.head())?;
+        let snapshot = remote.snapshot_request(found.head.incarnation, |snapshots| snapshots.head())?;
         let stored = snapshot.offset.map(|offset| {
             if snapshot.takes_chunks {
                 ChunkStore { remote, snapshots, offset }.manifest(snapshot.digest)
@@ -131,6 +132,11 @@ impl<'a> Source<'a> {
         }
         manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
         Ok(Self { remote, found, snapshot, manifest, by_arrival: false, database_bytes_max: u64::MAX })
+    }
+
+    /// Sends a request that changes the snapshot or retention, which only the stream's owner may do.
+    pub fn change<T>(&self, request: impl Fn(Snapshots<'_>) -> Answer<T>) -> Result<T, StreamError> {
+        self.remote.snapshot_request(self.found.head.incarnation, request)
     }
 
     pub fn snapshots(&self) -> Snapshots<'a> {

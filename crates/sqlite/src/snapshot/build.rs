@@ -58,7 +58,8 @@ impl<'a> Attempt<'a> {
     pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
         let replacing = trigger == Trigger::Command || state.corrupt_attempts >= CORRUPT_ATTEMPTS_MAX;
         let mut source = self.find(state, replacing)?;
-        // Only the stream's last writer may take snapshots: a later owner may have chosen another window.
+        // The server rejects an old epoch, but a copy of the owner's files has the current one until the owner restarts.
+        // Older servers do not check at all.
         if !(self.is_last_writer)(source.snapshot.head.next) {
             if trigger != Trigger::Command {
                 return Ok(());
@@ -66,7 +67,9 @@ impl<'a> Attempt<'a> {
             let found = "with commits of another machine; take the snapshot there".to_owned();
             return Err(StreamError::Refused { code: "fenced", url: self.remote.url(), found });
         }
-        self.input = self.input.agreed_with(self.remote.server_time());
+        state.outage_end_ms = source.snapshot.outage_end_ms.unwrap_or(0);
+        state.outage_ms = source.snapshot.outage_ms.unwrap_or(0);
+        self.input = state.without_outage(self.input.agreed_with(self.remote.server_time()));
         // A process of an older release that shares the database must be able to continue from the snapshot.
         let takes_chunks = source.snapshot.takes_chunks
             && (state.incremental || !self.engine.shared.uses_old_formats())
@@ -94,7 +97,7 @@ impl<'a> Attempt<'a> {
         }
         if let Some(offset) = retained {
             self.check_window()?;
-            self.remote.request(|| source.snapshots().retain(Offset(offset)))?;
+            source.change(|snapshots| snapshots.retain(Offset(offset)))?;
             source = self.find(state, false)?;
             self.examine(&source, state)?;
         }
@@ -165,7 +168,7 @@ impl<'a> Attempt<'a> {
     fn publish(&self, source: &Source<'_>, report: Report<'_>) -> Result<(), StreamError> {
         // Also shows a missing permission before the expensive part.
         if source.snapshot.bytes_max.is_some() {
-            self.remote.request(|| source.snapshots().discard_parts())?;
+            source.change(|snapshots| snapshots.discard_parts())?;
         }
         let io_error = BindError::io(self.layout);
         let path = self.layout.folder.join("snapshot.new");

@@ -62,7 +62,7 @@ impl<'a> Attempt<'a> {
         }
         if matches!(result, Err(StreamError::Refused { code: "payment_required", .. })) {
             // Commits need the quota more than an unfinished snapshot does.
-            drop(run.source.snapshots().discard_parts());
+            drop(run.source.change(|snapshots| snapshots.discard_parts()));
         }
         result?;
         let source = run.attempt.find(state, false)?;
@@ -98,7 +98,7 @@ impl Run<'_, '_> {
         }
         if let Some(offset) = start.map(|start| start.min(Offset(limit))).filter(|offset| *offset > retained) {
             self.attempt.check_window()?;
-            self.attempt.remote.request(|| self.source.snapshots().retain(offset))?;
+            self.source.change(|snapshots| snapshots.retain(offset))?;
         }
         Ok(())
     }

@@ -19,4 +19,6 @@ pub use live::LiveImage;
 pub use policy::PolicyInput;
 pub use policy::State;
 pub(crate) use scheduler::Scheduler;
+#[doc(hidden)]
+pub use scheduler::owner_epoch;
 pub use scheduler::snapshot;

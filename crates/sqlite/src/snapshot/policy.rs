@@ -62,6 +62,10 @@ pub struct State {
     pub last_error: Option<String>,
     /// No background attempt starts before this time.
     pub next_attempt_ms: u64,
+    /// When the server's latest outage ended; 0 if it has reported none.
+    pub outage_end_ms: u64,
+    /// The length of that outage, which does not count toward the window.
+    pub outage_ms: u64,
 }
 
 /// The inputs of the snapshot policy.
@@ -146,6 +150,13 @@ impl PolicyInput {
 }
 
 impl State {
+    /// Sets the clock back by the server's latest outage, during which nothing could be restored. That lasts until the
+    /// commits before the outage have had a whole window after it.
+    pub(super) fn without_outage(&self, input: PolicyInput) -> PolicyInput {
+        let is_recent = input.cutoff().is_some_and(|cutoff| cutoff < self.outage_end_ms);
+        if is_recent { input.earlier(self.outage_ms) } else { input }
+    }
+
     /// Whether a new snapshot would about halve what a restore reads, or must record a new window.
     pub(super) fn is_outdated(&self, input: PolicyInput) -> bool {
         let tail = input.stream_end.saturating_sub(self.offset);
@@ -261,6 +272,16 @@ mod tests {
         const DAY_MS: u64 = 86_400_000;
         let at = |now_ms| PolicyInput { now_ms, retention_ms: Some(DAY_MS), database_bytes: 1 << 30, ..INPUT };
         assert!(!state.has_overdue_history(at(DAY_MS * 3 / 2 - 1)) && state.has_overdue_history(at(DAY_MS * 3 / 2)));
+    }
+
+    #[test]
+    fn an_outage_does_not_count_toward_the_window() {
+        // The commit was 400 ms old when an outage of 50 s began.
+        let commit = Boundary { time: Some(Millis(49_600)), ..Boundary::default() };
+        let state = State { outage_end_ms: 100_000, outage_ms: 50_000, ..State::default() };
+        let has_expired = |now_ms| state.without_outage(PolicyInput { now_ms, ..INPUT }).has_expired(commit);
+        assert_eq!([100_000, 100_599, 100_600].map(has_expired), [false, false, true]);
+        assert_eq!(state.without_outage(PolicyInput { now_ms: 101_000, ..INPUT }).now_ms, 101_000);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::settings;
 use crate::shared::Lock;
 use crate::spawn::spawn;
 use highwater_base::Offset;
+use highwater_base::planted::{Bug, active};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -82,18 +83,18 @@ impl Scheduler {
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
         let engine = &self.engine;
         let progress = engine.progress();
-        if progress.acknowledged_lsn == 0 || engine.shared.is_locked(Lock::Snapshot) || !engine.is_at_original_path() {
+        if owner_epoch(engine).is_none()
+            || progress.acknowledged_lsn == 0
+            || engine.shared.is_locked(Lock::Snapshot)
+            || !engine.is_at_original_path()
+        {
             return false;
         }
         let state = state(engine);
-        let input = input(engine, progress.stream_end.0);
+        let input = state.without_outage(input(engine, progress.stream_end.0));
         let overdue = state.has_overdue_history(input) && progress.acknowledged_lsn > state.commit;
         let expiring =
             !state.is_paused(input.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(input)));
-        if engine.is_standby() {
-            // While an owner is writing, it takes the snapshots.
-            return quiet && may_examine && (expiring || (state.can_trim(input, quiet) && state.is_due(input, quiet)));
-        }
         expiring || state.is_due(input, quiet)
     }
 
@@ -126,15 +127,28 @@ pub fn snapshot(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<State, StreamError> {
     let engine = Engine::attach_for_command(disk, path).map_err(BindError::Open)?;
-    let only = engine.shared.lock(Lock::Snapshot);
-    let result = attempt(&engine, client, Trigger::Command, progress);
-    drop(only);
+    let result = if owner_epoch(&engine).is_none() && engine.progress().acknowledged_lsn > 0 {
+        let found =
+            "that this file is a standby, not its owner; take the snapshot on the machine that writes".to_owned();
+        Err(StreamError::Refused { code: "fenced", url: engine.binding().url, found })
+    } else {
+        let _only = engine.shared.lock(Lock::Snapshot);
+        attempt(&engine, client, Trigger::Command, progress)
+    };
     engine.close();
     result
 }
 
+/// The epoch under which the database may change its stream's snapshot and retention. A standby has none, whatever
+/// window it was given.
+#[must_use]
+pub fn owner_epoch(engine: &Engine) -> Option<u64> {
+    let epoch = engine.progress().epoch;
+    (epoch > 0 || active(Bug::CopyTrims)).then_some(epoch)
+}
+
 fn attempt(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     client: ConnectOptions,
     trigger: Trigger,
     progress: &mut dyn FnMut(RestoreProgress),
@@ -146,7 +160,7 @@ fn attempt(
     let meta = engine.meta().clone();
     let result = client.or_remembered(&**disk, layout).and_then(|client| {
         engine.sync_meta().map_err(BindError::Io)?;
-        let remote = Remote::new(&meta.binding.url, client)?;
+        let remote = Remote::new(&meta.binding.url, client)?.owned_by(engine.clone());
         let is_last_writer = &|end| is_last_writer(engine, end);
         Attempt {
             engine,

@@ -47,7 +47,7 @@ pub(super) fn upload(
             .map_err(BindError::Io)?;
         hasher.update(&part);
         if length > part_bytes {
-            ids.push(remote.request(|| snapshots.stage(offset, &part))?);
+            ids.push(source.change(|snapshots| snapshots.stage(offset, &part))?);
         }
     }
     // An owner on another machine may have moved retention past our older image.
@@ -56,7 +56,7 @@ pub(super) fn upload(
     }
     last_check()?;
     let content = if ids.is_empty() { Content::Body(&part) } else { Content::Parts(&ids) };
-    remote.request(|| snapshots.publish(offset, Digest(hasher.finalize().into()), content)).map(drop)
+    source.change(|snapshots| snapshots.publish(offset, Digest(hasher.finalize().into()), content)).map(drop)
 }
 
 /// Decodes images as a restore would, and checks each against its database checksum.

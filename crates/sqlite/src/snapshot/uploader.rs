@@ -9,7 +9,7 @@ use crate::replicator::StreamError;
 use crate::restore::source::{Meter, Report, Source};
 use crate::restore::store::ChunkStore;
 use crate::restore::workers;
-use highwater_base::{Digest, limits};
+use highwater_base::{Digest, Incarnation, limits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
@@ -22,6 +22,7 @@ pub(super) type ReadPages<'a> = &'a (dyn Fn(&mut [u8], u64) -> io::Result<()> + 
 /// What one attempt knows about the stream's chunks.
 pub(super) struct Uploader<'a> {
     pub store: ChunkStore<'a>,
+    incarnation: Incarnation,
     /// The snapshot that the attempt began with.
     replaces: Option<Digest>,
     /// Whether the server checks each chunk before it is used again.
@@ -55,6 +56,7 @@ impl<'a> Uploader<'a> {
         let images = Vec::from_iter(source.manifest.images.iter().filter_map(|image| image.chunked.as_ref()));
         let mut uploader = Self {
             store,
+            incarnation: source.found.head.incarnation,
             replaces: source.snapshot.digest,
             repairs,
             request_bytes_max: source.snapshot.head.request_bytes_max.unwrap_or(limits::REQUEST_BYTES_MAX),
@@ -171,7 +173,7 @@ impl<'a> Uploader<'a> {
 
     /// Uploads a chunk and reads it back.
     fn send(&self, id: ChunkId, stored: &[u8]) -> Result<(), StreamError> {
-        self.store.remote.request(|| self.store.snapshots.put_chunk(id, stored))?;
+        self.store.remote.snapshot_request(self.incarnation, |snapshots| snapshots.put_chunk(id, stored))?;
         self.uploaded_bytes.fetch_add(stored.len() as u64, Relaxed);
         self.store.verified(id)?;
         lock(&self.own).insert(id);
@@ -214,7 +216,10 @@ impl<'a> Uploader<'a> {
         let own = Vec::from_iter(needed.intersection(&lock(&self.own)).copied());
         let offset = manifest.images.first().map(|image| image.boundary.offset).unwrap_or_default();
         let bytes = manifest.encode();
-        let snapshots = self.store.snapshots;
-        self.store.remote.request(|| snapshots.publish_manifest(offset, self.replaces, &own, &bytes)).map(drop)
+        let remote = self.store.remote;
+        remote.snapshot_request(self.incarnation, |snapshots| {
+            snapshots.publish_manifest(offset, self.replaces, &own, &bytes)
+        })?;
+        Ok(())
     }
 }

@@ -249,9 +249,12 @@ impl Scope {
             if let Some(relay) = database.relay.get() {
                 relay.activate(self.api, &self.name);
             }
-            if database.standby().is_some() {
-                upkeep::schedule(self.api, &self.name, &self.registry, database.path());
-            }
+        }
+        if let Ok(database) = &database
+            && database.standby().is_some()
+            && !upkeep
+        {
+            upkeep::schedule(self.api, &self.name, &self.registry, database.path());
         }
         Opened::Managed(match database {
             // SAFETY: the pointer is compared, never followed.

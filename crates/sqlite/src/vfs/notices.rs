@@ -43,6 +43,9 @@ impl NoticeTracker {
             return None;
         }
         self.reported_blocked = true;
+        if seen.pending_commits == 0 {
+            return Some(format!("replication is blocked ({}); reads may return old data", cause(seen)));
+        }
         Some(format!("replication is blocked ({}); {} commit(s) are unsent", cause(seen), seen.pending_commits))
     }
 }

@@ -24,6 +24,8 @@ const KIND_HISTORY: u8 = 10;
 const KIND_LEAD: u8 = 11;
 const KIND_FORK: u8 = 12;
 const KIND_CHUNKS: u8 = 13;
+const KIND_AS_OWNER: u8 = 14;
+const KIND_HEARTBEAT: u8 = 15;
 
 const SOURCE_BODY: u8 = 1;
 const SOURCE_PARTS: u8 = 2;
@@ -130,11 +132,32 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
         Operation::Lead => {
             w.u8(KIND_LEAD);
         }
+        Operation::AsOwner { epoch, operation } => {
+            assert!(!matches!(**operation, Operation::AsOwner { .. }), "a nested AsOwner would not decode");
+            w.u8(KIND_AS_OWNER).option(*epoch, |w, epoch| {
+                w.u64(epoch);
+            });
+            put_operation(w, operation);
+        }
+        Operation::Heartbeat { after_outage } => {
+            w.u8(KIND_HEARTBEAT).bool(*after_outage);
+        }
     }
 }
 
 fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
-    Ok(match r.u8()? {
+    match r.u8()? {
+        KIND_AS_OWNER => {
+            let epoch = r.option(Reader::u64)?;
+            let kind = r.u8()?;
+            Ok(take_fields(kind, r)?.for_owner(epoch))
+        }
+        kind => take_fields(kind, r),
+    }
+}
+
+fn take_fields(kind: u8, r: &mut Reader) -> Result<Operation, DecodeError> {
+    Ok(match kind {
         KIND_CREATE => Operation::Create(Create {
             content_type: r.string()?,
             closed: r.bool()?,
@@ -165,6 +188,7 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
         KIND_RETAIN => Operation::Retain { incarnation: r.option(take_incarnation)?, offset: Offset(r.u64()?) },
         KIND_HISTORY => Operation::History { nonce: r.u64()? },
         KIND_LEAD => Operation::Lead,
+        KIND_HEARTBEAT => Operation::Heartbeat { after_outage: r.bool()? },
         KIND_CHUNKS => {
             Operation::Chunks { incarnation: r.option(take_incarnation)?, change: take_postcard(r)?, body: r.bytes()? }
         }

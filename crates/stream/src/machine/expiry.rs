@@ -4,8 +4,10 @@
 
 use super::{Machine, Transition};
 use crate::effect::Effect;
+use crate::outage::{HEARTBEAT_INTERVAL_MS, Outage};
 use crate::outcome::{Outcome, StreamRejection};
 use crate::state::{Lifetime, Stream};
+use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Millis};
 
 /// The delay before a due stream is reported again, in case its command was lost.
@@ -66,7 +68,7 @@ impl Machine {
     pub fn touch_due(&self, path: &str, at: Millis) -> Option<Incarnation> {
         let (_, stream) = self.find(path, at)?;
         let Some(Lifetime::Sliding { ttl_s, .. }) = stream.lifetime() else { return None };
-        let deadline = stream.lifetime()?.deadline(self.group.lead);
+        let deadline = stream.lifetime()?.deadline(&self.group);
         // The current deadline's slack is used up.
         let worth = at.plus(ttl_s.saturating_mul(1_000)) >= deadline;
         worth.then(|| stream.identity(&self.group).incarnation)
@@ -77,6 +79,42 @@ impl Machine {
     pub fn slides(&self, path: &str) -> bool {
         let stream = self.object_at(path).and_then(|object| self.streams.get(&object));
         stream.is_some_and(|stream| stream.slides())
+    }
+
+    /// Whether the group has data that depends on a record of its outages. A sliding expiry needs none, because it
+    /// restarts with each leader.
+    #[must_use]
+    pub fn tracks_outages(&self) -> bool {
+        self.totals.databases > 0 || !self.fixed.is_empty()
+    }
+
+    /// Whether the leader should propose a heartbeat.
+    #[must_use]
+    pub fn is_heartbeat_due(&self, at: Millis) -> bool {
+        self.tracks_outages() && at.0.abs_diff(self.group.heartbeat.0) >= HEARTBEAT_INTERVAL_MS
+    }
+
+    /// The latest outage, if there has been one.
+    #[must_use]
+    pub fn outage(&self) -> Option<Outage> {
+        Some(self.group.outage).filter(|outage| outage.length_ms > 0)
+    }
+
+    /// The number of streams that are past their fixed expiry, and stay because it fell into an outage.
+    #[must_use]
+    pub fn streams_overdue(&self) -> u64 {
+        let Some(outage) = self.outage().filter(|outage| outage.start < outage.end) else { return 0 };
+        self.fixed.range((outage.start.plus(1), 0)..=(outage.end, u64::MAX)).count() as u64
+    }
+
+    pub(super) fn heartbeat(&mut self, at: Millis, after_outage: bool) -> Transition {
+        let group = &mut self.group;
+        if after_outage && at > group.heartbeat && !active(Bug::DowntimeExpires) {
+            group.outage = group.outage.followed_by(group.heartbeat, at);
+        }
+        // The encoding takes 0 for "no heartbeat yet".
+        group.heartbeat = at.max(Millis(1));
+        (Outcome::Led, vec![Effect::Led])
     }
 
     pub(super) fn touch(
@@ -103,7 +141,7 @@ impl Machine {
         let object = self.object_at(path).ok_or(StreamRejection::StreamNotFound)?;
         let stream = self.streams.get(&object).ok_or(StreamRejection::StreamNotFound)?;
         crate::append::check_incarnation(stream, &self.group, Some(requested))?;
-        if stream.ended(at, self.group.lead) {
+        if stream.ended(at, &self.group) {
             return Ok((Outcome::Expired { stream: true }, self.retire(object, at)));
         }
         let staged_ms_max = self.options.staged_ms_max;
@@ -121,7 +159,7 @@ impl Machine {
     }
 
     fn due_at(&self, stream: &Stream) -> Option<Millis> {
-        let ends = stream.lifetime().map(|lifetime| lifetime.deadline(self.group.lead));
+        let ends = stream.lifetime().map(|lifetime| lifetime.deadline(&self.group));
         let oldest = stream.staged().map(|(_, staged)| staged.at).min();
         let parts_end = oldest.map(|oldest| oldest.plus(self.options.staged_ms_max));
         let cleanup = stream.lineage().and_then(|lineage| lineage.waiting).map(|(_, next)| next);

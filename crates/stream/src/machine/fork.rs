@@ -280,7 +280,7 @@ impl Machine {
     /// Changes a stream's holds, phase or retention, with the accounting and the timer that depend on them.
     pub(super) fn update(&mut self, object: u64, at: Millis, change: impl FnOnce(&mut Stream)) -> Vec<Effect> {
         let Some(mut stream) = self.remove_from_memory(object) else { return Vec::new() };
-        self.uncount(&stream);
+        self.uncount(object, &stream);
         let before = stream.stored_from();
         change(&mut stream);
         let (offset, retained) = (stream.stored_from(), stream.retained);

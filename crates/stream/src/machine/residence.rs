@@ -67,8 +67,8 @@ impl Machine {
     /// `stored` may return false positives until a disk read has refuted them.
     #[must_use]
     pub fn missing(&self, command: &Command, stored: &dyn Fn(u64) -> bool) -> Vec<u64> {
-        match &command.operation {
-            Operation::History { .. } | Operation::Lead => return Vec::new(),
+        match command.operation.inner() {
+            Operation::History { .. } | Operation::Lead | Operation::Heartbeat { .. } => return Vec::new(),
             // A random object key must be checked against the store even if everything is in memory.
             Operation::Create(_)
             | Operation::StagePart { .. }
@@ -79,7 +79,7 @@ impl Machine {
             _ => {}
         }
         let mut missing = self.missing_at(&command.path, stored);
-        if missing.is_empty() && !matches!(command.operation, Operation::Append(_)) {
+        if missing.is_empty() && !matches!(command.operation.inner(), Operation::Append(_)) {
             self.add_missing_dependencies(command, stored, &mut missing);
         }
         missing
@@ -118,11 +118,11 @@ impl Machine {
     fn add_missing_dependencies(&self, command: &Command, stored: &dyn Fn(u64) -> bool, missing: &mut Vec<u64>) {
         let object = self.object_at(&command.path);
         let stream = object.and_then(|object| self.streams.get(&object)).map(Box::as_ref);
-        let expired = stream.is_some_and(|stream| stream.ended(command.at, self.group.lead));
+        let expired = stream.is_some_and(|stream| stream.ended(command.at, &self.group));
         missing.extend(
             self.freeable_parts(command, stream, expired).into_iter().filter(|part| self.needs_load(*part, stored)),
         );
-        let candidate_key = match &command.operation {
+        let candidate_key = match command.operation.inner() {
             Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || expired => Some(*new_incarnation),
             Operation::Fork { step, .. } => match **step {
                 Step::Begin(candidate_key, _) | Step::Stage(_, candidate_key) => Some(candidate_key),
@@ -145,7 +145,7 @@ impl Machine {
     fn freeable_parts(&self, command: &Command, stream: Option<&Stream>, expired: bool) -> Vec<u64> {
         let all =
             |stream: Option<&Stream>| stream.into_iter().flat_map(Stream::parts).map(|part| part.object).collect();
-        match &command.operation {
+        match command.operation.inner() {
             Operation::Delete { .. }
             | Operation::Expire { .. }
             | Operation::DiscardParts { .. }

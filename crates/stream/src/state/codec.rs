@@ -3,7 +3,6 @@
 use super::{CacheUsage, Extras, Lifetime, Snapshot, Staged, Stream};
 use crate::chunk::Chunks;
 use crate::command::take_incarnation;
-use crate::fork::Lineage;
 use crate::outcome::{ClosedEpoch, SnapshotHead, SnapshotPart};
 use crate::producer::{Producer, Producers};
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -76,25 +75,26 @@ fn encode_producer(w: &mut Writer, producer: &Producer) {
 }
 
 /// Decodes a stream and checks the invariants that the machine relies on: producer order, offset limits and ordered
-/// ranges.
-pub(crate) fn decode(
-    r: &mut Reader,
-    mut lineage: Option<Box<Lineage>>,
-    mut chunks: Option<Box<Chunks>>,
-) -> Result<Stream, DecodeError> {
+/// ranges. `prefix` holds the fields that the record stores before the stream.
+pub(crate) fn decode(r: &mut Reader, mut prefix: Extras) -> Result<Stream, DecodeError> {
     let incarnation = take_incarnation(r)?;
     let path = r.string()?.into_boxed_str();
     let content_type = Arc::from(str::from_utf8(&r.bytes()?).map_err(|_| DecodeError::Invalid("text"))?);
     let (next, retained) = (take_offset(r)?, take_offset(r)?);
     let closed = r.bool()?;
     let history = r.u64()?;
-    let linked = lineage.is_some();
-    let extras = r.option(|r| take_extras(r, lineage.take(), chunks.take()))?.map(Box::new);
-    if chunks.is_some() || extras.as_deref().and_then(|extras| extras.chunks.as_deref()).is_some_and(Chunks::is_empty) {
+    let linked = prefix.lineage.is_some();
+    let extras = r.option(|r| take_extras(r, std::mem::take(&mut prefix)))?.map(Box::new);
+    if prefix.stated_epoch.is_some() {
+        return Err(DecodeError::Invalid("flag"));
+    }
+    if prefix.chunks.is_some()
+        || extras.as_deref().and_then(|extras| extras.chunks.as_deref()).is_some_and(Chunks::is_empty)
+    {
         return Err(DecodeError::Invalid("chunks"));
     }
     let origin = extras.as_deref().and_then(|extras| extras.lineage.as_ref()?.origin.as_ref());
-    if lineage.is_some() || origin.is_some_and(|origin| origin.offset > next) {
+    if prefix.lineage.is_some() || origin.is_some_and(|origin| origin.offset > next) {
         return Err(DecodeError::Invalid("lineage"));
     }
     let mut producers = Producers::default();
@@ -117,11 +117,7 @@ pub(crate) fn decode(
     Ok(Stream { path, incarnation, content_type, next, retained, closed, history, extras, producers, cache_usage })
 }
 
-fn take_extras(
-    r: &mut Reader,
-    lineage: Option<Box<Lineage>>,
-    chunks: Option<Box<Chunks>>,
-) -> Result<Extras, DecodeError> {
+fn take_extras(r: &mut Reader, prefix: Extras) -> Result<Extras, DecodeError> {
     let previous = r.option(|r| Ok((take_incarnation(r)?, take_offset(r)?)))?;
     let lifetime = r.option(|r| match r.u8()? {
         LIFETIME_SLIDING => Ok(Lifetime::Sliding { ttl_s: r.u64()?, deadline: Millis(r.u64()?) }),
@@ -148,7 +144,7 @@ fn take_extras(
     }
     let stream_seq = r.option(Reader::string)?.map(String::into_boxed_str);
     let floor = r.option(Reader::u64)?;
-    let extras = Extras { previous, lifetime, snapshot, staged, stream_seq, floor, lineage, chunks };
+    let extras = Extras { previous, lifetime, snapshot, staged, stream_seq, floor, ..prefix };
     // Each stream has exactly one encoding.
     if extras == Extras::default() { Err(DecodeError::Invalid("flag")) } else { Ok(extras) }
 }

@@ -5,6 +5,7 @@ mod decoding;
 mod exhaustive;
 mod forks;
 mod model;
+mod owners;
 mod regressions;
 mod residence;
 mod script;

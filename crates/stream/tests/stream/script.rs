@@ -389,6 +389,7 @@ fn show_rejection(rejection: &StreamRejection) -> String {
             let current = current.map_or_else(|| "none".to_owned(), name);
             text.push_str(&format!("incarnation-mismatch current={current}"));
         }
+        StreamRejection::NotOwner => text.push_str("not-owner"),
         StreamRejection::AlreadyExists => text.push_str("already-exists"),
         StreamRejection::EpochClosedByClaim { current, closed } => {
             text.push_str(&format!("epoch-closed by=claim current={current}"));

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::names;
-use crate::streams::{fields, response};
+use crate::streams::{fields, owner, response};
 use axum::body::Body;
 use axum::extract::Query;
 use axum::http::request::Parts;
@@ -69,6 +69,7 @@ pub(crate) async fn chunks(app: &Context<Handle>, path: String, head: &Parts, bo
             }
             let change = Box::new(Change::Put { id, object: app.service.issue_incarnation() });
             let operation = Operation::Chunks { incarnation, change, body: whole.bytes };
+            let operation = operation.under(owner::epoch(Some(app), &head.headers)?);
             response::write(app.service.write_admitted(path, operation, whole.admission).await?, head)
         }
         (&Method::PUT, None) => Err(invalid("a chunk needs the parameter id")),
@@ -159,6 +160,7 @@ async fn publish(
         chunks: whole.bytes[..list_bytes].as_chunks().0.to_vec(),
     }));
     let operation = Operation::Chunks { incarnation, change, body: manifest };
+    let operation = operation.under(owner::epoch(Some(app), &head.headers)?);
     response::write(app.service.write_admitted(path, operation, whole.admission).await?, head)
 }
 

@@ -6,8 +6,8 @@ use crate::error::{Code, Error};
 use crate::names;
 use crate::service::{APPLIED_EARLIER, Service};
 use crate::streams::fields;
-use crate::streams::response;
 use crate::streams::state::Streams;
+use crate::streams::{owner, response};
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
@@ -67,6 +67,7 @@ pub(crate) async fn publish<S: Service>(
     body: Body,
 ) -> Result<Response, Error> {
     let requested = PublishHead::parse(&head.headers, path_offset)?;
+    let epoch = owner::epoch(app.of_node(), &head.headers)?;
     if requested.parts.is_some() && body.size_hint().lower() > MANIFEST_BYTES_MAX {
         return Err(Error::new(
             Code::InvalidPartsCommit,
@@ -92,7 +93,11 @@ pub(crate) async fn publish<S: Service>(
             let PublishHead { offset, incarnation, content_type, .. } = requested;
             let named = SnapshotHead { offset, digest };
             let commit = PartsCommit { path, incarnation, head: named, content_type, parts };
-            response::write(app.service.commit_parts(commit).await??, head)
+            let committed = match app.of_node().zip(epoch) {
+                Some((node, epoch)) => node.service.commit_parts_as_owner(commit, epoch).await,
+                None => app.service.commit_parts(commit).await,
+            };
+            response::write(committed??, head)
         }
         _ => {
             let computed = digest_of(&requested.content_type, &whole.bytes).await?;
@@ -105,7 +110,7 @@ pub(crate) async fn publish<S: Service>(
                 content_type: requested.content_type,
                 source: SnapshotSource::Body { part: app.service.issue_incarnation(), body: whole.bytes },
             });
-            response::write(app.service.write(path, operation, whole.admission).await?, head)
+            response::write(app.service.write(path, operation.under(epoch), whole.admission).await?, head)
         }
     }
 }
@@ -131,6 +136,7 @@ pub(crate) async fn stage<S: Service>(
     no_producer(&head.headers)?;
     // Parts belong to the stream, not to an offset, but the offset must still be valid.
     offset(path_offset)?;
+    let epoch = owner::epoch(app.of_node(), &head.headers)?;
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;
     let whole = app.read_body(body, head).await?;
@@ -138,7 +144,7 @@ pub(crate) async fn stage<S: Service>(
         return Err(Error::new(Code::InvalidSnapshot, "a snapshot part must not be empty"));
     }
     let operation = Operation::StagePart { incarnation, part: app.service.issue_incarnation(), body: whole.bytes };
-    response::write(app.service.write(path, operation, whole.admission).await?, head)
+    response::write(app.service.write(path, operation.under(epoch), whole.admission).await?, head)
 }
 
 /// Handles DELETE on a stream's staged parts.
@@ -146,5 +152,11 @@ pub(crate) async fn discard<S: Service>(app: &Streams<S>, path: String, head: &P
     no_producer(&head.headers)?;
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;
-    response::write(app.service.discard_parts(path, incarnation).await?, head)
+    let discarded = match owner::epoch(app.of_node(), &head.headers)? {
+        None => app.service.discard_parts(path, incarnation).await,
+        epoch => {
+            app.service.write(path, Operation::DiscardParts { incarnation }.under(epoch), app.service.admit(0)?).await
+        }
+    };
+    response::write(discarded?, head)
 }

@@ -1,7 +1,8 @@
 //! Commands that a stream group's leader proposes by itself: those needed before it serves, and those for expiry.
 //!
 //! A *history event* records a restore and changes every stream's incarnation ID. A *touch* restarts a stream's sliding
-//! expiry after an access. A *sweep* is the periodic search for expired data.
+//! expiry after an access. A *sweep* is the periodic search for expired data. A *heartbeat* dates the start of a
+//! later outage.
 
 use super::Streams;
 use super::cache::Parked;
@@ -13,6 +14,7 @@ use crate::api::GroupState;
 use crate::data_dir::restore_marker::Mark;
 use highwater_base::Millis;
 
+use highwater_cluster::version::V7;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::Residence;
 use highwater_stream::{Applied, Command, Due, Operation, Outcome, StreamRejection};
@@ -21,6 +23,9 @@ use std::collections::BTreeSet;
 /// Streams that one expiry sweep examines per group. The rest wait for the next tick.
 const SWEEP_STREAMS_MAX: usize = 256;
 
+/// A leader whose timer did not run for this long was paused, and served no request meanwhile.
+const PAUSE_MS: u64 = 10_000;
+
 /// The state of a group's own proposals.
 #[derive(Default)]
 pub(super) struct InternalProposals {
@@ -28,6 +33,10 @@ pub(super) struct InternalProposals {
     mark: Option<Mark>,
     /// The term in which the initial commands were proposed, and the index of the last one.
     proposed: Option<(u64, u64)>,
+    /// The monotonic time of the leader's last tick.
+    ticked_at: u64,
+    /// The index of the last heartbeat that this leader proposed.
+    heartbeat_index: u64,
 
     /// Streams that were read or written, and may need a touch to extend their expiry.
     accessed: BTreeSet<String>,
@@ -56,21 +65,58 @@ impl<T> Streams<T> {
         self.partition.propose(record, &mut None, uncommitted)
     }
 
-    /// Proposes a new leader's initial commands: the history event after a restore, and the grace period for sliding
-    /// expiries. Returns whether they are applied.
-    pub fn prepare_to_lead(&mut self, term: u64, now: Now, uncommitted: &mut u64) -> bool {
+    /// Proposes a new leader's initial commands: the history event after a restore, and those that keep downtime from
+    /// expiring data. Returns whether they are applied.
+    pub fn prepare_to_lead(&mut self, term: u64, cx: &mut Context<'_, T>) -> bool {
+        self.own.ticked_at = cx.now.monotonic;
+        self.own.heartbeat_index = 0;
         if let Some((_, index)) = self.own.proposed.filter(|(proposed, _)| *proposed == term) {
             return self.partition.replication.status().applied >= index;
         }
         let event =
             self.own.mark.filter(|_| !self.history_recorded()).map(|Mark { nonce }| Operation::History { nonce });
-        let grace = (self.state.machine.streams_sliding() > 0).then_some(Operation::Lead);
-        let has_commands = event.is_some() || grace.is_some();
-        for operation in event.into_iter().chain(grace) {
+        let operations = Vec::from_iter(event.into_iter().chain(self.resumption(cx.protocol)));
+        let has_commands = !operations.is_empty();
+        for operation in operations {
             self.own.proposed =
-                self.propose_internal(String::new(), operation, now.wall, uncommitted).map(|index| (term, index));
+                self.propose_internal(String::new(), operation, cx.now.wall, cx.uncommitted).map(|index| (term, index));
         }
         !has_commands
+    }
+
+    /// The commands that end an outage.
+    fn resumption(&self, protocol: u16) -> Vec<Operation> {
+        let machine = &self.state.machine;
+        let mut operations = Vec::new();
+        if machine.streams_sliding() > 0 {
+            operations.push(Operation::Lead);
+        }
+        if protocol >= V7 && machine.tracks_outages() {
+            operations.push(Operation::Heartbeat { after_outage: true });
+        }
+        operations
+    }
+
+    /// Proposes a heartbeat when one is due, and treats a pause of this process as an outage. Call it before a sweep.
+    pub fn keep_time(&mut self, cx: &mut Context<'_, T>) {
+        if self.partition.serving.is_none() {
+            return;
+        }
+        let was_paused = cx.now.monotonic.saturating_sub(self.own.ticked_at) >= PAUSE_MS;
+        self.own.ticked_at = cx.now.monotonic;
+        let is_in_flight = self.partition.replication.status().applied < self.own.heartbeat_index;
+        let operations = if was_paused {
+            self.resumption(cx.protocol)
+        } else if cx.protocol >= V7 && cx.may_write && !is_in_flight && self.state.machine.is_heartbeat_due(cx.now.wall)
+        {
+            vec![Operation::Heartbeat { after_outage: false }]
+        } else {
+            Vec::new()
+        };
+        for operation in operations {
+            let index = self.propose_internal(String::new(), operation, cx.now.wall, cx.uncommitted);
+            self.own.heartbeat_index = index.unwrap_or(0);
+        }
     }
 
     /// Whether this group has applied the restore marker's history event. True if there is no marker.
@@ -180,6 +226,7 @@ fn is_access_only(applied: &Applied) -> bool {
                 StreamRejection::StreamNotFound
                     | StreamRejection::AlreadyExists
                     | StreamRejection::Fork(_)
+                    | StreamRejection::NotOwner
                     | StreamRejection::IncarnationMismatch { .. }
             ),
         }

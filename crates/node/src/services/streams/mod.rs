@@ -157,7 +157,7 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn lead(&mut self, term: u64, cx: &mut Context<'_, T>) -> bool {
-        self.prepare_to_lead(term, cx.now, cx.uncommitted)
+        self.prepare_to_lead(term, cx)
     }
 
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
@@ -198,6 +198,7 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn tick(&mut self, ticks: u64, cx: &mut Context<'_, T>) -> bool {
+        self.keep_time(cx);
         if cx.may_free {
             self.sweep(cx);
         }
@@ -229,6 +230,7 @@ impl<T: Token> Service<T> for Streams<T> {
             streams: machine.streams(),
             hot,
             history_events: machine.history_events(),
+            overdue: machine.streams_overdue(),
             ..self.partition.status()
         }
     }

@@ -22,6 +22,7 @@ impl<T> Streams<T> {
                 Ok(SnapshotAnswer::Chunk(part, layer))
             }
             SnapshotQueryKind::Family => streams.family(path, at).map(SnapshotAnswer::Family),
+            SnapshotQueryKind::Outage => Ok(SnapshotAnswer::Outage(streams.outage())),
             SnapshotQueryKind::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
             SnapshotQueryKind::Publish(named) => {
                 streams.check_publish(path, at, requested, *named).map(SnapshotAnswer::Publish)

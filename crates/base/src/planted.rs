@@ -74,6 +74,12 @@ pub enum Bug {
     EmptyCopyVotes,
     /// A restarted primary resumes its epoch.
     ResumeEpoch,
+    /// A node creates a queue in the spool that its outdated directory names, and the spool does not check that.
+    CreateByStaleRoute,
+    /// A node reports a queue as missing without a current directory.
+    TrustStaleRoute,
+    /// A queue move decides its steps by an outdated directory.
+    MoveByStaleListing,
     /// A node expires data by its own system clock.
     TrustOwnClock,
     /// A node with a stalled or full disk, or a broken link, keeps its work.

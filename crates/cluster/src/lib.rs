@@ -21,6 +21,7 @@
 //! - [`election`]: how the control leader elects primaries and replaces replicas
 //! - [`growth`]: more replicas for default spools when nodes arrive
 //! - [`lease`]: a node's time-limited right to act as a primary
+//! - [`revocation`]: whether a node has missed the revocation of a key
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
 //! - [`history`]: checksums of a replica's applied entries
 //! - [`divergence`]: which replicas disagree about their history, and which of them is wrong
@@ -49,6 +50,7 @@ pub mod peers;
 mod placement;
 mod rejection;
 pub mod report;
+pub mod revocation;
 pub mod spool;
 pub mod topology;
 pub mod upkeep;

@@ -112,6 +112,9 @@ pub struct NodeReport {
     /// Fields of protocol version 3.
     #[serde(skip)]
     pub v3: NodeReportV3,
+    /// Since protocol version 7: the last control entry that it applied which can take a permission away, or 0.
+    #[serde(skip)]
+    pub last_revocation: u64,
 }
 
 /// What protocol version 3 adds to a [`NodeReport`]. The default for an older peer.
@@ -157,12 +160,21 @@ impl NodeReport {
     }
 
     fn decode_v6(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
-        let hosts: BTreeMap<u32, bool> = wire::decode(bytes)?;
+        let (hosts, rest): (BTreeMap<u32, bool>, _) = wire::decode_prefix(bytes)?;
         for (partition, hosts) in hosts {
             let replica = self.replicas.get_mut(&partition).ok_or(DecodeError::Invalid("partition"))?;
             replica.hosts = Some(hosts);
         }
+        if !rest.is_empty() {
+            self.last_revocation = wire::decode(rest)?;
+        }
         Ok(())
+    }
+
+    /// Encodes the fields of version 7 after `prefix`, which ends with those of version 6.
+    #[must_use]
+    pub fn encode_v7(&self, prefix: &[u8]) -> Vec<u8> {
+        wire::encode(prefix, &self.last_revocation)
     }
 
     /// Reads what [`Self::encode_v3`] wrote, and the fields of later versions if they follow.

@@ -4,6 +4,10 @@
 //! replicas have it. Each epoch has at most one primary. During an election a replica seals: it durably promises to
 //! reject older epochs. An LSN is a position in the spool's log. See `docs/internals/spools.md`.
 
+mod directory;
+
+pub use directory::QueueHome;
+
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::zones::Zones;
@@ -237,6 +241,17 @@ pub enum SpoolChange {
     MoveCopy(u32, u64, u64),
     /// A decision of the control leader, made in this epoch.
     Decide(u32, u64, Decision),
+    /// Since protocol version 7: as `Bind`, but also compares and records the queue's number in its spool.
+    Assign {
+        /// The queue's account.
+        account: String,
+        /// Its name.
+        queue: String,
+        /// Its entry now.
+        from: Option<QueueHome>,
+        /// Its entry afterwards.
+        to: Option<QueueHome>,
+    },
 }
 
 /// All spools of a cluster.
@@ -248,6 +263,9 @@ pub struct Spools {
     pub last_number: u32,
     /// The spool of each queue, by account and name.
     pub queues: Arc<BTreeMap<String, BTreeMap<String, u32>>>,
+    /// Since protocol version 7: each queue's number in its spool, where that is known, by account and name.
+    #[serde(skip)]
+    pub queue_numbers: Arc<BTreeMap<String, BTreeMap<String, u64>>>,
 }
 
 impl Spools {
@@ -264,12 +282,6 @@ impl Spools {
             .map(|(number, spool)| (*number, &**spool))
     }
 
-    /// The spool that holds a queue.
-    #[must_use]
-    pub fn of_queue(&self, account: &str, queue: &str) -> Option<u32> {
-        self.queues.get(account)?.get(queue).copied()
-    }
-
     /// Checks that a change does not give an account more than `limit` spools, or queues.
     /// # Errors
     /// `Limit`.
@@ -280,7 +292,10 @@ impl Spools {
             {
                 (account, self.of_account(account).count(), "spools")
             }
-            SpoolChange::Bind { account, queue, to: Some(_), .. } if self.of_queue(account, queue).is_none() => {
+            SpoolChange::Bind { account, queue, to: Some(_), .. }
+            | SpoolChange::Assign { account, queue, to: Some(_), .. }
+                if self.of_queue(account, queue).is_none() =>
+            {
                 (account, self.queues.get(account).map_or(0, BTreeMap::len), "queues")
             }
             _ => return Ok(()),
@@ -313,7 +328,8 @@ impl Spools {
                 self.by_number.remove(&number).ok_or(Rejection::SpoolNotFound)?;
                 number
             }
-            SpoolChange::Bind { account, queue, from, to } => self.bind(account, queue, from, to)?,
+            SpoolChange::Bind { account, queue, from, to } => self.bind(&account, &queue, from, to)?,
+            SpoolChange::Assign { account, queue, from, to } => self.assign(&account, &queue, from, to)?,
             SpoolChange::HandOver(number, node) => {
                 let spool = self.get_mut(number)?;
                 spool.check_placed_on(node)?;
@@ -344,9 +360,7 @@ impl Spools {
         let deletes_queues = decision == Decision::Reset;
         spool.decide(decision)?;
         if deletes_queues {
-            for queues in Arc::make_mut(&mut self.queues).values_mut() {
-                queues.retain(|_, spool| *spool != number);
-            }
+            self.unlist_all_of(number);
         }
         Ok(())
     }
@@ -413,27 +427,6 @@ impl Spools {
             zones.fill(&mut spool.nodes, &down, replicas);
         }
         Ok(spool)
-    }
-
-    fn bind(&mut self, account: String, queue: String, from: Option<u32>, to: Option<u32>) -> Result<u32, Rejection> {
-        let current = self.of_queue(&account, &queue);
-        if current != from && current != to {
-            return Err(Rejection::QueueElsewhere(current));
-        }
-        if to.is_some_and(|number| !self.by_number.contains_key(&number)) {
-            return Err(Rejection::SpoolNotFound);
-        }
-        if current.is_none() && self.queues.values().map(BTreeMap::len).sum::<usize>() >= QUEUES_MAX {
-            return Err(Rejection::Limit(format!("a cluster has at most {QUEUES_MAX} queues")));
-        }
-        let accounts = Arc::make_mut(&mut self.queues);
-        let queues = accounts.entry(account).or_default();
-        match to {
-            Some(number) => queues.insert(queue, number),
-            None => queues.remove(&queue),
-        };
-        accounts.retain(|_, queues| !queues.is_empty());
-        Ok(to.unwrap_or(0))
     }
 
     /// The nodes with the fewest replicas, and then the fewest primaries, first.

@@ -6,7 +6,7 @@ use crate::placement::{REPLICAS, rebalance};
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::spool::{SpoolChange, Spools};
-use crate::version::{NEWEST, OLDEST, V3, V4, V6};
+use crate::version::{NEWEST, OLDEST, V3, V4, V6, V7};
 use crate::zones::{self, Zones};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -24,6 +24,9 @@ const TAG_V3: [u8; 2] = 0x8002_u16.to_le_bytes();
 
 /// The tag of a stored topology that also has the lineage of the PDS.
 const TAG_V6: [u8; 2] = 0x8003_u16.to_le_bytes();
+
+/// The tag of a stored topology that also has the numbers of queues.
+const TAG_V7: [u8; 2] = 0x8004_u16.to_le_bytes();
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +127,7 @@ impl Change {
     #[must_use]
     pub fn version(&self) -> u16 {
         match self {
+            Self::Spool(SpoolChange::Assign { .. }) | Self::SpoolWithin(SpoolChange::Assign { .. }, _) => V7,
             Self::Init { .. }
             | Self::Join(_)
             | Self::Replace(..)
@@ -226,7 +230,9 @@ impl Topology {
     /// The stored form, in the oldest format that holds it.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        if self.pds != Lineage::NONE {
+        if !self.spools.queue_numbers.is_empty() {
+            wire::encode(&TAG_V7, &(self, &self.v3, self.pds, &self.spools.queue_numbers))
+        } else if self.pds != Lineage::NONE {
             wire::encode(&TAG_V6, &(self, &self.v3, self.pds))
         } else if self.v3 == TopologyV3::default() {
             wire::encode(&TAG, self)
@@ -239,6 +245,11 @@ impl Topology {
     /// # Errors
     /// As [`decode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        if let Some(rest) = bytes.strip_prefix(&TAG_V7) {
+            let (mut topology, v3, pds, queue_numbers): (Self, TopologyV3, Lineage, _) = wire::decode(rest)?;
+            topology.spools.queue_numbers = queue_numbers;
+            return Ok(Self { v3, pds, ..topology });
+        }
         if let Some(rest) = bytes.strip_prefix(&TAG_V6) {
             let (topology, v3, pds): (Self, TopologyV3, Lineage) = wire::decode(rest)?;
             return Ok(Self { v3, pds, ..topology });

@@ -6,10 +6,11 @@ use crate::core::closing::Closing;
 use crate::core::metrics::Counts;
 use crate::core::options::HttpOptions;
 use crate::core::traffic::Traffic;
-use crate::error::Error;
+use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
 use axum::http::request::Parts;
+use highwater_control::View;
 use highwater_node::Handle;
 use highwater_node::read_budget::ReadBudget;
 use std::any::Any;
@@ -49,6 +50,20 @@ impl<S: Service> Context<S> {
     /// This context with the node's own `Handle`; `None` over any other `Service`, such as a test double.
     pub(crate) fn of_node(&self) -> Option<&Context<Handle>> {
         (self as &dyn Any).downcast_ref()
+    }
+
+    /// Confirms that `view` has the cluster's current keys and accounts, before a request is rejected because of them.
+    /// # Errors
+    /// `AUTHENTICATION_UNAVAILABLE` if it does not, or this node cannot find out.
+    pub(crate) async fn confirm_view(&self, view: &Arc<View>) -> Result<(), Error> {
+        let Some(node) = self.of_node().map(|context| &context.service).filter(|node| node.is_member()) else {
+            return Ok(());
+        };
+        Box::pin(node.current_topology()).await.map_err(|_| auth::unavailable())?;
+        if Arc::ptr_eq(view, &self.guard.view()?) {
+            return Ok(());
+        }
+        Err(Error::new(Code::AuthenticationUnavailable, "the keys or accounts have just changed; try again"))
     }
 
     /// Reads a whole request body, then checks the key again: it may have been revoked in the meantime.

@@ -1,7 +1,7 @@
 //! Routes requests to services, with authorization and shared headers around them.
 
 use crate::admin::{self, Admin};
-use crate::auth::{self, Guard};
+use crate::auth::{self, Authority, Guard};
 use crate::console;
 use crate::context::Context;
 use crate::core::cors::AllowedOrigins;
@@ -27,7 +27,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use highwater_control::Scope;
+use highwater_control::{Scope, View};
 use highwater_node::Handle;
 use hyper::body::Body as _;
 use std::net::IpAddr;
@@ -80,10 +80,13 @@ impl<S: Service> App<S> {
             let app = Arc::clone(&app);
             let (exchange, mut head, body) = Exchange::begin(&app.context, request);
             Box::pin(async move {
-                let response = match body {
+                let mut response = match body {
                     Ok(body) => fallback(&app, &mut head, body).await,
                     Err(rejection) => *rejection,
                 };
+                if auth::is_auth_failure(&response) {
+                    response = Box::pin(exchange.confirm_rejection(&app.context, &head, response)).await;
+                }
                 let response = exchange.end(&app.context, response).await;
                 Ok(if head.method == Method::HEAD { without_body(response) } else { response })
             })
@@ -120,7 +123,7 @@ async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, 
     let (exchange, head, body) = Exchange::begin(&context, request);
     let response = match body {
         Ok(body) => next.run(Request::from_parts(head, body)).await,
-        Err(rejection) => *rejection,
+        Err(rejection) => exchange.confirm_rejection(&context, &head, *rejection).await,
     };
     exchange.end(&context, response).await
 }
@@ -149,6 +152,8 @@ struct Exchange {
     observed: Observed,
     client: IpAddr,
     credential: Option<HeaderValue>,
+    /// The keys at the start of a request that was not given an `Authority`.
+    view: Option<Arc<View>>,
 }
 
 impl Exchange {
@@ -168,7 +173,7 @@ impl Exchange {
             credential = None;
         }
         let observed = Observed::begin(&head, &arrival);
-        let Authorized { open, allowed_origins, body } = authorize(context, &mut head, &arrival, body);
+        let Authorized { open, allowed_origins, body, view } = authorize(context, &mut head, &arrival, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
@@ -180,19 +185,28 @@ impl Exchange {
             observed,
             client: arrival.client,
             credential,
+            view,
         };
-        let body = body.map_err(|(error, _)| {
-            Box::new(if exchange.xrpc {
-                mount::xrpc_error(&error)
-            } else if is_queue_api(head.uri.path()) {
-                queues::rejection(&head, error)
-            } else if is_sqs(&head) {
-                sqs::rejection(error)
-            } else {
-                error.into_response()
-            })
-        });
+        let body = body.map_err(|(error, _)| Box::new(rejection(&head, error)));
         (exchange, head, body)
+    }
+
+    /// Replaces a 401 or 403 by a retryable error unless this node's keys are current: another node may just have
+    /// created the key, or given its account a bucket.
+    async fn confirm_rejection<S: Service>(&self, context: &Context<S>, head: &Parts, response: Response) -> Response {
+        let has_key = head.headers.contains_key(header::AUTHORIZATION);
+        // Monitoring must also respond without a majority.
+        if !auth::is_auth_failure(&response) || !has_key || is_public(head) || is_monitoring(head) {
+            return response;
+        }
+        // An admitted request may have been ended by a later change, so the keys that admitted it do not count.
+        let is_admitted = head.extensions.get::<Authority>().is_some();
+        let view = if is_admitted { context.guard.view().ok() } else { self.view.clone() };
+        let Some(view) = view else { return response };
+        match context.confirm_view(&view).await {
+            Ok(()) => response,
+            Err(error) => rejection(head, error),
+        }
     }
 
     /// Adds the shared headers, counts the response, and drains an unread body.
@@ -224,6 +238,19 @@ impl Exchange {
     }
 }
 
+/// An error in the format of the API that the request is for.
+fn rejection(head: &Parts, error: Error) -> Response {
+    if is_xrpc(head.uri.path()) {
+        mount::xrpc_error(&error)
+    } else if is_queue_api(head.uri.path()) {
+        queues::rejection(head, error)
+    } else if is_sqs(head) {
+        sqs::rejection(error)
+    } else {
+        error.into_response()
+    }
+}
+
 /// A copy that shares no memory with the original, if that has only a path and a query.
 fn copy_uri(uri: &Uri) -> Uri {
     let target = uri.path_and_query().filter(|_| uri.authority().is_none());
@@ -238,6 +265,8 @@ struct Authorized {
     allowed_origins: AllowedOrigins,
     /// Its body, with the error if it was rejected.
     body: Result<Body, (Error, Body)>,
+    /// The keys that it was checked against, unless its `Authority` holds them.
+    view: Option<Arc<View>>,
 }
 
 /// Authenticates and authorizes a request.
@@ -259,7 +288,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         if is_public(head) || !open && is_sqs(head) {
             return Ok(None);
         }
-        let mut authority = match Guard::authenticate(view?, &head.headers, context.service.wall(), open) {
+        let mut authority = match Guard::authenticate(view.clone()?, &head.headers, context.service.wall(), open) {
             // The key may be newer than this node's list, and work on another node.
             Err(_) if is_stale && is_delivery(head) => return Err(auth::unavailable()),
             result => result?,
@@ -271,6 +300,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         }
         Ok(Some(authority))
     });
+    let view = view.ok().filter(|_| !matches!(authority, Ok(Some(_))));
     let body = match authority {
         Err(error) => Err((error, body)),
         Ok(None) => Ok(body),
@@ -280,7 +310,7 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
             metered
         }
     };
-    Authorized { open, allowed_origins, body }
+    Authorized { open, allowed_origins, body, view }
 }
 
 fn is_sqs(head: &Parts) -> bool {

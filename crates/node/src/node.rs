@@ -101,6 +101,7 @@ impl Node {
             history_pending: AtomicBool::new(core.history_pending()),
             control: watch::Sender::new(None),
             stale_control: Mutex::new(core.stored_keys()),
+            control_queries: Default::default(),
             spool_activation: Default::default(),
             storage: Faults::new(config.scrub_bytes_per_second),
             backups: Default::default(),

@@ -36,7 +36,7 @@ pub enum Request {
     Manage(Manage),
     /// `Queue`.
     Describe,
-    /// `Queues`: every queue of the spool. The queue name is ignored.
+    /// `Queues`: every queue of the spool. A queue name, unless empty, must be one of them.
     List,
     /// `Messages`, without leases, in the order of their IDs.
     Browse {
@@ -121,6 +121,50 @@ pub enum Manage {
     Tag(BTreeMap<String, Option<String>>),
     /// `Done`.
     DeleteSchedule(String),
+    // Since version 4.
+    /// A step that depends on the cluster's directory of queues.
+    Ownership(Ownership),
+}
+
+/// A request that identifies a queue by its number in the spool, as the cluster's directory does. A number that is not
+/// that of the named queue gives `QueueNotFound`, except for 0. Only for clusters that support version 4.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Ownership {
+    /// `Count`: the number that a queue with these settings will have, or that of the existing one.
+    Reserve(Settings),
+    /// Creates the queue whose reserved number the directory lists, or finds it with these settings. `Queue`.
+    Create {
+        /// The listed number.
+        number: u64,
+        /// Its settings.
+        settings: Settings,
+    },
+    /// Deletes the queue, or its reservation. `Done`.
+    Delete {
+        /// The listed number.
+        number: u64,
+    },
+    /// `Count`: the queue's number.
+    Find,
+    /// Renames and pauses a queue whose name the directory gives to another. `Done`.
+    SetAside {
+        /// Its number.
+        number: u64,
+        /// Its new name.
+        name: String,
+    },
+}
+
+/// A queue as its spool knows it, whether the cluster's directory lists it or not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredQueue {
+    /// Its name.
+    pub name: String,
+    /// Its number in the spool.
+    pub number: u64,
+    /// The spool from which a move brought it.
+    pub moved_from: Option<u32>,
 }
 
 /// The parameters of a receive request.
@@ -325,6 +369,8 @@ impl Manage {
     fn check(&self) -> Result<(), Error> {
         match self {
             Self::Put { settings, .. } => settings.check(),
+            Self::Ownership(Ownership::Reserve(settings) | Ownership::Create { settings, .. }) => settings.check(),
+            Self::Ownership(Ownership::SetAside { name, .. }) => check_name("queue", name),
             Self::Start(TaskKind::Redrive { max, rate, ids, .. }, _) => {
                 check_range("max", *max, 1..=1 << 53)?;
                 check_range("ratePerSecond", *rate, 1..=1_000_000)?;
@@ -345,7 +391,7 @@ impl Manage {
     fn is_in_version_1(&self) -> bool {
         match self {
             Self::Patch(changes) => changes.iter().all(Setting::is_in_version_1),
-            Self::Start(TaskKind::LiveMove { .. }, _) => false,
+            Self::Start(TaskKind::LiveMove { .. }, _) | Self::Ownership(_) => false,
             Self::Fail(..) | Self::SetPaused(_) | Self::Tag(_) | Self::DeleteSchedule(_) => false,
             _ => true,
         }

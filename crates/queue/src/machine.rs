@@ -14,6 +14,7 @@ mod import;
 mod lookup;
 mod manage;
 mod messages;
+mod ownership;
 mod receive;
 mod schedules;
 mod send;
@@ -24,10 +25,10 @@ mod tests;
 mod tokens;
 mod upkeep;
 
-use crate::api::{Request, Response};
+use crate::api::{Manage, Request, Response};
 use crate::chunk::{Chunk, Chunks};
 use crate::error::Error;
-use crate::format::Version;
+use crate::format::{Version, since_4};
 use crate::queue::Queue;
 use crate::record::{Operation, Record};
 use crate::settings::Settings;
@@ -80,6 +81,9 @@ struct Meta {
     /// The last number given to a queue, a task or a page of keys.
     last_number: u64,
     tasks: BTreeMap<u64, Task>,
+    /// The numbers that are reserved for queues which are about to be created, by name.
+    #[serde(with = "since_4")]
+    reservations: BTreeMap<String, u64>,
 }
 
 /// The queues of one spool.
@@ -187,7 +191,10 @@ impl Machine {
             }
             Request::Manage(manage) => {
                 self.check_not_frozen(name, &manage)?;
-                return Ok(Handled::Propose(self.record(name, Operation::Manage(manage))));
+                // The caller knows that every node can apply version 4, even if this node has not heard so yet.
+                let needed = if matches!(manage, Manage::Ownership(_)) { Version::Four } else { Version::One };
+                let record = self.record(name, Operation::Manage(manage));
+                return Ok(Handled::Propose(Record { version: record.version.max(needed), ..record }));
             }
             Request::Settle(operations) => return Ok(self.settle(queue?, operations)),
             Request::AckById { epoch, id } => return self.ack_by_id(queue?, epoch, id),
@@ -199,6 +206,10 @@ impl Machine {
                 let number = queue?;
                 self.run_timers(number);
                 Response::Queue(Box::new(self.describe(number)), false)
+            }
+            // These are about the spool, which is the wrong one if the queue has left it.
+            Request::List | Request::Tasks if !name.is_empty() && queue == Err(Error::QueueNotFound) => {
+                return Err(Error::QueueNotFound);
             }
             Request::List => Response::Queues(self.describe_all()),
             Request::Browse { state, from, limit } => self.browse(queue?, state, from, limit),

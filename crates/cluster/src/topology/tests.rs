@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::report::NodeReport;
-use crate::spool::{Decision, Elected};
+use crate::spool::{Decision, Elected, QueueHome};
 
 #[test]
 fn the_version_rises_only_when_every_member_is_up_and_upgraded() {
@@ -112,6 +112,28 @@ fn changes_and_their_result_keep_the_bytes_of_version_1() {
     assert_eq!(topology.spools.by_number[&1].nodes, [2, 4, 1]);
     assert!(matches!(topology.apply(Change::Drain { id: 4, force: false }), Err(Rejection::Conflict(_))));
     assert_eq!(decode(include_bytes!("../../golden/topology-1.bin")), Ok((changes, topology)));
+}
+
+#[test]
+fn late_assignment_does_not_change_the_entry_of_a_later_queue() {
+    let home = |number| Some(QueueHome { spool: 1, number });
+    let assign = |from, to| Change::Spool(SpoolChange::Assign { account: "a".into(), queue: "q".into(), from, to });
+    let create = SpoolChange::Create { account: "a".into(), name: "s".into(), replicas: 1, sync: 0 };
+    let changes = [Change::Spool(create), assign(None, home(3)), assign(home(3), None), assign(None, home(5))];
+    let mut topology = Topology::default();
+    for change in &changes {
+        topology.apply(change.clone()).expect("accepted");
+    }
+    assert_eq!(topology.apply(assign(home(3), None)), Err(Rejection::QueueElsewhere(Some(1))));
+    assert_eq!((topology.spools.home_of("a", "q"), changes[1].version()), (home(5), V7));
+
+    // The changes, and then the stored topology.
+    let bytes = [wire::encode(&[], &changes), topology.encode()].concat();
+    assert_eq!(bytes, include_bytes!("../../golden/topology-7.bin"));
+    assert_eq!(Topology::decode(&topology.encode()).as_ref(), Ok(&topology));
+
+    topology.apply(assign(home(5), None)).expect("accepted");
+    assert!(topology.spools.queue_numbers.is_empty());
 }
 
 #[test]

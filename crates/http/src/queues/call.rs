@@ -15,6 +15,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
+use highwater_node::handle::cluster::ClusterError;
 use highwater_node::handle::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
 use highwater_node::read_budget::ReadBudget;
 use highwater_node::{Admission, Durability, Handle, Unavailable};
@@ -23,6 +24,7 @@ use highwater_queue::limits::{MESSAGE_BYTES_MAX, prefixes_cover};
 use highwater_queue::{Request, Response as Outcome};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -268,7 +270,7 @@ impl<'a> Call<'a> {
         if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)
             && let Ok(number) = self.node.spool_of(self.account, self.name)
             // A stuck shard must not hold up the error that it caused.
-            && let Ok(Ok(status)) = tokio::time::timeout(Duration::from_millis(200), self.spool(&self.spool_name(number))).await
+            && let Ok(Ok(Some(status))) = tokio::time::timeout(Duration::from_millis(200), self.known_spool(&self.spool_name(number))).await
             && status.have_copies < status.need_copies
         {
             problem.detail += &format!(" (waiting_for_copies: {} of {})", status.have_copies, status.need_copies);
@@ -277,8 +279,27 @@ impl<'a> Call<'a> {
     }
 
     pub async fn spool(&self, name: &str) -> Result<SpoolStatus, Problem> {
-        let found = self.node.spools(self.account).await?.into_iter().find(|status| status.spool.name == name);
-        found.ok_or_else(|| Problem::new(Kind::SpoolNotFound, "the spool does not exist"))
+        if let Some(status) = self.known_spool(name).await? {
+            return Ok(status);
+        }
+        self.catch_up().await?;
+        self.known_spool(name).await?.ok_or_else(|| Problem::new(Kind::SpoolNotFound, "the spool does not exist"))
+    }
+
+    async fn known_spool(&self, name: &str) -> Result<Option<SpoolStatus>, Problem> {
+        Ok(self.node.spools(self.account).await?.into_iter().find(|status| status.spool.name == name))
+    }
+
+    /// Waits until this node knows every spool and queue that exists now.
+    pub async fn catch_up(&self) -> Result<(), Problem> {
+        self.node.current_topology().await.map_err(ClusterError::from)?;
+        Ok(())
+    }
+
+    /// The spool of each of the account's queues, for a list. Also works without a majority.
+    pub async fn listed_queues(&self) -> Result<BTreeMap<String, u32>, Problem> {
+        let topology = self.node.topology_for_list().await.map_err(ClusterError::from)?;
+        Ok(topology.spools.queues.get(self.account).cloned().unwrap_or_default())
     }
 
     /// The name of the spool with this number; empty if it has been deleted.

@@ -287,13 +287,13 @@ pub(super) async fn purge(call: &mut Call<'_>, Purge { clear_dedup }: Purge) -> 
 
 pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limit }: List) -> Reply<QueuePage> {
     let limit = limit.unwrap_or(PAGE_DEFAULT);
-    let routes = call.node.routes();
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(Problem::invalid("limit", &format!("must be between 1 and {PAGE_MAX}")));
     }
+    let all = call.listed_queues().await?;
     let (page, cursor) = {
-        let all = routes.topology.spools.queues.get(call.account).into_iter().flatten();
-        let mut wanted = all.filter(|(name, _)| **name >= cursor && name.starts_with(&prefix) && call.covers(name));
+        let mut wanted =
+            all.iter().filter(|(name, _)| **name >= cursor && name.starts_with(&prefix) && call.covers(name));
         (Vec::from_iter(wanted.by_ref().take(limit)), wanted.next().map(|(name, _)| name.clone()))
     };
     let spools = page.iter().map(|(_, spool)| **spool).collect();

@@ -20,7 +20,7 @@ pub(crate) use leases::{deliver, releases};
 pub(crate) use messages::{attribute_text, body_text, store};
 pub(crate) use problem::{Kind, Problem};
 
-use crate::auth;
+use crate::auth::{self, Authority};
 use crate::core::headers;
 use crate::core::paths::is_receive;
 use crate::error::Error;
@@ -49,7 +49,13 @@ pub(crate) fn rejection(head: &Parts, error: Error) -> Response {
 
 async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Problem> {
     let (endpoint, parameters) = endpoints::find(&head.method, head.uri.path())?;
-    let mut call = Call::new(app, head, parameters)?;
+    let mut call = match Call::new(app, head, parameters) {
+        Err(problem) if problem.kind == Kind::AccountNotFound => {
+            app.context.confirm_view(&Authority::of(head)?.view).await?;
+            return Err(problem);
+        }
+        call => call?,
+    };
     call.require(endpoint.scopes)?;
     if endpoint.path.starts_with("/v1/queues/") {
         call.require_name(call.name)?;

@@ -208,6 +208,8 @@ pub(super) async fn update_spool(call: &mut Call<'_>, patch: SpoolPatch) -> Repl
 }
 
 async fn change(call: &Call<'_>, change: impl FnOnce(u32) -> SpoolChange) -> Result<(), Problem> {
+    // The name may belong to a newer spool than this node knows.
+    call.catch_up().await?;
     let change = change(call.node.spool_number(call.account, call.name).await?);
     call.node.change_spool(change.clone()).await?;
     let by = call.authority.key_id().map(|id| id.to_string());

@@ -144,6 +144,9 @@ pub(super) async fn move_queue(call: &mut Call<'_>, Move { spool, linked }: Move
 async fn by_id(call: &mut Call<'_>, request: fn(u64) -> Request) -> Reply<Task> {
     let parsed = call.name.split_once('-').and_then(|(spool, id)| spool.parse().ok().zip(id.parse().ok()));
     let (number, id) = parsed.ok_or(Error::TaskNotFound)?;
+    if call.node.routes().topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
+        call.catch_up().await?;
+    }
     let routes = call.node.routes();
     let spool = routes.topology.spools.by_number.get(&number);
     spool.filter(|spool| spool.account == call.account && spool.epoch > 0).ok_or(Error::TaskNotFound)?;

@@ -22,13 +22,12 @@ pub(super) async fn run(call: &mut Call<'_>, operation: QueueOperation, region: 
         }
         QueueOperation::Delete => delete(call).await,
         QueueOperation::GetUrl => {
-            call.node.spool_of(call.account, call.name)?;
+            call.node.find_queue(call.account, call.name).await?;
             Ok(json!({ "QueueUrl": queue_url(call.head, call.name) }))
         }
         QueueOperation::List { prefix, page } => {
-            let routes = call.node.routes();
-            let names = routes.topology.spools.queues.get(call.account).into_iter().flatten().map(|(name, _)| name);
-            Ok(list(call, names.filter(|name| name.starts_with(&prefix)), &page, "QueueUrls"))
+            let queues = call.listed_queues().await?;
+            Ok(list(call, queues.keys().filter(|name| name.starts_with(&prefix)), &page, "QueueUrls"))
         }
         QueueOperation::ListSources(page) => {
             let sources = dead_letter_sources(call).await?;

@@ -159,7 +159,7 @@ async fn delete_by_id(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<(),
 /// The result of each settlement. Trouble on the server's side fails them all, so that the SDK retries.
 async fn settle_all(call: &mut Call<'_>, settlements: &[Settlement]) -> Result<Vec<Result<(), SqsError>>, SqsError> {
     if settlements.is_empty() {
-        call.node.spool_of(call.account, call.name)?;
+        call.node.find_queue(call.account, call.name).await?;
         return Ok(Vec::new());
     }
     let operations = settlements.iter().map(|(handle, how)| (handle.token.clone(), how.clone())).collect();
@@ -182,7 +182,7 @@ async fn settle_all(call: &mut Call<'_>, settlements: &[Settlement]) -> Result<V
 }
 
 pub(super) async fn settle(call: &mut Call<'_>, settlement: Result<Settlement, SqsError>) -> Result<Value, SqsError> {
-    call.node.spool_of(call.account, call.name)?;
+    call.node.find_queue(call.account, call.name).await?;
     for result in settle_all(call, &[settlement?]).await? {
         result?;
     }

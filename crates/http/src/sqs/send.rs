@@ -60,7 +60,7 @@ pub(super) async fn send_batch(call: &mut Call<'_>, entries: Entries<Message>) -
     // The queue stores all of a batch or none, so an entry above its size limit is taken out and the rest sent again.
     let sent = loop {
         if valid.is_empty() {
-            call.node.spool_of(call.account, call.name)?;
+            call.node.find_queue(call.account, call.name).await?;
             break Vec::new();
         }
         let messages = valid.iter().map(|(_, message)| message.clone()).collect();

@@ -16,7 +16,7 @@ pub(super) async fn run(call: &mut Call<'_>, operation: TaskOperation, region: &
         TaskOperation::Start { to, rate } => {
             if let Some(to) = &to {
                 call.require_name(to)?;
-                call.node.spool_of(call.account, to).map_err(|error| as_resource(error.into()))?;
+                call.node.find_queue(call.account, to).await.map_err(|error| as_resource(error.into()))?;
             }
             if !running.is_empty() {
                 return Err(SqsError::invalid("the queue already has a running message move task"));

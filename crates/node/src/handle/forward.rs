@@ -21,10 +21,13 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// How long a request waits for a leader: longer than an election takes.
 const LEADER_WAIT: Duration = Duration::from_secs(4);
+
+/// How long a change in the control group waits for all nodes to apply it.
+const PROPAGATION_WAIT: Duration = Duration::from_secs(1);
 
 /// How long one attempt may take, apart from the wait that the request asks for.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,6 +83,8 @@ pub(crate) enum Request {
     PdsSummary,
     /// Since version 7: as `Queue`, but the request and its response include the fields of queue format 4.
     QueueVersion4(u32, String, Version4<highwater_queue::Request>),
+    /// Since version 7: the control group's commit index, confirmed by a majority.
+    ControlIndex,
 }
 
 impl Encode for Request {
@@ -173,18 +178,26 @@ impl Handle {
     }
 
     /// Waits, for a second at most, until every node that is up has applied what the control group has applied here. A
-    /// new key then works on all of them, and a revoked one on none.
-    pub(crate) async fn propagate_control(&self) {
+    /// new key then works on all of them, and a revoked one on none. `before` is an index that precedes the change.
+    pub(crate) async fn propagate_control(&self, before: u64) {
         let Ok(applied) = self.query_core(control_applied).await else { return };
         let Some(network) = self.shared.network.get() else { return self.await_control(applied).await };
-        let nodes = self.shared.routes.borrow().up.clone();
+        let deadline = Instant::now() + PROPAGATION_WAIT;
+        let routes = self.routes();
         let all = async {
             self.await_control(applied).await;
-            for node in nodes.into_iter().filter(|node| *node != self.identity().node_id) {
-                drop(network.call::<()>(node, &Request::AwaitControl(applied)).await);
+            let mut confirmed = 0;
+            for node in routes.addresses.keys().filter(|node| routes.up.contains(node)) {
+                let response = network.call::<()>(*node, &Request::AwaitControl(applied)).await;
+                confirmed += usize::from(response.is_ok());
             }
+            confirmed == routes.addresses.len()
         };
-        timeout(Duration::from_secs(1), all).await.unwrap_or_default();
+        let all_confirmed = timeout_at(deadline, all).await.unwrap_or(false);
+        if !all_confirmed && self.query_core(|core| core.last_revocation()).await.is_ok_and(|index| index > before) {
+            // A node that this one cannot reach hears of the revocation from the others, and withdraws its keys.
+            sleep_until(deadline).await;
+        }
     }
 
     pub(crate) async fn await_control(&self, index: u64) {

@@ -124,8 +124,9 @@ impl Handle {
         reply: fn(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
         proposal: Proposal,
     ) -> Result<R, Unavailable> {
+        let before = self.routes().control_applied;
         let answer = self.propose(reply, proposal).await?;
-        self.propagate_control().await;
+        self.propagate_control(before).await;
         Ok(answer)
     }
 

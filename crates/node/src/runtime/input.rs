@@ -15,7 +15,7 @@ use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
 use highwater_cluster::PartitionId;
-use highwater_cluster::version::{V3, V4, V6};
+use highwater_cluster::version::{V3, V4, V6, V7};
 use highwater_cluster::{Change, Lineage, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
@@ -144,7 +144,8 @@ impl Packet {
         let bytes = wire::encode(&[], self);
         let Some(report) = &self.report else { return bytes };
         match version() {
-            Some(V6..) => report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))),
+            Some(V7..) => report.encode_v7(&report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes)))),
+            Some(V6) => report.encode_v6(&report.encode_v4(&report.encode_v3(&bytes))),
             Some(V4..) => report.encode_v4(&report.encode_v3(&bytes)),
             Some(V3) => report.encode_v3(&bytes),
             _ => bytes,
@@ -293,6 +294,11 @@ pub enum Input<T> {
         queue: String,
         /// The request.
         request: highwater_queue::Request,
+    },
+    /// On the control leader: confirm the commit index with a majority. The reply is [`Answer::Topology`].
+    ControlIndex {
+        /// The reply handle.
+        token: T,
     },
     /// A packet from a node.
     Peer(u64, Packet),

@@ -15,6 +15,7 @@ use std::ops::Range;
 pub(crate) enum Request {
     Write(Proposal),
     Query(Query),
+    ControlIndex,
     Locate { path: String, object: u64, range: Range<u64> },
     Queue { spool: u32, queue: String, request: highwater_queue::Request },
     Pds(PdsRequest),
@@ -28,6 +29,7 @@ impl Request {
             Self::Query(query) => PartitionId::Streams(group_of(query.path(), groups).0),
             Self::Locate { path, .. } => PartitionId::Streams(group_of(path, groups).0),
             Self::Queue { spool, .. } => PartitionId::Spool(*spool),
+            Self::ControlIndex => PartitionId::Control,
             Self::Pds(_) => PartitionId::Pds,
         }
     }
@@ -39,6 +41,7 @@ impl Request {
             Self::Query(query) => query.failure(),
             Self::Locate { .. } => |why| Answer::Located(Err(why)),
             Self::Queue { .. } => |why| Answer::Queue(Err(why)),
+            Self::ControlIndex => |why| Answer::Topology(Err(why)),
             Self::Pds(_) => |why| Answer::Pds(Err(why)),
         }
     }

@@ -1,7 +1,7 @@
 //! The control group's service. It applies changes to API keys, accounts, plans and the cluster topology, and on the
 //! leader makes cluster-wide decisions, such as electing spool primaries.
 
-use crate::api::{ControlAnswer, Durability};
+use crate::api::{ControlAnswer, Durability, Unavailable};
 use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output, Proposal};
 use crate::runtime::partition::Partition;
@@ -18,7 +18,7 @@ use highwater_cluster::topology::{self, TAG, Topology};
 use highwater_cluster::upkeep::AbsenceWatch;
 use highwater_cluster::{Change, NodeState, PartitionId, Peers, ReplicaId};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
-use highwater_control::{Command, Machine, View};
+use highwater_control::{Command, Machine, Operation, View};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
 use std::collections::BTreeMap;
@@ -38,6 +38,17 @@ pub(crate) struct ControlState {
     pub topology: Arc<Topology>,
     /// The keys changed since they were last published.
     unpublished: bool,
+    /// The last entry since the checkpoint that could take a permission away, or 0.
+    pub last_revocation: u64,
+}
+
+/// Whether a change can make a request fail that was authorized before it. The first key ends open mode.
+fn can_revoke(operation: &Operation, before: &View) -> bool {
+    match operation {
+        Operation::CreateKey(_) => !before.is_keyed(),
+        Operation::CreateAccount(_) | Operation::CreatePlan { .. } | Operation::PatchPlan { .. } => false,
+        _ => true,
+    }
 }
 
 impl ControlState {
@@ -60,7 +71,10 @@ impl ControlState {
         let store = store?;
         let topology =
             if meta.is_empty() { Arc::default() } else { Arc::new(Topology::decode(meta).map_err(corrupt)?) };
-        Ok((Self { keys: Machine::load(objects).map_err(corrupt)?, topology, unpublished: true }, store))
+        Ok((
+            Self { keys: Machine::load(objects).map_err(corrupt)?, topology, unpublished: true, last_revocation: 0 },
+            store,
+        ))
     }
 
     fn apply(&mut self, entry: &Entry, durability: Durability) -> Result<Answer, PartitionError> {
@@ -69,7 +83,12 @@ impl ControlState {
             let change = topology::decode(&data).map_err(invalid)?;
             return Ok(Answer::Topology(Ok(Arc::make_mut(&mut self.topology).apply(change))));
         }
-        let applied = self.keys.apply(&Command::decode(data).map_err(invalid)?);
+        let command = Command::decode(data).map_err(invalid)?;
+        let can_revoke = can_revoke(&command.operation, &self.keys.view());
+        let applied = self.keys.apply(&command);
+        if can_revoke && applied.changed {
+            self.last_revocation = entry.index;
+        }
         self.unpublished |= applied.changed;
         Ok(Answer::Control(Ok(ControlAnswer { result: applied.result, durability })))
     }
@@ -99,6 +118,10 @@ pub(crate) struct Control<T> {
     pub state: ControlState,
     /// On a follower: whether it has recently been caught up with the leader.
     current: bool,
+    /// Whether another node has applied a revocation that this one lacks.
+    lacks_revocation: bool,
+    /// On the leader: the callers that wait for the commit index, by the context of its confirmation.
+    index_queries: BTreeMap<u64, T>,
     elections: Elections,
     pub granter: Granter,
     granted: bool,
@@ -115,6 +138,8 @@ impl<T> Control<T> {
             partition,
             state,
             current: false,
+            lacks_revocation: false,
+            index_queries: BTreeMap::new(),
             elections: Elections::new(0),
             granter: Granter::default(),
             granted: false,
@@ -215,9 +240,25 @@ impl<T> Control<T> {
         self.publish(out);
     }
 
+    /// Withdraws the keys while this replica lacks a revocation. Call [`Self::set_current`] afterwards.
+    pub fn set_lacks_revocation(&mut self, lacks: bool, out: &mut Vec<Output<T>>) {
+        if lacks && !self.lacks_revocation && self.current {
+            tracing::warn!(
+                event = "keys_stale",
+                "this node has missed a change of keys or accounts, and accepts no key until it has caught up"
+            );
+        }
+        if lacks && !self.lacks_revocation {
+            self.state.unpublished = true;
+            out.push(Output::Unpublish);
+        }
+        self.lacks_revocation = lacks;
+    }
+
     /// Publishes the keys only while they are current, or a revoked key could be accepted again after a restart.
     fn publish(&mut self, out: &mut Vec<Output<T>>) {
-        if (self.current || self.partition.serving.is_some()) && std::mem::take(&mut self.state.unpublished) {
+        let is_current = (self.current || self.partition.serving.is_some()) && !self.lacks_revocation;
+        if is_current && std::mem::take(&mut self.state.unpublished) {
             out.push(Output::Publish(self.state.keys.view()));
         }
     }
@@ -239,6 +280,10 @@ impl<T> Service<T> for Control<T> {
     fn request(&mut self, token: T, request: Request, cx: &mut Context<'_, T>) -> bool {
         match request {
             Request::Write(proposal) => self.partition.propose_write(token, proposal, cx.uncommitted, cx.out),
+            Request::ControlIndex => match self.partition.confirm() {
+                Some(context) => drop(self.index_queries.insert(context, token)),
+                None => cx.out.push(Output::Answer(token, Answer::Topology(Err(self.partition.no_leader())))),
+            },
             other => cx.reject_misrouted(token, &other),
         }
         true
@@ -255,8 +300,24 @@ impl<T> Service<T> for Control<T> {
         true
     }
 
-    fn reads_confirmed(&mut self, confirmed: &[ReadConfirmed], _: &[u64], _: &mut Vec<Output<T>>) {
+    fn reads_confirmed(&mut self, confirmed: &[ReadConfirmed], lost: &[u64], out: &mut Vec<Output<T>>) {
         self.granted |= confirmed.iter().any(|read| self.granter.confirmed(read.context, read.index));
+        for read in confirmed {
+            if let Some(token) = self.index_queries.remove(&read.context) {
+                out.push(Output::Answer(token, Answer::Topology(Ok(Ok(read.index)))));
+            }
+        }
+        for context in lost {
+            if let Some(token) = self.index_queries.remove(context) {
+                out.push(Output::Answer(token, Answer::Topology(Err(self.partition.no_leader()))));
+            }
+        }
+    }
+
+    fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
+        for token in std::mem::take(&mut self.index_queries).into_values() {
+            out.push(Output::Answer(token, Answer::Topology(Err(why.clone()))));
+        }
     }
 
     fn take_report_due(&mut self) -> bool {

@@ -8,6 +8,7 @@ use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::ClusterView;
 use crate::runtime::input::Envelope;
 use highwater_cluster::report::{Grants, NodeReportV3};
+use highwater_cluster::revocation::RevocationWatch;
 use highwater_cluster::{
     Lineage, NodeReport, NodeState, PartitionId, Peers, Placement, Spool, Topology, lease, version,
 };
@@ -46,6 +47,7 @@ pub(super) struct Cluster {
     pub leaving: bool,
     /// When the control replica was last caught up with its leader.
     current_at: Option<u64>,
+    revocations: RevocationWatch,
     /// When some stream group or spool last had a leader.
     led_at: u64,
     pub ready: bool,
@@ -176,6 +178,14 @@ impl<T: Token> ShardCore<T> {
         self.cluster.node
     }
 
+    /// The last control entry applied here that could take a permission away, or 0 if none is known.
+    pub(crate) fn last_revocation(&self) -> u64 {
+        match self.slots.get(&self.control_number()) {
+            Some(Slot::Control(control)) => control.state.last_revocation,
+            _ => 0,
+        }
+    }
+
     /// What each node last reported, this one included.
     #[must_use]
     pub fn peers(&self) -> &Peers {
@@ -303,6 +313,7 @@ impl<T: Token> ShardCore<T> {
         let partitions = self.running_partitions().filter(|partition| partition.leaving.is_none());
         let mut report = NodeReport {
             grants,
+            last_revocation: self.last_revocation(),
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding: self.is_yielding(),
@@ -410,7 +421,10 @@ impl<T: Token> ShardCore<T> {
         }
         let recent = |at: u64| now.monotonic <= at + UNREADY_MS;
         cluster.ready = started && cluster.current_at.is_some_and(recent) && recent(cluster.led_at);
+        let applied = cluster.routes.control_applied;
+        let lacks_revocation = cluster.revocations.is_behind(&cluster.peers, applied, current, now.monotonic);
         if let Some(Slot::Control(control)) = self.slots.get_mut(&control_number) {
+            control.set_lacks_revocation(lacks_revocation, out);
             control.set_current(cluster.current_at.is_some(), out);
         }
         current

@@ -168,6 +168,7 @@ impl<T: Token> ShardCore<T> {
             Input::Queue { token, spool, queue, request } => {
                 self.request(token, Request::Queue { spool, queue, request }, now, out)
             }
+            Input::ControlIndex { token } => self.request(token, Request::ControlIndex, now, out),
             Input::Pds { token, request } => self.request(token, Request::Pds(request), now, out),
             Input::AdoptPds(lineage) => self.adopt_pds(lineage, out),
             Input::HostsPds(hosts) => self.pds.hosts = Some(hosts),

@@ -84,7 +84,7 @@ impl<T: Token> ShardCore<T> {
             Request::Pds(PdsRequest::Commit { entries, space, .. }) => {
                 rejection.or_else(|| self.pds_pressure(entries, *space))
             }
-            Request::Query(_) | Request::Locate { .. } | Request::Pds(_) => rejection,
+            Request::Query(_) | Request::Locate { .. } | Request::ControlIndex | Request::Pds(_) => rejection,
             Request::Queue { request, .. } => {
                 let pressure = self.queue_pressure(request);
                 match self.slots.get(&number) {

@@ -129,6 +129,7 @@ pub(crate) struct Shared {
     pub control: watch::Sender<Option<Arc<View>>>,
     /// The last known state, for use while that is `None`.
     pub stale_control: Mutex<Option<Arc<View>>>,
+    pub control_queries: ControlQueries,
     /// Held while the replicas of a spool (a set of queues that share a log) are assigned to nodes, so that two spools
     /// cannot both take a node's last file descriptors.
     pub spool_activation: tokio::sync::Mutex<()>,
@@ -145,6 +146,20 @@ pub(crate) struct Shared {
     pub pds_peer: Mutex<Option<PeerHandler>>,
     pub disk: Arc<dyn Disk>,
     pub data: PathBuf,
+}
+
+/// This node's queries for the control group's commit index. They are numbered from 1.
+#[derive(Default)]
+pub(crate) struct ControlQueries {
+    pub begun: AtomicU64,
+    /// Locked while a query is in flight.
+    pub latest: tokio::sync::Mutex<ConfirmedIndex>,
+}
+
+#[derive(Default)]
+pub(crate) struct ConfirmedIndex {
+    pub query: u64,
+    pub index: u64,
 }
 
 /// Encodes why a group rejects requests as a number that can be shared without a lock. 0 means that it accepts them.

@@ -17,6 +17,7 @@ impl Machine {
         let queue = self.writable(&name);
         match manage {
             Manage::Put { settings, unlisted } => self.put(name, settings, unlisted),
+            Manage::Ownership(request) => self.apply_ownership(name, request),
             Manage::Patch(changes) => self.patch(queue?, changes),
             Manage::Delete => {
                 if let Some(source) = self.dead_letter_source(&name) {
@@ -93,7 +94,7 @@ impl Machine {
         }
     }
 
-    fn check_dead_letter_chain(&self, name: &str, settings: &Settings) -> Result<(), Error> {
+    pub(super) fn check_dead_letter_chain(&self, name: &str, settings: &Settings) -> Result<(), Error> {
         let mut next = &settings.dead_letter;
         while let Some(target) = next {
             if target == name {
@@ -105,7 +106,7 @@ impl Machine {
         Ok(())
     }
 
-    fn description_response(&self, number: u64, created: bool) -> Response {
+    pub(super) fn description_response(&self, number: u64, created: bool) -> Response {
         Response::Queue(Box::new(self.describe(number)), created)
     }
 
@@ -140,10 +141,14 @@ impl Machine {
 
     pub(super) fn create(&mut self, stored: Stored) -> u64 {
         let number = self.next_number();
+        self.insert_queue(number, stored);
+        number
+    }
+
+    pub(super) fn insert_queue(&mut self, number: u64, stored: Stored) {
         self.names.insert(stored.name.clone(), number);
         self.queues.insert(number, Queue::new(stored));
         self.changed.insert(number, number);
-        number
     }
 
     fn patch(&mut self, number: u64, changes: Vec<Setting>) -> Result<Response, Error> {

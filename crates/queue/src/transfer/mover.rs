@@ -6,9 +6,10 @@
 
 use super::protocol::{Export, ExportStep, Import, ImportStep, Manifest, Page, ReplyKind, Translation};
 use crate::api::{Manage, Request, Response};
-use crate::error::Error;
+use crate::error::{Error, conflict};
 use crate::task::{Attempt, Task, TaskState};
 use bytes::Bytes;
+use highwater_base::planted::{self, Bug};
 
 /// What the control group says about a move at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,6 +82,31 @@ impl Mover {
         Self { task, attempt, frozen: false, state }
     }
 
+    /// Whether the next step needs a listing with every change that the control group has committed so far. With an
+    /// older one, the source could delete a queue that is not listed at the target, or keep one that is.
+    #[must_use]
+    pub fn needs_current_listing(&self) -> bool {
+        matches!(self.state, State::Open | State::Activate | State::Bind(_) | State::Abort)
+    }
+
+    /// Checks that a copy begins only with queues that are listed in the source. They stay so until the move lists them
+    /// in the target.
+    /// # Errors
+    /// `Conflict`, as while the move that brought one of them here is unfinished.
+    pub fn check_listing(&self, listing: &Listing) -> Result<(), Error> {
+        let is_listed = listing.at_source.len() == self.task.details.queues.len();
+        if matches!(self.state, State::Open) && !is_listed && !planted::active(Bug::MoveByStaleListing) {
+            return Err(conflict("the cluster does not list every queue of the move in this spool yet"));
+        }
+        Ok(())
+    }
+
+    /// The request to the source whose response is the task's current state.
+    #[must_use]
+    pub fn confirmation(&self) -> Request {
+        Request::Export(Export(ExportStep::Confirm(self.task.id)))
+    }
+
     /// The next step, or `None` at the end. Its result goes to [`Self::advance`].
     pub fn step(&mut self, listing: &Listing) -> Option<Step> {
         self.follow_listing(listing);
@@ -114,7 +140,7 @@ impl Mover {
             }
             State::Discard if !listing.target_exists => self.state = State::Finish,
             // A queue is listed at the target only after the activation, and may have been deleted or moved on since.
-            State::Activate if listing.at_source.len() < queues.len() => self.state = State::Bind(0),
+            State::Activate | State::Abort if listing.at_source.len() < queues.len() => self.state = State::Bind(0),
             State::Activate if !listing.target_exists => self.state = State::Abort,
             _ => {}
         }

@@ -42,6 +42,9 @@ pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Resp
 pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Path<String>) -> Result<Response, Error> {
     let view = app.guard.view()?;
     let account = view.account(&name);
+    if account.is_none() {
+        app.confirm_view(&view).await?;
+    }
     let account = account.ok_or_else(|| Error::new(Code::AccountNotFound, format!("there is no account {name}")))?;
     Ok(json_response(StatusCode::OK, &describe(&app, account)))
 }
@@ -78,7 +81,9 @@ pub(crate) async fn remove<S: Service>(
 ) -> Result<Response, Error> {
     let (head, _) = request.into_parts();
     let node = app.of_node().map(|context| &context.service);
-    if node.is_some_and(|node| node.routes().topology.spools.queues.get(&name).is_some_and(|all| !all.is_empty())) {
+    if let Some(node) = node
+        && node.current_topology().await?.spools.queues.get(&name).is_some_and(|all| !all.is_empty())
+    {
         return Err(Error::new(Code::InUse, format!("the account {name} has queues; delete them first")));
     }
     let (outcome, durability) = ordered(&app, Operation::DeleteAccount { name }).await?;

@@ -58,6 +58,9 @@ pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Resp
 pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(id): Path<String>) -> Result<Response, Error> {
     let view = app.guard.view()?;
     let id = parse_id(&id)?;
+    if view.key(id).is_none() {
+        app.confirm_view(&view).await?;
+    }
     let key = view.key(id).ok_or_else(|| not_found(format!("there is no key {id}")))?;
     Ok(json_response(StatusCode::OK, &describe(key, app.service.wall())))
 }

@@ -50,6 +50,9 @@ pub(crate) async fn list<S: Service>(State(app): State<Admin<S>>) -> Result<Resp
 pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Path<String>) -> Result<Response, Error> {
     let view = app.guard.view()?;
     let plan = view.plan(&name);
+    if plan.is_none() {
+        app.confirm_view(&view).await?;
+    }
     let plan = plan.ok_or_else(|| Error::new(Code::PlanNotFound, format!("there is no plan {name}")))?;
     Ok(json_response(StatusCode::OK, &describe(plan)))
 }

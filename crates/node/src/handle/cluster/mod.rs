@@ -1,5 +1,6 @@
 //! Creating a cluster, changing its nodes, and its status.
 
+mod catch_up;
 mod drain;
 pub(crate) mod peering;
 mod quotas;
@@ -91,6 +92,12 @@ impl Handle {
     /// # Errors
     /// [`ClusterError`].
     pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {
+        if let SpoolChange::Delete(spool) = change
+            && self.holds_messages(spool).await
+        {
+            // The directory does not list a queue that is arriving, or that has yet to be recovered.
+            return Err(Rejection::SpoolNotEmpty.into());
+        }
         let change = match self.check_account_limit(&change)? {
             Some(limit) if self.supports_account_limits() => Change::SpoolWithin(change, limit),
             _ => Change::Spool(change),

@@ -231,6 +231,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             network.respond(call, &handle.control_here(Reply::Control, proposal).await)
         }
         Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
+        Request::ControlIndex => network.respond(call, &handle.control_index_here().await),
         Request::AwaitControl(index) => {
             // A node without a control replica accepts no key at all.
             if handle.shared.control.borrow().is_some() {

@@ -1,13 +1,14 @@
 //! Queue and spool operations for the front ends. A spool is a replicated log that stores queues.
 //! An account's name is empty for callers without one.
 //!
-//! The control group lists each queue's spool; the spool holds everything else. A queue is written to its spool before it
-//! is listed, so an interrupted creation leaves nothing visible, and repeating it finishes it.
+//! The control group lists each queue's spool; the spool holds everything else. [`routing`] keeps the two in agreement.
 
 mod diverged;
+mod environment;
 mod moves;
 mod request;
 mod reserve;
+pub mod routing;
 mod spools;
 mod stats;
 mod tasks;
@@ -21,16 +22,13 @@ use crate::api::usage::LimitReached;
 use crate::api::{Durability, Unavailable};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
+use environment::Operation;
 use highwater_cluster::PartitionId;
+use highwater_cluster::Rejection;
 use highwater_cluster::version::V4;
-use highwater_cluster::{Rejection, SpoolChange};
-use highwater_queue::api::Manage;
 use highwater_queue::{Error, Request, Response, Settings, check_name};
+use routing::QueueName;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
-
-/// How often a request is repeated while its queue changes spools, unless the routes change first.
-const SWITCH_POLL: Duration = Duration::from_millis(50);
 
 /// Why a request about a queue or a spool failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +85,7 @@ impl Handle {
         self.supports_protocol_v4()
     }
 
-    /// The number of the spool that holds a queue.
+    /// The number of the spool that holds a queue, in this node's copy of the directory. See also [`Self::find_queue`].
     /// # Errors
     /// `QueueNotFound`; `Control` instead on a node whose list may be outdated.
     pub fn spool_of(&self, account: &str, queue: &str) -> Result<u32, QueueError> {
@@ -98,6 +96,17 @@ impl Handle {
                 Err(QueueError::Control(Unavailable::NoLeader { group: self.number_of(PartitionId::Control) }.into()))
             }
         }
+    }
+
+    /// As [`Self::spool_of`], but consults the control group before it reports a queue as missing.
+    /// # Errors
+    /// `QueueNotFound`, or `Control` if this node cannot catch up.
+    pub async fn find_queue(&self, account: &str, queue: &str) -> Result<u32, QueueError> {
+        if let Ok(spool) = self.spool_of(account, queue) {
+            return Ok(spool);
+        }
+        let topology = Box::pin(self.current_topology()).await.map_err(ClusterError::from)?;
+        Ok(topology.spools.of_queue(account, queue).ok_or(Error::QueueNotFound)?)
     }
 
     /// As [`Self::spool_request`], with one error type.
@@ -125,32 +134,10 @@ impl Handle {
         wait: Duration,
     ) -> Result<Served, QueueError> {
         request.check()?;
-        let began = Instant::now();
-        let _reservations = if account.is_empty() {
-            Vec::new()
-        } else {
-            Box::pin(self.reserve_for(account, self.spool_of(account, queue)?, queue, request)).await?
-        };
-        loop {
-            let spool = self.spool_of(account, queue)?;
-            let QueueAnswer { result, durability, epoch } =
-                self.spool_request_since(began, spool, queue, request, wait).await?;
-            match result {
-                // The queue has just moved to another spool.
-                Err(Error::QueueNotFound) if self.spool_of(account, queue)? != spool => {}
-                Err(Error::Switching) if began.elapsed() < wait => {
-                    let mut routes = self.shared.routes.subscribe();
-                    let moved =
-                        routes.wait_for(|routes| routes.topology.spools.of_queue(account, queue) != Some(spool));
-                    drop(timeout(SWITCH_POLL, moved).await);
-                }
-                result => return Ok(Served { response: result?, durability, spool, epoch }),
-            }
-        }
-    }
-
-    async fn bind(&self, account: &str, queue: &str, from: Option<u32>, to: Option<u32>) -> Result<u32, ClusterError> {
-        self.change_spool(SpoolChange::Bind { account: account.to_owned(), queue: queue.to_owned(), from, to }).await
+        let operation = Operation::begin(self, wait);
+        let _reservations =
+            if account.is_empty() { Vec::new() } else { Box::pin(self.reserve_for(account, queue, request)).await? };
+        routing::run(&operation, QueueName { account, name: queue }, request).await
     }
 
     /// Creates a queue in a spool, or finds it there with these settings.
@@ -165,49 +152,14 @@ impl Handle {
         wait: Duration,
     ) -> Result<Served, QueueError> {
         check_name("queue", queue).and(settings.check())?;
-        let spool = self.active_spool(account, spool).await?;
-        let listed = self.routes().topology.spools.of_queue(account, queue);
-        if listed.is_some_and(|listed| listed != spool) {
-            return Err(Error::QueueExists.into());
-        }
-        let bind =
-            SpoolChange::Bind { account: account.to_owned(), queue: queue.to_owned(), from: None, to: Some(spool) };
-        self.check_account_limit(&bind)?;
-        let put = Request::Manage(Manage::Put { settings, unlisted: listed.is_none() });
-        let mut served = self.in_spool(spool, queue, &put, wait).await?;
-        if let (None, Response::Queue(_, created)) = (listed, &mut served.response) {
-            match self.bind(account, queue, None, Some(spool)).await {
-                Ok(_) => *created = true,
-                Err(ClusterError::Rejected(rejection)) => {
-                    if *created {
-                        drop(self.in_spool(spool, queue, &Request::Manage(Manage::Delete), wait).await);
-                    }
-                    return Err(if matches!(rejection, Rejection::QueueElsewhere(_)) {
-                        Error::QueueExists.into()
-                    } else {
-                        rejection.into()
-                    });
-                }
-                Err(unavailable) => return Err(unavailable.into()),
-            }
-        }
-        Ok(served)
+        self.active_spool(account, spool).await?;
+        routing::create(&Operation::begin(self, wait), QueueName { account, name: queue }, spool, settings).await
     }
 
     /// Deletes a queue with its messages.
     /// # Errors
     /// [`QueueError`]. Repeating an interrupted deletion finishes it.
     pub async fn delete_queue(&self, account: &str, queue: &str, wait: Duration) -> Result<Served, QueueError> {
-        let spool = self.spool_of(account, queue)?;
-        let QueueAnswer { result, durability, epoch } =
-            self.spool_request(spool, queue, &Request::Manage(Manage::Delete), wait).await?;
-        if result != Err(Error::QueueNotFound) {
-            result?;
-        }
-        match self.bind(account, queue, Some(spool), None).await {
-            // The messages are gone, so the response must not say that nothing happened.
-            Err(ClusterError::Unavailable(_)) => Err(Unavailable::OutcomeUnknown { leadership_lost: false }.into()),
-            other => Ok(other.map(|_| Served { response: Response::Done, durability, spool, epoch })?),
-        }
+        routing::delete(&Operation::begin(self, wait), QueueName { account, name: queue }).await
     }
 }

@@ -1,6 +1,8 @@
 //! Checks a queue request against its account's limits, for every front end.
 
 use super::QueueError;
+use super::environment::Operation;
+use super::routing::{self, QueueName};
 use crate::api::usage::LimitReservation;
 use crate::handle::Handle;
 use highwater_control::Resource;
@@ -10,14 +12,14 @@ use std::time::Duration;
 const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 
 impl Handle {
-    /// Reserves what a request may add to a queue of this spool.
+    /// Reserves what a request may add to a queue.
     pub(super) async fn reserve_for(
         &self,
         account: &str,
-        spool: u32,
         queue: &str,
         request: &Request,
     ) -> Result<Vec<LimitReservation>, QueueError> {
+        self.find_queue(account, queue).await?;
         let mut reservations = Vec::new();
         let (resource, names) = match request {
             Request::Send(batch) => {
@@ -35,7 +37,8 @@ impl Handle {
         // An account at its limit can still use the sources and schedules that it has.
         let lookup =
             if resource == Resource::Schedules { Request::Schedules } else { Request::NewSources(names.clone()) };
-        let new = match self.in_spool(spool, queue, &lookup, LOOKUP_WAIT).await?.response {
+        let operation = Operation::begin(self, LOOKUP_WAIT);
+        let new = match routing::run(&operation, QueueName { account, name: queue }, &lookup).await?.response {
             Response::Schedules(known) => names.iter().filter(|name| !known.contains_key(*name)).count() as u64,
             Response::Count(new) => new,
             _ => names.len() as u64,

@@ -136,7 +136,9 @@ impl Handle {
     pub(crate) fn check_account_limit(&self, change: &SpoolChange) -> Result<Option<u64>, Rejection> {
         let limit = match change {
             SpoolChange::Create { account, name, .. } if name != DEFAULT_SPOOL => self.limit(account, Resource::Spools),
-            SpoolChange::Bind { account, from: None, .. } => self.limit(account, Resource::Queues),
+            SpoolChange::Bind { account, from: None, .. } | SpoolChange::Assign { account, from: None, .. } => {
+                self.limit(account, Resource::Queues)
+            }
             _ => None,
         };
         if let Some(limit) = limit {
@@ -171,13 +173,13 @@ impl Handle {
     /// # Errors
     /// `SpoolNotFound`, or the control group's.
     pub async fn spool_number(&self, account: &str, name: &str) -> Result<u32, QueueError> {
-        let found = self
-            .routes()
-            .topology
-            .spools
-            .of_account(account)
-            .find(|(_, spool)| spool.name == name)
-            .map(|(number, _)| number);
+        let find = |topology: &Topology| {
+            topology.spools.of_account(account).find(|(_, spool)| spool.name == name).map(|(number, _)| number)
+        };
+        let mut found = find(&self.routes().topology);
+        if found.is_none() && name != DEFAULT_SPOOL {
+            found = find(&*self.current_topology().await.map_err(ClusterError::from)?);
+        }
         match found {
             Some(number) => Ok(number),
             None if name != DEFAULT_SPOOL => Err(Rejection::SpoolNotFound.into()),

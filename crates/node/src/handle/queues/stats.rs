@@ -74,6 +74,13 @@ impl Handle {
         counts
     }
 
+    /// Whether a spool's primary responds, and has messages in any queue.
+    pub(crate) async fn holds_messages(&self, spool: u32) -> bool {
+        let described = self.describe_queues([spool].into()).await;
+        let mut queues = described.values().flat_map(BTreeMap::values);
+        queues.any(|queue| queue.ready + queue.delayed + queue.leased + queue.dead > 0)
+    }
+
     /// The queues of these spools, by spool and name. Leaves out a spool whose primary is missing or silent.
     pub async fn describe_queues(&self, spools: BTreeSet<u32>) -> BTreeMap<u32, BTreeMap<String, Description>> {
         let (routes, mut calls) = (self.routes(), JoinSet::new());

@@ -3,8 +3,12 @@
 //!
 //! It runs outside the queue service because it needs other spools or the control group.
 
+use super::QueueError;
+use super::environment::Operation;
 use super::moves::STEP_WAIT;
+use super::routing;
 use crate::handle::Handle;
+use crate::handle::cluster::ClusterError;
 use highwater_control::{KeyId, Resource};
 use highwater_queue::Request;
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
@@ -16,6 +20,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pause before a failed move is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The pause between two searches for queues that the cluster does not list.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A spool whose primary this node is.
 struct LedSpool {
@@ -29,6 +36,7 @@ impl Handle {
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
     /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {
+        tokio::spawn(self.clone().recover_unlisted_queues());
         // Keyed by spool and task. `None` as the task means the spool's schedules.
         let mut running: BTreeMap<(u32, Option<u64>), JoinHandle<()>> = BTreeMap::new();
         while let Some(spools) = self.led_spools().await {
@@ -52,6 +60,24 @@ impl Handle {
         }
         for worker in running.into_values() {
             worker.abort();
+        }
+    }
+
+    async fn recover_unlisted_queues(self) {
+        loop {
+            tokio::time::sleep(RECOVERY_INTERVAL).await;
+            let spools = self.query_core(|core| {
+                let led = core.spools().filter(|(.., is_primary)| *is_primary);
+                Vec::from_iter(led.map(|(spool, machine, _)| (spool, Vec::from_iter(machine.nonempty_queues()))))
+            });
+            let Ok(spools) = spools.await else { return };
+            for (spool, queues) in spools {
+                let result = routing::recover_unlisted(&Operation::begin(&self, STEP_WAIT), spool, &queues).await;
+                // After any other error the queue was deleted or moved meanwhile, or the next search tries again.
+                if let Err(QueueError::Control(ClusterError::Rejected(rejection))) = result {
+                    tracing::warn!(event = "queue_unlisted", spool, %rejection, "cannot list a queue with messages");
+                }
+            }
         }
     }
 
@@ -115,7 +141,7 @@ impl Handle {
     async fn run_move(self, spool: u32, task: Task) {
         let queue = task.queue.clone();
         let result = match task.kind {
-            TaskKind::LiveMove { to, .. } => self.run_live_move(spool, to, task).await,
+            TaskKind::LiveMove { .. } => routing::run_live_move(&Operation::begin(&self, STEP_WAIT), spool, task).await,
             TaskKind::Move(to) if task.state == TaskState::Switching => self.switch_empty_queue(spool, to, task).await,
             _ => Ok(()),
         };

@@ -5,6 +5,7 @@ mod expiry;
 mod formats;
 mod leases;
 mod moves;
+mod ownership;
 mod random;
 mod schedules;
 

@@ -99,6 +99,10 @@ pub enum Invariant {
     ReplicasAgree,
     /// A message has at most one live lease, on all nodes together.
     OneLease,
+    /// No operation on an existing queue reports it as missing.
+    QueueIsFound,
+    /// A name has one queue, which the control group lists.
+    OneQueuePerName,
     /// Any majority of intact replicas elects a leader.
     MajorityServes,
     /// Acknowledged writes that a group lost are kept in `divergent/`.
@@ -142,6 +146,8 @@ impl Invariant {
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
             Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",
             Self::OneLease => "a message has at most one live lease",
+            Self::QueueIsFound => "an existing queue is never reported as missing",
+            Self::OneQueuePerName => "a name has one queue, which the control group lists",
             Self::AckIsFinal => "an acked message is not delivered again",
             Self::DeliveryInOrder => "messages are delivered in order",
             Self::OneLeader => "a term or an epoch has one leader",

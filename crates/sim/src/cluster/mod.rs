@@ -17,6 +17,8 @@ mod pds_workload;
 mod queues;
 mod recovery;
 mod rotation;
+mod routed_calls;
+mod routing;
 mod snapshot;
 mod streams;
 mod world;
@@ -80,6 +82,13 @@ pub fn run_isolation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_growth(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_scenario::<Queues>(seed, print, growth::grow_default_spool, "growth")
+}
+
+/// Runs one seed in which queues are moved, created and deleted while nodes lag behind the control group.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_routing(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<routing::Routing>(seed, print, routing::lagging_nodes, "routing")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

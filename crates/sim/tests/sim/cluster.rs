@@ -8,7 +8,7 @@ use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
     Branches, Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations,
-    run_recovery, run_replacement, run_rollback, run_rotation,
+    run_recovery, run_replacement, run_rollback, run_rotation, run_routing,
 };
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -208,6 +208,37 @@ fn random_faults_keep_the_promises_of_spools() {
 fn growth_of_a_default_spool_loses_no_message() {
     let faults = ["random faults during growth", "primary lost before numSync rose", "primary lost as numSync rose"];
     explore(run_growth, 8, &faults);
+}
+
+#[test]
+fn routing_through_lagging_nodes_loses_no_message_and_misses_no_queue() {
+    let expected = [
+        "lagging node asked for a retry",
+        "queue moved away and back",
+        "queue deleted",
+        "queue not found",
+        "dead letter",
+        "redriven",
+        "move task ran",
+        "scheduled message",
+        "message expired",
+    ];
+    explore(run_routing, 4, &expected);
+}
+
+#[test]
+fn routing_that_creates_a_second_queue_is_found() {
+    assert_detected(run_routing, Bug::CreateByStaleRoute, 3, &[AcknowledgedIsThere]);
+}
+
+#[test]
+fn routing_that_trusts_an_outdated_directory_is_found() {
+    assert_detected(run_routing, Bug::TrustStaleRoute, 1, &[QueueIsFound]);
+}
+
+#[test]
+fn routing_of_a_move_by_an_outdated_directory_is_found() {
+    assert_detected(run_routing, Bug::MoveByStaleListing, 14, &[QueueIsFound, AcknowledgedIsThere, OneQueuePerName]);
 }
 
 #[test]

@@ -1,0 +1,29 @@
+//! The scenario in which one node after another stops hearing from the control leader, and still reaches the others.
+
+use crate::cluster::faults::{cut_all_power, grow_cluster, heal, inject_transient_faults};
+use crate::cluster::world::{CONTROL_GROUP, Cluster, Workload};
+use crate::invariants::Checked;
+use highwater_base::Random as _;
+
+const ROUNDS: u32 = 5;
+
+pub(in crate::cluster) fn lagging_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    grow_cluster(cluster, workload)?;
+    workload.begin(cluster)?;
+    for _ in 0..ROUNDS {
+        cluster.run_for(2_000, workload)?;
+        let leader = cluster.leader(CONTROL_GROUP).unwrap_or(1);
+        let followers = Vec::from_iter(cluster.disks.keys().copied().filter(|node| *node != leader));
+        let node = cluster.pick(followers).expect("a cluster has several nodes");
+        cluster.note("lags behind the control group", node);
+        cluster.blocked_links.insert((leader, node));
+        let lag_ms = 2_000 + cluster.random.below(8_000);
+        cluster.run_for(lag_ms, workload)?;
+        if cluster.chance(40) {
+            inject_transient_faults(cluster, workload)?;
+        }
+        heal(cluster, workload)?;
+    }
+    cut_all_power(cluster, workload)?;
+    workload.finish(cluster)
+}

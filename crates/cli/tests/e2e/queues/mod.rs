@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod jobs;
+mod lagging;
 mod outbox;
 mod replication;
 mod work;

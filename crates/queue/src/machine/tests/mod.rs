@@ -6,6 +6,7 @@ mod formats;
 mod leases;
 mod moves;
 mod outages;
+mod ownership;
 mod random;
 mod schedules;
 mod sources;

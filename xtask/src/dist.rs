@@ -132,8 +132,15 @@ fn tarball(stage: &Path, out: &Path) -> Result<PathBuf> {
     ] {
         fs::write(folder(directory)?.join(file), checked(highwater().args(["completions", shell]))?)?;
     }
-    let documents =
-        ["-R", "README.md", "CHANGELOG.md", "docs", "packaging/highwater.service", "packaging/highwater.toml"];
+    let documents = [
+        "-R",
+        "README.md",
+        "CHANGELOG.md",
+        "docs",
+        "packaging/highwater.service",
+        "packaging/highwater.socket",
+        "packaging/highwater.toml",
+    ];
     checked(command("cp").args(documents).args(LICENSES).arg(folder("share/doc/highwater")?))?;
     let path = out.join(format!("{name}.tar.gz"));
     checked(command("tar").args(["--owner=0", "--group=0", "-czf"]).arg(&path).arg(&name).current_dir(stage))?;

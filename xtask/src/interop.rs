@@ -39,7 +39,9 @@ pub fn sqs() -> Result<()> {
     install_python(&folder().join("sqs/requirements.txt"), &target().join("sqs-venv"))?;
     let suites = text(&folder().join("sqs/suites.test.mjs"))?;
     let failover = text(&folder().join("sqs/failover.test.mjs"))?;
-    run("node", &["--test", "--test-force-exit", "--test-reporter=spec", "--test-timeout=600000", &suites, &failover])
+    let restart = text(&folder().join("sqs/restart.test.mjs"))?;
+    let options = ["--test", "--test-force-exit", "--test-reporter=spec", "--test-timeout=600000"];
+    run("node", &[options.as_slice(), &[&suites, &failover, &restart]].concat())
 }
 
 /// Runs one script against `@atproto/pds` and Highwater, and compares the responses.

@@ -98,13 +98,16 @@ impl PlannedListener {
         a.port() == b.port() && a.port() != 0 && (a.ip() == b.ip() || all(a, b) || all(b, a))
     }
 
-    /// Opens its socket.
+    /// Opens its socket, unless the service manager has passed one in.
     ///
     /// # Errors
     /// If the address is taken or not this machine's.
-    pub async fn bind(self) -> Result<Listener> {
+    pub async fn bind(self, inherited: Option<std::net::TcpListener>) -> Result<Listener> {
         let open = self.is_open();
-        let socket = TcpListener::bind(self.address).await;
+        let socket = match inherited {
+            Some(socket) => TcpListener::from_std(socket),
+            None => TcpListener::bind(self.address).await,
+        };
         let socket = socket.map_err(|error| self.bind_error(&error))?;
         let ListenerSettings { services, proxies, url_public, origins, .. } = self.settings;
         Ok(Listener { socket, tls: self.tls, front: ListenerPolicy { open, services, url_public, proxies, origins } })

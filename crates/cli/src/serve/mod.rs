@@ -1,5 +1,6 @@
 //! `highwater serve`: starts the server and shuts it down cleanly.
 
+mod activation;
 pub mod data;
 mod databases;
 mod descriptors;
@@ -108,12 +109,14 @@ async fn serve(settings: &Settings) -> Result<()> {
     let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::usage_error);
     let (refused_without_keys, certificates) = (refused(false), certificates(&planned));
     let local = local(&planned);
+    let mut inherited = activation::inherited_sockets(&planned)?;
     let mut listeners = Vec::new();
     for listener in planned {
         if let Some(proxy_warning) = listener.settings.proxy_warning() {
             tracing::warn!(event = "proxies_wide", "{proxy_warning}");
         }
-        listeners.push(listener.bind().await?);
+        let socket = inherited.remove(&listener.address);
+        listeners.push(listener.bind(socket).await?);
     }
     let node = open(config.clone(), &data).await?;
     let handle = node.handle();

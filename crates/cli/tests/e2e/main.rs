@@ -1,6 +1,7 @@
 //! End-to-end tests with real processes on the real disk: the server, the tools, and programs that load the SQLite
 //! extension, including kills and network failures.
 
+mod activation;
 mod backup;
 mod branches;
 mod chaos;

@@ -80,6 +80,9 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
         );
     }
     assert_eq!(values(&unit, "RestartPreventExitStatus"), ["2"], "the exit status of wrong settings");
+    let socket = read("highwater.socket");
+    let listen = format!("listen = \"{}\"", values(&socket, "ListenStream").concat());
+    assert!(read("highwater.toml").lines().any(|line| line == listen), "the socket must be the configured listener");
     let verify = verified(&unit, &drop_in);
     for word in ["Unknown", "ignoring", "Failed to parse", "Invalid"] {
         assert!(!verify.stderr.contains(word), "{}", verify.stderr);
@@ -87,7 +90,7 @@ fn systemd_unit_is_valid_and_allows_a_clean_shutdown() {
     assert_eq!(verify.status, 0, "{}", verify.stderr);
 }
 
-/// What systemd says of the unit with its drop-in.
+/// What systemd says of the unit with its drop-in, and of the socket unit.
 fn verified(unit: &str, drop_in: &str) -> ProcessOutput {
     let folder = folder();
     let file = folder.path().join("highwater.service");
@@ -97,8 +100,10 @@ fn verified(unit: &str, drop_in: &str) -> ProcessOutput {
     let more = folder.path().join("highwater.service.d");
     fs::create_dir(&more).expect("made");
     fs::write(more.join("tls.conf"), drop_in).expect("written");
+    let socket = folder.path().join("highwater.socket");
+    fs::write(&socket, read("highwater.socket")).expect("written");
     let mut command = Command::new("/usr/bin/systemd-analyze");
-    command.args(["verify", "--man=no", text(&file)]);
+    command.args(["verify", "--man=no", text(&file), text(&socket)]);
     ProcessOutput::try_of(&mut command).expect("this test needs systemd-analyze; install the systemd package")
 }
 

@@ -18,9 +18,12 @@ use hyper_util::server::conn::auto::Builder;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 /// The HTTP/2 library's head limit, above which it responds without a body or closes the connection. It is twice ours,
@@ -36,6 +39,10 @@ const RESETS_PENDING_MAX: usize = 20;
 
 /// The limit on HTTP/2 requests that the server resets for protocol errors.
 const LOCAL_RESETS_MAX: usize = 128;
+
+/// How long after its accept a connection may still send its first request during shutdown. Clients retry when a reused
+/// connection closes, but report an error when a new one does.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// What all connections of a server share.
 pub(crate) struct Acceptor {
@@ -71,14 +78,19 @@ impl Acceptor {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
         let arrival = Arrival::new(peer, tls.is_some(), front);
-        let Some(tls) = tls else { return self.serve_http(stream, held, (routes, arrival)).await };
+        let grace_end = Instant::now() + FIRST_REQUEST_GRACE;
+        let Some(tls) = tls else { return self.serve_http(stream, held, (routes, arrival), grace_end).await };
         let handshake_timeout = Duration::from_millis(self.options.handshake_ms_max);
+        let given_up = async {
+            self.closing.wait().await;
+            sleep_until(grace_end).await;
+        };
         let handshake = tokio::select! {
-            () = self.closing.wait() => return,
+            () = given_up => return,
             handshake = tokio::time::timeout(handshake_timeout, tls.accept(stream)) => handshake,
         };
         let reason = match handshake {
-            Ok(Ok(stream)) => return self.serve_http(stream, held, (routes, arrival)).await,
+            Ok(Ok(stream)) => return self.serve_http(stream, held, (routes, arrival), grace_end).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
@@ -88,11 +100,17 @@ impl Acceptor {
         }
     }
 
-    async fn serve_http<T>(&self, io: T, held: ConnectionResources, (routes, arrival): (Routes, Arrival))
-    where
+    async fn serve_http<T>(
+        &self,
+        io: T,
+        held: ConnectionResources,
+        (routes, arrival): (Routes, Arrival),
+        grace_end: Instant,
+    ) where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let service = ConnectionService { routes, arrival, held: held.clone() };
+        let has_request = Arc::new(AtomicBool::new(false));
+        let service = ConnectionService { routes, arrival, held: held.clone(), has_request: has_request.clone() };
         let timed = StallTimeout::new(io, &self.options, held);
         let mut builder = self.builder.clone();
         builder.http1().timer(HeadTimer::default());
@@ -101,8 +119,23 @@ impl Acceptor {
         let ended = tokio::select! {
             biased;
             () = poll_when_woken(self.closing.wait()) => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+                let first_request = std::future::poll_fn(|context| {
+                    if has_request.load(Ordering::Relaxed) {
+                        return Poll::Ready(None);
+                    }
+                    match connection.as_mut().poll(context) {
+                        Poll::Pending if has_request.load(Ordering::Relaxed) => Poll::Ready(None),
+                        polled => polled.map(Some),
+                    }
+                });
+                let ended = timeout_at(grace_end, first_request).await.ok().flatten();
+                match ended {
+                    Some(ended) => ended,
+                    None => {
+                        connection.as_mut().graceful_shutdown();
+                        connection.await
+                    }
+                }
             }
             ended = connection.as_mut() => ended,
         };
@@ -148,6 +181,7 @@ struct ConnectionService {
     routes: Routes,
     arrival: Arrival,
     held: ConnectionResources,
+    has_request: Arc<AtomicBool>,
 }
 
 impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
@@ -156,6 +190,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
     type Future = ResponseFuture;
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
+        self.has_request.store(true, Ordering::Relaxed);
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(self.arrival.clone());
         // Only upgrades need their own task, which would slow down every other request.

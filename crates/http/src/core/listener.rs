@@ -138,6 +138,8 @@ async fn accept(
     let exempt: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
         let (stream, peer) = tokio::select! {
+            // Once shutdown has begun, connections stay in the backlog. With socket activation the next process serves them.
+            biased;
             () = acceptor.closing.wait() => break,
             Some(_) = connections.join_next() => continue,
             accepted = listener.socket.accept() => match accepted {

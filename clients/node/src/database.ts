@@ -2,7 +2,7 @@
 
 import { basename, resolve } from "node:path";
 import { checkAccess } from "./access.js";
-import { coded, HighwaterError, loadDriver, type Connection, type DriverName } from "./driver.js";
+import { coded, explained, HighwaterError, loadDriver, type Connection, type Driver, type DriverName } from "./driver.js";
 import type { SendOptions } from "./messages.js";
 import { watch } from "./notices.js";
 import { Outbox } from "./outbox.js";
@@ -102,7 +102,7 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
   // node:sqlite ignores the option `timeout` before Node.js 22.16.
   const { timeout = BUSY_TIMEOUT_MS } = (driverOptions ?? {}) as { timeout?: number };
   db.exec(`PRAGMA busy_timeout = ${Math.trunc(timeout)}`);
-  wrapMethods(db);
+  wrapMethods(driver, db);
   watch(driver);
 
   const close = db.close.bind(db);
@@ -144,16 +144,7 @@ type Method = (...parameters: unknown[]) => unknown;
  * SQLite reports a VFS failure in generic words. This makes a connection and its statements fetch the cause,
  * and stay out of an inbox's transaction.
  */
-function wrapMethods(db: Connection): void {
-  const prepare = db.prepare.bind(db);
-  const explain = (error: unknown): unknown => {
-    const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
-    const full = code === "SQLITE_FULL" || errcode === 13;
-    if (!full && !String(code).startsWith("SQLITE_IOERR") && (errcode & 0xff) !== 10) return error;
-    const cause = String(Object.values(prepare("PRAGMA highwater_error").get() ?? {})[0]);
-    // The last error may be an older one of another kind.
-    return /^(backlog|disk)_full/.test(cause) === full ? coded(error, cause) : error;
-  };
+function wrapMethods(driver: Driver, db: Connection): void {
   const wrap = (method: Method, after?: (result: never) => unknown): Method =>
     function (this: unknown, ...parameters) {
       checkAccess(db);
@@ -161,7 +152,7 @@ function wrapMethods(db: Connection): void {
         const result = method.apply(this, parameters);
         return after ? after(result as never) : result;
       } catch (error) {
-        throw explain(error);
+        throw explained(driver, error);
       }
     };
   const patch = (target: object, names: string[], after?: (result: never) => unknown): object => {
@@ -169,8 +160,8 @@ function wrapMethods(db: Connection): void {
     for (const name of names) if (methods[name]) methods[name] = wrap(methods[name], after);
     return target;
   };
-  patch(db, ["exec", "pragma"]);
-  patch(db, ["prepare"], (statement: object) =>
+  patch(db, ["exec", "pragma", "serialize"]);
+  patch(db, ["prepare", "createTagStore"], (statement: object) =>
     patch(patch(statement, ["run", "get", "all"]), ["iterate"], (rows: object) => {
       // Delegation, because better-sqlite3 freezes its iterators.
       const inner = rows as Record<"next" | "return", Method>;

@@ -24,12 +24,31 @@ type Constructor = new (path: string, options: object) => Connection & { loadExt
 export class HighwaterError extends Error {
   override name = "HighwaterError";
   readonly code = this.message.split(":")[0];
+  /** The same code. Some of the driver's own errors have this property too. */
+  readonly highwaterCode = this.code;
 }
 
 /** A `HighwaterError` if `text` has a code, otherwise `cause`. */
 export function coded(cause: unknown, text: string = (cause as Error).message): unknown {
   const found = /(?:^|highwater: )([a-z_]+: .*)/s.exec(text);
   return found ? new HighwaterError(found[1], { cause }) : cause;
+}
+
+/** SQLite's primary result codes, for those that the extension returns. */
+const RESULTS: Record<string, number> = { ERROR: 1, BUSY: 5, READONLY: 8, INTERRUPT: 9, IOERR: 10, FULL: 13, CANTOPEN: 14, CONSTRAINT: 19 };
+
+/** The error of a statement, with its code if the extension caused it. */
+export function explained(driver: Driver, error: unknown): unknown {
+  if (!(error instanceof Error) || "highwaterCode" in error) return error;
+  // better-sqlite3 gives SQLite's result code by name, and node:sqlite by number.
+  const { code, errcode } = error as { code?: unknown; errcode?: number };
+  const result = errcode === undefined ? RESULTS[/^SQLITE_([A-Z]+)/.exec(String(code))?.[1] ?? ""] : errcode & 0xff;
+  if (result === undefined) return error;
+  const ours = coded(error, driver.call("highwater_cause(?, ?)", BigInt(result), error.message) as string);
+  if (!(ours instanceof HighwaterError) || result === RESULTS.IOERR || result === RESULTS.FULL) return ours;
+  // Programs retry on the driver's codes, such as SQLITE_BUSY_SNAPSHOT, so these errors stay the driver's.
+  if (!error.message.includes(ours.message)) error.message = `${ours.message} (${error.message})`;
+  return Object.assign(error, { highwaterCode: ours.code });
 }
 
 /** For SQLite errors that have no code of their own. */

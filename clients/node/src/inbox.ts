@@ -171,7 +171,7 @@ function isBusy(error: unknown): boolean {
 
 /** better-sqlite3 gives SQLite's result code by name, and node:sqlite by number. */
 function hasCode(error: unknown, name: string, number: number): boolean {
-  const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
+  const { code, errcode = 0 } = Object(error instanceof HighwaterError ? error.cause : error) as { code?: unknown; errcode?: number };
   return String(code).startsWith(name) || (errcode & 0xff) === number;
 }
 

@@ -98,6 +98,22 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     assert.deepEqual([timeout({}), timeout({ driverOptions: { timeout: 20 } })], [5000, 20]);
   });
 
+  test(`${driver}: the driver's own errors keep their code, and get the extension's beside it`, async () => {
+    const url = stream();
+    const db = await owner(url);
+    const standby = open(url, options());
+    standby.exec("BEGIN IMMEDIATE; INSERT INTO t VALUES (1)");
+    db.exec("INSERT INTO t VALUES (2); SELECT highwater_create_outbox()");
+    await db.synced();
+    const busy = driver === "node:sqlite" ? { errcode: 517 } : { code: "SQLITE_BUSY_SNAPSHOT" };
+    assert.throws(() => standby.exec("COMMIT"), { ...busy, highwaterCode: "stale", message: /database is locked/ });
+    assert.throws(() => standby.exec("PRAGMA journal_mode = DELETE"), { highwaterCode: "journal_mode" });
+    const insert = () => standby.prepare("INSERT INTO highwater_outbox (queue) VALUES ('a b')").run();
+    standby.exec("DELETE FROM t");
+    assert.throws(insert, { highwaterCode: "invalid_message" });
+    assert.throws(() => standby.exec("SELECT nothing"), (error) => !("highwaterCode" in error));
+  });
+
   test(`${driver}: a reset and a bad open have codes`, async () => {
     const url = stream();
     const db = await owner(url);
@@ -105,7 +121,7 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     successor.exec("INSERT INTO t VALUES (1)");
     await successor.synced();
     await assert.rejects(db.synced(), { code: "fenced" });
-    assert.throws(() => rows(db), { code: "fenced" });
+    assert.throws(() => rows(db), { code: "fenced", highwaterCode: "fenced" });
     assert.throws(() => open(url, { ...options(), token: "wrong" }), { code: "unauthorized" });
     assert.throws(() => open(url, { path: "file:app.db?vfs=highwater" }), TypeError);
   });

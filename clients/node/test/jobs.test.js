@@ -90,6 +90,18 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     assert.equal(urgent.origin.source, binary.origin.source);
   });
 
+  for (const sql of ["UPDATE applied SET body = body RETURNING body", "SELECT body FROM applied"]) {
+    test(`${driver}: the first enqueue works in a loop over ${sql}`, async () => {
+      const { name, queue, db, insert } = await create(driver, []);
+      for (const body of ["a", "b", "c"]) insert(body);
+      // Otherwise better-sqlite3 allows no write while it iterates.
+      db.unsafeMode?.();
+      for (const { body } of db.prepare(sql).iterate()) db.enqueue(name, body);
+      await eventually(async () => (await bodiesOf(queue)).length >= 3);
+      assert.deepEqual(await bodiesOf(queue), ["a", "b", "c"]);
+    });
+  }
+
   test(`${driver}: handlers take turns, failures roll back, and old markers go`, async () => {
     const bodies = Array.from({ length: 12 }, (_, index) => String(index + 10));
     const { queue, db, restored, insert } = await create(driver, bodies);

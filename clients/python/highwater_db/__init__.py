@@ -2,7 +2,8 @@
 
 from ._branch import Branch, branch
 from ._connection import Connection, Cursor, agate, gate, open
-from ._extension import Error, SyncedTimeout, load, loadable_path
+from ._errors import BacklogFull, Error, Fenced, SyncedTimeout, Unauthorized
+from ._extension import load, loadable_path
 from ._queue import (
     AsyncQueue,
     Message,
@@ -17,10 +18,12 @@ from ._queue import (
 
 __all__ = [
     "AsyncQueue",
+    "BacklogFull",
     "Branch",
     "Connection",
     "Cursor",
     "Error",
+    "Fenced",
     "Message",
     "NewMessage",
     "Origin",
@@ -30,6 +33,7 @@ __all__ = [
     "RetryAfter",
     "Settlement",
     "SyncedTimeout",
+    "Unauthorized",
     "agate",
     "branch",
     "gate",

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 from . import _outbox
-from ._extension import SyncedTimeout, call, raise_coded
+from ._errors import Error, SyncedTimeout, raise_coded
+from ._extension import call
 from ._notices import watch
 
 StrPath = str | os.PathLike[str]
@@ -29,20 +30,25 @@ def _explained(method: Callable[..., Any]) -> Callable[..., Any]:
     """SQLite reports a VFS failure in generic words. This fetches the cause."""
 
     @functools.wraps(method)
-    def wrapper(self: Any, *arguments: Any) -> Any:
+    def wrapper(*arguments: Any, **options: Any) -> Any:
         try:
-            return method(self, *arguments)
-        except sqlite3.OperationalError as error:
-            result = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            if result in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
-                cursor = sqlite3.Cursor(getattr(self, "connection", self))
-                cause = os.fsdecode((cursor.execute("PRAGMA highwater_error").fetchone() or [""])[0])
-                # The last error may be an older one of another kind.
-                if cause.startswith(("backlog_full", "disk_full")) == (result == sqlite3.SQLITE_FULL):
-                    raise_coded(error, cause)
+            return method(*arguments, **options)
+        except sqlite3.Error as error:
+            _raise_cause(error)
             raise
 
     return wrapper
+
+
+def _raise_cause(error: sqlite3.Error) -> None:
+    result = getattr(error, "sqlite_errorcode", None)
+    if result is None or isinstance(error, Error):
+        return
+    cause = call("SELECT highwater_cause(?, ?)", result, str(error))
+    # Retry loops look for SQLite's own words.
+    if cause and result & 0xFF == sqlite3.SQLITE_BUSY and str(error) not in cause:
+        cause += f" ({error})"
+    raise_coded(error, cause)
 
 
 class Cursor(sqlite3.Cursor):
@@ -52,6 +58,17 @@ class Cursor(sqlite3.Cursor):
         execute = _explained(sqlite3.Cursor.execute)
         executemany = _explained(sqlite3.Cursor.executemany)
         executescript = _explained(sqlite3.Cursor.executescript)
+        fetchone = _explained(sqlite3.Cursor.fetchone)
+        fetchmany = _explained(sqlite3.Cursor.fetchmany)
+        fetchall = _explained(sqlite3.Cursor.fetchall)
+
+        # It runs for every row, so it does without the wrapper's argument packing.
+        def __next__(self, step=sqlite3.Cursor.__next__):
+            try:
+                return step(self)
+            except sqlite3.Error as error:
+                _raise_cause(error)
+                raise
 
 
 class Connection(sqlite3.Connection):
@@ -69,14 +86,24 @@ class Connection(sqlite3.Connection):
 
     # Type checkers keep the inherited signatures.
     if not TYPE_CHECKING:
-        execute = _explained(sqlite3.Connection.execute)
-        executemany = _explained(sqlite3.Connection.executemany)
-        executescript = _explained(sqlite3.Connection.executescript)
         commit = _explained(sqlite3.Connection.commit)
+        rollback = _explained(sqlite3.Connection.rollback)
+        backup = _explained(sqlite3.Connection.backup)
+        blobopen = _explained(sqlite3.Connection.blobopen)
         __exit__ = _explained(sqlite3.Connection.__exit__)
 
         def cursor(self, factory: type[sqlite3.Cursor] = Cursor) -> sqlite3.Cursor:
             return super().cursor(factory)
+
+        # The inherited shortcuts return plain cursors, whose later rows would fail without a code.
+        def execute(self, *arguments):
+            return super().cursor(Cursor).execute(*arguments)
+
+        def executemany(self, *arguments):
+            return super().cursor(Cursor).executemany(*arguments)
+
+        def executescript(self, *arguments):
+            return super().cursor(Cursor).executescript(*arguments)
 
     def enqueue(
         self,

@@ -1,36 +1,15 @@
 """Loads the extension and calls its SQL functions."""
 
 import os
-import re
 import sqlite3
 import sys
 from pathlib import Path
 from typing import Any
 
-_CODE = re.compile(r"(?:^|highwater: )(([a-z_]+): .*)", re.DOTALL)
+from ._errors import Error, raise_coded
 
 # Calls run on private in-memory connections, so a wait never holds the application's connection.
 _idle: list[sqlite3.Connection] = []
-
-
-class Error(sqlite3.OperationalError):
-    """An error with a `code` such as `fenced` or `backlog_full`."""
-
-    @property
-    def code(self) -> str:
-        return str(self).partition(":")[0]
-
-
-class SyncedTimeout(Error, TimeoutError):
-    """The wait ended. The commits keep replicating."""
-
-
-def raise_coded(error: sqlite3.Error, text: str) -> None:
-    """Raises an `Error` in place of `error` if `text` has a code."""
-    if found := _CODE.search(text):
-        coded = Error(found[1])
-        vars(coded).update(vars(error))
-        raise coded from None
 
 
 def loadable_path() -> str:

@@ -4,8 +4,7 @@ import json
 import math
 import sqlite3
 from collections.abc import Mapping
-
-from ._extension import raise_coded
+from typing import Any
 
 COLUMNS = 'queue, body, "key", "group", priority, attributes, delay_seconds, not_before, ttl_seconds'
 INSERT = f"INSERT INTO main.highwater_outbox ({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -37,13 +36,26 @@ def row(
 def insert(db: sqlite3.Connection, values: Row) -> None:
     """It does not remember that the table exists, because a rollback can remove it again."""
     try:
-        try:
-            db.execute(INSERT, values)
-        except sqlite3.OperationalError as error:
-            if "no such table" not in str(error):
-                raise
-            db.execute("SELECT highwater_create_outbox()").fetchall()
-            db.execute(INSERT, values)
-    except sqlite3.IntegrityError as error:
-        raise_coded(error, str(error))
-        raise
+        db.execute(INSERT, values)
+    except sqlite3.OperationalError as error:
+        if "no such table" not in str(error):
+            raise
+    else:
+        return
+    # Otherwise the table is committed at once. That would take a standby's stream over, even if the caller rolls back.
+    if _insert_begins_transaction(db) and json.loads(_query(db, "PRAGMA highwater_status"))["standby"]:
+        db.execute(f"BEGIN {db.isolation_level}")
+    _query(db, "SELECT highwater_create_outbox()")
+    db.execute(INSERT, values)
+
+
+def _insert_begins_transaction(db: sqlite3.Connection) -> bool:
+    is_implicit = db.isolation_level is not None and getattr(db, "autocommit", None) is not True
+    return is_implicit and not db.in_transaction
+
+
+def _query(db: sqlite3.Connection, sql: str) -> Any:
+    """The only value of a query, which the application's row factory does not see."""
+    cursor = db.cursor()
+    cursor.row_factory = None
+    return cursor.execute(sql).fetchall()[0][0]

@@ -2,13 +2,16 @@
 
 import asyncio
 import os
+import pickle
+from collections.abc import Callable
 
-from django.db import OperationalError, connection
+import highwater_db
+from django.db import IntegrityError, OperationalError, connection, transaction
 from django.http import HttpResponse, StreamingHttpResponse
 from django.test import AsyncClient, Client, TestCase, override_settings
 from django.urls import path
-from fixture import outage
-from highwater_db import SyncedTimeout
+from fixture import TOKEN, outage
+from highwater_db import BacklogFull, Fenced, SyncedTimeout, Unauthorized
 
 
 def insert():
@@ -33,11 +36,41 @@ def check_middleware():
         chunks = iter(Client().get("/stream"))
     with outage():
         check.assertRaises(SyncedTimeout, next, chunks)
-        with check.assertRaisesRegex(OperationalError, "backlog_full"):
+        with check.assertRaisesRegex(OperationalError, "backlog_full") as raised:
             connection.cursor().execute("CREATE TABLE large AS SELECT randomblob(300000)")
             insert()
+    check.assertIsInstance(raised.exception, BacklogFull)
     connection.synced()
     os._exit(0)
+
+
+def check_errors() -> None:
+    def fails(code: str, classes: list[type], use: Callable[[], object]) -> None:
+        with TestCase().assertRaises(highwater_db.Error) as raised:
+            use()
+        for error in (raised.exception, pickle.loads(pickle.dumps(raised.exception))):
+            assert error.code == code and all(isinstance(error, each) for each in classes), repr(error)
+
+    options = connection.settings_dict["OPTIONS"]
+    options["token"] = "wrong"
+    fails("unauthorized", [Unauthorized, OperationalError], insert)
+    options["token"] = TOKEN
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE t AS SELECT 1 AS x UNION SELECT 2")
+        for (number,) in cursor.execute("UPDATE t SET x = x RETURNING x"):
+            connection.enqueue("missing", str(number))
+    fails("invalid_message", [IntegrityError, OperationalError], lambda: connection.enqueue("a b", ""))
+    connection.synced()
+
+    @transaction.atomic
+    def fenced_before_commit() -> None:
+        insert()
+        with highwater_db.gate(highwater_db.open(options["url"], "successor.db", token=TOKEN)) as successor:
+            assert successor.execute("DELETE FROM highwater_outbox").rowcount == 2
+        fails("fenced", [Fenced], connection.synced)
+
+    for use in (fenced_before_commit, insert):
+        fails("fenced", [Fenced, OperationalError], use)
 
 
 class Isolated(TestCase):

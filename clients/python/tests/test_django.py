@@ -34,6 +34,11 @@ class Django(Case):
         self.manage("shell", "-c", "import site_under_test; site_under_test.check_middleware()")
         self.assertEqual(self.open().execute("SELECT x FROM t").fetchall(), [("shell",)] + [("view",)] * 5)
 
+    def test_errors_are_those_of_django_and_keep_their_code(self) -> None:
+        database = {"ENGINE": "highwater_db.django", "NAME": "site.db", "OPTIONS": {"url": self.url}}
+        (self.folder / "settings.py").write_text(f"DATABASES = {dict(default=database)}")
+        self.manage("shell", "-c", "import site_under_test; site_under_test.check_errors()")
+
     def test_tasks_follow_their_transaction_and_run_once(self) -> None:
         (self.folder / "key").write_text(TOKEN)
         database = {"ENGINE": "highwater_db.django", "NAME": "site.db"}

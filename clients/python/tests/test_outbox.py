@@ -1,9 +1,12 @@
 """`enqueue`: what reaches the queue, and what is rejected."""
 
+import sqlite3
+from collections.abc import Callable
 from contextlib import suppress
 
+import sqlalchemy
 from fixture import TOKEN, Case, eventually
-from highwater_db import Message, Queue
+from highwater_db import Connection, Message, Queue
 
 
 class Outbox(Case):
@@ -37,6 +40,60 @@ class Outbox(Case):
             db.enqueue(self.name, "rolled back")
             raise ZeroDivisionError
         self.assertEqual([message.body for message in self.messages()], ["first", "second"])
+
+    def test_the_first_message_works_inside_running_statements(self) -> None:
+        def loop(sql: str) -> Callable[[Connection], None]:
+            def run(db: Connection) -> None:
+                for (number,) in db.execute(sql):
+                    db.enqueue(self.name, str(number))
+
+            return run
+
+        def trigger(db: Connection) -> None:
+            db.create_function("notify", 1, lambda number: db.enqueue(self.name, str(number)))
+            db.execute("CREATE TEMP TRIGGER changed AFTER UPDATE ON t BEGIN SELECT notify(NEW.x); END")
+            db.execute("UPDATE t SET x = x")
+
+        def through_sqlalchemy(db: Connection) -> None:
+            with sqlalchemy.create_engine("sqlite://", creator=lambda: db).begin() as connection:
+                for (number,) in connection.exec_driver_sql("UPDATE t SET x = x RETURNING x"):
+                    connection.connection.enqueue(self.name, str(number))
+
+        uses = [loop("UPDATE t SET x = x RETURNING x"), loop("SELECT x FROM t"), trigger, through_sqlalchemy]
+        cases = [(use, level) for use in uses for level in ("DEFERRED", None)]
+        for number, (use, level) in enumerate(cases):
+            with self.subTest(number):
+                db = self.open(f"{number}.db", f"{self.url}-{number}", isolation_level=level)
+                db.execute("CREATE TABLE t AS SELECT column1 AS x FROM (VALUES (1), (2), (3))")
+                with db:
+                    use(db)
+        self.assertEqual(number, 7)
+        eventually(lambda: self.queue.stats()["ready"] >= 24)
+        self.assertCountEqual([message.body for message in self.messages()], ["1", "2", "3"] * 8)
+
+    def test_a_table_without_its_triggers_is_never_committed(self) -> None:
+        db = self.db
+        db.execute("CREATE TABLE t AS SELECT 1 AS x UNION SELECT 2")
+        db.set_authorizer(lambda action, *_: action == sqlite3.SQLITE_CREATE_TRIGGER)
+        rows = db.execute("UPDATE t SET x = 0 RETURNING x")
+        with self.assertRaisesRegex(sqlite3.DatabaseError, "rolled back"):
+            db.enqueue(self.name, "denied")
+        rows.close()
+        db.commit()
+        self.assertEqual(db.execute("SELECT name, x FROM sqlite_schema, t").fetchall(), [("t", 1), ("t", 2)])
+
+    def test_a_first_message_that_is_rolled_back_leaves_the_owner_alone(self) -> None:
+        self.db.execute("CREATE TABLE t (x)")
+        self.db.synced(30)
+        standby = self.open("standby.db")
+        standby.row_factory = lambda cursor, row: 1 / 0
+        standby.enqueue(self.name, "rolled back")
+        standby.rollback()
+        self.db.synced(30)
+        self.assertTrue(standby.status()["standby"])
+        with standby:
+            standby.enqueue(self.name, "takes over")
+        eventually(lambda: [message.body for message in self.queue.browse()] == ["takes over"])
 
     def test_enabling_a_database_that_is_no_branch_is_harmless(self) -> None:
         self.db.enable_outbox()

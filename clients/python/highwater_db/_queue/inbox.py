@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 from .._connection import Connection, SyncWait
-from .._extension import Error
+from .._errors import BacklogFull, Error, coded
 from .messages import Message, PermanentFailure
 from .runners import reject_awaitable
 from .worker import Job, Released, Worker
@@ -107,9 +107,10 @@ class Inbox:
         except Exception as error:
             ownership = self._database.replicated.status()["ownership"]
             if ownership["state"] == "stopped":
-                self._worker.abort(Error(f"{ownership['reason']}: {ownership['text']}"))
+                self._worker.abort(coded(f"{ownership['reason']}: {ownership['text']}"))
             elif _sqlite_code(error) == sqlite3.SQLITE_FULL:
-                self._worker.abort(Error(f"full: the inbox cannot be written: {error}"))
+                kind = BacklogFull if isinstance(error, BacklogFull) else Error
+                self._worker.abort(kind(f"full: the inbox cannot be written: {error}"))
             raise
 
     async def _sleep(self, seconds: float) -> None:

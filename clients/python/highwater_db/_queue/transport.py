@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
 
+from .._errors import with_code
 from .network import Network, NoResponse, Request, read_text
 
 # How long the server may hold a write. A socket times out after twice that.
@@ -114,7 +115,7 @@ def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
     error = QueueError(value["code"] if ours else "unknown", str(detail), status, not rejected)
     if status == 429 and retry_after.isdecimal():
         error.retry_after = max(error.retry_after, int(retry_after))
-    raise error
+    raise with_code(error, error.code) if error.code == "unauthorized" else error
 
 
 def _server(url: str) -> SplitResult:

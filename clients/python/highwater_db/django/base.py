@@ -1,14 +1,19 @@
 """Django's SQLite backend on a replicated database."""
 
+import functools
 import os
+import sqlite3
+from types import TracebackType
 from typing import Any
 
 import django
 from django.core.exceptions import ImproperlyConfigured
+from django.db import utils
 from django.db.backends.sqlite3 import base, client, creation, operations
 
 from .. import _outbox
 from .._connection import Connection, Cursor, uri
+from .._errors import Error, with_code
 from .._extension import loadable_path
 from ._databases import OPTIONS, connect, hold
 
@@ -68,10 +73,32 @@ class _Cursor(base.SQLiteCursorWrapper, Cursor):
     pass
 
 
+class _InvalidMessage(utils.IntegrityError, utils.OperationalError):
+    """SQLite reports a bad message as a constraint violation, and every `Error` is operational."""
+
+
+class _ErrorWrapper(utils.DatabaseErrorWrapper):
+    """Raises Django's usual exception, which is also the `Error` that caused it."""
+
+    def __exit__(self, kind: type | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if not isinstance(error, Error):
+            super().__exit__(kind, error, traceback)
+            return
+        if isinstance(error, utils.Error):
+            return
+        self.wrapper.errors_occurred = True
+        django_class = _InvalidMessage if isinstance(error, sqlite3.IntegrityError) else utils.OperationalError
+        raise with_code(django_class(*error.args), error.code).with_traceback(traceback) from error
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     client_class = DatabaseClient
     creation_class = DatabaseCreation
     ops_class = DatabaseOperations
+
+    @functools.cached_property
+    def wrap_database_errors(self) -> _ErrorWrapper:
+        return _ErrorWrapper(self)
 
     def is_test_database(self) -> bool:
         return bool(self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db())

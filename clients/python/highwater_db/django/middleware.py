@@ -8,7 +8,7 @@ from asgiref.sync import iscoroutinefunction, markcoroutinefunction
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 
-from .._extension import Error, SyncedTimeout
+from .._errors import Error, SyncedTimeout
 from ._databases import held
 
 

@@ -12,7 +12,7 @@ use crate::engine::{Engine, Layout, inspect};
 use crate::ffi::api::OwnConnection;
 use crate::ffi::{Api, Connection, Context, ScalarFunction, SqlValue, Value, code};
 use crate::host::{self, Host};
-use crate::vfs::failure::Failure;
+use crate::vfs::failure::{Failure, Origin, take_cause};
 
 use std::ffi::{CStr, c_int};
 use std::io;
@@ -87,6 +87,7 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
         (c"highwater_sync_wait", 3, code::UTF8_DIRECTONLY, x_sync_wait::<HOST>),
         (c"highwater_detach", 1, code::UTF8_DIRECTONLY, x_detach::<HOST>),
         (c"highwater_notices", 1, code::UTF8_DIRECTONLY, x_notices::<HOST>),
+        (c"highwater_cause", 2, code::UTF8_DIRECTONLY, x_cause::<HOST>),
         (c"highwater_default_vfs", 1, code::UTF8_DIRECTONLY, x_default_vfs::<HOST>),
         outbox_function::<HOST, 0>(),
         outbox_function::<HOST, 1>(),
@@ -171,7 +172,10 @@ unsafe fn run_function<const HOST: usize>(
         match result {
             Ok(Ok(FunctionResult::Text(text))) => api.result_text(context, &text),
             Ok(Ok(FunctionResult::Integer(number))) => api.result_integer64(context, number),
-            Ok(Err(failure)) => api.result_error(context, failure.code, &failure.text),
+            Ok(Err(failure)) => {
+                failure.remember(Origin::Function);
+                api.result_error(context, failure.code, &failure.text);
+            }
             Err(_) => api.result_error(context, code::ERROR, "internal: the extension panicked"),
         }
     }
@@ -254,6 +258,19 @@ unsafe extern "C" fn x_notices<const HOST: usize>(context: *mut Context, count: 
         run_function::<HOST>(context, count, values, |_, arguments| {
             let exiting = arguments.integer(0).unwrap_or(0) != 0;
             Ok(FunctionResult::Text(serde_json::json!(host::registry().notices(exiting)).to_string()))
+        });
+    }
+}
+
+unsafe extern "C" fn x_cause<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        run_function::<HOST>(context, count, values, |_, arguments| {
+            let result = arguments.integer(0).and_then(|result| c_int::try_from(result).ok()).unwrap_or(code::OK);
+            let message = arguments.text(1).unwrap_or_default();
+            // One of the outbox's triggers raises this code without calling the extension.
+            let is_coded = message.starts_with("invalid_message: ");
+            let cause = take_cause(result, &message).or(is_coded.then_some(message));
+            Ok(FunctionResult::Text(cause.unwrap_or_default()))
         });
     }
 }

@@ -12,7 +12,7 @@ use crate::host;
 use crate::outbox::message::{Invalid, Message};
 use crate::outbox::schema::{self, ID_MAX, Stamp};
 use crate::relay::{Outbox, table};
-use crate::vfs::failure::Failure;
+use crate::vfs::failure::{Failure, take_cause};
 use crate::vfs::file;
 use crate::vfs::main_file::{FCNTL_SELF, MainFile};
 
@@ -66,17 +66,41 @@ pub(super) fn is_enabled(arguments: &Arguments<'_>) -> Result<FunctionResult, Fa
 }
 
 fn failed(error: SqlError) -> Failure {
-    Failure::new(error.code, error.text)
+    // Applications recognize a lock conflict by SQLite's own words.
+    let text = match take_cause(error.code, &error.text) {
+        Some(cause) if cause != error.text => format!("{cause} ({})", error.text),
+        _ => error.text,
+    };
+    Failure::new(error.code, text)
 }
 
 fn atomically(connection: &OwnConnection, sql: &str) -> Result<FunctionResult, Failure> {
-    connection.execute("SAVEPOINT highwater_outbox").map_err(failed)?;
+    match connection.execute("SAVEPOINT highwater_outbox") {
+        // A statement that writes is still running, such as an `UPDATE ... RETURNING` whose rows are being read.
+        Err(error) if error.code == code::BUSY => return without_savepoint(connection, sql),
+        opened => opened.map_err(failed)?,
+    }
     if let Err(error) = connection.execute(sql).and_then(|()| connection.execute("RELEASE highwater_outbox")) {
+        let failure = failed(error);
         // It fails only if the error has already rolled back the transaction.
         drop(connection.execute("ROLLBACK TO highwater_outbox; RELEASE highwater_outbox"));
-        return Err(failed(error));
+        return Err(failure);
     }
     Ok(FunctionResult::Integer(1))
+}
+
+/// Runs `sql` in the transaction of the running statement. If it fails, that transaction is rolled back, because
+/// a table without its triggers would take rows that can never be sent.
+fn without_savepoint(connection: &OwnConnection, sql: &str) -> Result<FunctionResult, Failure> {
+    let Err(error) = connection.execute(sql) else { return Ok(FunctionResult::Integer(1)) };
+    let mut failure = failed(error);
+    if main_file(connection)?.is_writing() {
+        // The transaction of a lone statement must be made explicit first. Otherwise this fails, and changes nothing.
+        drop(connection.execute("BEGIN"));
+        drop(connection.execute("ROLLBACK"));
+        failure.text += "; the transaction was rolled back";
+    }
+    Err(failure)
 }
 
 /// `highwater_stamp()`.

@@ -1,6 +1,7 @@
 //! The VFS's error type: a SQLite result code and a message.
 
 use crate::ffi::code;
+use std::cell::Cell;
 use std::ffi::c_int;
 use std::io;
 
@@ -29,7 +30,83 @@ impl Failure {
     /// The system's error in an operation whose own result code is `code`; a full disk is `SQLITE_FULL`.
     #[must_use]
     pub fn io(code: c_int, what: &str, error: &io::Error) -> Self {
-        let code = if error.kind() == io::ErrorKind::StorageFull { code::FULL } else { code };
+        if error.kind() == io::ErrorKind::StorageFull {
+            return Self::new(code::FULL, format!("disk_full: {what}: {error}"));
+        }
         Self::new(code, format!("io: {what}: {error}"))
+    }
+
+    /// Keeps this failure for [`take_cause`], as it is returned to SQLite.
+    pub(crate) fn remember(&self, origin: Origin) {
+        // A plain lock conflict must not be explained by an earlier `stale`. Other bare codes are not errors.
+        if self.text.is_empty() && self.code != code::BUSY {
+            return;
+        }
+        // It fails only while the thread ends.
+        let _ended = LAST.try_with(|last| last.set(Some(Remembered { failure: self.clone(), origin })));
+    }
+}
+
+/// Where a failure was returned to SQLite.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A file operation. SQLite reports it in generic words, except for a pragma.
+    File,
+    /// An SQL function, whose message SQLite passes on.
+    Function,
+}
+
+struct Remembered {
+    failure: Failure,
+    origin: Origin,
+}
+
+thread_local! {
+    /// SQLite calls the extension on the statement's thread, so other threads' failures are never mixed in.
+    static LAST: Cell<Option<Remembered>> = const { Cell::new(None) };
+}
+
+/// The code and explanation of the error that SQLite just reported on this thread, if the extension caused it.
+///
+/// The failure is then forgotten, so that it cannot explain a later error that SQLite raises itself.
+pub(crate) fn take_cause(result: c_int, message: &str) -> Option<String> {
+    let primary = |code: c_int| code & 0xff;
+    let last = LAST.try_with(Cell::take).ok().flatten()?;
+    let Failure { code, text } = &last.failure;
+    let is_generic = last.origin == Origin::File && primary(*code) == primary(result) && *code != code::ERROR;
+    let cause = (!text.is_empty() && (is_generic || text == message)).then(|| text.clone());
+    // SQLite repeats an I/O error without calling the file again, until the connection's statements have ended.
+    if primary(*code) == code::IOERR {
+        last.failure.remember(last.origin);
+    }
+    cause
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_explains_only_its_own_error() {
+        let full = Failure::io(code::IOERR_WRITE, "a write", &io::ErrorKind::StorageFull.into());
+        full.remember(Origin::File);
+        assert_eq!(std::thread::spawn(|| take_cause(code::FULL, "")).join().unwrap(), None);
+        assert!(take_cause(code::FULL, "").is_some_and(|cause| cause.starts_with("disk_full: a write")));
+        assert_eq!(take_cause(code::FULL, ""), None, "SQLite reports max_page_count with the same code");
+
+        Failure::new(code::BUSY_SNAPSHOT, "stale: again").remember(Origin::File);
+        Failure::code(code::BUSY).remember(Origin::File);
+        assert_eq!(take_cause(code::BUSY, "database is locked"), None);
+
+        for (message, cause) in [("usage: no", Some("usage: no")), ("fts5: syntax error", None)] {
+            Failure::new(code::ERROR, "usage: no").remember(Origin::Function);
+            assert_eq!(take_cause(code::ERROR, message).as_deref(), cause);
+        }
+
+        Failure::new(code::IOERR, "fenced: gone").remember(Origin::File);
+        Failure::code(code::IOERR_SHORT_READ).remember(Origin::File);
+        for _ in 0..2 {
+            assert_eq!(take_cause(code::IOERR_READ, "disk I/O error").as_deref(), Some("fenced: gone"));
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Dispatches SQLite's calls on an open file to [`VfsFile`], and converts errors and panics to result codes.
 
 use crate::ffi::{FileBase, IoMethods, code};
-use crate::vfs::failure::Failure;
+use crate::vfs::failure::{Failure, Origin};
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -161,6 +161,7 @@ unsafe fn call(file: *mut FileBase, body: impl FnOnce(&dyn VfsFile) -> Result<()
             if !failure.text.is_empty() {
                 file.report(&failure);
             }
+            failure.remember(Origin::File);
             failure.code
         }
     }));

@@ -5,7 +5,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from ...._extension import Error
+from ...._errors import Error
 from ...._queue import QueueError, sigterm
 from ...._queue.worker import Options
 from ..._worker import TaskWorker

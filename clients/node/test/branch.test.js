@@ -26,6 +26,9 @@ test("a branch starts at the last commit or an earlier one", async () => {
   assert.deepEqual([db, preview].map((each) => each.prepare("SELECT x FROM t").get().x), [2, 11]);
   await assert.rejects(new Queue("jobs", { token }).work(() => {}, { inbox: preview }), { code: "branch" });
   assert.throws(() => branch(url, first.url, { token }), { code: "exists" });
+  const replaced = branch(url, first.url, { token, replace: true, expiresSeconds: 3600 });
+  assert.deepEqual([replaced.commit, first.expiresAt], [first.commit + 1, null]);
+  assert.equal(Math.round((replaced.expiresAt - Date.now()) / 60_000), 60);
   assert.throws(() => branch(url, "x", { at: new Date("never") }), TypeError);
   preview.close();
   db.close();

@@ -27,6 +27,9 @@ class Branches(Case):
         with self.assertRaises(highwater_db.Error) as raised:
             highwater_db.branch(self.url, first.url, token=TOKEN)
         self.assertEqual(raised.exception.code, "exists")
+        replaced = highwater_db.branch(self.url, first.url, replace=True, expires_seconds=3600, token=TOKEN)
+        self.assertEqual((replaced.commit, first.expires_at), (first.commit + 1, None))
+        self.assertAlmostEqual(replaced.expires_at.timestamp(), time.time() + 3600, delta=60)
         with self.assertRaisesRegex(ValueError, "time zone"):
             highwater_db.branch(self.url, "x", at=datetime(2026, 3, 1))
 

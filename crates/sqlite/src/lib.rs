@@ -22,6 +22,7 @@
 //! - `outbox`, `relay`: rows that become queue messages, and the thread that sends them
 //! - [`catalog`], [`branch`]: what a server reads to list or branch a database, and the client's side of a branch
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
+//! - [`rollback`]: an earlier state as a new commit
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
 //! - [`spawn`]: threads inside the application's process
@@ -66,6 +67,7 @@ mod relay;
 pub mod repair;
 pub mod replicator;
 pub mod restore;
+pub mod rollback;
 pub mod settings;
 mod shared;
 pub mod snapshot;

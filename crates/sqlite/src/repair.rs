@@ -22,7 +22,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 /// The offset of the schema cookie in the database header.
-const SCHEMA_COOKIE: usize = 40;
+pub(crate) const SCHEMA_COOKIE: usize = 40;
 
 /// Why a repair was not made.
 #[derive(Debug, Error)]

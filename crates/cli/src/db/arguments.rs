@@ -69,7 +69,7 @@ pub enum DbCommand {
         /// Stream URL of the database
         #[arg(value_name = "SOURCE_URL")]
         source: String,
-        /// Stream URL or path for the branch, on the same server; must not exist
+        /// Stream URL or path for the branch, on the same server; must not exist, except with --replace
         #[arg(value_name = "NEW_URL")]
         url: String,
         /// Branch from this commit instead of the last
@@ -78,6 +78,25 @@ pub enum DbCommand {
         /// Branch from the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
         #[arg(long, value_name = "TIME", value_parser = times::time, conflicts_with = "commit")]
         at: Option<Millis>,
+        /// Delete an earlier branch of the same source at NEW_URL, with all that was written to it
+        #[arg(long)]
+        replace: bool,
+        /// Have the server delete the branch after this time, such as 12h or 7d
+        #[arg(long, value_name = "DURATION", value_parser = times::seconds)]
+        expires: Option<u64>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make an earlier state of a database the current one, as a new commit that can be undone
+    Rollback(super::rollback::Arguments),
+    /// Delete a database and its history from the server
+    Delete {
+        /// Stream URL
+        url: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

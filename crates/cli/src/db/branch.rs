@@ -4,20 +4,38 @@ use super::times::show;
 use crate::{exit, output, values};
 use anyhow::Result;
 use highwater_base::Millis;
-use highwater_sqlite::branch::{self, BranchError, BranchPoint};
+use highwater_sqlite::branch::{self, BranchError, BranchOptions, BranchPoint};
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 
-pub fn run(source: &str, new: &str, point: BranchPoint, client: ConnectOptions, json: bool) -> Result<()> {
+pub fn run(
+    source: &str,
+    new: &str,
+    point: BranchPoint,
+    options: BranchOptions,
+    client: ConnectOptions,
+    json: bool,
+) -> Result<()> {
     let source = values::url(source);
-    let created = branch::create(&source, &values::url(new), point, client).map_err(exit::of(BranchError::code))?;
+    let created =
+        branch::create_with(&source, &values::url(new), point, options, client).map_err(exit::of(BranchError::code))?;
     let url = created.url;
     let time = show(created.time_ms.map(Millis));
+    let expires_at = show(created.expires_at_ms.map(Millis));
     if json {
-        return output::json(&json!({ "url": url, "source": source, "commit": created.commit, "time": time }));
+        return output::json(&json!({
+            "url": url, "source": source, "commit": created.commit, "time": time,
+            "expires_at": expires_at, "replaced": created.replaced,
+        }));
     }
     let time = time.map(|time| format!(" ({time})")).unwrap_or_default();
     println!("{url} is a branch of {source} at commit {}{time}", created.commit);
-    println!("open it with `highwater db restore {url} FILE`, and delete it with `highwater stream delete {url}`");
+    if created.replaced {
+        println!("the earlier branch is deleted; its local files cannot follow the new one, so remove them");
+    }
+    if let Some(expires_at) = expires_at {
+        println!("the server deletes it at {expires_at}");
+    }
+    println!("open it with `highwater db restore {url} FILE`, and delete it with `highwater db delete {url}`");
     Ok(())
 }

@@ -40,7 +40,8 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     if json {
         return output::json(&json!({ "databases": databases }));
     }
-    let heading = ["PATH", "SIZE", "STORED", "LAST COMMIT", "RESTORABLE FROM", "WINDOW", "BRANCHES", "BRANCH OF"];
+    let heading =
+        ["PATH", "SIZE", "STORED", "LAST COMMIT", "RESTORABLE FROM", "WINDOW", "BRANCHES", "BRANCH OF", "EXPIRES"];
     columns(&heading, &Vec::from_iter(databases.iter().map(row)))?;
     for database in databases.iter().filter(|database| !database["error"].is_null()) {
         eprintln!("{}: {}", text(&database["path"]), text(&database["error"]));
@@ -64,5 +65,6 @@ fn row(database: &Value) -> Vec<String> {
         if has_window { show_window(database["retention_ms"].as_u64()) } else { "-".to_owned() },
         database["branches"].as_array().map_or(0, Vec::len).to_string(),
         text(&database["source"]),
+        database["expires_at_ms"].as_u64().map_or_else(|| "-".to_owned(), output::time),
     ]
 }

@@ -4,6 +4,7 @@ pub mod arguments;
 mod bind;
 mod branch;
 mod child;
+mod delete;
 mod exec;
 mod follow;
 mod history;
@@ -11,6 +12,7 @@ mod list;
 mod push;
 mod repair;
 mod restore;
+mod rollback;
 mod status;
 mod times;
 mod verify;
@@ -19,7 +21,7 @@ use anyhow::{Context as _, Result};
 use arguments::DbCommand;
 use highwater_client::{Nodes, Options};
 use highwater_disk::Disk;
-use highwater_sqlite::branch::BranchPoint;
+use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::permissions::DatabaseDisk;
 use highwater_sqlite::replicator::ConnectOptions;
@@ -47,10 +49,15 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 json,
             )
         }
-        DbCommand::Branch { source, url, commit, at, json } => {
+        DbCommand::Branch { source, url, commit, at, replace, expires, json } => {
             let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);
-            branch::run(&source, &url, point, client, json)
+            let mut options = BranchOptions::default();
+            options.replace = replace;
+            options.expires_seconds = expires;
+            branch::run(&source, &url, point, options, client, json)
         }
+        DbCommand::Rollback(arguments) => rollback::run(&arguments, client.nodes),
+        DbCommand::Delete { url, yes, json } => delete::run(&url, client.nodes, yes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
         DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, client, json),

@@ -20,6 +20,10 @@ pub fn window(text: &str) -> Result<Window, String> {
     }
 }
 
+pub fn seconds(text: &str) -> Result<u64, String> {
+    values::duration(text, ("seconds", 1_000))
+}
+
 pub fn show_window(ms: Option<u64>) -> String {
     ms.map_or("forever".into(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string())
 }

@@ -28,7 +28,7 @@ pub fn locate(source: &str, fork: &str) -> Result<(String, String)> {
 }
 
 /// A stream URL's server and path.
-fn split(url: &str) -> Result<(&str, &str)> {
+pub fn split(url: &str) -> Result<(&str, &str)> {
     url.split_once(ROOT)
         .ok_or_else(|| exit::with(Status::Wrong, format!("{url} is not a stream URL; it must contain {ROOT}")))
 }

@@ -3,7 +3,7 @@
 mod append;
 mod batches;
 mod copy;
-mod fork;
+pub mod fork;
 mod last;
 mod list;
 mod producer;
@@ -61,7 +61,7 @@ pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
 }
 
 /// The successful result, or an error with the cause and advice.
-fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
+pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     let mut message = answer.describe();
     let url = stream.url();
     if let Outcome::Refused(rejection) = &answer.outcome {
@@ -168,7 +168,7 @@ fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<(
     Ok(())
 }
 
-fn fetch_head(stream: &Stream) -> Result<Head> {
+pub fn fetch_head(stream: &Stream) -> Result<Head> {
     let (_, head) = stream.head();
     if head.answer.status != 503 {
         return into_result(stream, head.answer);

@@ -38,6 +38,7 @@ mod readers;
 mod reference;
 mod reports;
 mod restored;
+mod rollback;
 mod server;
 mod session;
 mod shim;

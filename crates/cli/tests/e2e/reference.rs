@@ -210,6 +210,8 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     }
     check.run("db branch", &[url, "json/branch"], b"").ok();
     check.run("db list", &[&server.url("json")], b"").ok();
+    check.run("db rollback", &[&server.url("json/branch"), "--commit", "1", "--yes"], b"").ok();
+    check.run("db delete", &[&server.url("json/branch"), "--yes"], b"").ok();
     check.run("db history", &[url], b"").ok();
     check.run("db set-url", &[text(old), url], b"").ok();
     check.run("db export-lost", &[text(&folder.join("copy.db"))], b"").ok();

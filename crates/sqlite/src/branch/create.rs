@@ -32,6 +32,16 @@ pub enum BranchPoint {
     At(Millis),
 }
 
+/// What becomes of an earlier branch at the same path, and of the new one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BranchOptions {
+    /// Deletes a branch of the same source that has the path. Any other stream stays.
+    pub replace: bool,
+    /// The server deletes the branch this many seconds after its creation.
+    pub expires_seconds: Option<u64>,
+}
+
 /// A new branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -43,6 +53,12 @@ pub struct Created {
     pub commit: u64,
     /// The time of that commit in Unix milliseconds, if known.
     pub time_ms: Option<u64>,
+    /// When the server deletes it, in Unix milliseconds.
+    #[serde(default)]
+    pub expires_at_ms: Option<u64>,
+    /// Whether an earlier branch at its path was deleted.
+    #[serde(default)]
+    pub replaced: bool,
 }
 
 /// Why no branch was created, or why that is not known.
@@ -68,7 +84,20 @@ impl BranchError {
 /// Branches the database at the stream URL `source`. `new` is a URL on the same server, or a stream's path.
 /// # Errors
 /// `exists` if the new stream does, `not_found` for a missing source or commit, and the codes of a restore.
-pub fn create(source: &str, new: &str, point: BranchPoint, mut client: ConnectOptions) -> Result<Created, BranchError> {
+pub fn create(source: &str, new: &str, point: BranchPoint, client: ConnectOptions) -> Result<Created, BranchError> {
+    create_with(source, new, point, BranchOptions::default(), client)
+}
+
+/// Like [`create`], with options.
+/// # Errors
+/// As [`create`]. `exists` also if the stream may not be replaced.
+pub fn create_with(
+    source: &str,
+    new: &str,
+    point: BranchPoint,
+    options: BranchOptions,
+    mut client: ConnectOptions,
+) -> Result<Created, BranchError> {
     let parse = |url: &str| StreamUrl::parse(url).map_err(|error| BranchError::new("url", error));
     let source = parse(source)?;
     let invalid_source = || BranchError::new("url", format!("{source} is not a stream URL; it must contain {ROOT}"));
@@ -88,6 +117,13 @@ pub fn create(source: &str, new: &str, point: BranchPoint, mut client: ConnectOp
         BranchPoint::Latest => {}
         BranchPoint::Commit(commit) => request["commit"] = commit.get().into(),
         BranchPoint::At(time) => request["time_ms"] = time.0.into(),
+    }
+    // An earlier release rejects these members, so they are sent only if they are used.
+    if options.replace {
+        request["replace"] = true.into();
+    }
+    if let Some(seconds) = options.expires_seconds {
+        request["expires_seconds"] = seconds.into();
     }
     if point != BranchPoint::Latest {
         client.client.patience = SEARCH_TIMEOUT;

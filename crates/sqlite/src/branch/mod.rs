@@ -4,7 +4,7 @@ mod create;
 mod lineage;
 mod marker;
 
-pub use create::{BranchError, BranchPoint, Created, create};
+pub use create::{BranchError, BranchOptions, BranchPoint, Created, create, create_with};
 pub(crate) use lineage::{LINEAGE_PREFIX_BYTES, new_lineage, split_url};
 pub(crate) use marker::record;
 pub use marker::source;

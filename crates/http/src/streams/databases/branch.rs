@@ -3,7 +3,7 @@
 //! It forks the database's stream at that commit, and gives the fork a snapshot that shares the source's chunks.
 
 use super::format::{BranchPoint, BranchStart};
-use super::reader::{Databases, Opened};
+use super::reader::{Databases, Opened, expires_at_ms};
 use crate::auth::{self, Authority};
 use crate::context::Context;
 use crate::error::{Code, Error};
@@ -11,11 +11,11 @@ use crate::streams::create::reserve;
 use crate::streams::path::{self, Target};
 use axum::body::Body;
 use axum::http::request::Parts;
-use highwater_base::Millis;
+use highwater_base::{Incarnation, Millis};
 use highwater_control::Scope;
 use highwater_node::{Handle, InheritedSnapshot};
-use highwater_stream::fork::Request;
-use highwater_stream::{ForkError, Outcome, StreamRejection};
+use highwater_stream::fork::{Progress, Request};
+use highwater_stream::{Expiry, ForkError, Operation, Outcome, StreamRejection};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroU64;
@@ -24,6 +24,9 @@ use std::num::NonZeroU64;
 /// forking it.
 const ATTEMPTS_MAX: u32 = 8;
 
+/// Ten years.
+const EXPIRES_SECONDS_MAX: u64 = 3_650 * 86_400;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewBranch {
@@ -31,6 +34,9 @@ struct NewBranch {
     source: String,
     commit: Option<NonZeroU64>,
     time_ms: Option<u64>,
+    #[serde(default)]
+    replace: bool,
+    expires_seconds: Option<u64>,
 }
 
 pub(super) async fn branch(
@@ -46,16 +52,30 @@ pub(super) async fn branch(
     if request.commit.is_some() && request.time_ms.is_some() {
         return Err(Error::new(Code::InvalidRequest, "give commit or time_ms, not both"));
     }
+    if request.expires_seconds.is_some_and(|seconds| !(1..=EXPIRES_SECONDS_MAX).contains(&seconds)) {
+        return Err(Error::new(
+            Code::InvalidRequest,
+            "a branch must expire after at least 1 second and at most 3650 days",
+        ));
+    }
     let point = BranchPoint { commit: request.commit.map(NonZeroU64::get), time: request.time_ms.map(Millis) };
     let path = stream_path(&request.path)?;
     let source = stream_path(&request.source)?;
     if path == source {
         return Err(Error::new(Code::InvalidRequest, "a branch needs a path that differs from its source's"));
     }
-    let permissions = [authority.permit(&[Scope::Create], &path)?, authority.permit(&[Scope::Read], &source)?];
+    let mut permissions = vec![authority.permit(&[Scope::Create], &path)?, authority.permit(&[Scope::Read], &source)?];
+    if request.replace {
+        permissions.push(authority.permit(&[Scope::Delete], &path)?);
+    }
     let node = &app.service;
-    if node.head(&path).await?.is_ok() {
+    let mut earlier = node.head(&path).await?.ok().map(|head| head.incarnation);
+    let replaced = earlier.is_some();
+    if replaced && !request.replace {
         return Err(exists(&path));
+    }
+    if replaced {
+        check_replaceable(node, &path, &source).await?;
     }
     if let Some(account) = authority.view.owner_of(&path) {
         auth::check_storage(node, &authority.view, account, 0)?;
@@ -79,15 +99,26 @@ pub(super) async fn branch(
             databases.parse(node, &opened, move |format, stored| format.branch_manifest(stored, commit)).await?;
         let derived_from = opened.head.snapshot.map(|snapshot| snapshot.digest);
         let snapshot = InheritedSnapshot { incarnation, derived_from, offset, manifest };
-        let fork = Request { source: source.clone(), anchor: Some((start.offset, 0)), ..Request::default() };
+        let expiry = request.expires_seconds.map(|seconds| Expiry::At(Millis(node.wall().0 + seconds * 1_000)));
+        let fork = Request { source: source.clone(), anchor: Some((start.offset, 0)), expiry, ..Request::default() };
         for permission in &permissions {
             permission.recheck(&*app.guard.view()?, node.wall())?;
         }
         let admission = node.admit(start.body.len() as u64)?;
+        // Only now, so that a wrong source or commit leaves the earlier branch in place.
+        if let Some(incarnation) = earlier.take() {
+            check_replaceable(node, &path, &source).await?;
+            delete(node, &path, incarnation).await?;
+        }
         match node.fork_with(path.clone(), fork, Some(snapshot), start.body.clone(), admission).await?.result {
             Ok(Outcome::Created(_)) => {
                 let time_ms = start.time.map(|time| time.0);
-                return Ok(json!({ "path": path, "source": source, "commit": commit, "time_ms": time_ms }));
+                // A fork without an expiry of its own takes its source's.
+                let expires_at_ms = expires_at_ms(expiry.or(opened.head.expiry));
+                return Ok(json!({
+                    "path": path, "source": source, "commit": commit, "time_ms": time_ms,
+                    "expires_at_ms": expires_at_ms, "replaced": replaced,
+                }));
             }
             Ok(_) | Err(StreamRejection::AlreadyExists) => return Err(exists(&path)),
             Err(
@@ -102,6 +133,30 @@ pub(super) async fn branch(
     Err(StreamRejection::from(ForkError::Aborted).into())
 }
 
+/// Only a branch of the same source is replaced, so that swapped or mistyped paths cannot delete another database.
+async fn check_replaceable(node: &Handle, path: &str, source: &str) -> Result<(), Error> {
+    let Ok(family) = node.family(path).await? else { return Ok(()) };
+    let why = if family.source.as_deref() != Some(source) {
+        format!("is not a branch of {source}")
+    } else if !family.forks.is_empty() {
+        "has branches of its own, which would keep its path in use".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Code::StreamAlreadyExistsConflict, format!("the stream {path} was not replaced, because it {why}")))
+}
+
+async fn delete(node: &Handle, path: &str, incarnation: Incarnation) -> Result<(), Error> {
+    let operation = Operation::Delete { incarnation: Some(incarnation) };
+    match node.write(path.to_owned(), operation).await?.result {
+        Ok(Outcome::Fork(Progress::Cleanup(steps))) => node.clean_up(steps).await,
+        // It has expired, or another request has deleted or replaced it. The fork finds out which.
+        Ok(_) | Err(StreamRejection::StreamNotFound | StreamRejection::IncarnationMismatch { .. }) => {}
+        Err(rejection) => return Err(rejection.into()),
+    }
+    Ok(())
+}
+
 /// Validates a path as a listing shows it: without `/v1/stream/`, and not percent-encoded.
 fn stream_path(given: &str) -> Result<String, Error> {
     let given = given.strip_prefix("/v1/stream/").unwrap_or(given);
@@ -114,5 +169,8 @@ fn stream_path(given: &str) -> Result<String, Error> {
 /// The error for a path that is taken. Even an identical branch is an error, because it may have been written to or be
 /// older than the caller expects.
 fn exists(path: &str) -> Error {
-    Error::new(Code::StreamAlreadyExistsConflict, format!("the stream {path} exists; delete it or choose another path"))
+    Error::new(
+        Code::StreamAlreadyExistsConflict,
+        format!("the stream {path} exists; replace it, delete it or choose another path"),
+    )
 }

@@ -1,6 +1,6 @@
 //! `GET /v1/databases`: a page of the databases that a key may read.
 
-use super::reader::{Databases, Opened};
+use super::reader::{Databases, Opened, expires_at_ms};
 use crate::auth::Authority;
 use crate::context::Context;
 use crate::core::page_cursor;
@@ -128,5 +128,7 @@ async fn entry(
 
 async fn describe(node: &Handle, databases: &Databases, path: &str) -> Result<Value, Error> {
     let opened = Opened::new(node, path).await?;
-    databases.parse(node, &opened, |format, database| format.describe(database)).await
+    let mut description = databases.parse(node, &opened, |format, database| format.describe(database)).await?;
+    description["expires_at_ms"] = json!(expires_at_ms(opened.head.expiry));
+    Ok(description)
 }

@@ -6,7 +6,7 @@ use crate::streams::head::DATABASE_CONTENT_TYPE;
 use crate::streams::snapshot::chunks::read_manifest;
 use bytes::Bytes;
 use highwater_node::{Handle, ReadRequest};
-use highwater_stream::{Head, ReadFrom};
+use highwater_stream::{Expiry, Head, ReadFrom};
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
@@ -98,6 +98,14 @@ impl Databases {
             parse(&*format, &database).map_err(|error| failure.take().unwrap_or_else(|| rejection(&error)))
         });
         parsed.await.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the database was not read")))
+    }
+}
+
+/// The fixed time at which a database is deleted, if it has one.
+pub(super) fn expires_at_ms(expiry: Option<Expiry>) -> Option<u64> {
+    match expiry? {
+        Expiry::At(time) => Some(time.0),
+        Expiry::Sliding { .. } => None,
     }
 }
 

@@ -6,6 +6,7 @@
 mod branches;
 mod faults;
 mod proxy;
+mod rollback;
 mod table;
 
 use super::{Api, column, string};

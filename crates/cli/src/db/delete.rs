@@ -1,0 +1,85 @@
+//! `highwater db delete`: deletes a database's stream, after naming the branches that depend on it.
+
+use crate::exit::{self, Status};
+use crate::manage::arguments::Target;
+use crate::manage::{Server, segment, text};
+use crate::{confirm, nodes, output, stream};
+use anyhow::Result;
+use highwater_client::Nodes;
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+
+/// Branches that a message names. `--json` has all of them.
+const NAMES_MAX: usize = 20;
+
+pub fn run(url: &str, nodes: Option<Nodes>, yes: bool, json: bool) -> Result<()> {
+    let nodes = nodes::or_from_environment(nodes)?;
+    let stream = stream::open(url, &nodes)?;
+    let url = stream.url().as_str();
+    let (server, path) = stream::fork::split(url)?;
+    let path = percent_decode_str(path).decode_utf8()?;
+    let server = Server::new(&Target { url: server.to_owned(), key: None, json })?.with_nodes(&nodes);
+    // The server lists only the branches that the key may read.
+    let describe = || -> Result<Value> {
+        Ok(server.get(&format!("/v1/databases?path={}", segment(&path)))?["databases"][0].clone())
+    };
+
+    let database = describe()?;
+    if database["deleted"] == true {
+        return Err(exit::with(Status::NotFound, format!("{url} is already deleted. {}", kept_for(&database))));
+    }
+    let head = stream::fetch_head(&stream);
+    if database.is_null() {
+        let advice = if head.is_ok() { "; `highwater stream delete` deletes other streams" } else { "" };
+        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}{advice}")));
+    }
+    // A database that is replaced while the question waits is not deleted.
+    let incarnation = head?.incarnation;
+    if !yes {
+        ask(url, &database)?;
+    }
+    stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
+
+    // If the server has gone since, the deletion still succeeded.
+    let remaining = describe().unwrap_or(database);
+    let is_kept = remaining["deleted"] == true || !branches(&remaining).is_empty();
+    if json {
+        return output::json(&json!({ "url": url, "branches": branches(&remaining), "data_kept": is_kept }));
+    }
+    println!("{url} is deleted");
+    if is_kept {
+        println!("{}", kept_for(&remaining));
+    }
+    Ok(())
+}
+
+fn ask(url: &str, database: &Value) -> Result<()> {
+    let size = database["stored_bytes"].as_u64().map(|bytes| format!(" ({} stored)", output::bytes(bytes)));
+    let last = text(&database["last"]["commit"]);
+    eprintln!(
+        "This deletes {url}{} with its history, up to commit {last}. It cannot be undone.",
+        size.unwrap_or_default()
+    );
+    eprintln!("Local files stay, but stop replicating. Jobs that are already in a queue stay there.");
+    if !branches(database).is_empty() {
+        eprintln!("Its branches keep working. {}", kept_for(database));
+    }
+    let name = url.rsplit('/').next().unwrap_or(url);
+    confirm::by_typing(&format!("Type {name} to delete it:"), name, "nothing was deleted")
+}
+
+fn branches(database: &Value) -> &[Value] {
+    database["branches"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn kept_for(database: &Value) -> String {
+    let branches = branches(database);
+    if branches.is_empty() {
+        return "Its data and path stay for branches that this key may not read".to_owned();
+    }
+    let mut names = Vec::from_iter(branches.iter().take(NAMES_MAX).map(text)).join(", ");
+    if branches.len() > NAMES_MAX {
+        names += &format!(" and {} more", branches.len() - NAMES_MAX);
+    }
+    format!("Its data and path stay until these branches are deleted: {names}")
+}

@@ -1,0 +1,135 @@
+//! `highwater db rollback`: makes an earlier state of a database the current one, as a new commit.
+
+use super::{disk, times};
+use crate::output::{self, Progress};
+use crate::{confirm, exit};
+use anyhow::{Context as _, Result};
+use highwater_base::Millis;
+use highwater_client::{Nodes, Options};
+use highwater_sqlite::repair::RepairError;
+use highwater_sqlite::restore::RestoreMode;
+use highwater_sqlite::rollback::Rollback;
+use serde_json::json;
+use std::fs::Permissions;
+use std::num::NonZeroU64;
+use std::os::unix::fs::PermissionsExt as _;
+use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
+
+const OWNER: &str = "A running owner is fenced: it serves its old data until it next writes or syncs, and then fails. \
+    Restart the application, and it catches up. Standbys and followers catch up by themselves.";
+const JOBS: &str = "Jobs that were sent stay in their queues, even those of undone commits, and are not sent again. \
+    Unsent jobs of undone commits are dropped, unless a running owner sends them first. \
+    What inbox handlers wrote is undone, and acked messages do not return.";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = clap::ArgGroup::new("target").required(true))]
+pub struct Arguments {
+    /// Stream URL
+    url: String,
+    /// Go back to this commit
+    #[arg(long, value_name = "N", group = "target")]
+    commit: Option<NonZeroU64>,
+    /// Go back to the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
+    #[arg(long, value_name = "TIME", value_parser = times::time, group = "target")]
+    at: Option<Millis>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
+    let url = &arguments.url;
+    let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
+    let mode = mode.context("give --commit or --at")?;
+    let scratch = scratch_directory()?;
+    let rollback =
+        Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
+            .map_err(exit::of(RepairError::code))?;
+    let Rollback { target, last, .. } = rollback;
+    let print_json = |commit: u64, previous: u64| {
+        let changed = commit != previous;
+        output::json(
+            &json!({ "url": url, "target": target, "commit": commit, "previous": previous, "changed": changed }),
+        )
+    };
+    if rollback.is_current {
+        if arguments.json {
+            return print_json(last, last);
+        }
+        println!("{url} already has the contents of commit {target}; nothing was changed");
+        return Ok(());
+    }
+    explain(url, &rollback);
+    if !arguments.yes {
+        let name = url.rsplit('/').next().unwrap_or(url);
+        confirm::by_typing(&format!("Type {name} to roll it back:"), name, "nothing was changed")?;
+    }
+    let done = rollback.apply(&mut progress()).map_err(exit::of(RepairError::code))?;
+    if arguments.json {
+        return print_json(done.commit, done.previous);
+    }
+    println!("{url} has the contents of commit {target} again, as commit {}", done.commit);
+    println!("undo it with `highwater db rollback {url} --commit {}`", done.previous);
+    Ok(())
+}
+
+fn explain(url: &str, rollback: &Rollback) {
+    let Rollback { target, last, .. } = *rollback;
+    eprintln!("This undoes every commit of {url} after commit {target}: {} so far.", last.saturating_sub(target));
+    match rollback.retention_ms {
+        None => eprintln!("They stay in the history, so the rollback can be undone."),
+        Some(0) => eprintln!("The retention is 0, so the rollback CANNOT be undone after the next snapshot."),
+        window => eprintln!("They stay in the history, so it can be undone for {}.", times::show_window(window)),
+    }
+    eprintln!("{OWNER}");
+    if rollback.has_outbox {
+        eprintln!("{JOBS}");
+    }
+}
+
+/// A callback that shows the progress of one step after another.
+fn progress() -> impl FnMut(&'static str, u64, u64) {
+    let mut shown_step = "";
+    let mut shown = None;
+    move |step, done, total| {
+        if step != shown_step {
+            shown_step = step;
+            shown = None;
+        }
+        shown.get_or_insert_with(|| Progress::new(step)).set(done, total);
+    }
+}
+
+/// A private directory for the copies of the database. It is also removed when a signal ends the command.
+fn scratch_directory() -> Result<TempDir> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _entered = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let directory = tempfile::Builder::new()
+        .prefix("highwater-rollback-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(std::env::temp_dir().canonicalize().context("cannot use the temporary directory; set TMPDIR")?)
+        .context("cannot create a temporary directory; set TMPDIR")?;
+    let path = directory.path().to_owned();
+    std::thread::Builder::new().name("signals".into()).spawn(move || {
+        let number = runtime.block_on(async {
+            tokio::select! {
+                _ = interrupt.recv() => libc::SIGINT,
+                _ = terminate.recv() => libc::SIGTERM,
+            }
+        });
+        eprintln!("highwater: interrupted; a rollback takes effect completely or not at all, and can be repeated");
+        // The command may create another file meanwhile.
+        if std::fs::remove_dir_all(&path).is_err() {
+            drop(std::fs::remove_dir_all(&path));
+        }
+        std::process::exit(128 + number);
+    })?;
+    Ok(directory)
+}

@@ -15,6 +15,7 @@ import boto3
 from botocore.exceptions import ClientError
 
 NO_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
+TRACE_ID = ("X-Amzn-Trace-Id", "Root=request")
 sqs = boto3.client("sqs")
 
 
@@ -42,10 +43,11 @@ def bodies(messages: Any) -> list[str]:
     return [message["Body"] for message in messages]
 
 
-def native(path: str, body: object) -> Any:
+def native(path: str, body: object, method: str = "POST") -> Any:
     headers = {"Authorization": f"Bearer {os.environ['ADMIN_KEY']}"}
     url = f"{os.environ['AWS_ENDPOINT_URL']}/v1/queues/{path}"
-    with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as response:
+    request = urllib.request.Request(url, json.dumps(body).encode(), headers, method=method)
+    with urllib.request.urlopen(request) as response:
         return json.load(response)
 
 
@@ -187,13 +189,50 @@ class Sqs(unittest.TestCase):
             [message] = receive(url, VisibilityTimeout=0)
             self.assertEqual(bodies(receive(url, WaitTimeSeconds=5)), ["x"])
             old = {"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}
-            self.fails("InvalidParameterValue", sqs.change_message_visibility, **old, VisibilityTimeout=5)
             if url.endswith(".fifo"):
+                self.fails("InvalidParameterValue", sqs.change_message_visibility, **old, VisibilityTimeout=5)
                 self.fails("InvalidParameterValue", sqs.delete_message, **old)
             else:
+                sqs.change_message_visibility(**old, VisibilityTimeout=0)
+                self.assertEqual(bodies(receive(url)), ["x"])
                 sqs.delete_message(**old)
                 sqs.delete_message(**old)
             self.assertEqual(attribute(url, "ApproximateNumberOfMessagesNotVisible"), remaining)
+
+    def test_an_expired_fifo_handle_deletes_nothing(self) -> None:
+        url = create_fifo(ContentBasedDeduplication="true")
+        sqs.send_message(QueueUrl=url, MessageBody="x", MessageGroupId="g")
+        [message] = receive(url, VisibilityTimeout=0)
+        self.fails("InvalidParameterValue", sqs.delete_message, QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+        self.assertEqual(bodies(receive(url)), ["x"])
+
+    def test_a_scheduled_fifo_message_has_a_group_and_a_deduplication_id(self) -> None:
+        for given, expected in [({}, "highwater.ungrouped"), ({"group": "reports"}, "reports")]:
+            url = create_fifo()
+            native(f"{name_of(url)}/schedules/tick", {"cron": "* * * * * *", "body": "x", **given}, "PUT")
+            message = receive(url, WaitTimeSeconds=20, AttributeNames=["All"])[0]
+            self.assertEqual(message["Attributes"]["MessageGroupId"], expected)
+            self.assertEqual(message["Attributes"]["MessageDeduplicationId"], message["MessageId"])
+            sqs.delete_queue(QueueUrl=url)
+
+    def test_a_message_takes_the_trace_header_of_its_request(self) -> None:
+        url = create()
+        traced = boto3.client("sqs")
+        traced.meta.events.register("before-sign", lambda request, **_: request.headers.add_header(*TRACE_ID))
+        own = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=own"}}
+        self.assertNotIn("MD5OfMessageSystemAttributes", traced.send_message(QueueUrl=url, MessageBody="a"))
+        entries = [{"Id": "b", "MessageBody": "b"}, {"Id": "c", "MessageBody": "c", "MessageSystemAttributes": own}]
+        traced.send_message_batch(QueueUrl=url, Entries=entries)
+        headers = [message["Attributes"]["AWSTraceHeader"] for message in receive(url, AttributeNames=["All"])]
+        self.assertEqual(headers, ["Root=request", "Root=request", "Root=own"])
+
+    def test_attribute_names_may_have_letters_outside_ascii(self) -> None:
+        url = create()
+        value = {"DataType": "String", "StringValue": "x"}
+        sqs.send_message(QueueUrl=url, MessageBody="x", MessageAttributes={"größe.名前": value})
+        self.assertEqual(receive(url, MessageAttributeNames=["größe.*"])[0]["MessageAttributes"], {"größe.名前": value})
+        send = {"QueueUrl": url, "MessageBody": "x", "MessageAttributes": {"€": value}}
+        self.fails("InvalidParameterValue", sqs.send_message, **send)
 
     def test_dead_letters_are_moved_back(self) -> None:
         dead = create()
@@ -206,6 +245,8 @@ class Sqs(unittest.TestCase):
             sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=0)
         [message] = receive(dead, WaitTimeSeconds=20, AttributeNames=["All"], VisibilityTimeout=0)
         self.assertEqual(message["Attributes"]["DeadLetterQueueSourceArn"], attribute(url, "QueueArn"))
+        self.assertEqual(message["Attributes"]["ApproximateReceiveCount"], "3")
+        self.fails("InvalidParameterValue", sqs.start_message_move_task, SourceArn=attribute(url, "QueueArn"))
         handle = sqs.start_message_move_task(SourceArn=arn)["TaskHandle"]
         self.assertEqual(bodies(receive(url, WaitTimeSeconds=20)), ["x"])
         [task] = sqs.list_message_move_tasks(SourceArn=arn)["Results"]

@@ -54,7 +54,8 @@ pub enum Request {
     /// `Keys`: a page of dedup keys from this cursor on, for a move of version 1.
     ExportKeys(u64),
     // Since version 2.
-    /// Acks a message whose lease token is lost. `Settled`: `false` if an ordered queue has leased it again.
+    /// Acks a message whose lease token is lost. `Settled`: `false` if it is in another queue now, or if an ordered
+    /// queue has leased it in this epoch.
     AckById {
         /// The epoch in which the caller identified the message. In another one the result is `StaleToken`.
         epoch: u64,
@@ -78,6 +79,9 @@ pub enum Request {
     Import(Box<Import>),
     /// `Count`: how many of these message sources have no watermark (highest stored sequence) in the queue.
     NewSources(Vec<String>),
+    // Since version 4.
+    /// `Location`: where the message with this ID is now, since it may have been dead-lettered or redriven.
+    Locate(u64),
 }
 
 /// A logged change. The order of the variants is part of the log format.
@@ -121,6 +125,16 @@ pub enum Manage {
     Tag(BTreeMap<String, Option<String>>),
     /// `Done`.
     DeleteSchedule(String),
+    // Since version 4.
+    /// Starts an SQS message move task: a redrive of every message of a dead-letter queue, one task at a time. `Task`.
+    StartMessageMove {
+        /// The target, rather than the queue in which each message failed.
+        to: Option<String>,
+        /// How many messages a second at most.
+        rate: Option<u64>,
+        /// Who starts it.
+        caller: Caller,
+    },
 }
 
 /// The parameters of a receive request.
@@ -164,6 +178,9 @@ pub enum Settle {
     Extend(u64),
     /// Since version 2: lets the lease run out now, which counts an attempt.
     Lapse,
+    /// Since version 4: SQS's change of visibility, which is `Extend`, or `Lapse` for 0 seconds. In a standard queue,
+    /// the token of an earlier delivery changes the current lease.
+    SetVisibility(u64),
 }
 
 /// A response.
@@ -201,6 +218,14 @@ pub enum Response {
     Transfer(Box<Reply>),
     /// A number.
     Count(u64),
+    // Since version 4.
+    /// Where a message is.
+    Location {
+        /// The name of its queue.
+        queue: String,
+        /// Its ID there.
+        id: u64,
+    },
 }
 
 /// A message in a response.
@@ -304,6 +329,7 @@ impl Settle {
             }
             Self::DeadLetter(reason) => check_text("reason", reason.as_ref(), 0..=REASON_CHARS_MAX),
             Self::Extend(seconds) => check_range("leaseSeconds", *seconds, 1..=LEASE_SECONDS_MAX),
+            Self::SetVisibility(seconds) => check_range("VisibilityTimeout", *seconds, 0..=LEASE_SECONDS_MAX),
             Self::Ack | Self::Release | Self::Lapse => Ok(()),
         }
     }
@@ -330,6 +356,7 @@ impl Manage {
                 check_range("ratePerSecond", *rate, 1..=1_000_000)?;
                 check_count("ids", ids.len(), 0..=BATCH_MAX)
             }
+            Self::StartMessageMove { rate, .. } => check_range("ratePerSecond", *rate, 1..=1_000_000),
             Self::Tag(tags) => {
                 check_count("tags", tags.len(), 0..=TAGS_MAX)?;
                 for (name, value) in tags {
@@ -345,7 +372,7 @@ impl Manage {
     fn is_in_version_1(&self) -> bool {
         match self {
             Self::Patch(changes) => changes.iter().all(Setting::is_in_version_1),
-            Self::Start(TaskKind::LiveMove { .. }, _) => false,
+            Self::Start(TaskKind::LiveMove { .. }, _) | Self::StartMessageMove { .. } => false,
             Self::Fail(..) | Self::SetPaused(_) | Self::Tag(_) | Self::DeleteSchedule(_) => false,
             _ => true,
         }
@@ -378,9 +405,12 @@ impl Request {
     #[must_use]
     pub fn is_in_version_1(&self) -> bool {
         let variant_exists = match self {
-            Self::Settle(operations) => operations.iter().all(|(_, operation)| *operation != Settle::Lapse),
+            Self::Settle(operations) => {
+                !operations.iter().any(|(_, how)| matches!(how, Settle::Lapse | Settle::SetVisibility(_)))
+            }
             Self::Manage(manage) => manage.is_in_version_1(),
-            Self::AckById { .. } | Self::Tasks | Self::Tags | Self::Schedules | Self::PutSchedule(..) => false,
+            Self::AckById { .. } | Self::Locate(_) => false,
+            Self::Tasks | Self::Tags | Self::Schedules | Self::PutSchedule(..) => false,
             Self::HoldSchedules(_) | Self::NewSources(_) | Self::Export(_) | Self::Import(_) => false,
             _ => true,
         };

@@ -2,10 +2,11 @@
 //!
 //! A chunk is deleted once all its messages are gone, so an old message keeps about 64 KiB on disk beside its own
 //! bytes. To save memory, a message's state has one of three forms (`Slot`): *plain* (one bit), *delayed* (a due time),
-//! or a full `Detail`.
+//! or a full `Detail`. A `Detail` that has only a group is packed in memory.
 
 use crate::format::since_2;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -61,6 +62,150 @@ impl Detail {
     }
 }
 
+/// How many of a chunk's latest group names are searched before a name is stored again.
+const GROUPS_SEARCHED: usize = 32;
+
+/// The details of a chunk's messages, by index. It is encoded as a map, however it holds them in memory.
+#[derive(Debug, Clone, Default)]
+struct Details {
+    full: BTreeMap<u16, Box<Detail>>,
+    packed: Option<Box<Packed>>,
+}
+
+/// Details that have only a group and a due time, in eight bytes each, so that a tenant's backlog takes little memory.
+#[derive(Debug, Clone, Default)]
+struct Packed {
+    queue: u64,
+    first_due: u64,
+    groups: Vec<Box<str>>,
+    /// By index.
+    entries: Vec<Option<PackedEntry>>,
+    count: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PackedEntry {
+    group: u16,
+    after_first_due: u32,
+}
+
+impl Packed {
+    fn get(&self, index: usize) -> Option<Detail> {
+        let entry = (*self.entries.get(index)?)?;
+        let due = self.first_due + u64::from(entry.after_first_due);
+        let group = Some(self.groups[usize::from(entry.group)].clone());
+        Some(Detail { queue: self.queue, since: due, not_before: due, group, ..Detail::default() })
+    }
+
+    /// Returns whether the message fits.
+    fn insert(&mut self, index: usize, queue: u64, due: u64, group: &str) -> bool {
+        let Some(after_first_due) = due.checked_sub(self.first_due).and_then(|after| u32::try_from(after).ok()) else {
+            return false;
+        };
+        if queue != self.queue || self.groups.len() >= MESSAGES_MAX {
+            return false;
+        }
+        let known = self.groups.iter().enumerate().rev().take(GROUPS_SEARCHED).find(|(_, name)| ***name == *group);
+        let position = known.map_or(self.groups.len(), |(position, _)| position);
+        if position == self.groups.len() {
+            self.groups.push(group.into());
+        }
+        if self.entries.len() <= index {
+            self.entries.resize(index + 1, None);
+        }
+        self.entries[index] = Some(PackedEntry { group: position as u16, after_first_due });
+        self.count += 1;
+        true
+    }
+}
+
+impl Details {
+    fn is_empty(&self) -> bool {
+        self.full.is_empty() && self.packed.is_none()
+    }
+
+    fn get(&self, index: usize) -> Option<Detail> {
+        match self.full.get(&(index as u16)) {
+            Some(detail) => Some(Detail::clone(detail)),
+            None => self.packed.as_ref()?.get(index),
+        }
+    }
+
+    /// The index must have no detail.
+    fn insert(&mut self, index: usize, mut detail: Detail) {
+        let Detail { queue, since, .. } = detail;
+        let group = detail.group.take();
+        if let Some(group) = &group
+            && detail == (Detail { queue, since, not_before: since, ..Detail::default() })
+        {
+            let first = || Box::new(Packed { queue, first_due: since, ..Packed::default() });
+            if self.packed.get_or_insert_with(first).insert(index, queue, since, group) {
+                return;
+            }
+        }
+        self.full.insert(index as u16, Box::new(Detail { group, ..detail }));
+    }
+
+    fn remove(&mut self, index: usize) {
+        self.full.remove(&(index as u16));
+        let Some(packed) = &mut self.packed else { return };
+        if packed.entries.get_mut(index).and_then(Option::take).is_some() {
+            packed.count -= 1;
+        }
+        if packed.count == 0 {
+            self.packed = None;
+        }
+    }
+
+    /// In the order of their indexes.
+    fn iter(&self) -> impl Iterator<Item = (usize, Cow<'_, Detail>)> {
+        let mut full =
+            self.full.iter().map(|(index, detail)| (usize::from(*index), Cow::Borrowed(&**detail))).peekable();
+        let unpacked = self.packed.iter().flat_map(|packed| {
+            (0..packed.entries.len()).filter_map(|index| Some((index, Cow::Owned(packed.get(index)?))))
+        });
+        let mut unpacked = unpacked.peekable();
+        std::iter::from_fn(move || match (full.peek(), unpacked.peek()) {
+            (Some((full_index, _)), Some((packed_index, _))) if packed_index < full_index => unpacked.next(),
+            (Some(_), _) => full.next(),
+            (None, _) => unpacked.next(),
+        })
+    }
+
+    fn values_mut(&mut self) -> impl Iterator<Item = &mut Detail> {
+        if let Some(packed) = self.packed.take() {
+            let indexes = 0..packed.entries.len();
+            self.full.extend(indexes.filter_map(|index| Some((index as u16, Box::new(packed.get(index)?)))));
+        }
+        self.full.values_mut().map(|detail| &mut **detail)
+    }
+}
+
+impl PartialEq for Details {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for Details {}
+
+impl Serialize for Details {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let entries = Vec::from_iter(self.iter().map(|(index, detail)| (index as u16, detail)));
+        serializer.collect_map(entries)
+    }
+}
+
+impl<'de> Deserialize<'de> for Details {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut details = Self::default();
+        for (index, detail) in BTreeMap::<u16, Detail>::deserialize(deserializer)? {
+            details.insert(index.into(), detail);
+        }
+        Ok(details)
+    }
+}
+
 /// How a chunk stores the state of a message. The first two forms are for messages in the queue they were sent to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Slot {
@@ -81,7 +226,7 @@ pub(crate) struct Chunk {
     plain: Vec<u64>,
     /// The first message of each second, and its time.
     times: Vec<(u16, u64)>,
-    details: BTreeMap<u16, Box<Detail>>,
+    details: Details,
     /// For each delayed message, the milliseconds from the chunk's first send until it is due; otherwise 0. It ends with
     /// the last delayed message.
     #[serde(with = "since_2")]
@@ -118,7 +263,7 @@ impl Chunk {
         let states_fit = self.plain.len() == self.len().div_ceil(64)
             && self.next_plain(self.len()).is_none()
             && self.delays.len() <= self.len()
-            && self.details.keys().all(|index| usize::from(*index) < self.len());
+            && self.details().all(|(index, _)| index < self.len());
         let offsets_fit =
             self.starts.is_sorted() && self.starts.last().is_some_and(|last| u64::from(*last) <= self.bytes);
         states_fit && offsets_fit
@@ -184,7 +329,7 @@ impl Chunk {
         if let Some(delay) = self.delays.get(index).filter(|delay| **delay != 0) {
             return Some(Slot::Delayed(self.first_sent() + u64::from(*delay)));
         }
-        self.details.get(&(index as u16)).map(|detail| Slot::Detailed(Detail::clone(detail)))
+        self.details.get(index).map(Slot::Detailed)
     }
 
     /// The full form of a message's state.
@@ -207,9 +352,7 @@ impl Chunk {
                 }
                 self.delays[index] = (due - self.first_sent()) as u32;
             }
-            Slot::Detailed(detail) => {
-                self.details.insert(index as u16, Box::new(detail));
-            }
+            Slot::Detailed(detail) => self.details.insert(index, detail),
         }
     }
 
@@ -223,9 +366,7 @@ impl Chunk {
                 let end = self.delays.iter().rposition(|delay| *delay != 0).map_or(0, |last| last + 1);
                 self.delays.truncate(end);
             }
-            Slot::Detailed(_) => {
-                self.details.remove(&(index as u16));
-            }
+            Slot::Detailed(_) => self.details.remove(index),
         }
         Some(slot)
     }
@@ -236,15 +377,16 @@ impl Chunk {
             self.plain.fill(0);
             self.delays.clear();
         }
-        self.details.retain(|_, detail| keep(detail.queue));
+        self.details.full.retain(|_, detail| keep(detail.queue));
+        self.details.packed.take_if(|packed| !keep(packed.queue));
     }
 
-    pub fn details(&self) -> impl Iterator<Item = (usize, &Detail)> {
-        self.details.iter().map(|(index, detail)| (usize::from(*index), &**detail))
+    pub fn details(&self) -> impl Iterator<Item = (usize, Cow<'_, Detail>)> {
+        self.details.iter()
     }
 
     pub fn details_mut(&mut self) -> impl Iterator<Item = &mut Detail> {
-        self.details.values_mut().map(|detail| &mut **detail)
+        self.details.values_mut()
     }
 
     /// The delayed messages from this index on, each with its due time.
@@ -279,5 +421,40 @@ impl Chunks {
     pub fn detail(&self, id: u64) -> Option<Detail> {
         let (_, chunk, index) = self.find(id)?;
         Some(chunk.expand(index, chunk.slot(index)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_base::wire;
+
+    #[test]
+    fn details_with_only_a_group_are_packed_and_keep_their_encoding() {
+        let mut details = Details::default();
+        let mut expected = BTreeMap::new();
+        for index in 0..200u16 {
+            let due = 5_000 + u64::from(index);
+            let group = Some(format!("tenant {}", index % 50).into());
+            let simple = Detail { queue: 1, since: due, not_before: due, group, ..Detail::default() };
+            let detail = match index {
+                10 => Detail { priority: 1, ..simple },
+                20 => Detail { queue: 2, ..simple },
+                30 => Detail { since: 1, not_before: 1, ..simple },
+                40 => Detail { since: u64::MAX, not_before: u64::MAX, ..simple },
+                _ => simple,
+            };
+            details.insert(index.into(), detail.clone());
+            expected.insert(index, detail);
+        }
+        assert_eq!(details.full.len(), 4);
+        let bytes = wire::encode(&[], &details);
+        assert_eq!(bytes, wire::encode(&[], &expected));
+        assert_eq!(wire::decode::<Details>(&bytes).expect("its own"), details);
+        for (index, detail) in expected {
+            assert_eq!(details.get(index.into()), Some(detail));
+            details.remove(index.into());
+        }
+        assert!(details.is_empty());
     }
 }

@@ -4,7 +4,7 @@
 //! becomes the primary.
 
 use crate::chunk::Detail;
-use std::cmp::Reverse;
+use crate::ready::Ready;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether a message is withheld from receivers, and why.
@@ -39,15 +39,17 @@ pub(crate) struct Lease {
     pub hold: Hold,
     /// Log time of the message's first delivery.
     pub first_received_at: Option<u64>,
+    /// Like `attempts`, but releases count too.
+    pub deliveries: u32,
+    /// Whether an ack is rejected once the lease has run out, as in an SQS FIFO queue.
+    pub strict: bool,
 }
 
 impl Lease {
     /// For a message that is held without having been delivered.
-    pub const NONE: Self = Self { delivery: 0, attempts: 0, hold: Hold::Lapsed, first_received_at: None };
+    pub const NONE: Self =
+        Self { delivery: 0, attempts: 0, hold: Hold::Lapsed, first_received_at: None, deliveries: 0, strict: false };
 }
-
-/// The order of delivery: higher priorities first, then lower IDs.
-pub(crate) type Rank = (Reverse<u8>, u64);
 
 /// A time and a message ID.
 type IdsByTime = BTreeSet<(u64, u64)>;
@@ -56,9 +58,8 @@ type IdsByTime = BTreeSet<(u64, u64)>;
 pub(crate) struct DeliveryIndex {
     /// Plain messages (those without options) from this ID on were not delivered yet, and are in no other index.
     pub cursor: u64,
-    /// Deliverable messages: in order, in order within their group, and by the start of their retention.
-    pub ready: BTreeSet<Rank>,
-    pub ready_by_group: BTreeSet<(Box<str>, Rank)>,
+    /// Deliverable messages: in the order of delivery, and by the start of their retention.
+    pub ready: Ready,
     pub ready_by_age: IdsByTime,
     /// Due messages that wait for an earlier one of their ordered group, by the time they became due.
     pub blocked: IdsByTime,
@@ -85,23 +86,19 @@ impl DeliveryIndex {
         self.leases.get(&id).map_or(Hold::Lapsed, |lease| lease.hold)
     }
 
-    pub fn add_ready(&mut self, id: u64, detail: &Detail) {
-        let rank = (Reverse(detail.priority), id);
-        self.ready.insert(rank);
+    /// How often a message was handed to a receiver. A lower bound, since releases are not logged.
+    pub fn deliveries(&self, id: u64, detail: &Detail) -> u64 {
+        self.leases.get(&id).map_or(0, |lease| lease.attempts.max(lease.deliveries.into())).max(detail.attempts)
+    }
+
+    pub fn add_ready(&mut self, id: u64, detail: &Detail, ordered: bool) {
         self.ready_by_age.insert((detail.retained_from(), id));
-        if let Some(group) = &detail.group {
-            self.ready_by_group.insert((group.clone(), rank));
-        }
+        self.ready.insert(id, detail, ordered, self.deliveries(id, detail));
     }
 
     pub fn remove_ready(&mut self, id: u64, detail: &Detail) {
-        let rank = (Reverse(detail.priority), id);
-        if !self.ready.remove(&rank) {
-            return;
-        }
-        self.ready_by_age.remove(&(detail.retained_from(), id));
-        if let Some(group) = &detail.group {
-            self.ready_by_group.remove(&(group.clone(), rank));
+        if self.ready_by_age.remove(&(detail.retained_from(), id)) {
+            self.ready.remove(id, detail);
         }
     }
 
@@ -114,11 +111,6 @@ impl DeliveryIndex {
         if let Some(end) = detail.ttl_end() {
             self.by_ttl.remove(&(end, id));
         }
-    }
-
-    pub fn first_of_group(&self, group: &str) -> Option<Rank> {
-        let (first_group, rank) = self.ready_by_group.range((group.into(), (Reverse(u8::MAX), 0))..).next()?;
-        (**first_group == *group).then_some(*rank)
     }
 
     /// Replaces a message's lease, and returns the old one. `group` is its group in an ordered queue.

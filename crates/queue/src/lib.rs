@@ -10,7 +10,7 @@
 //! - [`schedule`]: recurring messages; [`task`]: redrives and moves; [`transfer`]: the protocol of a move
 //! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
 //! - `record`: log records; `chunk`: messages stored together; `dedup`: deduplication keys
-//! - `queue`: one queue's replicated state; `delivery`: its leases and the order of delivery
+//! - `queue`: one queue's replicated state; `delivery`: its leases and timers; `ready`: the order of delivery
 //! - `machine`: the operations on all of these, and checkpoints
 //!
 //! # Invariants
@@ -31,6 +31,7 @@ pub mod limits;
 mod machine;
 pub mod message;
 mod queue;
+mod ready;
 mod record;
 pub mod schedule;
 pub mod settings;

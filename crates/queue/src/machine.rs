@@ -24,7 +24,7 @@ mod tests;
 mod tokens;
 mod upkeep;
 
-use crate::api::{Request, Response};
+use crate::api::{Manage, Request, Response};
 use crate::chunk::{Chunk, Chunks};
 use crate::error::Error;
 use crate::format::Version;
@@ -207,6 +207,7 @@ impl Machine {
                 let message = self.peek(number, self.find_message(number, id)?);
                 Response::Messages(Vec::from_iter(message), None)
             }
+            Request::Locate(id) => self.locate(queue?, id)?,
             Request::Task(id) => Response::Task(Box::new(self.describe_task(id)?)),
             Request::Tasks => Response::Tasks(self.describe_tasks(name)),
             Request::Tags => Response::Tags(self.queues[&queue?].stored.tags.clone()),
@@ -230,6 +231,9 @@ impl Machine {
     pub fn check(&self, request: &Request) -> Result<(), Error> {
         request.check()?;
         if self.write_version() == Version::One && !request.is_in_version_1() {
+            return Err(Error::UpgradeNeeded);
+        }
+        if matches!(request, Request::Manage(Manage::StartMessageMove { .. })) && self.write_version() < Version::Four {
             return Err(Error::UpgradeNeeded);
         }
         Ok(())

@@ -194,7 +194,11 @@ impl Queue {
     /// Whether a message waits for another of its group.
     pub fn is_blocked(&self, id: u64, detail: &Detail) -> bool {
         let Some(group) = self.ordered_group(detail) else { return false };
-        self.delivery.leased_by_group.contains_key(group) || self.members(group, 0).next() != Some(id)
+        if self.members(group, 0).next() != Some(id) {
+            return true;
+        }
+        // A first message that has come back does not wait for the later ones that were received with it.
+        self.delivery.leased_by_group.contains_key(group) && self.delivery.deliveries(id, detail) == 0
     }
 
     /// Puts a message into the delivery indexes of its state. A withheld message (see `Hold`) is in none, so it cannot
@@ -218,7 +222,7 @@ impl Queue {
         if self.is_blocked(id, detail) {
             self.delivery.blocked.insert((detail.since, id));
         } else {
-            self.delivery.add_ready(id, detail);
+            self.delivery.add_ready(id, detail, self.stored.settings.ordered);
         }
     }
 
@@ -251,7 +255,7 @@ impl Queue {
             let chunk = &chunks.by_key[&key];
             for (index, detail) in chunk.details() {
                 if self.detailed.contains(&(key + index as u64)) {
-                    self.reindex(key + index as u64, detail, now);
+                    self.reindex(key + index as u64, &detail, now);
                 }
             }
             if self.delayed_chunks.contains(&key) {

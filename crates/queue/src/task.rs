@@ -1,7 +1,7 @@
 //! Background tasks on a queue: redrives, which make dead letters deliverable again, and moves to another spool (a set
 //! of queues that share a replicated log).
 
-use crate::format::since_2;
+use crate::format::{since_2, since_4};
 use serde::{Deserialize, Serialize};
 
 /// Background work on a queue.
@@ -24,7 +24,7 @@ pub struct Task {
     pub details: TaskDetails,
 }
 
-/// What format version 2 adds to a task.
+/// What format versions 2 and 4 add to a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskDetails {
     /// When the task started, in milliseconds of the spool's clock (log time).
@@ -43,6 +43,10 @@ pub struct TaskDetails {
     pub staged: bool,
     /// For a move that is switching: the copy attempt that completed.
     pub(crate) attempt: Option<Attempt>,
+    /// For an SQS message move task, which also covers messages that were sent to the queue: the first ID that was not
+    /// sent yet at its start.
+    #[serde(with = "since_4")]
+    pub(crate) sent_before: Option<u64>,
 }
 
 /// Identifies one attempt to copy a move's queues to the target spool. It is unrelated to delivery attempts.

@@ -118,7 +118,7 @@ impl Attribute<'_> {
             }
             "RedrivePolicy" => return self.redrive_policy(queue),
             "FifoQueue" if self.flag()? == fifo => return Ok(Vec::new()),
-            "FifoQueue" => return Err(SqsError::invalid("a queue is FIFO if and only if its name ends with .fifo")),
+            "FifoQueue" if fifo => return Err(self.invalid("cannot be changed")),
             "ContentBasedDeduplication" if fifo || !self.flag()? => Setting::ContentBasedDedup(self.flag()?),
             "DeduplicationScope" if fifo => Setting::DedupPerGroup(self.parse_choice("messageGroup", "queue")?),
             "FifoThroughputLimit" if fifo => {

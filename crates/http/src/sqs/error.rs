@@ -57,6 +57,15 @@ impl ErrorCode {
         }
     }
 
+    /// The `__type` of its response.
+    fn type_name(self) -> String {
+        match self {
+            Self::InvalidParameterValue => "com.amazon.coral.service#InvalidParameterValueException".to_owned(),
+            Self::MissingParameter => "com.amazon.coral.service#MissingRequiredParameterException".to_owned(),
+            _ => format!("com.amazonaws.sqs#{self:?}"),
+        }
+    }
+
     /// Its name in the Query protocol, which SDKs still report to applications.
     fn query_name(self) -> String {
         match self {
@@ -111,7 +120,7 @@ impl SqsError {
 
     pub fn render(self) -> Response {
         let status = self.code.status();
-        let body = json!({ "__type": format!("com.amazonaws.sqs#{:?}", self.code), "message": self.message });
+        let body = json!({ "__type": self.code.type_name(), "message": self.message });
         let mut response = Response::new(Body::from(body.to_string()));
         *response.status_mut() = status;
         let fault = if status.is_client_error() { "Sender" } else { "Receiver" };

@@ -20,7 +20,7 @@ const ATTRIBUTES_MAX: usize = 10;
 /// The length limit of an attribute's name, and of its type.
 const NAME_BYTES_MAX: usize = 256;
 /// The trace header does not count towards the size of a message.
-const TRACE_HEADER_BYTES_MAX: usize = 1_024;
+pub(super) const TRACE_HEADER_BYTES_MAX: usize = 1_024;
 
 /// The parameters of `SendMessage`, or an entry of `SendMessageBatch`.
 #[derive(Deserialize)]
@@ -65,19 +65,18 @@ pub(super) fn check_label(name: &str, label: Option<&str>) -> Result<(), SqsErro
 }
 
 /// SQS allows the characters of XML 1.0.
-fn check_characters(what: &str, text: &str) -> Result<(), SqsError> {
+fn check_characters(code: ErrorCode, what: &str, text: &str) -> Result<(), SqsError> {
     let is_allowed = |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
     let Some(found) = text.chars().find(|c| !is_allowed(*c)) else { return Ok(()) };
     let message = format!("{what} contains U+{:04X}, which SQS does not allow", u32::from(found));
-    Err(SqsError::new(ErrorCode::InvalidMessageContents, message))
+    Err(SqsError::new(code, message))
 }
 
 fn check_attribute_name(name: &str) -> Result<(), SqsError> {
-    let is_word =
-        |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
+    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || c == '_' || c == '-');
     if name.len() > NAME_BYTES_MAX || !name.split('.').all(is_word) {
         return Err(SqsError::invalid(format!(
-            "the attribute name {name:.80} must be up to {NAME_BYTES_MAX} letters, digits, '_' and '-', with single dots between them"
+            "the attribute name {name:.80} must be up to {NAME_BYTES_MAX} bytes of letters, digits, '_' and '-', with single dots between them"
         )));
     }
     let (first_word, _) = name.split_once('.').unwrap_or_default();
@@ -100,14 +99,14 @@ impl NewAttribute {
         if data_type.len() > NAME_BYTES_MAX {
             return Err(invalid("has a type of more than 256 bytes"));
         }
-        check_characters("an attribute's type", &data_type)?;
+        check_characters(ErrorCode::InvalidParameterValue, "an attribute's type", &data_type)?;
         let base_type = data_type.split('.').next().unwrap_or_default();
         let value = match (base_type, self.string_value, self.binary_value) {
             ("Number", Some(text), None) if !text.parse::<f64>().is_ok_and(f64::is_finite) => {
                 return Err(invalid("is not a number"));
             }
             ("String" | "Number", Some(text), None) => {
-                check_characters("an attribute's value", &text)?;
+                check_characters(ErrorCode::InvalidParameterValue, "an attribute's value", &text)?;
                 text.into_bytes()
             }
             ("Binary", None, Some(text)) => STANDARD.decode(text).map_err(|_| invalid("is not valid base64"))?,
@@ -162,7 +161,7 @@ impl NewMessage {
             return Err(SqsError::invalid(format!("the message must be at most {MESSAGE_BYTES_MAX} bytes")));
         }
         let body = self.message_body.filter(|body| !body.is_empty()).ok_or_else(|| SqsError::missing("MessageBody"))?;
-        check_characters("the message body", &body)?;
+        check_characters(ErrorCode::InvalidMessageContents, "the message body", &body)?;
         let mut delay_seconds = in_range("DelaySeconds", self.delay_seconds, 0..=DELAY_SECONDS_MAX)?;
         let (group, mut key) = (self.message_group_id, self.message_deduplication_id);
         check_label("MessageGroupId", group.as_deref())?;

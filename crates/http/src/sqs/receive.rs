@@ -7,10 +7,11 @@ use super::message::{TRACE_HEADER, attributes_digest, body_digest, string_value}
 use super::request::{Entries, Receive, Settlement};
 use crate::queues::{self, Call, Kind};
 use axum::response::Response;
-use highwater_queue::api::{self, Delivery, Settle};
+use highwater_node::handle::queues::{QueueError, Served};
+use highwater_queue::api::{self, Delivery, Settle, State};
 use highwater_queue::limits::WAIT_SECONDS_MAX;
 use highwater_queue::message::TypedValue;
-use highwater_queue::{Content, Request, Response as Outcome};
+use highwater_queue::{Content, Error, Request, Response as Outcome};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +19,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The pause before a receive is repeated within its wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The `MessageGroupId` of a message that a schedule or a native client sent to a FIFO queue without a group. Such
+/// messages form one group, and SQS clients rely on the attribute.
+const UNGROUPED: &str = "highwater.ungrouped";
+
+/// How often a delete follows a message that is dead-lettered or redriven in the meantime.
+const DELETE_ATTEMPTS: usize = 3;
 
 async fn lease(call: &mut Call<'_>, requested: &Receive, wait_seconds: Option<u64>) -> Result<Vec<Delivery>, SqsError> {
     let receive = api::Receive {
@@ -64,14 +72,18 @@ fn system_attributes(delivery: &Delivery, queue: &str, region: &str) -> BTreeMap
     let content = &delivery.content;
     let sqs = content.sqs.as_deref();
     let sender = sqs.and_then(|sqs| sqs.sender_id.as_deref()).unwrap_or(ACCOUNT_NUMBER);
+    let fifo = is_fifo(queue);
+    let key = content.key.clone().or_else(|| fifo.then(|| message_id(delivery.id, None, content.sent_at)));
+    // The count goes on in a dead-letter queue.
+    let earlier_attempts = delivery.failure.as_ref().and_then(|failure| failure.attempts).unwrap_or(0);
     let attributes = [
         ("SenderId", Some(sender.to_owned())),
         ("SentTimestamp", Some(content.sent_at.0.to_string())),
-        ("ApproximateReceiveCount", Some(delivery.attempts.to_string())),
+        ("ApproximateReceiveCount", Some((earlier_attempts + delivery.attempts).to_string())),
         ("ApproximateFirstReceiveTimestamp", delivery.first_received_at.map(|at| at.to_string())),
-        ("MessageGroupId", content.group.clone()),
-        ("MessageDeduplicationId", content.key.clone()),
-        ("SequenceNumber", is_fifo(queue).then(|| sequence_number(delivery.id))),
+        ("MessageGroupId", content.group.clone().or_else(|| fifo.then(|| UNGROUPED.to_owned()))),
+        ("MessageDeduplicationId", key),
+        ("SequenceNumber", fifo.then(|| sequence_number(delivery.id))),
         ("DeadLetterQueueSourceArn", delivery.failure.as_ref().map(|failure| queue_arn(region, &failure.queue))),
         (TRACE_HEADER, sqs.and_then(|sqs| sqs.trace_header.clone())),
     ];
@@ -130,29 +142,95 @@ fn render(delivery: &Delivery, requested: &Receive, queue: &str, region: &str) -
 
 fn expired_handle() -> SqsError {
     SqsError::invalid(
-        "the receipt handle has expired: the message was received again or deleted, or the primary changed",
+        "the receipt handle has expired: its visibility timeout ended, the message was received again, moved or \
+        deleted, or the primary changed",
     )
 }
 
-/// Deletes a message whose lease has ended. One that is gone counts as deleted.
-async fn delete_by_id(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<(), SqsError> {
-    let found = match call.run(Request::Peek(handle.id)).await {
-        Ok(Outcome::Messages(found, _)) => found,
-        Ok(_) => return Err(SqsError::unexpected()),
-        Err(problem) if problem.kind == Kind::MessageNotFound => return Ok(()),
-        Err(problem) => return Err(problem.into()),
-    };
-    if !found.iter().any(|message| message.content.sent_at == handle.sent_at) {
-        return Ok(());
+/// A message that a receipt handle names.
+struct Found {
+    queue: String,
+    message: Delivery,
+    epoch: u64,
+}
+
+/// Runs a request on a queue that holds a message of the caller's queue.
+async fn run_on(call: &Call<'_>, queue: &str, request: Request) -> Result<Served, QueueError> {
+    call.node.queue(call.account, queue, &request, call.wait()).await
+}
+
+/// The queue that holds a handle's message, and its ID there. `None` if it is gone.
+async fn locate(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<Option<(String, u64)>, SqsError> {
+    if !call.node.supports_queue_format_4() {
+        return locate_by_peeking(call, handle).await;
     }
-    let epoch = call.epoch.ok_or_else(SqsError::unexpected)?;
-    match call.run(Request::AckById { epoch, id: handle.id }).await {
-        Ok(Outcome::Settled(results)) if results == [true] => Ok(()),
-        Ok(_) => Err(expired_handle()),
-        Err(problem) if problem.kind == Kind::StaleToken => {
-            Err(SqsError::new(ErrorCode::ServiceUnavailable, "the primary changed; try again"))
-        }
+    match call.run(Request::Locate(handle.id)).await {
+        Ok(Outcome::Location { queue, id }) => Ok(Some((queue, id))),
+        Ok(_) => Err(SqsError::unexpected()),
+        Err(problem) if problem.kind == Kind::MessageNotFound => Ok(None),
         Err(problem) => Err(problem.into()),
+    }
+}
+
+/// During a rolling upgrade, only the queue and its dead-letter queue can be searched.
+async fn locate_by_peeking(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<Option<(String, u64)>, SqsError> {
+    let Outcome::Queue(described, _) = call.run(Request::Describe).await? else { return Err(SqsError::unexpected()) };
+    for queue in [described.name].into_iter().chain(described.settings.dead_letter) {
+        if let Some(found) = peek(call, queue, handle.id).await? {
+            return Ok(Some((found.queue, handle.id)));
+        }
+    }
+    Ok(None)
+}
+
+async fn peek(call: &Call<'_>, queue: String, id: u64) -> Result<Option<Found>, SqsError> {
+    match run_on(call, &queue, Request::Peek(id)).await {
+        Ok(Served { response: Outcome::Messages(mut found, _), epoch, .. }) => {
+            Ok(found.pop().map(|message| Found { queue, message, epoch }))
+        }
+        Ok(_) => Err(SqsError::unexpected()),
+        Err(QueueError::Queue(Error::MessageNotFound)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Deletes a message whose lease has ended. One that is gone counts as deleted.
+///
+/// SQS dead-letters a message only at the next receive, so a late delete still removes it. Here it follows the message
+/// into the other queue, unless a consumer of that queue has received it.
+async fn delete_by_id(call: &mut Call<'_>, handle: &ReceiptHandle) -> Result<(), SqsError> {
+    let fifo = is_fifo(call.name);
+    for _ in 0..DELETE_ATTEMPTS {
+        let Some((queue, id)) = locate(call, handle).await? else { return Ok(()) };
+        let Some(Found { queue, message, epoch }) = peek(call, queue, id).await? else { continue };
+        if message.content.sent_at != handle.sent_at {
+            return Ok(());
+        }
+        let was_received = message.attempts > 0 || message.state == State::Leased;
+        if queue != call.name && (fifo || was_received || !call.covers(&queue)) {
+            return Err(expired_handle());
+        }
+        match run_on(call, &queue, Request::AckById { epoch, id }).await {
+            Ok(served) if served.response == Outcome::Settled(vec![true]) => return Ok(()),
+            Ok(_) if fifo => return Err(expired_handle()),
+            Ok(_) | Err(QueueError::Queue(Error::StaleToken)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(expired_handle())
+}
+
+/// A settlement in a form that every node knows, also during a rolling upgrade.
+fn for_cluster(call: &Call<'_>, how: &Settle) -> Settle {
+    match *how {
+        Settle::SetVisibility(seconds) if !call.node.supports_queue_format_4() => {
+            if seconds == 0 {
+                Settle::Lapse
+            } else {
+                Settle::Extend(seconds)
+            }
+        }
+        _ => how.clone(),
     }
 }
 
@@ -162,7 +240,7 @@ async fn settle_all(call: &mut Call<'_>, settlements: &[Settlement]) -> Result<V
         call.node.spool_of(call.account, call.name)?;
         return Ok(Vec::new());
     }
-    let operations = settlements.iter().map(|(handle, how)| (handle.token.clone(), how.clone())).collect();
+    let operations = settlements.iter().map(|(handle, how)| (handle.token.clone(), for_cluster(call, how))).collect();
     let Outcome::Settled(settled) = call.run(Request::Settle(operations)).await? else {
         return Err(SqsError::unexpected());
     };

@@ -194,7 +194,7 @@ fn send_batch(path: &str, body: &[u8]) -> Result<Parsed, SqsError> {
     }
     // As in SQS, this fails the whole batch.
     if is_fifo(&queue) && entries.iter().any(|entry| entry.message_group_id.is_none()) {
-        return Err(SqsError::missing("MessageGroupId"));
+        return Err(SqsError::invalid("every entry for a FIFO queue must have a MessageGroupId"));
     }
     let messages = entries.into_iter().map(|entry| entry.decode(is_fifo(&queue)));
     let operation = Operation::SendBatch(ids.into_iter().zip(messages).collect());
@@ -206,11 +206,8 @@ fn settlement(action: Action, handle: Option<&str>, visibility_timeout: Option<i
     if matches!(action, Action::DeleteMessage | Action::DeleteMessageBatch) {
         return Ok((handle, Settle::Ack));
     }
-    match required("VisibilityTimeout", in_range("VisibilityTimeout", visibility_timeout, 0..=LEASE_SECONDS_MAX)?)? {
-        // A release would count no attempt, so the message would never reach its dead-letter queue.
-        0 => Ok((handle, Settle::Lapse)),
-        seconds => Ok((handle, Settle::Extend(seconds))),
-    }
+    let seconds = in_range("VisibilityTimeout", visibility_timeout, 0..=LEASE_SECONDS_MAX)?;
+    Ok((handle, Settle::SetVisibility(required("VisibilityTimeout", seconds)?)))
 }
 
 fn tag_request(tags: BTreeMap<String, Option<String>>) -> Result<Request, SqsError> {
@@ -229,7 +226,8 @@ impl Parameters {
             }
             Action::CancelMessageMoveTask => {
                 let handle = required("TaskHandle", self.task_handle.as_deref())?;
-                Ok(handle.split(':').next().unwrap_or_default().to_owned())
+                let (queue, _) = handle.split_once(':').ok_or_else(|| SqsError::invalid("this is not a TaskHandle"))?;
+                Ok(queue.to_owned())
             }
             _ => addressed_queue(self.queue_url.as_deref(), path),
         }
@@ -252,8 +250,9 @@ impl Parameters {
             return Err(SqsError::invalid(message));
         }
         let given = self.attributes.take().unwrap_or_default();
-        if is_fifo(queue) && !given.contains_key("FifoQueue") {
-            return Err(SqsError::invalid("a name that ends with .fifo needs the attribute FifoQueue"));
+        let asks_for_fifo = given.get("FifoQueue").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        if is_fifo(queue) != asks_for_fifo {
+            return Err(SqsError::invalid("FifoQueue must be true if and only if the name ends with .fifo"));
         }
         Ok(QueueOperation::Create { changes: attributes::parse(queue, &given)?, tags: self.new_tags()? })
     }

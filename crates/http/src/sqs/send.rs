@@ -2,12 +2,15 @@
 
 use super::error::SqsError;
 use super::identifiers::{ACCOUNT_NUMBER, is_fifo, message_id, sequence_number};
-use super::message::{TRACE_HEADER, attributes_digest, body_digest, string_value};
+use super::message::{TRACE_HEADER, TRACE_HEADER_BYTES_MAX, attributes_digest, body_digest, string_value};
 use super::request::Entries;
 use crate::queues::{self, Call, Kind};
+use axum::http::HeaderName;
 use highwater_queue::{Content, Message};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+const TRACE_ID: HeaderName = HeaderName::from_static("x-amzn-trace-id");
 
 /// Sets the time and the sender.
 fn stamp(call: &Call<'_>, message: &mut Message) {
@@ -15,6 +18,17 @@ fn stamp(call: &Call<'_>, message: &mut Message) {
     if let Some(sqs) = &mut message.content.sqs {
         sqs.sender_id = Some(call.authority.key_id().map_or_else(|| ACCOUNT_NUMBER.to_owned(), |id| id.to_string()));
     }
+}
+
+/// A message without an `AWSTraceHeader` takes that of its request. The response has no digest of that one.
+fn with_request_trace(call: &Call<'_>, mut message: Message) -> Message {
+    if let Some(trace) = call.head.headers.get(TRACE_ID).and_then(|value| value.to_str().ok())
+        && (1..=TRACE_HEADER_BYTES_MAX).contains(&trace.len())
+        && let Some(sqs) = &mut message.content.sqs
+    {
+        sqs.trace_header.get_or_insert_with(|| trace.to_owned());
+    }
+    message
 }
 
 /// The result for one sent message. Absent attributes get no digest, because some SDKs reject one.
@@ -40,6 +54,7 @@ fn output(queue: &str, id: u64, content: &Content) -> Value {
 pub(super) async fn send(call: &mut Call<'_>, mut message: Message) -> Result<Value, SqsError> {
     stamp(call, &mut message);
     let content = message.content.clone();
+    let message = with_request_trace(call, message);
     let sent = queues::store(call, vec![message]).await?;
     let &(id, _) = sent.first().ok_or_else(SqsError::unexpected)?;
     Ok(output(call.name, id, &content))
@@ -63,7 +78,7 @@ pub(super) async fn send_batch(call: &mut Call<'_>, entries: Entries<Message>) -
             call.node.spool_of(call.account, call.name)?;
             break Vec::new();
         }
-        let messages = valid.iter().map(|(_, message)| message.clone()).collect();
+        let messages = valid.iter().map(|(_, message)| with_request_trace(call, message.clone())).collect();
         let problem = match queues::store(call, messages).await {
             Ok(sent) => break sent,
             Err(problem) => problem,

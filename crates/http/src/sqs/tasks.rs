@@ -18,18 +18,24 @@ pub(super) async fn run(call: &mut Call<'_>, operation: TaskOperation, region: &
                 call.require_name(to)?;
                 call.node.spool_of(call.account, to).map_err(|error| as_resource(error.into()))?;
             }
-            if !running.is_empty() {
+            let start = if call.node.supports_queue_format_4() {
+                Manage::StartMessageMove { to, rate, caller: call.caller() }
+            } else if running.is_empty() {
+                Manage::Start(TaskKind::Redrive { to, max: None, rate, ids: Vec::new() }, call.caller())
+            } else {
                 return Err(SqsError::invalid("the queue already has a running message move task"));
-            }
-            let start = Manage::Start(TaskKind::Redrive { to, max: None, rate, ids: Vec::new() }, call.caller());
+            };
             let task = change(call, start).await?;
             Ok(json!({ "TaskHandle": task_handle(&task) }))
         }
         TaskOperation::Cancel { handle } => {
-            let Some(id) = running.iter().find(|task| task_handle(task) == handle).map(|task| task.id) else {
-                return Err(SqsError::new(ErrorCode::ResourceNotFoundException, "no running task has this handle"));
-            };
+            let not_running = || SqsError::new(ErrorCode::ResourceNotFoundException, "no running task has this handle");
+            let id = running.iter().find(|task| task_handle(task) == handle).ok_or_else(not_running)?.id;
             let task = change(call, Manage::Cancel(id)).await?;
+            // It may have finished in the meantime.
+            if task.state != TaskState::Cancelled {
+                return Err(not_running());
+            }
             Ok(json!({ "ApproximateNumberOfMessagesMoved": task.moved }))
         }
         TaskOperation::List { limit } => {
@@ -84,7 +90,7 @@ fn render(task: &Task, region: &str) -> Value {
     if task.state == TaskState::Running {
         output["TaskHandle"] = task_handle(task).into();
     }
-    if let Some(reason) = &task.details.reason {
+    if let Some(reason) = task.details.reason.as_ref().filter(|_| status != "COMPLETED") {
         output["FailureReason"] = reason.as_str().into();
     }
     if let TaskKind::Redrive { to: Some(to), .. } = &task.kind {

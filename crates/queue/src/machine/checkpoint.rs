@@ -55,7 +55,7 @@ impl Machine {
             self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.delayed_chunks.insert(key);
         }
         for (index, detail) in chunk.details() {
-            self.queues.get_mut(&detail.queue).ok_or(NO_SUCH_QUEUE)?.index_detail(key + index as u64, detail);
+            self.queues.get_mut(&detail.queue).ok_or(NO_SUCH_QUEUE)?.index_detail(key + index as u64, &detail);
         }
         self.chunks.by_key.insert(key, chunk);
         Ok(())

@@ -343,6 +343,7 @@ impl Machine {
                 token,
                 attempts: lease.attempts,
                 remaining_ms,
+                strict: lease.strict,
             });
             builder.bytes += LEASE_BYTES;
         }

@@ -162,11 +162,11 @@ impl Machine {
         self.collect_chunk(key);
     }
 
-    fn adopt_lease(&mut self, LeaseCopy { queue, id, token, attempts, remaining_ms }: LeaseCopy) {
+    fn adopt_lease(&mut self, LeaseCopy { queue, id, token, attempts, remaining_ms, strict }: LeaseCopy) {
         let delivery = self.tokens.next_delivery();
         self.tokens.adopt(queue, token, (id, delivery));
         let hold = Hold::Until(self.monotonic + remaining_ms);
-        self.change_lease(queue, id, |_| Lease { delivery, attempts, hold, first_received_at: None });
+        self.change_lease(queue, id, |_| Lease { delivery, attempts, hold, strict, ..Lease::NONE });
     }
 
     fn activate(&mut self, attempt: Attempt, names: &[String]) -> Result<(), Error> {

@@ -2,9 +2,9 @@
 
 use super::{CHUNK, Machine};
 use crate::api::{DedupKey, Delivery, Description, Response, State};
-use crate::limits::{PRIORITY_MAX, RESPONSE_BYTES};
+use crate::error::Error;
+use crate::limits::RESPONSE_BYTES;
 use crate::queue::Queue;
-use std::cmp::Reverse;
 
 /// Messages that one page of a browse examines. A page may be empty and still have a cursor.
 const SCAN_MAX: usize = 20_000;
@@ -51,9 +51,8 @@ impl Machine {
     /// When the oldest ready message, blocked or not, was first due.
     fn oldest_ready(&self, queue: &Queue) -> Option<u64> {
         let index = &queue.delivery;
-        let first_of_priority = |priority| index.ready.range((Reverse(priority), 0)..).next().map(|(_, id)| *id);
         let oldest = [index.ready_by_age.first(), index.blocked.first()].into_iter().flatten().map(|(_, id)| *id);
-        let next = (0..=PRIORITY_MAX).filter_map(first_of_priority).chain(queue.next_plain(&self.chunks, index.cursor));
+        let next = index.ready.oldest_retried_or_unblocked().chain(queue.next_plain(&self.chunks, index.cursor));
         oldest.chain(next).filter_map(|id| self.chunks.detail(id)).map(|detail| detail.since).min()
     }
 
@@ -77,8 +76,19 @@ impl Machine {
         })
     }
 
+    /// The queue that holds a message of this one now, and the message's ID there.
+    pub(super) fn locate(&self, number: u64, public_id: u64) -> Result<Response, Error> {
+        let anywhere = || self.queues[&number].local_ids(public_id).find(|id| self.chunks.detail(*id).is_some());
+        let id = self.find_message(number, public_id).ok().or_else(anywhere).ok_or(Error::MessageNotFound)?;
+        let holder = &self.queues[&self.chunks.detail(id).expect("found above").queue];
+        if holder.is_staged() {
+            return Err(Error::MessageNotFound);
+        }
+        Ok(Response::Location { queue: holder.stored.name.clone(), id: holder.public_id(id) })
+    }
+
     /// The first message from an ID on that may be in this state.
-    fn next_candidate(&self, queue: &Queue, state: Option<State>, from: u64) -> Option<u64> {
+    pub(super) fn next_candidate(&self, queue: &Queue, state: Option<State>, from: u64) -> Option<u64> {
         let detailed = || queue.detailed.range(from..).next().copied();
         let delayed = || queue.next_delayed(&self.chunks, from);
         match state {

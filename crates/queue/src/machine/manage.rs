@@ -52,6 +52,7 @@ impl Machine {
                 Ok(Response::Done)
             }
             Manage::Start(kind, caller) => self.start(queue?, kind, caller),
+            Manage::StartMessageMove { to, rate, caller } => self.start_message_move(queue?, to, rate, caller),
             Manage::Cancel(id) => self.cancel(id, None),
             Manage::Fail(id, reason) => self.cancel(id, Some(reason)),
             Manage::AbortMove(id) => self.abort_move(id),

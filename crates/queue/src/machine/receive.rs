@@ -2,13 +2,15 @@
 //! time. Only the primary has leases; nothing here is logged.
 
 use super::Machine;
-use super::tokens::DeliveryId;
+use super::tokens::{DeliveryId, EarlierReceive};
 use crate::api::{Delivery, Receive};
 use crate::chunk::Detail;
 use crate::delivery::{Hold, Lease};
 use crate::error::Error;
 use crate::limits::{LEASES_MAX, RESPONSE_BYTES};
-use std::cmp::Reverse;
+
+/// How long an SQS receive can be repeated.
+const SQS_REPEAT_MS: u64 = 300_000;
 
 impl Machine {
     /// A queue that may have something new to deliver.
@@ -31,12 +33,12 @@ impl Machine {
     pub fn receive(&mut self, number: u64, receive: &Receive) -> Result<Vec<Delivery>, Error> {
         self.check_available(number)?;
         self.run_timers(number);
-        if let Some(receive_id) = &receive.receive_id {
-            let earlier = self.tokens.earlier_receive(number, receive_id);
-            let still_leased = Vec::from_iter(earlier.iter().filter_map(|delivered| self.leased(number, *delivered)));
-            if !still_leased.is_empty() {
-                return Ok(still_leased);
-            }
+        let settings = &self.queues[&number].stored.settings;
+        let default_seconds = if receive.sqs && settings.sqs.zero_lease { 0 } else { settings.lease_seconds };
+        let end = self.monotonic + receive.lease_seconds.unwrap_or(default_seconds) * 1_000;
+        let strict = receive.sqs && settings.ordered;
+        if let Some(repeated) = self.repeat(number, receive, end) {
+            return Ok(repeated);
         }
         let queue = &self.queues[&number];
         if queue.stored.paused {
@@ -45,9 +47,6 @@ impl Machine {
         if queue.delivery.leased >= LEASES_MAX {
             return Err(Error::TooManyLeases);
         }
-        let settings = &queue.stored.settings;
-        let default_seconds = if receive.sqs && settings.sqs.zero_lease { 0 } else { settings.lease_seconds };
-        let end = self.monotonic + receive.lease_seconds.unwrap_or(default_seconds) * 1_000;
 
         let mut deliveries = Vec::new();
         let mut delivered = Vec::new();
@@ -57,7 +56,7 @@ impl Machine {
             let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else {
                 break;
             };
-            let lease = self.lease(id, &detail, end);
+            let lease = self.lease(id, &detail, end, strict);
             let delivery = self.leased(number, lease).expect("it was leased just now");
             response_bytes += delivery.stored_bytes();
             deliveries.push(delivery);
@@ -67,9 +66,38 @@ impl Machine {
             }
         }
         if let Some(receive_id) = receive.receive_id.as_ref().filter(|_| !delivered.is_empty()) {
-            self.tokens.remember_receive(number, receive_id, delivered);
+            self.tokens.remember_receive(
+                number,
+                receive_id,
+                EarlierReceive { delivered, at: self.monotonic, lease_end: end },
+            );
         }
         Ok(deliveries)
+    }
+
+    /// The response to an earlier receive with the same ID, as far as its leases still run.
+    ///
+    /// SQS repeats a response only while none of its messages has changed, and starts their leases again.
+    fn repeat(&mut self, number: u64, receive: &Receive, lease_end: u64) -> Option<Vec<Delivery>> {
+        let receive_id = receive.receive_id.as_ref()?;
+        let earlier = self.tokens.earlier_receive(number, receive_id)?;
+        if receive.sqs {
+            let leases = &self.queues[&number].delivery.leases;
+            let is_unchanged = |(id, delivery): &DeliveryId| {
+                leases
+                    .get(id)
+                    .is_some_and(|lease| lease.delivery == *delivery && lease.hold == Hold::Until(earlier.lease_end))
+            };
+            if self.monotonic >= earlier.at + SQS_REPEAT_MS || !earlier.delivered.iter().all(is_unchanged) {
+                return None;
+            }
+            for (id, _) in &earlier.delivered {
+                self.set_hold(number, *id, Hold::Until(lease_end));
+            }
+            self.tokens.remember_receive(number, receive_id, EarlierReceive { lease_end, ..earlier.clone() });
+        }
+        let leased = Vec::from_iter(earlier.delivered.iter().filter_map(|delivered| self.leased(number, *delivered)));
+        (!leased.is_empty()).then_some(leased)
     }
 
     /// Finds the next deliverable message, and takes it off the ready list.
@@ -78,12 +106,8 @@ impl Machine {
         let (queue, chunks) = self.volatile(number);
         loop {
             let plain = queue.next_plain(chunks, queue.delivery.cursor);
-            let (_, id) = if groups.is_empty() {
-                let indexed = queue.delivery.ready.first().copied();
-                indexed.into_iter().chain(plain.map(|id| (Reverse(0), id))).min()?
-            } else {
-                groups.iter().filter_map(|group| queue.delivery.first_of_group(group)).min()?
-            };
+            let ready = &mut queue.delivery.ready;
+            let id = if groups.is_empty() { ready.choose(plain)? } else { ready.choose_in(groups)? };
             let detail = chunks.detail(id).expect("an indexed message exists");
             if Some(id) == plain {
                 queue.delivery.cursor = id + 1;
@@ -107,15 +131,22 @@ impl Machine {
         (is_due && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
-    fn lease(&mut self, id: u64, detail: &Detail, end: u64) -> DeliveryId {
+    fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool) -> DeliveryId {
         let delivery = self.tokens.next_delivery();
         let now = self.now;
         let queue = self.volatile(detail.queue).0;
-        let attempts = queue.attempts(id, detail) + 1;
-        let first_received_at = queue.delivery.leases.get(&id).and_then(|lease| lease.first_received_at).or(Some(now));
+        let previous = queue.delivery.leases.get(&id).unwrap_or(&Lease::NONE);
+        let attempts = previous.attempts.max(detail.attempts) + 1;
+        let lease = Lease {
+            delivery,
+            attempts,
+            hold: Hold::Until(end),
+            first_received_at: previous.first_received_at.or(Some(now)),
+            deliveries: previous.deliveries.saturating_add(1).max(attempts as u32),
+            strict,
+        };
         queue.delivery.remove(id, detail);
-        let old =
-            queue.set_lease(id, detail, Some(Lease { delivery, attempts, hold: Hold::Until(end), first_received_at }));
+        let old = queue.set_lease(id, detail, Some(lease));
         if let Some(old) = old {
             self.tokens.void(old.delivery);
         }

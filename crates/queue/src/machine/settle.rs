@@ -40,7 +40,9 @@ impl Machine {
     fn settle_one(&mut self, number: u64, token: &str, how: Settle, earlier: &[Settlement]) -> Settlement {
         let Some((id, delivery)) = self.tokens.verify(number, token) else { return STALE };
         let queue = &self.queues[&number];
-        let Some(lease) = queue.delivery.leases.get(&id).copied().filter(|lease| lease.delivery == delivery) else {
+        let takes_earlier_token = matches!(how, Settle::SetVisibility(_)) && !queue.stored.settings.ordered;
+        let lease = queue.delivery.leases.get(&id).copied();
+        let Some(lease) = lease.filter(|lease| lease.delivery == delivery || takes_earlier_token) else {
             return Settlement::Decided(how == Settle::Ack && self.tokens.was_acked(delivery));
         };
         let hold_in_request = earlier.iter().find_map(|settlement| match settlement {
@@ -48,8 +50,10 @@ impl Machine {
             _ => None,
         });
         let hold = hold_in_request.unwrap_or(lease.hold);
+        let must_run = lease.strict && how == Settle::Ack;
         let is_current = match hold {
-            Hold::Until(_) => true,
+            Hold::Until(end) => !must_run || self.monotonic < end,
+            Hold::Lapsed if must_run => false,
             Hold::Lapsed => self.chunks.detail(id).is_some_and(|detail| !queue.is_blocked(id, &detail)),
             // A repeated ack is logged again, so that its response waits for the same confirmation.
             Hold::Acking => how == Settle::Ack,
@@ -65,8 +69,10 @@ impl Machine {
                 let attempts = if hold == Hold::Lapsed { lease.attempts } else { lease.attempts - 1 };
                 self.change_lease(number, id, |lease| Lease { delivery: 0, attempts, hold: Hold::Lapsed, ..lease });
             }
-            Settle::Extend(seconds) => self.set_hold(number, id, Hold::Until(self.monotonic + seconds * 1_000)),
-            Settle::Lapse => self.lapse(number, id),
+            Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
+            Settle::Extend(seconds) | Settle::SetVisibility(seconds) => {
+                self.set_hold(number, id, Hold::Until(self.monotonic + seconds * 1_000));
+            }
             how => return Settlement::Logged { id, attempts: lease.attempts, how },
         }
         Settlement::Decided(true)
@@ -86,9 +92,15 @@ impl Machine {
             return Err(Error::StaleToken);
         }
         let queue = &self.queues[&number];
+        // In an ordered queue, a message that this primary has delivered is acked only with its token.
+        let has_lease = |id: u64| {
+            let lease = queue.delivery.leases.get(&id);
+            lease.is_some_and(|lease| lease.deliveries > 0 || matches!(lease.hold, Hold::Until(_)))
+        };
         let settlement = match self.find_message(number, id) {
-            Err(_) => Settlement::Decided(true),
-            Ok(id) if queue.stored.settings.ordered && matches!(queue.delivery.hold(id), Hold::Until(_)) => STALE,
+            // It may have been dead-lettered or redriven since the caller found it.
+            Err(_) => Settlement::Decided(self.locate(number, id).is_err()),
+            Ok(id) if queue.stored.settings.ordered && has_lease(id) => STALE,
             Ok(id) => Settlement::Logged { id, attempts: 0, how: Settle::Ack },
         };
         Ok(self.respond_or_log(number, vec![settlement]))
@@ -135,7 +147,7 @@ impl Machine {
                 let dead = self.dead_letter(Detail { attempts, reason: reason.map(Box::from), ..detail });
                 self.replace(id, Some(dead));
             }
-            Settle::Release | Settle::Extend(_) | Settle::Lapse => {}
+            Settle::Release | Settle::Extend(_) | Settle::Lapse | Settle::SetVisibility(_) => {}
         }
         true
     }

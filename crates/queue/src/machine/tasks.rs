@@ -4,7 +4,7 @@
 use super::{Machine, STEP_MAX};
 use crate::api::Response;
 use crate::chunk::Detail;
-use crate::error::{Error, conflict};
+use crate::error::{Error, conflict, invalid};
 use crate::format::Version;
 use crate::limits::prefixes_cover;
 use crate::queue::Queue;
@@ -76,6 +76,48 @@ impl Machine {
             }
             details.staged = matches!(kind, TaskKind::LiveMove { .. });
         }
+        self.add_task(name, kind, details, moving)
+    }
+
+    pub(super) fn start_message_move(
+        &mut self,
+        number: u64,
+        to: Option<String>,
+        rate: Option<u64>,
+        caller: Caller,
+    ) -> Result<Response, Error> {
+        let queue = &self.queues[&number];
+        let name = queue.stored.name.clone();
+        if queue.failed.is_empty() && self.dead_letter_source(&name).is_none() {
+            return Err(invalid("SourceArn", "must name a dead-letter queue"));
+        }
+        let is_redriving = |task: &Task| task.queue == name && task.is_active() && task.target_spool().is_none();
+        if self.tasks().any(is_redriving) {
+            return Err(invalid("SourceArn", "names a queue that already has a running message move task"));
+        }
+        if let Some(to) = &to {
+            self.resolve_local_queue("DestinationArn", to)?;
+        }
+        let next_in_open_chunk = queue.stored.open.map(|key| key + self.chunks.by_key[&key].len() as u64);
+        let total = queue.stored.messages;
+        let details = TaskDetails {
+            started_at: self.meta.time,
+            total,
+            caller,
+            sent_before: Some(next_in_open_chunk.unwrap_or(self.meta.last_id + 1)),
+            ..TaskDetails::default()
+        };
+        self.add_task(name, TaskKind::Redrive { to, max: Some(total), rate, ids: Vec::new() }, details, BTreeSet::new())
+    }
+
+    /// `moving` are the queues that the task moves to another spool.
+    fn add_task(
+        &mut self,
+        name: String,
+        kind: TaskKind,
+        details: TaskDetails,
+        moving: BTreeSet<u64>,
+    ) -> Result<Response, Error> {
         if self.meta.tasks.len() >= TASKS_MAX {
             let oldest_ended = self.tasks().find(|task| !task.has_work_left()).map(|task| task.id);
             let id = oldest_ended.ok_or_else(|| conflict(format!("the spool already runs {TASKS_MAX} tasks")))?;
@@ -207,23 +249,50 @@ impl Machine {
         self.meta.tasks.insert(id, task);
     }
 
+    /// The next messages of a redrive.
+    fn redrive_batch(&self, task: &Task, queue: &Queue, ids: &[u64], limit: usize) -> Vec<u64> {
+        let is_covered = |id: &u64| self.version < Version::Four || self.was_there_at_start(task, *id);
+        if task.details.sent_before.is_some() {
+            let first = self.next_candidate(queue, None, task.cursor);
+            let all = std::iter::successors(first, |id| self.next_candidate(queue, None, id + 1));
+            all.filter(is_covered).take(limit).collect()
+        } else if ids.is_empty() {
+            queue.failed.range(task.cursor..).copied().filter(is_covered).take(limit).collect()
+        } else {
+            ids.iter().filter(|id| **id >= task.cursor && queue.failed.contains(id)).take(limit).copied().collect()
+        }
+    }
+
+    /// Whether a message was in its queue when a redrive started. A later one must not take its place in the total.
+    fn was_there_at_start(&self, task: &Task, id: u64) -> bool {
+        let (_, chunk, _) = self.chunks.find(id).expect("a chunk outlives its messages");
+        let detail = self.chunks.detail(id).expect("an indexed message exists");
+        match task.details.sent_before {
+            Some(end) if detail.failed_in.is_none() && chunk.queue == detail.queue => id < end,
+            _ => detail.since <= task.details.started_at,
+        }
+    }
+
     fn step_redrive(&mut self, task: &mut Task, number: u64, count: u64) {
         let TaskKind::Redrive { to, max, rate, ids } = &task.kind else { return };
         let now = self.meta.time;
-        let failed = &self.queues[&number].failed;
-        let limit = count.min(max.unwrap_or(u64::MAX) - task.moved) as usize;
-        let batch: Vec<u64> = if ids.is_empty() {
-            failed.range(task.cursor..).take(limit).copied().collect()
-        } else {
-            ids.iter().filter(|id| **id >= task.cursor && failed.contains(id)).take(limit).copied().collect()
-        };
+        let is_version_4 = self.version >= Version::Four;
+        let handled = |task: &Task| task.moved + if is_version_4 { task.details.skipped } else { 0 };
+        let limit = count.min(max.unwrap_or(u64::MAX).saturating_sub(handled(task))) as usize;
+        let batch = self.redrive_batch(task, &self.queues[&number], ids, limit);
         for &id in &batch {
             let detail = self.chunks.detail(id).expect("an indexed message exists");
             match self.redrive_target(&detail, to.as_deref(), &task.details.caller) {
                 Ok(queue) => {
                     self.void_lease(id, &detail);
+                    // A message that was sent to the dead-letter queue keeps its delay.
+                    let is_delayed = detail.failed_in.is_none() && detail.not_before > now;
+                    let not_before = if is_delayed { detail.not_before } else { 0 };
                     let Detail { priority, group, .. } = detail;
-                    self.replace(id, Some(Detail { queue, since: now, priority, group, ..Detail::default() }));
+                    self.replace(
+                        id,
+                        Some(Detail { queue, since: now, not_before, priority, group, ..Detail::default() }),
+                    );
                     task.moved += 1;
                 }
                 Err(reason) => {
@@ -235,9 +304,13 @@ impl Machine {
         }
         let paced = rate.map_or(now, |rate| task.stepped_at + count * 1_000 / rate.max(1));
         task.stepped_at = paced.max(now.saturating_sub(1_000));
-        if (batch.len() as u64) < count || Some(task.moved) == *max {
+        if (batch.len() as u64) < count || Some(handled(task)) == *max {
             task.state = TaskState::Done;
-            if task.moved == 0 && task.details.skipped == 0 {
+            let gone = task.details.total.saturating_sub(handled(task));
+            if is_version_4 && gone > 0 && task.details.skipped == 0 {
+                task.details.reason =
+                    Some(format!("{gone} of the messages left the queue before the task reached them"));
+            } else if task.moved == 0 && task.details.skipped == 0 {
                 let mut reason = "the queue holds no dead letters".to_owned();
                 if let Some(holder) = &self.queues[&number].stored.settings.dead_letter {
                     reason += &format!(". Its own go to {holder}, so redrive that queue");
@@ -249,6 +322,11 @@ impl Machine {
 
     /// The queue that a redrive returns a dead letter to, or why it stays where it is.
     fn redrive_target(&self, detail: &Detail, to: Option<&str>, caller: &Caller) -> Result<u64, String> {
+        if to.is_none() && detail.failed_in.is_none() {
+            return Err(
+                "a message did not fail in another queue, so it has none to return to. Name a target queue".into()
+            );
+        }
         let source_by_number = || Some(self.queues.get(&detail.failed_in?)?.stored.name.as_str());
         let source = match self.version {
             Version::One => source_by_number(),

@@ -10,6 +10,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const VOID_MAX: usize = 200_000;
 const RECEIVES_MAX: usize = 20_000;
 
+/// What a receive with a receive ID returned.
+#[derive(Debug, Clone)]
+pub(super) struct EarlierReceive {
+    pub delivered: Vec<DeliveryId>,
+    /// Monotonic times: of the receive, and of the end that it gave its leases.
+    pub at: u64,
+    pub lease_end: u64,
+}
+
 /// A message ID and the number of one of its deliveries.
 pub(super) type DeliveryId = (u64, u64);
 
@@ -23,7 +32,7 @@ pub(super) struct Tokens {
     /// For each queue that moved here, the tokens that the other spool had issued.
     adopted: BTreeMap<u64, BTreeMap<String, DeliveryId>>,
     /// What each queue's recent receive IDs returned.
-    receives: BTreeMap<(u64, String), Vec<DeliveryId>>,
+    receives: BTreeMap<(u64, String), EarlierReceive>,
     receives_by_age: VecDeque<(u64, String)>,
 }
 
@@ -88,13 +97,13 @@ impl Tokens {
         delivery > self.forgotten && !self.void.contains(&delivery)
     }
 
-    pub fn earlier_receive(&self, queue: u64, receive_id: &str) -> &[DeliveryId] {
-        self.receives.get(&(queue, receive_id.to_owned())).map_or(&[], Vec::as_slice)
+    pub fn earlier_receive(&self, queue: u64, receive_id: &str) -> Option<EarlierReceive> {
+        self.receives.get(&(queue, receive_id.to_owned())).cloned()
     }
 
-    pub fn remember_receive(&mut self, queue: u64, receive_id: &str, delivered: Vec<DeliveryId>) {
+    pub fn remember_receive(&mut self, queue: u64, receive_id: &str, receive: EarlierReceive) {
         let name = (queue, receive_id.to_owned());
-        let is_new = self.receives.insert(name.clone(), delivered).is_none();
+        let is_new = self.receives.insert(name.clone(), receive).is_none();
         if is_new {
             self.receives_by_age.push_back(name);
         }

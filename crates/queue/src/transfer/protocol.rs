@@ -142,6 +142,8 @@ pub(crate) struct LeaseCopy {
     pub token: String,
     pub attempts: u64,
     pub remaining_ms: u64,
+    #[serde(with = "crate::format::since_4")]
+    pub strict: bool,
 }
 
 impl Page {

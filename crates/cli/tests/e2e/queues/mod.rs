@@ -5,6 +5,7 @@ mod commands;
 mod jobs;
 mod outbox;
 mod replication;
+mod sqs;
 mod work;
 
 use crate::fixture::{Server, WAIT_TIMEOUT, wait_for};

@@ -5,6 +5,7 @@
 
 use super::moves::STEP_WAIT;
 use crate::handle::Handle;
+use highwater_cluster::version::V7;
 use highwater_control::{KeyId, Resource};
 use highwater_queue::Request;
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
@@ -26,6 +27,12 @@ struct LedSpool {
 }
 
 impl Handle {
+    /// Whether every node knows the requests that version 4 of the queue format added.
+    #[must_use]
+    pub fn supports_queue_format_4(&self) -> bool {
+        self.routes().topology.supports(V7)
+    }
+
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
     /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {

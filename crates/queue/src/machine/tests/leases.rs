@@ -186,24 +186,6 @@ fn key_never_holds_up_an_outbox() {
 }
 
 #[test]
-fn sqs_receive_takes_a_run_and_blocks_its_group() {
-    let mut spool = Spool::new(Settings { ordered: true, ..Settings::default() });
-    spool.send(&["a", "b", "a", "a"].map(grouped)).expect("sent");
-    let sqs = |max| Receive { max, sqs: true, ..Receive::default() };
-    let run = spool.receive_with("q", sqs(2));
-    assert_eq!(ids_of(&run), [1, 3]);
-    assert!(spool.settle(&run[0], Settle::Lapse));
-    assert_eq!(ids_of(&spool.receive_with("q", sqs(9))), [2], "message 3 is still in flight");
-    let ack_by_id = Request::AckById { epoch: spool.epoch.into(), id: 3 };
-    assert_eq!(spool.run("q", ack_by_id.clone()), Ok(Response::Settled(vec![false])));
-    assert!(spool.settle(&run[1], Settle::Lapse));
-    assert_eq!(spool.run("q", ack_by_id.clone()), Ok(Response::Settled(vec![true])));
-    assert_eq!(ids_of(&spool.receive_with("q", sqs(9))), [1, 4]);
-    spool.fail_over();
-    assert_eq!(spool.run("q", ack_by_id), Err(Error::StaleToken));
-}
-
-#[test]
 fn outage_without_acks_costs_one_attempt() {
     let mut spool = Spool::new(Settings { max_attempts: 2, ..Settings::default() });
     spool.fill(3);

@@ -2,11 +2,14 @@
 //! `copy`, that apply the same records.
 
 mod expiry;
+mod fairness;
 mod formats;
 mod leases;
 mod moves;
 mod random;
+mod redrives;
 mod schedules;
+mod sqs;
 
 use super::*;
 use crate::api::{Caller, Delivery, Description, Manage, Receive, Settle, State, TaskKind, TaskState};
@@ -51,6 +54,10 @@ fn settle(message: &Delivery, how: Settle) -> Request {
 
 fn redrive(rate: Option<u64>) -> Manage {
     Manage::Start(TaskKind::Redrive { to: None, max: None, rate, ids: Vec::new() }, Caller::default())
+}
+
+fn message_move(to: Option<&str>, rate: Option<u64>) -> Manage {
+    Manage::StartMessageMove { to: to.map(str::to_owned), rate, caller: Caller::default() }
 }
 
 fn ids_of(messages: &[Delivery]) -> Vec<u64> {

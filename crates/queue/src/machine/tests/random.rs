@@ -53,18 +53,22 @@ impl Workload {
     pub fn step(&mut self, spool: &mut Spool) {
         let mut queue = ["q", "q", "dead"][self.random.below(3) as usize];
         let number = self.random.below(30);
-        let is_new = spool.version == Version::Two;
+        let is_new = spool.version >= Version::Two;
+        let is_version_4 = spool.version >= Version::Four;
         let request = match self.random.below(42) {
             0..10 => Request::Send(Batch::new(vec![self.message()]).expect("valid")),
             10..20 if !self.leased.is_empty() => {
                 let (from, message) = &self.leased[self.leased.len().saturating_sub(number as usize / 5 + 1)];
                 queue = from;
-                let choices =
-                    [Settle::Ack, NACK, Settle::DeadLetter(None), Settle::Release, Settle::Extend(9), Settle::Lapse];
+                let lapse = if is_version_4 { Settle::SetVisibility(number % 2) } else { Settle::Lapse };
+                let choices = [Settle::Ack, NACK, Settle::DeadLetter(None), Settle::Release, Settle::Extend(9), lapse];
                 settle(message, choices[self.random.below(6) as usize].clone())
             }
             20 if number < 5 => Request::Manage(Manage::Purge { clear_dedup: number < 2 }),
             20 => Request::Manage(Manage::DeleteMessage(number)),
+            21 if is_version_4 && number < 15 => {
+                Request::Manage(message_move((number < 8).then_some("q"), self.sometimes(30)))
+            }
             21 => Request::Manage(redrive(self.sometimes(30))),
             22 => {
                 let dead_letter = (number < 15).then(|| "dead".into());
@@ -78,6 +82,9 @@ impl Workload {
             28..34 => return self.commit_pending(spool),
             34 => Request::AckById { epoch: spool.epoch.into(), id: number },
             35 => Request::Manage(Manage::Patch(vec![Setting::DeadLetterExpired(number < 15)])),
+            36 if is_version_4 => {
+                Request::Receive(Receive { max: 2, groups: vec!["1".into(), "2".into()], ..Receive::default() })
+            }
             _ => Request::Receive(Receive { max: 3, sqs: is_new && number < 10, ..Receive::default() }),
         };
         match spool.propose(queue, request) {
@@ -127,5 +134,21 @@ pub(super) fn check_counts_and_drain(spool: &mut Spool, seed: u64) {
 fn counts_are_true_and_no_message_is_stuck() {
     for seed in 0..200 {
         check_counts_and_drain(&mut random_run(seed, 300), seed);
+    }
+}
+
+#[test]
+fn counts_are_true_and_no_message_is_stuck_in_version_4() {
+    for seed in 0..100 {
+        let mut spool = Spool::in_version(Version::Four, settings(seed));
+        let mut workload = Workload::new(seed);
+        for _ in 0..300 {
+            workload.step(&mut spool);
+        }
+        workload.commit_pending(&mut spool);
+        for task in spool.primary.tasks() {
+            assert!(task.moved + task.details.skipped <= task.details.total, "seed {seed}: {task:?}");
+        }
+        check_counts_and_drain(&mut spool, seed);
     }
 }

@@ -199,6 +199,15 @@ class Sqs(unittest.TestCase):
                 sqs.delete_message(**old)
             self.assertEqual(attribute(url, "ApproximateNumberOfMessagesNotVisible"), remaining)
 
+    def test_a_handle_works_only_on_its_queue(self) -> None:
+        url = create()
+        sqs.send_message(QueueUrl=url, MessageBody="x")
+        handle = receive(url)[0]["ReceiptHandle"]
+        self.fails("ReceiptHandleIsInvalid", sqs.delete_message, QueueUrl=create(), ReceiptHandle=handle)
+        # The form that a cluster issues during a rolling upgrade.
+        sqs.delete_message(QueueUrl=url, ReceiptHandle=handle.rsplit("_", 1)[0])
+        self.assertEqual(attribute(url, "ApproximateNumberOfMessagesNotVisible"), "0")
+
     def test_an_expired_fifo_handle_deletes_nothing(self) -> None:
         url = create_fifo(ContentBasedDeduplication="true")
         sqs.send_message(QueueUrl=url, MessageBody="x", MessageGroupId="g")

@@ -55,6 +55,11 @@ pub(super) fn sequence_number(id: u64) -> String {
     format!("{id:020}")
 }
 
+/// Identifies a queue in a receipt handle, so that a delete on the wrong queue does not look as if its message is gone.
+pub(super) fn queue_tag(queue: &str) -> u32 {
+    u32::from_le_bytes(blake3::hash(queue.as_bytes()).as_bytes().as_chunks().0[0])
+}
+
 /// A lease token, with what identifies its message once a restart or a failover has ended the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReceiptHandle {
@@ -62,23 +67,30 @@ pub(super) struct ReceiptHandle {
     pub id: u64,
     /// Distinguishes messages with the same ID, which is reused after a restore or lost writes.
     pub sent_at: Millis,
+    /// Absent from the handles of a cluster that has nodes of an earlier release.
+    pub queue_tag: Option<u32>,
 }
 
 impl ReceiptHandle {
-    pub fn parse(text: &str) -> Result<Self, SqsError> {
+    pub fn parse(text: &str, queue: &str) -> Result<Self, SqsError> {
         let parse = || {
-            let (id, rest) = text.trim().split_once('_')?;
-            let (sent_at, token) = rest.split_once('_')?;
-            let id = u64::from_str_radix(id, 16).ok()?;
-            let sent_at = Millis(u64::from_str_radix(sent_at, 16).ok()?);
-            (1..=128).contains(&token.len()).then(|| Self { token: token.to_owned(), id, sent_at })
+            let mut parts = text.trim().splitn(4, '_');
+            let id = u64::from_str_radix(parts.next()?, 16).ok()?;
+            let sent_at = Millis(u64::from_str_radix(parts.next()?, 16).ok()?);
+            let token = parts.next().filter(|token| (1..=128).contains(&token.len()))?.to_owned();
+            let queue_tag = parts.next().map(|tag| u32::from_str_radix(tag, 16)).transpose().ok()?;
+            Some(Self { token, id, sent_at, queue_tag })
         };
-        parse().ok_or_else(|| SqsError::new(ErrorCode::ReceiptHandleIsInvalid, "this is not a receipt handle"))
+        let handle = parse().filter(|handle| handle.queue_tag.is_none_or(|tag| tag == queue_tag(queue)));
+        handle.ok_or_else(|| {
+            SqsError::new(ErrorCode::ReceiptHandleIsInvalid, "this is not a receipt handle of this queue")
+        })
     }
 }
 
 impl fmt::Display for ReceiptHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}_{:x}_{}", self.id, self.sent_at.0, self.token)
+        write!(f, "{:x}_{:x}_{}", self.id, self.sent_at.0, self.token)?;
+        self.queue_tag.map_or(Ok(()), |tag| write!(f, "_{tag:x}"))
     }
 }

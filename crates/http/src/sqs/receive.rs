@@ -2,7 +2,7 @@
 //! lease, and a delete or a visibility change "settles" that lease.
 
 use super::error::{ErrorCode, SqsError};
-use super::identifiers::{ACCOUNT_NUMBER, ReceiptHandle, is_fifo, message_id, queue_arn, sequence_number};
+use super::identifiers::{ACCOUNT_NUMBER, ReceiptHandle, is_fifo, message_id, queue_arn, queue_tag, sequence_number};
 use super::message::{TRACE_HEADER, attributes_digest, body_digest, string_value};
 use super::request::{Entries, Receive, Settlement};
 use crate::queues::{self, Call, Kind};
@@ -63,7 +63,8 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: &Receive, region: &s
     // Omit `Messages` if there are none, because some clients mistake an empty list for a message.
     let mut output = json!({});
     if !found.is_empty() {
-        output["Messages"] = found.iter().map(|delivery| render(delivery, requested, call.name, region)).collect();
+        let tag = call.node.supports_queue_format_4().then(|| queue_tag(call.name));
+        output["Messages"] = found.iter().map(|delivery| render(delivery, requested, call.name, tag, region)).collect();
     }
     Ok(queues::deliver(call, queues::releases(&found), output).await?.into_response())
 }
@@ -110,11 +111,11 @@ fn message_attributes(content: &Content, patterns: &[String]) -> BTreeMap<String
 }
 
 /// Renders one received message. Empty maps and their digests are left out, because some SDKs reject them.
-fn render(delivery: &Delivery, requested: &Receive, queue: &str, region: &str) -> Value {
+fn render(delivery: &Delivery, requested: &Receive, queue: &str, queue_tag: Option<u32>, region: &str) -> Value {
     let content = &delivery.content;
     let body = queues::body_text(content);
     let token = delivery.lease.as_ref().map(|(token, _)| token.clone()).unwrap_or_default();
-    let handle = ReceiptHandle { token, id: delivery.id, sent_at: content.sent_at };
+    let handle = ReceiptHandle { token, id: delivery.id, sent_at: content.sent_at, queue_tag };
     let mut message = json!({
         "MessageId": message_id(delivery.id, content.key.as_deref(), content.sent_at),
         "ReceiptHandle": handle.to_string(),

@@ -201,8 +201,13 @@ fn send_batch(path: &str, body: &[u8]) -> Result<Parsed, SqsError> {
     Ok(Parsed { queue, operation })
 }
 
-fn settlement(action: Action, handle: Option<&str>, visibility_timeout: Option<i64>) -> Result<Settlement, SqsError> {
-    let handle = ReceiptHandle::parse(required("ReceiptHandle", handle)?)?;
+fn settlement(
+    action: Action,
+    queue: &str,
+    handle: Option<&str>,
+    visibility_timeout: Option<i64>,
+) -> Result<Settlement, SqsError> {
+    let handle = ReceiptHandle::parse(required("ReceiptHandle", handle)?, queue)?;
     if matches!(action, Action::DeleteMessage | Action::DeleteMessageBatch) {
         return Ok((handle, Settle::Ack));
     }
@@ -273,9 +278,10 @@ impl Parameters {
         })
     }
 
-    fn settlements(&self, action: Action) -> Result<Entries<Settlement>, SqsError> {
+    fn settlements(&self, action: Action, queue: &str) -> Result<Entries<Settlement>, SqsError> {
         let ids = entry_ids(self.entries.iter().map(|entry| entry.id.as_deref()))?;
-        let parse = |entry: &HandleEntry| settlement(action, entry.receipt_handle.as_deref(), entry.visibility_timeout);
+        let parse =
+            |entry: &HandleEntry| settlement(action, queue, entry.receipt_handle.as_deref(), entry.visibility_timeout);
         Ok(ids.into_iter().zip(self.entries.iter().map(parse)).collect())
     }
 
@@ -293,11 +299,11 @@ impl Parameters {
         let on_queue = match action {
             Action::ReceiveMessage => return self.receive(queue).map(Operation::Receive),
             Action::DeleteMessage | Action::ChangeMessageVisibility => {
-                let parsed = settlement(action, self.receipt_handle.as_deref(), self.visibility_timeout);
+                let parsed = settlement(action, queue, self.receipt_handle.as_deref(), self.visibility_timeout);
                 return Ok(Operation::Settle(parsed));
             }
             Action::DeleteMessageBatch | Action::ChangeMessageVisibilityBatch => {
-                return self.settlements(action).map(Operation::SettleBatch);
+                return self.settlements(action, queue).map(Operation::SettleBatch);
             }
             Action::StartMessageMoveTask => return self.start_task(queue).map(Operation::Task),
             Action::CancelMessageMoveTask => {

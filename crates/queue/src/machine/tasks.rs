@@ -269,7 +269,8 @@ impl Machine {
         let detail = self.chunks.detail(id).expect("an indexed message exists");
         match task.details.sent_before {
             Some(end) if detail.failed_in.is_none() && chunk.queue == detail.queue => id < end,
-            _ => detail.since <= task.details.started_at,
+            // A time in the future came with a move from a spool whose clock was ahead.
+            _ => detail.since <= task.details.started_at || detail.since > self.meta.time,
         }
     }
 

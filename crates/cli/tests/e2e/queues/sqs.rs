@@ -56,6 +56,7 @@ fn forwarded_deletes_visibility_changes_and_move_tasks_have_their_effect() {
     let last = receive("jobs");
     let in_dead = receive("dead");
     assert_eq!(settle("DeleteMessage", &last), 400, "a consumer of the dead-letter queue has received it");
+    assert_eq!(settle("DeleteMessage", &in_dead), 400, "the handle is that of another queue");
 
     api.send("dead", "sent directly").is(201);
     assert_eq!(sqs(url, "StartMessageMoveTask", "jobs", json!({"DestinationArn": arn("dead")})).0, 400);

@@ -6,6 +6,7 @@ mod jobs;
 mod lagging;
 mod outbox;
 mod replication;
+mod sqs;
 mod work;
 
 use crate::fixture::{Server, WAIT_TIMEOUT, wait_for};

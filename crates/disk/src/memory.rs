@@ -11,6 +11,13 @@ pub trait Memory: Send + Sync {
     /// The range's content.
     fn words(&self) -> &[AtomicU64];
 
+    /// Allocates disk space for the first `bytes` of a range from `File::map_sparse`.
+    /// # Errors
+    /// `StorageFull`, or another I/O error.
+    fn allocate(&self, _bytes: usize) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Hides this process's later writes from other processes. For a forked child.
     fn unshare(&self) {}
 }
@@ -51,12 +58,38 @@ impl Mapped {
             address => Ok(Self { file, offset, address, bytes }),
         }
     }
+
+    /// Keeps a page fault from reading the neighbouring pages into memory too. Only a hint.
+    pub(crate) fn disable_readahead(&self) {
+        // SAFETY: the range is our own mapping, and the advice does not change its content.
+        unsafe { libc::madvise(self.address, self.bytes, libc::MADV_RANDOM) };
+    }
+}
+
+/// Allocates a range of a file that is only accessed through mappings. Writing to a mapped hole on a full disk raises
+/// SIGBUS.
+pub(crate) fn allocate(file: &fs::File, offset: u64, bytes: usize) -> io::Result<()> {
+    match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), offset, bytes as u64) {
+        Ok(()) => Ok(()),
+        Err(error @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) => Err(error.into()),
+        Err(rustix::io::Errno::INTR) => allocate(file, offset, bytes),
+        Err(_) => {
+            // Unlike truncation, an append cannot undo the growth by another process.
+            rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::APPEND)?;
+            let missing = (offset + bytes as u64).saturating_sub(file.metadata()?.len());
+            io::copy(&mut io::Read::take(io::repeat(0), missing), &mut &*file).map(drop)
+        }
+    }
 }
 
 impl Memory for Mapped {
     fn words(&self) -> &[AtomicU64] {
         // SAFETY: the mapping is page-aligned and lives as long as `self`.
         unsafe { std::slice::from_raw_parts(self.address.cast(), self.bytes / 8) }
+    }
+
+    fn allocate(&self, bytes: usize) -> io::Result<()> {
+        allocate(&self.file, self.offset, bytes.min(self.bytes))
     }
 
     fn unshare(&self) {

@@ -1,6 +1,6 @@
 //! Implements `Disk` and `File` on the operating system's file systems.
 
-use crate::memory::{Mapped, Memory};
+use crate::memory::{self, Mapped, Memory};
 use crate::traits::{Disk, File, OpenMode};
 use rustix::fs::OFlags;
 use std::fs;
@@ -283,17 +283,14 @@ impl File for OsFile {
     }
 
     fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
-        // Writing to a mapped hole on a full disk raises SIGBUS.
-        if let Err(error) = rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), offset, bytes as u64) {
-            if error == rustix::io::Errno::NOSPC {
-                return Err(error.into());
-            }
-            // Unlike truncation, an append cannot undo the growth by another process.
-            rustix::fs::fcntl_setfl(&self.0, OFlags::APPEND)?;
-            let missing = (offset + bytes as u64).saturating_sub(self.length()?);
-            io::copy(&mut io::Read::take(io::repeat(0), missing), &mut &*self.0)?;
-        }
+        memory::allocate(&self.0, offset, bytes)?;
         Ok(Arc::new(Mapped::new(self.0.clone(), offset, bytes)?))
+    }
+
+    fn map_sparse(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        let mapped = Mapped::new(self.0.clone(), offset, bytes)?;
+        mapped.disable_readahead();
+        Ok(Arc::new(mapped))
     }
 
     #[cfg(target_os = "linux")]

@@ -182,6 +182,13 @@ pub trait File: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// As [`Self::map`], but may allocate nothing. Only bytes that [`Memory::allocate`] has covered may be accessed.
+    /// # Errors
+    /// As [`Self::map`].
+    fn map_sparse(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        self.map(offset, bytes)
+    }
+
     /// Starts writing dirty pages to the device, so that a later sync takes less time. Only a hint.
     fn start_writeback(&self) {}
 

@@ -94,6 +94,10 @@ pub enum Bug {
     RelayTrustsRowIds,
     /// The outbox relay of a standby asks the replicator to send.
     RelayClaims,
+    /// A process forgets the unsent work of a database that it detaches.
+    ForgetDetached,
+    /// A detached database counts as done once its commits are sent, whatever its outbox holds.
+    ForgetDetachedJobs,
     /// A queue stores a message at its source's watermark again.
     WatermarkOffByOne,
     /// An inbox worker acks a duplicate without waiting for replication.

@@ -19,7 +19,8 @@
 //! - [`restore`], [`verify`]: a database from its stream, and against it
 //! - [`handover`]: catching up with another machine, and taking over from it
 //! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
-//! - `outbox`, `relay`: rows that become queue messages, and the thread that sends them
+//! - `outbox`, `relay`: rows that become queue messages, and the task that sends them
+//! - `pending`: which closed databases a process attaches, until their work is sent
 //! - [`catalog`], [`branch`]: what a server reads to list or branch a database, and the client's side of a branch
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
 //! - [`settings`]: the point-in-time window
@@ -59,6 +60,8 @@ pub mod log;
 pub mod meta;
 #[doc(hidden)]
 pub mod outbox;
+#[doc(hidden)]
+pub mod pending;
 pub mod permissions;
 pub mod push;
 pub mod record;

@@ -18,7 +18,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// The database file grows in steps of this many bytes at least, so that small commits reserve rarely.
+/// The database file's space doubles up to this size and then grows in such steps, so that commits reserve rarely.
 const RESERVE_BYTES: u64 = 256 << 10;
 
 /// Commits are compressed with their batch, outside the write lock, until this share of the backlog limit is used.
@@ -142,7 +142,7 @@ impl Engine {
         if needed <= from {
             return Ok(());
         }
-        let rounded = needed.next_multiple_of(RESERVE_BYTES);
+        let rounded = needed.next_multiple_of(RESERVE_BYTES).min(needed.next_power_of_two());
         match self.database.reserve(from, rounded - from) {
             Ok(()) => self.shared.set(Word::Reserved, rounded),
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {

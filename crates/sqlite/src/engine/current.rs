@@ -52,6 +52,10 @@ impl RecentPages {
         self.pages.insert(number, (hash, image.into()));
     }
 
+    pub fn clear(&mut self) {
+        self.pages.clear();
+    }
+
     fn get(&self, number: PageNumber, hash: u64) -> Option<&[u8]> {
         let (kept_hash, image) = self.pages.get(&number)?;
         (*kept_hash == hash).then_some(image)

@@ -48,7 +48,7 @@ use checked::{CheckedFile, Geometry};
 use commit::CommitState;
 use current::RecentPages;
 use highwater_base::Millis;
-use highwater_disk::{Disk, File};
+use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -99,7 +99,8 @@ pub struct Engine {
     commit: Mutex<CommitState>,
     /// Locked under the commit lock.
     recent: Mutex<RecentPages>,
-    meta_file: Arc<dyn File>,
+    /// `None` while the database is idle.
+    meta_file: Mutex<Option<Arc<dyn File>>>,
     /// A decoded copy of the shared `meta`, and its version.
     meta: Mutex<Meta>,
     meta_version: AtomicU64,
@@ -179,7 +180,7 @@ impl Engine {
             log,
             commit: Mutex::default(),
             recent: Mutex::new(RecentPages::new(opened.meta.binding.page_size)),
-            meta_file: opened.meta_file.into_file(),
+            meta_file: Mutex::new(Some(opened.meta_file.into_file())),
             meta: Mutex::new(opened.meta),
             meta_version: AtomicU64::new(0),
             locks: Mutex::new(Some(opened.locks)),
@@ -309,13 +310,34 @@ impl Engine {
     /// Called under the lock, so that no write can come between a failure and the stop.
     fn with_meta_file(&self, write: impl FnOnce(&mut MetaFile) -> io::Result<()>) -> io::Result<()> {
         self.writable()?;
-        let mut file = MetaFile::resume(self.meta_file.clone(), self.shared.get(Word::MetaFile));
+        let mut file = MetaFile::resume(self.meta_file()?, self.shared.get(Word::MetaFile));
         let written = write(&mut file);
         self.shared.set(Word::MetaFile, file.state());
         written.map_err(|error| match error.kind() {
             io::ErrorKind::StorageFull => error,
             _ => self.fail("cannot write the `meta` file", error),
         })
+    }
+
+    fn meta_file(&self) -> io::Result<Arc<dyn File>> {
+        let mut kept = lock(&self.meta_file);
+        if let Some(file) = &*kept {
+            return Ok(file.clone());
+        }
+        let file = self.disk.open(&self.layout.meta, OpenMode::Write)?;
+        if !self.is_at_original_path() {
+            return Err(io::Error::other("the database's files were replaced while it was open"));
+        }
+        Ok(kept.insert(file).clone())
+    }
+
+    /// Closes the files and frees the memory that only commits need. The next commit gets them again.
+    pub(crate) fn release_idle_resources(&self) {
+        if self.is_at_original_path() {
+            *lock(&self.meta_file) = None;
+            self.log.close_tail();
+        }
+        lock(&self.recent).clear();
     }
 
     /// The current `meta`. Do not hold it during I/O.

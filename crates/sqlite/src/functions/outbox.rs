@@ -19,7 +19,7 @@ use crate::vfs::main_file::{FCNTL_SELF, MainFile};
 /// `highwater_create_outbox()`.
 pub(super) fn create(arguments: &Arguments<'_>) -> Result<FunctionResult, Failure> {
     let connection = arguments.connection();
-    main_file(&connection)?;
+    main_file(&connection)?.outbox().note_created();
     atomically(&connection, schema::CREATE)
 }
 

@@ -183,6 +183,13 @@ impl Log {
         Ok((start, lock(&self.view).file(&self.shared, start)?))
     }
 
+    /// Closes the newest segment until it is needed again. It stays open while a sync could report a failed write.
+    pub(crate) fn close_tail(&self) {
+        if !self.needs_sync() {
+            lock(&self.view).close_tail();
+        }
+    }
+
     /// Lets segments end after `bytes`.
     #[must_use]
     pub fn with_segment_bytes(self, bytes: u64) -> Self {

@@ -22,11 +22,22 @@ pub(super) struct View {
     /// Segment starts, ascending. Another process may have removed the oldest.
     pub segments: VecDeque<LogPosition>,
     pub tail: Option<(LogPosition, Arc<dyn File>)>,
+    /// The start and the file identity of a tail that was closed. Its path may lead to another database later.
+    closed_tail: Option<(LogPosition, u64)>,
 }
 
 impl View {
     pub fn new(disk: Arc<dyn Disk>, layout: Layout, base: Checkpoint) -> Self {
-        Self { disk, layout, index: Index::new(base), segments: VecDeque::new(), tail: None }
+        Self { disk, layout, index: Index::new(base), segments: VecDeque::new(), tail: None, closed_tail: None }
+    }
+
+    pub fn close_tail(&mut self) {
+        if let Some((start, file)) = &self.tail
+            && let Ok(Some(identity)) = file.identity()
+        {
+            self.closed_tail = Some((*start, identity));
+            self.tail = None;
+        }
     }
 
     pub fn segments(&mut self, shared: &Shared) -> io::Result<&VecDeque<LogPosition>> {
@@ -48,6 +59,11 @@ impl View {
             return Ok(file.clone());
         }
         let file = self.disk.open(&self.layout.segment(start), OpenMode::Write)?;
+        if let Some((_, identity)) = self.closed_tail.filter(|(tail, _)| *tail == start)
+            && file.identity()? != Some(identity)
+        {
+            return Err(io::Error::other("the commit log was replaced while the database was open"));
+        }
         if start.0 == shared.get(Word::Segment) {
             self.tail = Some((start, file.clone()));
         }

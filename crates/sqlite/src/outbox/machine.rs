@@ -171,6 +171,11 @@ impl Ages {
         }
     }
 
+    /// Whether [`Self::advance`] would bring a sent row closer to its deletion.
+    fn is_due(&self, last_sent_id: i64, now_ms: u64) -> bool {
+        self.old_id < last_sent_id && now_ms.abs_diff(self.noted_at_ms) >= KEEP_SENT_MS
+    }
+
     /// A row that was held is sent after rows with higher IDs.
     fn note_sent(&mut self, id: i64) {
         self.old_id = self.old_id.min(id - 1);
@@ -227,7 +232,10 @@ impl Machine {
             _ => {}
         }
         if self.disabled || self.backlogs.is_empty() {
-            return Action::Idle;
+            // Without these scans, a database with a few jobs between restores would never prune, and its table and
+            // `confirmed` would gain a source at each restore.
+            let is_aging = self.sent_ids.is_some_and(|(_, last)| self.ages.is_due(last, view.now_ms));
+            return if is_aging && awaited.is_none() { Action::Scan } else { Action::Idle };
         }
         match awaited {
             Some(&Unreplicated { commit, .. }) => {
@@ -439,6 +447,16 @@ impl Machine {
         !self.disabled
     }
 
+    /// Records that the commits after `changed_commit`, up to `last_commit`, inserted no rows. Returns whether that
+    /// is news.
+    pub(crate) fn skip_commits(&mut self, changed_commit: u64, last_commit: u64) -> bool {
+        let skips = (changed_commit..last_commit).contains(&self.scanned_commit);
+        if skips {
+            self.scanned_commit = last_commit;
+        }
+        skips
+    }
+
     /// The ID of the last row, once the commits up to `commit` are scanned.
     #[must_use]
     pub fn last_id_at(&self, commit: u64) -> Option<i64> {
@@ -451,5 +469,58 @@ impl Machine {
     pub fn is_drained(&self, id: i64) -> bool {
         let is_rejected = |backlog: &Backlog| backlog.failure.as_ref().is_some_and(|failure| failure.cause.rejected);
         self.disabled || self.backlogs.values().all(|backlog| backlog.first.id > id || is_rejected(backlog))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Table for Vec<Row> {
+        type Error = std::convert::Infallible;
+
+        fn rows(&self, ids: RangeInclusive<i64>, _: Option<&str>, limit: usize) -> Result<Vec<Row>, Self::Error> {
+            Ok(self.iter().filter(|row| ids.contains(&row.id)).take(limit).cloned().collect())
+        }
+
+        fn commit(&self) -> u64 {
+            1
+        }
+
+        fn is_enabled(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn rows_of_earlier_restores_become_prunable_without_a_commit() {
+        let row = |id: i64| {
+            let stamp = Stamp { source: format!("{id:032x}"), commit: 1 };
+            Row { id, queue: "jobs".to_owned(), stamp, created_at: 0 }
+        };
+        let table = Vec::from_iter((1..=50).map(row));
+        let mut machine = Machine::default();
+        let mut scans = 0;
+        for second in 100..200 {
+            let view = View { now_ms: second * 1_000, changed_commit: 1, acknowledged_commit: 1, standby: false };
+            match machine.next(view) {
+                Action::Scan => {
+                    let Ok(()) = machine.scan(&table, view);
+                    scans += 1;
+                }
+                Action::Send(queue) => {
+                    let Ok(batch) = machine.batch(&table, &queue, view);
+                    machine.sent(&queue, batch.expect("rows"));
+                }
+                _ => {}
+            }
+            assert!(second > 111 || machine.prunable_ids().is_none(), "sent rows must stay for 10 s");
+        }
+        assert_eq!(machine.prunable_ids(), Some(1..=49));
+        assert_eq!(scans, 3);
+
+        let view = View { now_ms: 200_000, changed_commit: 2, acknowledged_commit: 2, standby: false };
+        let Ok(()) = machine.scan(&vec![row(50)], view);
+        assert_eq!(machine.confirmed["jobs"].len(), 1);
     }
 }

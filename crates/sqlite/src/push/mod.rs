@@ -1,6 +1,11 @@
-//! `highwater db push`: replicates the commits that an earlier process left pending in the local log.
+//! `highwater db push`: replicates the commits that an earlier process left pending in the local log, and sends
+//! its outbox.
 //!
 //! Sending needs a claim, the write that takes ownership of the stream and fences any other owner.
+
+mod outbox;
+
+pub use outbox::{OutboxError, OutboxState, outbox_state, push_outbox};
 
 use crate::engine::{Engine, Layout, OpenError};
 use crate::replicator::connect::Remote;

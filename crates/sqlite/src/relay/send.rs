@@ -22,11 +22,15 @@ pub(crate) type ClientOptions = Box<dyn Fn() -> Options + Send + Sync>;
 pub(super) struct Sender(Option<(String, Queues)>);
 
 impl Sender {
+    pub fn is_connected(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Makes one attempt at a request of `count` messages. The machine decides when to retry.
     pub fn send(
         &mut self,
         engine: &Engine,
-        options: &ClientOptions,
+        options: &dyn Fn() -> ConnectOptions,
         queue: &str,
         request: &[u8],
         count: usize,
@@ -54,8 +58,8 @@ impl Sender {
     }
 }
 
-fn connect(engine: &Engine, options: Options, url: &str) -> Result<Queues, Cause> {
-    let options = ConnectOptions::from(Options { patience: REQUEST_TIMEOUT, ..options });
+fn connect(engine: &Engine, mut options: ConnectOptions, url: &str) -> Result<Queues, Cause> {
+    options.client.patience = REQUEST_TIMEOUT;
     let client = options.or_remembered(engine.disk(), engine.layout()).and_then(ConnectOptions::connect);
     let client = client.map_err(|error| cause(error.code(), &error.to_string(), true))?;
     let (server, _) = split_url(url);

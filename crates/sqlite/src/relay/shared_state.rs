@@ -8,8 +8,8 @@ use crate::outbox::schema::{PRUNE_EVERY, Stamp};
 use crate::outbox::state;
 use crate::shared::Word;
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 /// A database's outbox, as the SQL functions and the relay see it.
@@ -20,13 +20,15 @@ pub(crate) struct Outbox {
     cached: Mutex<Option<(u64, Arc<Machine>)>>,
     /// The version at this process's last pruning.
     pruned_version: AtomicU64,
+    /// This process has created the table, which does not count as used before its first row.
+    pub(super) was_created: AtomicBool,
 }
 
 impl Outbox {
     pub fn new(engine: Arc<Engine>) -> Self {
         let source = Stamp::source_of(engine.binding().lineage);
         let pruned_version = AtomicU64::new(u64::MAX);
-        Self { engine, source, cached: Mutex::new(None), pruned_version }
+        Self { engine, source, cached: Mutex::new(None), pruned_version, was_created: AtomicBool::new(false) }
     }
 
     /// The stamp of the commit being written, which the relay will scan. The caller holds the write lock.
@@ -35,6 +37,10 @@ impl Outbox {
         // Before the commit, so that other processes find the rows if this one dies right after it.
         self.engine.shared.raise(Word::OutboxCommit, commit);
         Stamp::text(&self.source, commit)
+    }
+
+    pub fn note_created(&self) {
+        self.was_created.store(true, SeqCst);
     }
 
     /// The database file.
@@ -62,12 +68,12 @@ impl Outbox {
     }
 
     /// Whether the database may have an outbox.
-    pub(super) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.engine.shared.get(Word::OutboxCommit) != 0
     }
 
     /// The last commit that may have inserted rows.
-    pub(super) fn changed_commit(&self) -> u64 {
+    pub fn changed_commit(&self) -> u64 {
         self.engine.shared.get(Word::OutboxCommit).min(self.engine.last_lsn())
     }
 

@@ -4,6 +4,7 @@
 //! is idle or faces a long backoff, so a suspended or misconfigured process does not block the others. The next holder
 //! continues the same producer epoch from `meta`, so it need not claim (take ownership of) the stream again.
 
+use super::idle::Idle;
 use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Request, Snapshot, Start, WaiterId};
 use super::perform::Performer;
 use super::report::Report;
@@ -47,7 +48,7 @@ pub(super) const DIRECT: Duration = Duration::from_millis(500);
 /// [`DIRECT`], and compared with a slower request, the cost of waking a thread is negligible.
 const DIRECT_RESPONSE_MS_MAX: u64 = 100;
 
-/// Called about every [`POLL_MS`], with whether this process may write to the stream.
+/// Called about every [`POLL_MS`], or more rarely while the database is [`Idle`], with whether this process may write to the stream.
 pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;
 
 pub(super) struct Driver {
@@ -60,6 +61,7 @@ pub(super) struct Driver {
     pub poll: OnceLock<Poll>,
     pub last_snapshot: Mutex<Snapshot>,
     pub closed: AtomicBool,
+    pub idle: Idle,
     /// A run is scheduled for pending commits, so further ones need not wake a thread.
     scheduled: AtomicBool,
     /// A `synced()` call was resolved in the last [`POLL_MS`], so another probably follows the next commit.
@@ -160,6 +162,7 @@ impl Driver {
             poll: OnceLock::new(),
             last_snapshot,
             closed,
+            idle: Idle::default(),
             scheduled,
             expects_caller,
             report_version: AtomicU64::new(0),
@@ -485,15 +488,20 @@ impl Driver {
             let now = self.clock.monotonic();
             if may_poll && now >= core.polled_at + POLL_MS {
                 core.polled_at = now;
+                self.idle.observe(&self.engine, now);
                 if let Some(poll) = self.poll.get() {
                     poll(self.active.load(SeqCst));
                 }
             }
-            self.round(&mut core, now).min(core.polled_at + POLL_MS)
+            let due = self.round(&mut core, now);
+            let has_work = due != u64::MAX || core.sent_at.is_some();
+            let is_idle = self.idle.update(&self.engine, has_work, now);
+            (!is_idle).then(|| due.min(core.polled_at + POLL_MS))
         }));
-        match outcome.map(|at| at.saturating_sub(self.clock.monotonic())) {
-            Ok(0) => Next::Again,
-            Ok(wait) => Next::At(Instant::now() + Duration::from_millis(wait)),
+        match outcome.map(|at| at.map(|at| at.saturating_sub(self.clock.monotonic()))) {
+            Ok(None) => Next::Idle,
+            Ok(Some(0)) => Next::Again,
+            Ok(Some(wait)) => Next::At(Instant::now() + Duration::from_millis(wait)),
             Err(_) => {
                 self.engine.stop(StopReason::new(
                     StopCode::LogFailed,

@@ -7,12 +7,13 @@ mod bind;
 pub(crate) mod connect;
 mod driver;
 pub mod errors;
+mod idle;
 pub mod machine;
 pub(crate) mod nodes;
 mod perform;
 mod replication;
 pub(crate) mod report;
-mod threads;
+pub(crate) mod threads;
 
 pub use bind::{bind, bind_with};
 pub use errors::{StreamError, SyncedError};

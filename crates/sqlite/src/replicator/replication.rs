@@ -8,17 +8,17 @@ use super::errors::{StreamError, SyncedError};
 use super::machine::Snapshot;
 use super::nodes::ConnectOptions;
 use super::report::Report;
-use super::threads::Pool;
+use super::threads::{Pool, Task};
 use crate::engine::{Engine, StatusParts, StopCode, StopReason};
 use crate::guard::lock;
-use crate::shared::Word;
+use crate::shared::{Text, Word};
 use highwater_base::Random;
 use highwater_client::{Stream, StreamUrl};
 use highwater_disk::{SystemRandom, memory};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 /// How often a waiting caller retries starting a sender thread.
@@ -32,6 +32,8 @@ pub struct Replication {
     nonce: u32,
     /// Callers in this process that wait for a sync point.
     waiting: AtomicUsize,
+    /// A version of the shared report that shows no trouble. The packages ask twice a second for each database.
+    healthy_version: AtomicU64,
 }
 
 /// A token for a `synced()` call that has started. It can be waited for more than once.
@@ -63,7 +65,13 @@ impl Replication {
         let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
         let driver = Driver::new(engine, stream);
         let nonce = SystemRandom.next_u64() as u32;
-        let replication = Arc::new(Self { driver, process: std::process::id(), nonce, waiting: AtomicUsize::new(0) });
+        let replication = Arc::new(Self {
+            driver,
+            process: std::process::id(),
+            nonce,
+            waiting: AtomicUsize::new(0),
+            healthy_version: AtomicU64::new(0),
+        });
         replication.hook();
         Ok(replication)
     }
@@ -102,13 +110,51 @@ impl Replication {
         self.driver.wake();
     }
 
+    /// Whether this process sends the database's commits.
+    pub(crate) fn is_active(&self) -> bool {
+        self.driver.active.load(SeqCst)
+    }
+
+    /// Whether nothing has happened for a while. Only a database that is watched can be idle.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.driver.idle.is_idle()
+    }
+
+    /// Looks after an idle database, which has no timer. The caller is a sender thread, and repeats this twice a
+    /// second until [`Self::unwatch`]. With `polls`, the database does its timed work, such as starting a snapshot.
+    pub(crate) fn watch(&self, polls: bool) {
+        let driver = &self.driver;
+        if !driver.idle.is_idle() {
+            driver.idle.is_watched.store(true, SeqCst);
+        } else if driver.idle.has_changed(&driver.engine) {
+            driver.wake();
+        } else if polls {
+            Pool::shared().run_or_wake(&(driver.clone() as Arc<dyn Task>), || driver.run());
+        }
+    }
+
+    pub(crate) fn unwatch(&self) {
+        if self.driver.idle.is_watched.swap(false, SeqCst) {
+            self.driver.wake();
+        }
+    }
+
     pub(crate) fn has_sent(&self) -> bool {
         self.driver.has_sent.load(SeqCst)
     }
 
     /// Why commits are not getting through; empty if they are.
     pub(crate) fn trouble(&self) -> String {
-        Report::load(&self.driver.engine.shared).trouble()
+        let shared = &self.driver.engine.shared;
+        let version = shared.version(Text::Replication);
+        if self.healthy_version.load(SeqCst) == version {
+            return String::new();
+        }
+        let trouble = Report::load(shared).trouble();
+        if trouble.is_empty() {
+            self.healthy_version.store(version, SeqCst);
+        }
+        trouble
     }
 
     /// Waits until the stream has every commit logged before the call. It also waits for a round trip, started after

@@ -1,4 +1,4 @@
-//! The pool of sender threads that all databases of a process share. Threads start on demand and exit when idle.
+//! The pools of threads that all databases of a process share. Threads start on demand and exit when idle.
 
 use crate::spawn::spawn;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,7 @@ const THREAD_IDLE: Duration = Duration::from_secs(5);
 
 /// When a task runs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// Run again, after the tasks that are already queued.
     Again,
     /// Run at this time, unless woken earlier.
@@ -29,7 +29,7 @@ pub(super) enum Next {
 }
 
 /// A task for the pool. Its runs never overlap.
-pub(super) trait Task: Send + Sync + 'static {
+pub(crate) trait Task: Send + Sync + 'static {
     /// Does one unit of work. Must not panic.
     fn run(&self) -> Next;
     /// Whether the next run may hold a large batch.
@@ -42,7 +42,7 @@ pub(super) trait Task: Send + Sync + 'static {
 
 /// A task's scheduling state, guarded by the pool's lock.
 #[derive(Debug, Default)]
-pub(super) struct Schedule(Mutex<TaskState>);
+pub(crate) struct Schedule(Mutex<TaskState>);
 
 #[derive(Debug, Default)]
 struct TaskState {
@@ -61,8 +61,9 @@ impl Schedule {
 type Guard = MutexGuard<'static, State>;
 
 /// The threads and their queue.
-pub(super) struct Pool {
+pub(crate) struct Pool {
     process: u32,
+    thread_name: &'static str,
     state: Mutex<State>,
     changed: Condvar,
     bulk_ended: Condvar,
@@ -70,7 +71,8 @@ pub(super) struct Pool {
 
 #[derive(Default)]
 struct State {
-    ready: VecDeque<Arc<dyn Task>>,
+    /// Weak, so that a database that is closed while every thread is blocked releases its descriptors.
+    ready: VecDeque<Weak<dyn Task>>,
     timers: BTreeMap<(Instant, u64), Weak<dyn Task>>,
     timers_created: u64,
     /// Bulk runs requested and finished, as tickets of a fair queue.
@@ -102,28 +104,40 @@ impl State {
 }
 
 impl Pool {
-    fn new() -> Self {
+    fn new(thread_name: &'static str) -> Self {
         Self {
             process: std::process::id(),
+            thread_name,
             state: Mutex::default(),
             changed: Condvar::new(),
             bulk_ended: Condvar::new(),
         }
     }
 
-    /// The pool of this process. A child of `fork()` creates its own, because it inherits neither the parent's threads
-    /// nor the holders of its locks.
-    pub(super) fn shared() -> &'static Pool {
-        static SHARED: AtomicPtr<Pool> = AtomicPtr::new(std::ptr::null_mut());
+    /// The pool that sends commits.
+    pub(crate) fn shared() -> &'static Pool {
+        static SENDERS: AtomicPtr<Pool> = AtomicPtr::new(std::ptr::null_mut());
+        Self::of_this_process(&SENDERS, "highwater-send")
+    }
+
+    /// The pool that sends outbox rows. It is separate, so that a queue that does not respond delays no commit.
+    pub(crate) fn relays() -> &'static Pool {
+        static RELAYS: AtomicPtr<Pool> = AtomicPtr::new(std::ptr::null_mut());
+        Self::of_this_process(&RELAYS, "highwater-relay")
+    }
+
+    /// A child of `fork()` creates its own pool, because it inherits neither the parent's threads nor the holders of
+    /// its locks.
+    fn of_this_process(current: &AtomicPtr<Pool>, thread_name: &'static str) -> &'static Pool {
         loop {
-            let seen = SHARED.load(Ordering::Acquire);
+            let seen = current.load(Ordering::Acquire);
             // SAFETY: the pointer is null or comes from `Box::leak` below, which nothing ever frees.
             match unsafe { seen.as_ref() } {
                 Some(pool) if pool.process == std::process::id() => return pool,
                 _ => {}
             }
-            let fresh = Box::into_raw(Box::new(Pool::new()));
-            if SHARED.compare_exchange(seen, fresh, Ordering::AcqRel, Ordering::Acquire).is_err() {
+            let fresh = Box::into_raw(Box::new(Pool::new(thread_name)));
+            if current.compare_exchange(seen, fresh, Ordering::AcqRel, Ordering::Acquire).is_err() {
                 // SAFETY: `fresh` came from `Box::into_raw` above and was never shared.
                 drop(unsafe { Box::from_raw(fresh) });
             }
@@ -131,13 +145,13 @@ impl Pool {
     }
 
     /// Queues `task` to run soon.
-    pub(super) fn wake(&'static self, task: &Arc<dyn Task>) {
+    pub(crate) fn wake(&'static self, task: &Arc<dyn Task>) {
         let mut state = self.lock();
         self.enqueue(&mut state, task);
     }
 
     /// Schedules `task` to run no later than `at`. Usually that wakes no thread.
-    pub(super) fn wake_by(&'static self, task: &Arc<dyn Task>, at: Instant) {
+    pub(crate) fn wake_by(&'static self, task: &Arc<dyn Task>, at: Instant) {
         let mut state = self.lock();
         let mut task_state = task.schedule().lock();
         if task_state.running || task_state.queued {
@@ -154,7 +168,7 @@ impl Pool {
     }
 
     /// Runs `task` on this thread by calling `run`. If the task is already running or queued, only wakes it.
-    pub(super) fn run_or_wake(&'static self, task: &Arc<dyn Task>, run: impl FnOnce() -> Next) {
+    pub(crate) fn run_or_wake(&'static self, task: &Arc<dyn Task>, run: impl FnOnce() -> Next) {
         let mut state = self.lock();
         let mut task_state = task.schedule().lock();
         if task_state.running || task_state.queued {
@@ -190,7 +204,7 @@ impl Pool {
             state.timers.remove(&timer);
         }
         drop(task_state);
-        state.ready.push_back(Arc::clone(task));
+        state.ready.push_back(Arc::downgrade(task));
         self.wake_thread(state);
     }
 
@@ -204,7 +218,7 @@ impl Pool {
     }
 
     /// Tries again to start a thread for a queued task.
-    pub(super) fn retry(&'static self) {
+    pub(crate) fn retry(&'static self) {
         let mut state = self.lock();
         if !state.ready.is_empty() {
             self.ensure_thread(&mut state);
@@ -218,7 +232,7 @@ impl Pool {
     }
 
     fn spawn(&'static self, state: &mut State) {
-        let spawned = spawn("highwater-send", || self.work());
+        let spawned = spawn(self.thread_name, || self.work());
         // If no thread starts, the task stays queued. The next wake, or a caller that waits for it, tries again.
         if spawned.is_ok() {
             state.threads += 1;
@@ -255,6 +269,7 @@ impl Pool {
         loop {
             self.fire_timers(&mut state, Instant::now());
             if let Some(task) = state.ready.pop_front() {
+                let Some(task) = task.upgrade() else { continue };
                 let mut task_state = task.schedule().lock();
                 task_state.queued = false;
                 task_state.running = true;
@@ -406,7 +421,7 @@ mod tests {
     #[test]
     fn failed_spawn_is_retried_at_the_next_wake() {
         for again in [Pool::wake as fn(&'static Pool, &Arc<dyn Task>), |pool, _| pool.retry()] {
-            let pool: &'static Pool = Box::leak(Box::new(Pool::new()));
+            let pool: &'static Pool = Box::leak(Box::new(Pool::new("test")));
             let counting: Arc<Counting> = Arc::default();
             let task = Arc::clone(&counting) as Arc<dyn Task>;
             crate::spawn::failures::set(1);
@@ -437,7 +452,7 @@ mod tests {
 
     #[test]
     fn blocked_task_does_not_delay_one_that_woke_the_same_thread() {
-        let pool: &'static Pool = Box::leak(Box::new(Pool::new()));
+        let pool: &'static Pool = Box::leak(Box::new(Pool::new("test")));
         let counting: Arc<Counting> = Arc::default();
         let task = Arc::clone(&counting) as Arc<dyn Task>;
         pool.wake(&task);
@@ -489,14 +504,10 @@ mod tests {
                 &self.0
             }
         }
-        let pool = Box::leak(Box::new(Pool {
-            process: 0,
-            state: Mutex::default(),
-            changed: Condvar::new(),
-            bulk_ended: Condvar::new(),
-        }));
-        for _ in 0..THREADS_MAX {
-            pool.wake(&(Arc::new(Bulk(Schedule::default())) as Arc<dyn Task>));
+        let pool = Box::leak(Box::new(Pool::new("test")));
+        let tasks = Vec::from_iter((0..THREADS_MAX).map(|_| Arc::new(Bulk(Schedule::default())) as Arc<dyn Task>));
+        for task in &tasks {
+            pool.wake(task);
         }
         eventually("every run", || RUNNING.lock().unwrap().1.len() == THREADS_MAX);
         assert!(RUNNING.lock().unwrap().1.iter().all(|running| *running <= BULK_RUNS_MAX));

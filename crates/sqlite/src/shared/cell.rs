@@ -3,7 +3,7 @@
 //! A value is a version and two buffers. A writer fills the unused buffer and then increments the version, so its
 //! death leaves the old value or the new one.
 
-use super::memory::{POSITIONS, Shared, TEXTS};
+use super::memory::{HEADER_WORDS, POSITIONS, Shared, TEXTS};
 use crate::engine::types::LogPosition;
 use crate::meta::{Checkpoint, SLOT_BYTES};
 use std::sync::atomic::AtomicU64;
@@ -62,6 +62,7 @@ impl Cell<'_> {
 
 impl Shared {
     fn cell(&self, section: usize, number: usize, words: usize) -> Cell<'_> {
+        debug_assert!(section + (number + 1) * (1 + 2 * words) <= HEADER_WORDS, "the cell has no disk space");
         Cell(&self.header()[section + number * (1 + 2 * words)..][..1 + 2 * words])
     }
 

@@ -1,13 +1,16 @@
 //! The layout of the shared memory: a header, and tables that grow without moving.
 //!
+//! The header and each table's first chunk get disk space only as far as they are used, so that a small database stays
+//! small. Release 0.1.0 allocates all of each, at the same offsets.
+//!
 //! A member is a process that has the database open. Each has a unique ID, and a slot in the member table.
 
 use highwater_disk::memory::{self, Memory};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Each process locks one of SQLite's 510 reader bytes.
@@ -27,6 +30,11 @@ const CHUNK_WORDS: usize = 8 << 10;
 /// Enough for two words for each of 2^32 pages.
 const CHUNKS_MAX: usize = 21;
 const TABLES: usize = Table::PageHashes as usize + 1;
+
+/// The part of the header that has disk space.
+pub(super) const HEADER_WORDS: usize = 5 << 10;
+/// SQLite uses the wal-index in regions of this size.
+pub(super) const WAL_REGION_WORDS: usize = 4 << 10;
 
 // Sections of the header, in words.
 const ALLOCATED: usize = 40;
@@ -128,6 +136,8 @@ pub(crate) struct Shared {
     files: Option<(Arc<dyn File>, Weak<dyn File>)>,
     header: Arc<dyn Memory>,
     chunks: [[OnceLock<Arc<dyn Memory>>; CHUNKS_MAX]; TABLES],
+    /// The words of each table's first chunk that this process has mapped and knows to have disk space.
+    usable_words: [AtomicUsize; TABLES],
 }
 
 impl Shared {
@@ -138,7 +148,8 @@ impl Shared {
 
     /// Maps `file`, which is empty for the first process.
     pub fn map(file: Arc<dyn File>, lock: &Arc<dyn File>, slot: usize) -> io::Result<Arc<Self>> {
-        let header = file.map(0, CHUNK_WORDS * 8)?;
+        let header = file.map_sparse(0, CHUNK_WORDS * 8)?;
+        header.allocate(whole_pages(HEADER_WORDS) * 8)?;
         if ![0, MAGIC, MAGIC_OLD_FORMATS].contains(&header.words()[Word::Magic as usize].load(SeqCst)) {
             return Err(io::Error::other(
                 "another release of Highwater has it open; use one release for the command and all processes",
@@ -148,7 +159,8 @@ impl Shared {
     }
 
     fn enter(files: Option<(Arc<dyn File>, Weak<dyn File>)>, header: Arc<dyn Memory>, slot: usize) -> Arc<Self> {
-        let mut shared = Self { id: 0, slot, files, header, chunks: Default::default() };
+        let mut shared =
+            Self { id: 0, slot, files, header, chunks: Default::default(), usable_words: Default::default() };
         if shared.get(Word::Magic) == 0 {
             shared.set(Word::Magic, MAGIC);
         }
@@ -221,19 +233,28 @@ impl Shared {
         memory::wake(self.word(Word::Progress));
     }
 
-    /// The table from `index` to the end of its chunk, which is allocated if necessary.
+    /// The table from `index` on, which is allocated if necessary. It covers the entry's page, or its wal-index region.
     pub fn entries(&self, table: Table, index: usize) -> io::Result<&[AtomicU64]> {
+        let usable = self.usable_words[table as usize].load(SeqCst);
+        if index < usable
+            && let Some(memory) = self.chunks[table as usize][0].get()
+        {
+            return Ok(&memory.words()[index..usable]);
+        }
         let chunk = chunk_of(index);
-        let words = CHUNK_WORDS << chunk;
+        if chunk == 0 {
+            self.extend_first_chunk(table, index)?;
+            return self.entries(table, index);
+        }
         let before = (CHUNK_WORDS << chunk) - CHUNK_WORDS;
         let cell = &self.chunks[table as usize][chunk];
         let memory = match cell.get() {
             Some(memory) => memory,
             None => {
-                let offset = offset_of(table, before);
+                let bytes = (CHUNK_WORDS << chunk) * 8;
                 let memory = match &self.files {
-                    Some((file, _)) => file.map(offset, words * 8)?,
-                    None => memory::private(words * 8),
+                    Some((file, _)) => file.map(offset_of(table, before), bytes)?,
+                    None => memory::private(bytes),
                 };
                 self.header()[ALLOCATED + table as usize].fetch_or(1 << chunk, SeqCst);
                 cell.get_or_init(|| memory)
@@ -242,13 +263,33 @@ impl Shared {
         Ok(&memory.words()[index - before..])
     }
 
+    #[cold]
+    fn extend_first_chunk(&self, table: Table, index: usize) -> io::Result<()> {
+        let cell = &self.chunks[table as usize][0];
+        let memory = match (cell.get(), &self.files) {
+            (Some(memory), _) => memory,
+            (None, Some((file, _))) => {
+                let memory = file.map_sparse(offset_of(table, 0), CHUNK_WORDS * 8)?;
+                cell.get_or_init(|| memory)
+            }
+            (None, None) => cell.get_or_init(|| memory::private(CHUNK_WORDS * 8)),
+        };
+        let words_min = if matches!(table, Table::WalIndex) { WAL_REGION_WORDS } else { 1 };
+        let words = whole_pages((index + 1).next_power_of_two().max(words_min));
+        memory.allocate(words * 8)?;
+        self.header()[ALLOCATED + table as usize].fetch_or(1, SeqCst);
+        self.usable_words[table as usize].fetch_max(words, SeqCst);
+        Ok(())
+    }
+
     pub fn entry(&self, table: Table, index: usize) -> io::Result<&AtomicU64> {
         Ok(&self.entries(table, index)?[0])
     }
 
     /// Allocates the entries below `end`, so that using them cannot fail in this process.
     pub fn allocate(&self, table: Table, end: usize) -> io::Result<()> {
-        for chunk in 0..=chunk_of(end) {
+        self.entry(table, end.min(CHUNK_WORDS - 1))?;
+        for chunk in 1..=chunk_of(end) {
             let first_entry = (CHUNK_WORDS << chunk) - CHUNK_WORDS;
             self.entry(table, first_entry)?;
         }
@@ -256,12 +297,20 @@ impl Shared {
     }
 
     pub fn is_allocated(&self, table: Table, index: usize) -> bool {
-        self.header()[ALLOCATED + table as usize].load(SeqCst) >> chunk_of(index) & 1 == 1
+        index < self.usable_words[table as usize].load(SeqCst)
+            || self.header()[ALLOCATED + table as usize].load(SeqCst) >> chunk_of(index) & 1 == 1
     }
 
     /// Reads an entry without needing disk space.
     pub fn read(&self, table: Table, index: usize) -> io::Result<u64> {
-        if self.is_allocated(table, index) { Ok(self.entry(table, index)?.load(SeqCst)) } else { Ok(0) }
+        if !self.is_allocated(table, index) {
+            return Ok(0);
+        }
+        match (self.entry(table, index), &self.files) {
+            (Ok(entry), _) => Ok(entry.load(SeqCst)),
+            (Err(_), Some((file, _))) if index < CHUNK_WORDS => read_word(&**file, offset_of(table, index)),
+            (Err(error), _) => Err(error),
+        }
     }
 
     /// Stops sharing the memory in a forked child, because SQLite writes to the wal-index when it rolls back an
@@ -272,6 +321,20 @@ impl Shared {
             memory.unshare();
         }
     }
+}
+
+/// Rounds up to the pages of this machine, since a write through a mapping needs disk space for all of its page.
+fn whole_pages(words: usize) -> usize {
+    // SAFETY: the call only reads a constant.
+    let page_bytes = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(CHUNK_WORDS * 8);
+    words.next_multiple_of(page_bytes / 8).min(CHUNK_WORDS)
+}
+
+/// Reads without a mapping. Holes and the space after the end read as zero.
+fn read_word(file: &dyn File, offset: u64) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    file.read_at(&mut bytes, offset)?;
+    Ok(u64::from_ne_bytes(bytes))
 }
 
 fn chunk_of(index: usize) -> usize {
@@ -297,11 +360,44 @@ pub(crate) fn leftover_checksums(
 ) -> Option<impl Fn(usize) -> u32 + use<>> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let expected = [(Word::Origin, origin(disk, &*file)?), (Word::Checkpoint, checkpoint_lsn)];
-    let read = move |offset| {
-        let mut bytes = [0; 8];
-        file.read_exact_at(&mut bytes, offset).map_or(0, |()| u64::from_ne_bytes(bytes))
-    };
+    let read = move |offset| read_word(&*file, offset).unwrap_or(0);
     let known_layout = [MAGIC, MAGIC_OLD_FORMATS].contains(&read(Word::Magic as u64 * 8));
     let exact = known_layout && expected.into_iter().all(|(word, value)| read(word as u64 * 8) == value);
     exact.then_some(move |index| read(offset_of(Table::DatabaseChecksums, index)) as u32)
+}
+
+/// `Word::OutboxCommit` as running or killed processes have it in `path`. `None` unless it is still exact.
+pub(crate) fn leftover_outbox_commit(disk: &dyn Disk, path: &Path) -> Option<u64> {
+    let file = disk.open(path, OpenMode::Read).ok()?;
+    let read = |word: Word| read_word(&*file, word as u64 * 8).ok();
+    let is_exact = read(Word::Magic)? == MAGIC && read(Word::Origin)? == origin(disk, &*file)?;
+    read(Word::OutboxCommit).filter(|_| is_exact)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_disk::OsDisk;
+    use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn tables_get_disk_space_as_they_are_used_and_keep_their_offsets() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("shm");
+        let file = OsDisk::new().open(&path, OpenMode::Create).expect("it opens");
+        let first = Shared::map(file.clone(), &file, 0).expect("it maps");
+        let second = Shared::map(file.clone(), &file, 1).expect("it maps");
+        let allocated_words = || path.metadata().expect("it exists").blocks() as usize * 512 / 8;
+        first.entry(Table::FrameEnds, 3).expect("space").store(7, SeqCst);
+        assert!(allocated_words() <= whole_pages(HEADER_WORDS) + 2 * whole_pages(1));
+
+        for index in [600, CHUNK_WORDS - 1, CHUNK_WORDS] {
+            assert_eq!(second.read(Table::FrameEnds, index).expect("it reads"), 0);
+            first.entry(Table::FrameEnds, index).expect("space").store(index as u64, SeqCst);
+            assert_eq!(second.read(Table::FrameEnds, index).expect("it reads"), index as u64);
+        }
+        // As release 0.1.0 maps it.
+        let whole_chunk = file.map(offset_of(Table::FrameEnds, 0), CHUNK_WORDS * 8).expect("it maps");
+        assert_eq!(whole_chunk.words()[3].load(SeqCst), 7);
+    }
 }

@@ -3,7 +3,7 @@
 //! SQLite maps it in regions of 32 KiB and keeps their addresses, so a region never moves and is freed only with the
 //! database. Its header is two copies of 48 bytes, followed by the checkpoint's counters.
 
-use super::memory::{Shared, Table};
+use super::memory::{Shared, Table, WAL_REGION_WORDS};
 use crate::ffi::code;
 use crate::wal_format::{Chain, Checksum};
 use std::ffi::c_int;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
 /// Bytes of a region: the only size SQLite asks for.
-const REGION_BYTES: usize = 32 << 10;
+const REGION_BYTES: usize = WAL_REGION_WORDS * 8;
 const REGION_WORDS: usize = REGION_BYTES / 4;
 /// Regions of one database: 2^20 regions index 2^32 frames, more than a frame number can name.
 const REGIONS_MAX: usize = 1 << 20;

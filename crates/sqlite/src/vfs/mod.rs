@@ -83,6 +83,7 @@ impl Registered {
         unbound: Unbound,
         registry: Arc<Registry>,
     ) -> Result<Self, c_int> {
+        registry.enable_background_task();
         let scope: &'static Scope = Box::leak(Box::new(Scope {
             api,
             below,

@@ -58,7 +58,7 @@ pub(super) fn at_exit(seen: &Observation) -> Option<String> {
     }
 }
 
-fn cause(seen: &Observation) -> &str {
+pub(super) fn cause(seen: &Observation) -> &str {
     if seen.trouble.is_empty() { "no response from the server" } else { &seen.trouble }
 }
 

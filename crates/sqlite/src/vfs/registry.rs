@@ -4,21 +4,25 @@
 //! its pending commits are replicated and its outbox rows are sent.
 //!
 //! A replicated database stays attached after its last connection closes. The next connection is then cheap, commits
-//! keep replicating, and stock SQLite stays locked out.
+//! keep replicating, and stock SQLite stays locked out. One that is detached with unsent work is attached again later,
+//! as `pending` decides.
+
+mod background;
+mod exit;
 
 use crate::engine::{Engine, Layout, OpenError, OpenOptions};
 use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
 use crate::handover::standby::Standby;
+use crate::pending::Work;
 use crate::relay::Relay;
 use crate::replicator::Replication;
 use crate::snapshot::Scheduler;
-use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
-use crate::vfs::notices::{self, NoticeTracker, Observation};
-use highwater_base::Clock;
+use crate::vfs::notices::{NoticeTracker, Observation};
+use background::{Closed, Left, UNWATCHED_MAX};
 use highwater_client::{Options as ClientOptions, TokenSource};
 use highwater_disk::{Disk, SystemClock};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,11 +33,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Databases kept attached without a connection. Each holds up to eight file descriptors.
-const IDLE_MAX: usize = 32;
+/// Notices kept for an application that does not fetch them. The oldest are dropped.
+const NOTICES_MAX: usize = 1_000;
 
-/// Time for syncing and closing files at exit, after the drain.
-const EXIT_MARGIN: Duration = Duration::from_secs(5);
+/// Slots of detached databases that are kept before they are swept.
+const SPARE_SLOTS_MAX: usize = 64;
 
 /// The kind of user that opens a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +116,10 @@ struct OpenDatabase {
     /// How long to wait for replication before detaching.
     drain: Duration,
     watch: Mutex<NoticeTracker>,
+    /// How often a use has ended, and that count when a drain last began that sent everything. While they are equal,
+    /// anything unsent is another process's.
+    closes: AtomicU64,
+    drained_closes: AtomicU64,
 }
 
 /// The variables that configure the client.
@@ -143,11 +151,15 @@ impl OpenDatabase {
     /// Waits for replication, and then for the outbox. Returns whether the commits are replicated.
     fn drain(&self, at_most: Duration) -> bool {
         let started = Instant::now();
-        let replicated = self.replication.as_ref().is_some_and(|replication| replication.drain(at_most));
-        if let Some(relay) = self.database.relay.get().filter(|_| replicated) {
-            relay.drain(at_most.saturating_sub(started.elapsed()));
+        let closes = self.closes.load(Ordering::SeqCst);
+        if !self.replication.as_ref().is_some_and(|replication| replication.drain(at_most)) {
+            return false;
         }
-        replicated
+        let relay = self.database.relay.get().filter(|relay| relay.sqlite().is_some());
+        if relay.is_none_or(|relay| relay.drain(at_most.saturating_sub(started.elapsed()), &mut |_| ()).is_ok()) {
+            self.drained_closes.store(closes, Ordering::SeqCst);
+        }
+        true
     }
 }
 
@@ -182,11 +194,14 @@ impl Slot {
             if let Some(relay) = open.database.relay.get() {
                 relay.stop();
             }
-            if let Some(maps) = self.maps.upgrade() {
-                lock(&maps).open.remove(&(generation(), open.database.path().into()));
-            }
             if let Some(replication) = &open.replication {
                 replication.stop();
+            }
+            if let Some(maps) = self.maps.upgrade() {
+                let left = open.left();
+                let mut maps = lock(&maps);
+                maps.open.remove(&(generation(), open.database.path().into()));
+                maps.detached(open.database.path(), left);
             }
             open.database.engine.close();
         }
@@ -198,13 +213,28 @@ impl Slot {
 struct RegistryState {
     slots: BTreeMap<Key, Arc<Slot>>,
     /// The attached databases, so that a lookup need not wait for a slot's lock.
-    open: BTreeMap<Key, Arc<Database>>,
-    /// The attached databases whose last connection has closed, oldest first.
-    idle: VecDeque<Key>,
+    open: BTreeMap<Key, Arc<OpenDatabase>>,
+    closed: Option<Closed>,
+    /// For the background task.
+    registry: Weak<Registry>,
     /// Default settings and token by real path. A forked child inherits them.
     presets: BTreeMap<OsString, (Settings, Option<String>)>,
     /// Lines for the application's log that it has not fetched yet.
-    notices: Vec<String>,
+    notices: VecDeque<String>,
+}
+
+impl RegistryState {
+    /// The databases that this process has attached.
+    fn attached(&self) -> Vec<Arc<OpenDatabase>> {
+        self.open.range((generation(), OsString::new())..).map(|(_, open)| open.clone()).collect()
+    }
+
+    fn add_notice(&mut self, path: &Path, text: &dyn Display) {
+        if self.notices.len() >= NOTICES_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back(format!("{}: {text}", path.display()));
+    }
 }
 
 /// The open databases of one disk.
@@ -227,8 +257,8 @@ pub struct Frozen<'a>(MutexGuard<'a, RegistryState>);
 impl Frozen<'_> {
     /// In the child: keeps inherited connections from changing the parent's shared memory.
     pub fn disown(&self) {
-        for database in self.0.open.values() {
-            database.engine.shared.unshare();
+        for open in self.0.open.values() {
+            open.database.engine.shared.unshare();
         }
     }
 }
@@ -249,6 +279,11 @@ impl Registry {
         }
     }
 
+    /// Lets a background task use the registry. Called before it opens a database.
+    pub(super) fn enable_background_task(self: &Arc<Self>) {
+        lock(&self.maps).registry = Arc::downgrade(self);
+    }
+
     /// The disk.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
@@ -265,7 +300,12 @@ impl Registry {
     /// Sets defaults for later opens of `path`, for hosts that cannot pass URI parameters.
     pub(crate) fn preset(&self, path: &Path, settings: Settings, token: Option<String>) {
         let (_, path) = self.key(path);
-        lock(&self.maps).presets.insert(path, (settings, token));
+        let presets = &mut lock(&self.maps).presets;
+        if settings == Settings::default() && token.is_none() {
+            presets.remove(&path);
+        } else {
+            presets.insert(path, (settings, token));
+        }
     }
 
     /// Without `settings`, an attached database keeps those it has.
@@ -284,20 +324,47 @@ impl Registry {
             None => {
                 let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
                 let engine = engine.map_err(|error| open_failure(&error))?;
-                let open = match self.complete(&slot, &engine, settings, token) {
-                    Ok(open) => open,
-                    Err(failure) => {
-                        engine.close();
-                        return Err(failure);
-                    }
-                };
-                lock(&self.maps).open.insert((generation(), open.database.path().into()), open.database.clone());
-                state.open.insert(Arc::new(open))
+                state.open.insert(self.install(&slot, &engine, settings, token)?)
             }
         };
+        let mut maps = lock(&self.maps);
+        let closed = maps.closed();
+        closed.scheduler.opened(&real);
+        let unsent = closed.unsent.remove(&real);
+        if unsent.is_some() {
+            // It may have freed a turn.
+            closed.wake();
+        }
+        drop(maps);
+        if let Some(unsent) = unsent {
+            unsent.hand_to(open);
+        }
         let database = open.database.clone();
         state.applications += 1;
         Ok(database)
+    }
+
+    /// Starts the background work of an engine that was just attached, and lists it. Closes it on failure.
+    fn install(
+        &self,
+        slot: &Arc<Slot>,
+        engine: &Arc<Engine>,
+        settings: Settings,
+        token: Option<String>,
+    ) -> Result<Arc<OpenDatabase>, Failure> {
+        let open = match self.complete(slot, engine, settings, token) {
+            Ok(open) => Arc::new(open),
+            Err(failure) => {
+                engine.close();
+                return Err(failure);
+            }
+        };
+        let mut maps = lock(&self.maps);
+        maps.open.insert((generation(), open.database.path().into()), open.clone());
+        if maps.open.len() > UNWATCHED_MAX && open.replication.is_some() {
+            maps.closed().wake();
+        }
+        Ok(open)
     }
 
     fn complete(
@@ -330,6 +397,8 @@ impl Registry {
             environment,
             drain,
             watch: Mutex::default(),
+            closes: AtomicU64::new(0),
+            drained_closes: AtomicU64::new(u64::MAX),
         };
         if self.sending == Sending::ToStream {
             let started = Replication::start(engine.clone(), client());
@@ -401,7 +470,7 @@ impl Registry {
             return None;
         }
         let key = self.key(path);
-        lock(&self.maps).open.get(&key).cloned()
+        lock(&self.maps).open.get(&key).map(|open| open.database.clone())
     }
 
     /// The replication of the database at `path`, if it is open and replicates.
@@ -426,6 +495,7 @@ impl Registry {
         }
         state.applications -= 1;
         let Some(open) = state.open.clone().filter(|_| state.applications == 0) else { return };
+        open.closes.fetch_add(1, Ordering::SeqCst);
         drop(state);
         let stays = open.replication.is_some()
             && !database.engine.shared.is_private()
@@ -435,24 +505,34 @@ impl Registry {
             open.drain(open.drain);
         }
         drop(slot.detach_if(|_| !stays));
-        if stays && let Some(oldest) = self.mark_idle(database.path()) {
-            // During an outage, waiting would stall this request for nothing.
-            let healthy = self.replication(&oldest).is_some_and(|replication| replication.trouble().is_empty());
-            self.detach(&oldest, healthy);
+        if !stays {
+            return;
+        }
+        if open.settings.sync_close_ms.is_some_and(|ms| ms > 0) && open.work() != Work::Done {
+            let text = format!("closed with {}; this process keeps trying", open.describe_unsent());
+            self.add_notice(database.path(), &text);
+        }
+        let mut maps = lock(&self.maps);
+        let scheduler = &mut maps.closed().scheduler;
+        let oldest = scheduler.closed(database.path().into());
+        // A server that does not respond shows no trouble until a request times out.
+        let suspects_outage = oldest.is_some() && !scheduler.is_drained();
+        drop(maps);
+        if let Some(oldest) = oldest.as_ref().map(Path::new) {
+            // Waiting keeps the application from outrunning the server. During an outage it would only stall it.
+            let is_healthy = |open: Arc<OpenDatabase>| {
+                open.observe().trouble.is_empty() && matches!(open.work(), Work::Done | Work::Sending)
+            };
+            self.detach(oldest, !suspects_outage && self.slot(oldest).attached().is_some_and(is_healthy));
         }
     }
 
-    /// Returns the database that has been idle longest, if there are too many.
-    fn mark_idle(&self, path: &Path) -> Option<PathBuf> {
-        let key = self.key(path);
-        let idle = &mut lock(&self.maps).idle;
-        idle.retain(|other| *other != key && other.0 == key.0);
-        idle.push_back(key);
-        if idle.len() <= IDLE_MAX {
-            return None;
+    /// Ends a command's use of a database. The command reports what is unsent, so nothing is resumed.
+    pub(crate) fn close_and_forget(&self, database: &Arc<Database>) {
+        self.close(database, Use::Application);
+        if self.detach(database.path(), false) {
+            lock(&self.maps).detached(database.path(), Left::Abandoned);
         }
-        let (_, oldest) = idle.pop_front()?;
-        Some(oldest.into())
     }
 
     /// Detaches a database without connections. Returns `false` if it has some.
@@ -470,70 +550,7 @@ impl Registry {
     }
 
     pub(crate) fn add_notice(&self, path: &Path, text: &dyn Display) {
-        lock(&self.maps).notices.push(format!("{}: {text}", path.display()));
-    }
-
-    /// Lines for the application's log, each returned once. With `exiting` it first waits for replication as an exit does.
-    pub(crate) fn notices(&self, exiting: bool) -> Vec<String> {
-        let mut lines = std::mem::take(&mut lock(&self.maps).notices);
-        for open in self.own_slots().iter().filter_map(|slot| slot.attached()) {
-            let line = if exiting {
-                // Commits that other processes make during the wait are not this one's concern.
-                let own_end = open.database.engine.confirmed_end();
-                open.drain(open.drain.saturating_sub(self.exit_started.get_or_init(Instant::now).elapsed()));
-                let seen = open.observe();
-                notices::at_exit(&seen).filter(|_| seen.acknowledged < own_end)
-            } else {
-                lock(&open.watch).observe(self.clock.monotonic(), &open.observe())
-            };
-            let outbox_lines = match open.database.relay.get() {
-                Some(relay) if exiting => Vec::from_iter(relay.notice_at_exit()),
-                Some(relay) => relay.notices(),
-                None => Vec::new(),
-            };
-            for line in line.into_iter().chain(outbox_lines) {
-                lines.push(format!("{}: {line}", open.database.path().display()));
-            }
-        }
-        lines
-    }
-
-    fn own_slots(&self) -> Vec<Arc<Slot>> {
-        let maps = lock(&self.maps);
-        maps.slots.iter().filter(|(key, _)| key.0 == generation()).map(|(_, slot)| slot.clone()).collect()
-    }
-
-    /// At process exit: drains and detaches every database.
-    pub(crate) fn exit(&'static self) {
-        self.exiting.store(true, Ordering::Relaxed);
-        if self.maps.try_lock().is_ok_and(|maps| maps.open.keys().all(|key| key.0 != generation())) {
-            return;
-        }
-        let started = *self.exit_started.get_or_init(Instant::now);
-        // On another thread, because a signal handler may call exit() while this one holds a lock.
-        let Ok(thread) = spawn("highwater-exit", move || self.detach_all(started)) else { return };
-        let limit = Duration::from_millis(self.drain_ms_max.load(Ordering::Relaxed)) + EXIT_MARGIN;
-        while !thread.is_finished() && started.elapsed() < limit {
-            std::thread::sleep(Duration::from_micros(500));
-        }
-    }
-
-    fn detach_all(&self, started: Instant) {
-        let slots = self.own_slots();
-        for (slot, open) in slots.iter().filter_map(|slot| Some((slot, slot.attached()?))) {
-            let left = || open.drain.saturating_sub(started.elapsed());
-            // With `sync_close_ms`, the last close has already waited.
-            let waited = open.settings.sync_close_ms.is_some() && !open.database.is_connected();
-            let drained = open.drain(if waited { Duration::ZERO } else { left() });
-            open.database.engine.tick();
-            if drained
-                && open.replication.as_ref().is_some_and(|replication| replication.has_sent())
-                && let Some(snapshots) = &open.snapshots
-            {
-                snapshots.finish(left());
-            }
-            drop(slot.detach_if(|_| true));
-        }
+        lock(&self.maps).add_notice(path, text);
     }
 
     /// Takes the registry's lock across a fork.
@@ -544,8 +561,11 @@ impl Registry {
 
     fn slot(&self, path: &Path) -> Arc<Slot> {
         let key = self.key(path);
-        lock(&self.maps)
-            .slots
+        let RegistryState { slots, open, .. } = &mut *lock(&self.maps);
+        if slots.len() > 2 * open.len() + SPARE_SLOTS_MAX {
+            slots.retain(|key, slot| Arc::strong_count(slot) > 1 || open.contains_key(key));
+        }
+        slots
             .entry(key)
             .or_insert_with(|| Arc::new(Slot { maps: Arc::downgrade(&self.maps), ..Slot::default() }))
             .clone()

@@ -24,19 +24,19 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Run a command on a database: restore or catch up first, and send pending commits afterwards
+    /// Run a command on a database: restore or catch up first, and send pending commits and jobs afterwards
     Exec(super::exec::Arguments),
     /// Show a database's replication status
     Status {
-        /// Database file
+        /// Database file, or a directory for all databases below it
         file: PathBuf,
         /// Print the status as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Send a database's pending commits
+    /// Send a database's pending commits and outbox messages
     Push {
-        /// Database file
+        /// Database file, or a directory for all databases below it
         file: PathBuf,
         /// Timeout in seconds; waits indefinitely by default
         #[arg(long)]

@@ -13,6 +13,7 @@ use highwater_client::{Nodes, Options};
 use highwater_sqlite::bind::{BindOptions, Bound};
 use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, inspect};
 use highwater_sqlite::handover::{self, Prepared};
+use highwater_sqlite::push::Pushed;
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::RestoreProgress;
 use std::ffi::OsString;
@@ -32,7 +33,7 @@ pub struct Arguments {
     /// Replicate changes that the command makes with stock SQLite, as a migration tool does
     #[arg(long)]
     adopt: bool,
-    /// Timeout in seconds for reaching the server before the command, and for sending pending commits after it
+    /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
     /// The command and its arguments, after --
@@ -40,7 +41,7 @@ pub struct Arguments {
     command: Vec<OsString>,
 }
 
-/// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
+/// Exits with the command's status. If that is 0 and commits or outbox messages stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
@@ -125,11 +126,13 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
         adopt_if_changed(file)?;
     }
     let status = inspect(&*disk(), file, true)?.status;
-    if status["commits"]["pending"] == 0 && !is_changed(&status) {
+    if !push::has_unsent(file, &status)? && !is_changed(&status) {
         return Ok(());
     }
-    let pushed = push::send(file, Some(arguments.timeout_s), client)?;
-    eprintln!("highwater: sent {} pending commit(s); the stream holds commit {}", pushed.commits, pushed.lsn);
+    let timeout = Duration::from_secs(arguments.timeout_s);
+    let sent = push::send_all(file, Some(timeout), client, Some(Progress::new("sending")))?;
+    let Pushed { commits, lsn, .. } = sent.pushed;
+    eprintln!("highwater: sent {commits} pending commit(s){}; the stream holds commit {lsn}", sent.and_outbox());
     Ok(())
 }
 

@@ -4,6 +4,7 @@ pub mod arguments;
 mod bind;
 mod branch;
 mod child;
+mod directory;
 mod exec;
 mod follow;
 mod history;
@@ -35,7 +36,11 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
         }
         DbCommand::Exec(arguments) => exec::run(&arguments, client.nodes.as_ref()),
+        DbCommand::Status { file, json } if file.is_dir() => directory::status(&file, json),
         DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
+        DbCommand::Push { file, timeout_s, json } if file.is_dir() => {
+            directory::push(&file, timeout_s, client.nodes.as_ref(), json)
+        }
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
         DbCommand::Restore { url, file, detached, commit, at, json } => {
             let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };

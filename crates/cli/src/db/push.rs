@@ -1,28 +1,70 @@
-//! `highwater db push`: sends a database's pending commits to its stream.
+//! `highwater db push`: sends a database's pending commits to its stream, and its outbox to the queues.
 
 use super::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_sqlite::push::{self, PushError, PushProgress, Pushed};
+use highwater_sqlite::engine::inspect;
+use highwater_sqlite::push::{self, OutboxError, OutboxState, PushError, PushProgress, Pushed};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::SyncedError;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// The outbox gets this long even if the commits took all the time.
+const OUTBOX_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const OUTBOX_PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// What a push sent.
+pub struct Sent {
+    pub pushed: Pushed,
+    pub outbox_messages: u64,
+}
+
+impl Sent {
+    pub fn json(&self, file: &Path) -> Value {
+        let Pushed { commits, bytes, lsn, followed } = self.pushed;
+        json!({
+            "path": file.display().to_string(), "commits": commits, "bytes": bytes, "commit": lsn, "followed": followed,
+            "outbox_messages": self.outbox_messages,
+        })
+    }
+
+    pub fn summary(&self) -> String {
+        let Pushed { commits, bytes, lsn, .. } = self.pushed;
+        let bytes = output::bytes(bytes);
+        format!("{commits} commits ({bytes}){} sent; the stream holds commit {lsn}", self.and_outbox())
+    }
+
+    /// Continues a sentence about the commits.
+    pub fn and_outbox(&self) -> String {
+        match self.outbox_messages {
+            0 => String::new(),
+            count => format!(" and {count} outbox message(s)"),
+        }
+    }
+}
 
 /// Sends the pending commits of `file`, and waits until the stream has them.
 pub fn send(file: &Path, timeout_s: Option<u64>, client: ConnectOptions) -> Result<Pushed> {
-    let mut progress = Progress::new("sending");
+    send_commits(file, timeout_s.map(Duration::from_secs), client, Some(Progress::new("sending")))
+}
+
+fn send_commits(
+    file: &Path,
+    timeout: Option<Duration>,
+    client: ConnectOptions,
+    mut progress: Option<Progress>,
+) -> Result<Pushed> {
     let mut most = 0;
     let mut report = |at: &PushProgress| {
         most = most.max(at.pending_bytes);
-        progress.set(most - at.pending_bytes, most);
+        if let Some(progress) = &mut progress {
+            progress.set(most - at.pending_bytes, most);
+        }
     };
-    let timeout = timeout_s.map(Duration::from_secs);
-    let result = push::push_with(disk(), file, client, timeout, &mut report);
-    drop(progress);
-    match result {
+    match push::push_with(disk(), file, client, timeout, &mut report) {
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {
             Err(exit::with(Status::Later, timeout_message(commits, waited_ms, &trouble)))
         }
@@ -30,17 +72,55 @@ pub fn send(file: &Path, timeout_s: Option<u64>, client: ConnectOptions) -> Resu
     }
 }
 
-pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
-    let pushed = send(file, timeout_s, client)?;
-    if json {
-        return output::json(&json!({
-            "path": file, "commits": pushed.commits, "bytes": pushed.bytes, "commit": pushed.lsn,
-            "followed": pushed.followed,
-        }));
+/// The state of the outbox of a database with this status.
+pub fn outbox_state(file: &Path, status: &Value) -> Result<OutboxState> {
+    Ok(push::outbox_state(&*disk(), file, status["commits"]["logged"].as_u64().unwrap_or(0))?)
+}
+
+/// Whether a database with this status may have unsent commits or outbox messages.
+pub fn has_unsent(file: &Path, status: &Value) -> Result<bool> {
+    Ok(status["commits"]["pending"] != 0 || outbox_state(file, status)? != OutboxState::Sent)
+}
+
+/// Sends the pending commits of `file` and then its outbox, within one timeout.
+pub fn send_all(
+    file: &Path,
+    timeout: Option<Duration>,
+    client: ConnectOptions,
+    progress: Option<Progress>,
+) -> Result<Sent> {
+    let started = Instant::now();
+    let nodes = client.nodes.clone();
+    // A killed process leaves more exact knowledge than recovery keeps. The push reports what cannot be read.
+    let state_before = inspect(&*disk(), file, false).ok().and_then(|read| outbox_state(file, &read.status).ok());
+    let pushed = send_commits(file, timeout, client, progress)?;
+    if state_before == Some(OutboxState::Sent) || push::outbox_state(&*disk(), file, pushed.lsn)? == OutboxState::Sent {
+        return Ok(Sent { pushed, outbox_messages: 0 });
     }
-    let sent = output::bytes(pushed.bytes);
-    println!("{} commits ({sent}) sent; the stream holds commit {}", pushed.commits, pushed.lsn);
-    if pushed.followed {
+    let left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()).max(OUTBOX_TIMEOUT_MIN));
+    let mut printed_at = Instant::now();
+    let mut report = |rows: u64| {
+        if printed_at.elapsed() >= OUTBOX_PROGRESS_EVERY {
+            eprintln!("sending the outbox of {}: {rows} message(s) left", file.display());
+            printed_at = Instant::now();
+        }
+    };
+    match push::push_outbox(file, nodes, left, &mut report) {
+        Ok(outbox_messages) => Ok(Sent { pushed, outbox_messages }),
+        Err(error) => {
+            let status = if matches!(error, OutboxError::Open(_)) { Status::Failed } else { Status::Later };
+            Err(exit::with(status, error.to_string()))
+        }
+    }
+}
+
+pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
+    let sent = send_all(file, timeout_s.map(Duration::from_secs), client, Some(Progress::new("sending")))?;
+    if json {
+        return output::json(&sent.json(file));
+    }
+    println!("{}", sent.summary());
+    if sent.pushed.followed {
         println!("the stream has later data that this database did not write; another owner may have taken over");
     }
     Ok(())
@@ -50,7 +130,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
 fn timeout_message(commits: u64, waited_ms: u64, trouble: &str) -> String {
     let why = if trouble.is_empty() { "no response yet" } else { trouble };
     format!(
-        "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log; fix the cause and run \
-         `highwater db push`"
+        "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log, and their outbox \
+         messages wait for them; fix the cause and run `highwater db push`"
     )
 }

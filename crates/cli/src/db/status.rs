@@ -1,12 +1,12 @@
 //! `highwater db status`: shows a database's replication progress.
 
-use super::disk;
+use super::{disk, push};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_sqlite::engine::{Engine, StatusRead, inspect};
+use highwater_sqlite::push::OutboxState;
 use serde_json::Value;
-
 use std::path::Path;
 
 /// Prints the status of `file` without changing anything.
@@ -17,21 +17,37 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
         let message = format!("{file} is not bound to a stream; bind it with `highwater db bind {file} URL`");
         return Err(exit::with(Status::NotFound, message));
     }
-    let read = inspect(disk.as_ref(), file, true).context("cannot read the database's status")?;
-    if json { output::json(&page(read)) } else { print(&read) }
+    let report = read(file)?;
+    if json { output::json(&report.page()) } else { print(&report) }
 }
 
-/// The published status page, plus its age and whether its process is still running.
-fn page(read: StatusRead) -> Value {
-    let mut page = read.status;
-    if let Some(object) = page.as_object_mut() {
-        object.insert("age_ms".to_owned(), read.age_ms.into());
-        object.insert("owner_lives".to_owned(), read.owner_lives.into());
+/// A database's status.
+pub struct Report {
+    read: StatusRead,
+    /// No process has it open, and its last commits may have inserted outbox rows that `outbox` does not count.
+    outbox_unread: bool,
+}
+
+pub fn read(file: &Path) -> Result<Report> {
+    let read = inspect(&*disk(), file, true).context("cannot read the database's status")?;
+    let outbox_unread = !read.owner_lives && push::outbox_state(file, &read.status)? == OutboxState::Unread;
+    Ok(Report { read, outbox_unread })
+}
+
+impl Report {
+    /// The published status page, plus its age and whether its process is still running.
+    pub fn page(self) -> Value {
+        let mut page = self.read.status;
+        if let Some(object) = page.as_object_mut() {
+            object.insert("age_ms".to_owned(), self.read.age_ms.into());
+            object.insert("owner_lives".to_owned(), self.read.owner_lives.into());
+            object.insert("outbox_unread".to_owned(), self.outbox_unread.into());
+        }
+        page
     }
-    page
 }
 
-fn print(read: &StatusRead) -> Result<()> {
+fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
     let at = |pointer: &str| match read.status.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => text.clone(),
@@ -67,6 +83,9 @@ fn print(read: &StatusRead) -> Result<()> {
         ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),
     ];
     rows.extend(outbox_rows(&read.status["outbox"]));
+    if *outbox_unread {
+        rows.push(("outbox unread", "the last commits may hold messages; `highwater db push` sends them".to_owned()));
+    }
     output::table(&rows)
 }
 

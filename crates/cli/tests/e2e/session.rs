@@ -84,6 +84,11 @@ impl Session {
         Self::outcome(&self.call(&json!({ "do": "open", "connection": connection, "uri": uri })))
     }
 
+    /// Closes a connection.
+    pub fn close(&mut self, connection: &str) {
+        Self::outcome(&self.call(&json!({ "do": "close", "connection": connection }))).expect("it closes");
+    }
+
     /// Runs one statement on `main` and returns its rows.
     pub fn run(&mut self, sql: &str) -> Result<Vec<Value>, Failed> {
         self.timed(sql).map(|(rows, _)| rows)

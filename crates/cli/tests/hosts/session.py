@@ -61,6 +61,9 @@ def perform(request: dict, connections: dict) -> dict:
             raise
         connections[name] = connection
         return {}
+    if what == "close":
+        connections.pop(name).close()
+        return {}
     begun = time.monotonic()
     rows = [list(row) for row in connections[name].execute(request["sql"])]
     return {"rows": rows, "seconds": time.monotonic() - begun}

@@ -5,6 +5,7 @@
 
 mod branches;
 mod faults;
+mod pending;
 mod proxy;
 mod table;
 

@@ -1,0 +1,182 @@
+//! `highwater db status` and `db push` for all the databases below a directory.
+
+use super::push::{self, Sent};
+use super::{disk, status};
+use crate::exit::{self, Status};
+use crate::output;
+use anyhow::{Context as _, Result};
+use highwater_client::{Nodes, Options};
+use highwater_sqlite::engine::inspect;
+use highwater_sqlite::replicator::ConnectOptions;
+use serde_json::{Value, json};
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Databases that are pushed at the same time.
+const WORKERS: usize = 8;
+/// The time that a database gets before the others are tried, so that blocked ones do not keep them waiting.
+const FIRST_TURN: Duration = Duration::from_secs(10);
+
+/// The bound databases below `directory`, sorted. Symbolic links to directories are not followed.
+fn find(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    let mut unread = vec![directory.canonicalize()?];
+    while let Some(folder) = unread.pop() {
+        let cannot_list = || format!("cannot list {}", folder.display());
+        for entry in folder.read_dir().with_context(cannot_list)? {
+            let entry = entry.with_context(cannot_list)?;
+            let path = entry.path();
+            let database = path.as_os_str().as_bytes().strip_suffix(b"-highwater");
+            // One that cannot be examined is listed, so that its error is shown.
+            if let Some(database) = database.filter(|_| path.is_dir() && path.join("meta").try_exists().unwrap_or(true))
+            {
+                files.push(PathBuf::from(OsStr::from_bytes(database)));
+            } else if entry.file_type().with_context(cannot_list)?.is_dir() && entry.file_name() != "lost+found" {
+                unread.push(path);
+            }
+        }
+    }
+    if files.is_empty() {
+        return Err(exit::with(
+            Status::NotFound,
+            format!("no database below {} is bound to a stream", directory.display()),
+        ));
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn error_json(file: &Path, error: &anyhow::Error) -> Value {
+    json!({ "path": file.display().to_string(), "error": format!("{error:#}") })
+}
+
+/// Prints a line for each database. Fails only if a status cannot be read.
+pub fn status(directory: &Path, json: bool) -> Result<()> {
+    let files = find(directory)?;
+    let page = |file: &PathBuf| status::read(file).map_or_else(|error| error_json(file, &error), |read| read.page());
+    let pages = Vec::from_iter(files.iter().map(page));
+    if json {
+        output::json(&json!({ "databases": pages }))?;
+    } else {
+        let problems = Vec::from_iter(pages.iter().map(problems));
+        let row = |(page, problems): (&'_ Value, &Vec<String>)| {
+            if problems.is_empty() {
+                format!("sent up to commit {}", page["commits"]["logged"])
+            } else {
+                problems.join("; ")
+            }
+        };
+        let paths = pages.iter().map(|page| page["path"].as_str().unwrap_or_default());
+        output::table(&Vec::from_iter(paths.zip(pages.iter().zip(&problems).map(row))))?;
+        let troubled = problems.iter().filter(|problems| !problems.is_empty()).count();
+        println!("{} database(s), {troubled} with unsent work or an error", pages.len());
+    }
+    match pages.iter().filter(|page| page["error"].is_string()).count() {
+        0 => Ok(()),
+        failed => Err(exit::with(Status::Failed, format!("cannot read the status of {failed} database(s)"))),
+    }
+}
+
+/// What a status shows as unsent or wrong.
+fn problems(page: &Value) -> Vec<String> {
+    let mut problems = Vec::new();
+    if let Some(commits @ 1..) = page["commits"]["pending"].as_u64() {
+        problems.push(format!("{commits} commit(s) pending"));
+        problems.extend(page["replication"]["condition"].as_str().map(str::to_owned));
+    }
+    if let Some(messages @ 1..) = page["outbox"]["pending"].as_u64().filter(|_| page["outbox"]["enabled"] == true) {
+        problems.push(format!("{messages} outbox message(s) pending"));
+        let queues = page["outbox"]["queues"].as_array().into_iter().flatten();
+        problems.extend(queues.filter_map(|queue| queue["condition"].as_str()).take(1).map(str::to_owned));
+    }
+    if page["outbox_unread"] == true {
+        problems.push("outbox not read since the last commits".to_owned());
+    }
+    problems.extend(page["ownership"]["reason"].as_str().map(|reason| format!("stopped: {reason}")));
+    if let Some(lost) = page["lost"].as_array().filter(|lost| !lost.is_empty()) {
+        problems.push(format!("{} file(s) in lost/", lost.len()));
+    }
+    for error in [&page["outbox"]["last_error"], &page["disk_error"], &page["error"]] {
+        problems.extend(error.as_str().map(str::to_owned));
+    }
+    problems
+}
+
+struct Turn {
+    file: PathBuf,
+    is_first: bool,
+}
+
+/// Sends what each database has pending. One that fails does not stop the others.
+pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
+    let files = find(directory)?;
+    let total = files.len();
+    let deadline = timeout_s.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
+    let turns = Mutex::new(VecDeque::from_iter(files.into_iter().map(|file| Turn { file, is_first: true })));
+    let results = Mutex::new(Vec::new());
+    let next_turn = || turns.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let work = || {
+        while let Some(Turn { file, is_first }) = next_turn() {
+            let started = Instant::now();
+            let left = deadline.map(|deadline| deadline.saturating_duration_since(started));
+            let is_short = is_first && left.is_none_or(|left| left > FIRST_TURN);
+            let Some(result) = push_one(&file, if is_short { Some(FIRST_TURN) } else { left }, nodes).transpose()
+            else {
+                continue;
+            };
+            match &result {
+                Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
+                    eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
+                    turns.lock().unwrap_or_else(PoisonError::into_inner).push_back(Turn { file, is_first: false });
+                    continue;
+                }
+                Err(error) => eprintln!("highwater: {}: {error:#}", file.display()),
+                Ok(sent) if !json => println!("{}: {}", file.display(), sent.summary()),
+                Ok(_) => {}
+            }
+            results.lock().unwrap_or_else(PoisonError::into_inner).push((file, result));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..WORKERS {
+            scope.spawn(work);
+        }
+    });
+    report_push(results.into_inner().unwrap_or_else(PoisonError::into_inner), total, json)
+}
+
+/// Returns `None`, without a request, if nothing is pending.
+fn push_one(file: &Path, timeout: Option<Duration>, nodes: Option<&Nodes>) -> Result<Option<Sent>> {
+    if !push::has_unsent(file, &inspect(&*disk(), file, false)?.status)? {
+        return Ok(None);
+    }
+    if timeout.is_some_and(|timeout| timeout.is_zero()) {
+        return Err(exit::with(Status::Later, "has unsent work, but the time ran out before its turn"));
+    }
+    let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
+    push::send_all(file, timeout, client, None).map(Some)
+}
+
+fn report_push(mut results: Vec<(PathBuf, Result<Sent>)>, total: usize, json: bool) -> Result<()> {
+    results.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let errors = Vec::from_iter(results.iter().filter_map(|(_, result)| result.as_ref().err()));
+    let unchanged = total - results.len();
+    if json {
+        let entry = |(file, result): &(PathBuf, Result<Sent>)| match result {
+            Ok(sent) => sent.json(file),
+            Err(error) => error_json(file, error),
+        };
+        output::json(&json!({ "databases": Vec::from_iter(results.iter().map(entry)), "nothing_pending": unchanged }))?;
+    } else {
+        println!("{} database(s) pushed, {unchanged} had nothing pending", results.len() - errors.len());
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let status = if errors.iter().all(|error| exit::is(error, Status::Later)) { Status::Later } else { Status::Failed };
+    Err(exit::with(status, format!("{} of {total} database(s) still have unsent work", errors.len())))
+}

@@ -115,6 +115,10 @@ pub enum Invariant {
     PrunedIsStored,
     /// Once the faults stop, every outbox row of the stream is in its queue.
     JobsArrive,
+    /// Once the faults stop, a running process sends every commit and job, also of databases that it has detached.
+    NothingStaysPending,
+    /// A process keeps a limited number of databases attached without a connection.
+    AttachedAreLimited,
     /// An inbox worker acks a message only after the commit that marks it as done is in the stream.
     AckFollowsMarker,
     /// Firehose sequence numbers are consecutive, except across a restore.
@@ -138,6 +142,8 @@ impl Invariant {
             Self::JobsOnceInOrder => "a queue stores each outbox row once, and in order",
             Self::PrunedIsStored => "an outbox row is pruned only after its queue has stored it",
             Self::JobsArrive => "every outbox row of the stream reaches its queue",
+            Self::NothingStaysPending => "when the faults stop, nothing stays pending",
+            Self::AttachedAreLimited => "a limited number of closed databases are attached",
             Self::AckFollowsMarker => "a worker acks a message only after the stream holds its marker",
             Self::SequenceHasNoGap => "only a restore skips firehose sequence numbers",
             Self::BlobsAreReadable => "an acknowledged blob can be downloaded with its bytes",

@@ -18,6 +18,7 @@
 //! - [`trace`]: what happened, and its hash
 //! - [`cluster`]: a separate simulation of one to nine nodes, which also runs the PDS
 //! - [`outbox`]: a separate simulation of the relay that sends a database's outbox rows to queues
+//! - [`tenants`]: a separate simulation of one process with many databases
 //! - [`pds`]: the PDS workload, its firehose consumers and its oracles
 //!
 //! # Invariants
@@ -49,6 +50,7 @@ pub mod run;
 pub mod schedule;
 pub mod server;
 pub mod swarm;
+pub mod tenants;
 pub mod trace;
 pub mod wire;
 pub mod world;

@@ -11,6 +11,7 @@ pub mod replicate;
 pub mod restore;
 pub mod retention;
 pub mod standby;
+mod tenant;
 
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::ClientRequest;

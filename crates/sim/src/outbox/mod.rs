@@ -6,7 +6,7 @@
 //! models: the main world checks the engine and the replicator, and the workers are written in Python and TypeScript.
 
 mod database;
-mod spool;
+pub(crate) mod spool;
 
 use crate::invariants::{Checked, Invariant, hold};
 use crate::run::{Failure, Report};

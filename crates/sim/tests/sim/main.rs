@@ -10,4 +10,5 @@ mod pds;
 mod planted;
 mod random;
 mod relay;
+mod tenants;
 mod worlds;

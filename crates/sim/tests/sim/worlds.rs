@@ -1,6 +1,6 @@
 //! The simulations (*worlds*) that the tests run, each with its corpus of seeds that are always replayed.
 
-use highwater_sim::{Failure, Report, outbox, pds, run};
+use highwater_sim::{Failure, Report, outbox, pds, run, tenants};
 
 /// Runs a seed. The flag says whether to print its trace.
 pub type Run = fn(u64, bool) -> Result<Report, Box<Failure>>;
@@ -53,6 +53,17 @@ pub const OUTBOX: World = World {
     coverage_events: &outbox::COVERAGE_EVENTS,
     time_share: 0,
     determinism_seeds: 4,
+    corpus: "",
+};
+
+/// One process with many databases. Its tests use a fixed number of seeds.
+pub const TENANTS: World = World {
+    name: "tenants",
+    run: tenants::run,
+    seed_variable: "HIGHWATER_SIM_TENANTS_SEED",
+    coverage_events: &tenants::COVERAGE_EVENTS,
+    time_share: 0,
+    determinism_seeds: 1,
     corpus: "",
 };
 

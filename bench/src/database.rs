@@ -4,6 +4,7 @@
 mod host;
 mod many;
 mod restore;
+pub mod tenants;
 
 use crate::calibrate::Calibration;
 use crate::cell::{Cell, Row};

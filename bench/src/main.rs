@@ -100,6 +100,8 @@ enum Command {
     Queues(TableOptions),
     /// Measure what the outbox adds to a commit, and how fast it delivers
     Outbox(TableOptions),
+    /// Measure what 500 and 5,000 open, idle databases cost beyond stock SQLite
+    Tenants(Options),
     /// Measure what lexicon validation, blob references and proxying cost the PDS
     Pds {
         #[command(flatten)]
@@ -129,6 +131,19 @@ enum Command {
         directory: PathBuf,
         /// The number of accounts
         count: usize,
+    },
+    /// Open many databases and print what they use; the benchmark of idle databases runs it as a child process
+    #[command(hide = true)]
+    TenantsChild {
+        /// The directory to create
+        directory: PathBuf,
+        /// The number of databases
+        count: usize,
+        /// Seconds over which CPU time is measured
+        #[arg(value_parser = seconds)]
+        seconds: Duration,
+        /// The prefix of their streams; stock databases without it
+        url: Option<String>,
     },
     /// Restore a database and print the peak memory; the restore benchmark runs it as a child process
     #[command(hide = true)]
@@ -168,6 +183,7 @@ fn main() -> Result<()> {
         Command::Cluster(arguments) => table(&cluster::TABLE, arguments),
         Command::Queues(arguments) => table(&queues::TABLE, arguments),
         Command::Outbox(arguments) => table(&outbox::TABLE, arguments),
+        Command::Tenants(options) => measure(database::tenants::cells(), options, Duration::from_millis(500)),
         Command::Pds { options, baseline } => {
             measure(repositories::bots::cells(baseline), options, Duration::from_millis(500))
         }
@@ -176,6 +192,9 @@ fn main() -> Result<()> {
         Command::AgainstRepositories(arguments) => repositories::against(&arguments),
         Command::ServeChild { directory } => server::child(&directory),
         Command::AccountsChild { directory, count } => repositories::accounts_child(&directory, count),
+        Command::TenantsChild { directory, count, seconds, url } => {
+            database::tenants::child(&directory, count, seconds, url.as_deref())
+        }
         Command::RestoreChild { url, target } => database::restore_child(&url, &target),
         Command::Calibrate => {
             let folder = tempfile::tempdir()?;

@@ -41,6 +41,11 @@ pub fn peak_mib(pid: u32) -> Result<f64> {
     Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, "VmHWM:") as f64 / 1024.0)
 }
 
+/// A process's resident memory, including mapped files.
+pub fn resident_bytes(pid: u32) -> Result<u64> {
+    Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, "VmRSS:") * 1024)
+}
+
 /// Bytes that a process's thread of this name has passed to write calls.
 pub fn thread_bytes_written(pid: u32, name: &str) -> Result<u64> {
     let mut tasks = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|task| task.path());

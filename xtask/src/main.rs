@@ -38,7 +38,7 @@ usage: cargo xtask <command>
   sweep   the simulators and the crash, decoder and stress tests, for much longer than in the gate
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
-  bench   all|streams|growth|large|cluster|queues|outbox|pds [--only ROW] [--seconds N], on builds with the dist profile
+  bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
@@ -92,7 +92,7 @@ fn run() -> Result<()> {
         ["bench", rest @ ..]
             if matches!(
                 rest,
-                ["all" | "streams" | "growth" | "large" | "cluster" | "queues" | "outbox" | "pds", ..]
+                ["all" | "streams" | "growth" | "large" | "cluster" | "queues" | "outbox" | "tenants" | "pds", ..]
             ) =>
         {
             dist::bench(rest)

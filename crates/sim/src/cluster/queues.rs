@@ -44,8 +44,8 @@ struct Spool {
     /// The latest epoch that has delivered, and the latest that has acknowledged a write.
     delivery_epoch: u64,
     write_epoch: u64,
-    /// Messages delivered in the latest epoch that has delivered, by ID.
-    delivered: BTreeSet<u64>,
+    /// The highest ID of each group that was delivered in the latest epoch that has delivered.
+    delivered: BTreeMap<Option<String>, u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -121,16 +121,17 @@ impl Spool {
             };
             !self.messages.iter().skip(number % 8).step_by(8).any(|known| held(known) || earlier(known))
         } else {
-            // A message that an earlier epoch had leased or delayed may come later.
+            // Groups take turns. A message that an earlier epoch had leased or delayed may come later.
             epoch > self.delivery_epoch
                 || self.messages[number].lease.is_some()
-                || self.delivered.last() < Some(&delivery.id)
+                || self.delivered.get(&delivery.content.group) < Some(&delivery.id)
         };
         hold(Invariant::DeliveryInOrder, in_order, seen)?;
         if std::mem::replace(&mut self.delivery_epoch, epoch) < epoch {
             self.delivered.clear();
         }
-        self.delivered.insert(delivery.id);
+        let highest = self.delivered.entry(delivery.content.group).or_default();
+        *highest = delivery.id.max(*highest);
         // The node's clock may run one percent fast.
         self.messages[number].lease = Some((epoch, now + LEASE_SECONDS * 980));
         self.leases.extend(delivery.lease.map(|(token, _)| (number, token)));

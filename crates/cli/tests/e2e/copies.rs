@@ -110,6 +110,15 @@ fn read_only_copy_follows_until_its_stream_is_deleted_or_recreated() {
 }
 
 #[test]
+fn idle_owner_finds_out_that_another_machine_took_over() {
+    let mut site = Site::start();
+    let mut successor = Session::on(&site.copy);
+    successor.all(&["PRAGMA busy_timeout = 20000", "UPDATE t SET n = 2"]);
+    successor.synced(&site.copy);
+    assert_stale(&mut site.owner, &site.live, "fenced");
+}
+
+#[test]
 fn copy_says_when_the_server_lost_its_commits_and_when_it_was_restored() {
     let mut site = Site::start();
     let backup = site.folder.path().join("backup");

@@ -9,6 +9,7 @@ mod closed;
 mod fetch;
 mod stale;
 pub(crate) mod standby;
+pub(crate) mod watch;
 
 pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;

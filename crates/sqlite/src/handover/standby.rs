@@ -78,6 +78,11 @@ impl Standby {
         self.record(head).is_some_and(|head| self.has_unread_commits(&head))
     }
 
+    /// Whether another machine has written to the stream recently.
+    pub fn has_seen_owner(&self) -> bool {
+        self.engine.shared.get(Word::OwnerSeenAt) != 0
+    }
+
     /// For an owner with nothing to send, which would otherwise not hear of a change to its stream: reports in the
     /// status if the file has become stale. A failed request is no news, because nothing waits for it.
     pub fn check_ownership(&self) {
@@ -94,6 +99,8 @@ impl Standby {
             // What followed may have been a commit of this database.
             _ if !is_idle() => {}
             result => {
+                // An earlier check may have reported what has since been repaired.
+                self.failing.store(Report::load(&self.engine.shared).staleness().is_some(), Relaxed);
                 self.record(result);
             }
         }
@@ -165,7 +172,7 @@ impl Standby {
                 None => {}
             }
         }
-        if self.engine.is_standby() && self.engine.shared.get(Word::OwnerSeenAt) != 0 {
+        if self.engine.is_standby() && self.has_seen_owner() {
             return Err(OWNER_UNKNOWN);
         }
         self.engine.leave_standby();

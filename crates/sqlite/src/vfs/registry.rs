@@ -15,6 +15,7 @@ use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
 use crate::handover::standby::Standby;
+use crate::handover::watch::OwnerWatch;
 use crate::pending::Work;
 use crate::relay::Relay;
 use crate::replicator::Replication;
@@ -405,6 +406,7 @@ impl Registry {
             let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
             let relay = Relay::new(open.database.outbox.clone(), &replication, Box::new(client.clone()));
             open.database.relay.get_or_init(|| relay.clone());
+            let owner = OwnerWatch::new(engine.clone(), client.clone());
             let snapshots = Scheduler::new(engine.clone(), Box::new(client));
             let slot = Arc::downgrade(slot);
             let engine = engine.clone();
@@ -415,7 +417,10 @@ impl Registry {
                     if let Some(slot) = slot.upgrade() {
                         drop(slot.detach_if(|open| !open.is_reusable()));
                     }
-                } else if may_write {
+                    return;
+                }
+                owner.poll();
+                if may_write {
                     scheduler.poll();
                     relay.poll();
                 }

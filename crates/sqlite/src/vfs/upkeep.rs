@@ -12,7 +12,7 @@ use crate::vfs::registry::Registry;
 use std::ffi::{CStr, CString};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The lag of the `-wal` or the log, in bytes, at which the thread checkpoints. It is four times SQLite's own threshold
 /// with 4 KiB pages.
@@ -24,6 +24,9 @@ const STANDBY_WAL_BYTES: u64 = 4 << 20;
 const STANDBY_CHECKPOINT_WAIT_MS: std::ffi::c_int = 100;
 /// The delay between attempts at a checkpoint that a reader blocks, and between polls of a standby.
 const RETRY: Duration = Duration::from_millis(500);
+/// What each database of the thread adds to the delay between polls of a standby whose stream is idle. This limits the
+/// rate of such polls.
+const IDLE_POLL_SHARE: Duration = Duration::from_millis(40);
 /// How long the thread waits for more to do before it ends.
 const IDLE: Duration = Duration::from_secs(5);
 
@@ -33,6 +36,7 @@ struct Work {
     vfs: &'static CStr,
     registry: Arc<Registry>,
     path: PathBuf,
+    not_before: Instant,
 }
 
 impl Work {
@@ -88,7 +92,13 @@ pub fn schedule(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &P
         queue.running = Some(generation);
     }
     if !queue.work.iter().any(|work| work.is_for(registry, path)) {
-        queue.work.push(Work { api, vfs, registry: registry.clone(), path: path.to_path_buf() });
+        queue.work.push(Work {
+            api,
+            vfs,
+            registry: registry.clone(),
+            path: path.to_path_buf(),
+            not_before: Instant::now(),
+        });
         WAKE.notify_all();
     }
 }
@@ -97,11 +107,8 @@ fn run() {
     let mut blocked: Vec<Work> = Vec::new();
     loop {
         let mut queue = queue();
-        for work in blocked.drain(..) {
-            if !queue.work.iter().any(|queued| queued.is_for(&work.registry, &work.path)) {
-                queue.work.push(work);
-            }
-        }
+        blocked.retain(|work| !queue.work.iter().any(|queued| queued.is_for(&work.registry, &work.path)));
+        queue.work.append(&mut blocked);
         if queue.work.is_empty() {
             let waited = WAKE.wait_timeout_while(queue, IDLE, |queue| queue.work.is_empty());
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -112,19 +119,23 @@ fn run() {
             return;
         }
         drop(queue);
-        blocked = work.into_iter().filter(|work| !maintain(work)).collect();
+        let (now, idle_delay) = (Instant::now(), IDLE_POLL_SHARE * work.len() as u32);
+        blocked = work;
+        blocked.retain_mut(|work| work.not_before > now || !maintain(work, now + idle_delay));
         if !blocked.is_empty() {
             std::thread::sleep(RETRY);
         }
     }
 }
 
-/// Checkpoints one database. Returns whether it needs no more work for now.
-fn maintain(work: &Work) -> bool {
+/// Checkpoints one database. Returns whether it needs no more work for now. An idle standby waits until `idle_until`.
+fn maintain(work: &mut Work, idle_until: Instant) -> bool {
     let Some(database) = work.registry.find(&work.path) else { return true };
     if let Some(standby) = database.standby() {
         if database.usable().is_ok() && standby.is_behind() {
             follow(work, &database);
+        } else if !standby.has_seen_owner() {
+            work.not_before = idle_until;
         }
         return database.usable().is_err();
     }

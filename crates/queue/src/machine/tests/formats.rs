@@ -2,6 +2,7 @@
 //! it.
 
 use super::*;
+use crate::api::Ownership;
 use crate::format::Version1;
 use highwater_base::wire;
 
@@ -71,6 +72,31 @@ fn version_3_takes_an_outbox_message_above_max_bytes_unless_the_queue_is_full() 
     let file = include_bytes!("../../../golden/spool-3.bin");
     assert!(wire::encode(&[], &golden_of(&mut spool)) == file);
     assert_eq!(replay(file).primary.version, Version::Three);
+}
+
+#[test]
+fn version_4_keeps_reservations_outages_retired_sources_and_message_moves() {
+    let mut spool = Spool::in_version(Version::Four, Settings { retention_seconds: 600, ..Settings::default() });
+    let origin = Some(Box::new(Origin { source: "shop".into(), sequence: (7, 1) }));
+    let relayed = [with(Content { origin, ..Content::default() })];
+    spool.send(&relayed).expect("sent");
+    spool.manage("later", Manage::Ownership(Ownership::Reserve(Settings::default()))).expect("reserved");
+    spool.manage("dead", Manage::Put { settings: Settings::default(), unlisted: false }).expect("created");
+    spool.manage("q", Manage::Patch(vec![Setting::DeadLetter(Some("dead".to_owned()))])).expect("changed");
+    spool.manage("dead", message_move(Some("q"), None)).expect("started");
+    spool.wall += 86_400_000;
+    spool.fail_over();
+    spool.advance_and_commit(1);
+    spool.advance_and_commit(1);
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/spool-4.bin");
+    if !std::path::Path::new(path).exists() {
+        std::fs::write(path, wire::encode(&[], &golden_of(&mut spool))).unwrap();
+    } // ONCE
+    let file = std::fs::read(path).expect("a golden file");
+    let replayed = replay(&file);
+    let Description { ready, overdue, sources, .. } = replayed.describe("q");
+    assert_eq!((replayed.primary.version, ready, overdue, sources), (Version::Four, 1, 1, 0));
 }
 
 #[test]

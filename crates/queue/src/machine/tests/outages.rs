@@ -66,7 +66,8 @@ fn regular_outages_only_postpone_expiry() {
     }
     spool.serve(190);
     assert_eq!(spool.ages(), [4, 4, 0]);
-    spool.serve(20);
+    // An outage counts from the heartbeat before it, which is up to a minute earlier.
+    spool.serve(80);
     assert_eq!(spool.ages(), [0, 0, 4]);
 }
 

@@ -1,6 +1,6 @@
 //! `highwater db bind`: sets up a SQLite file to replicate its commits to a stream. Such a file is called bound.
 
-use super::disk;
+use super::local::disk;
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;

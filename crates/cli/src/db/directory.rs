@@ -1,7 +1,8 @@
 //! `highwater db status` and `db push` for all the databases below a directory.
 
+use super::local::disk;
 use super::push::{self, Sent};
-use super::{disk, status};
+use super::status;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
@@ -87,6 +88,9 @@ fn problems(page: &Value) -> Vec<String> {
     if let Some(commits @ 1..) = page["commits"]["pending"].as_u64() {
         problems.push(format!("{commits} commit(s) pending"));
         problems.extend(page["replication"]["condition"].as_str().map(str::to_owned));
+    }
+    if page["replication"]["condition"] == "stale" && problems.is_empty() {
+        problems.push("stale: the file no longer follows its stream".to_owned());
     }
     if let Some(messages @ 1..) = page["outbox"]["pending"].as_u64().filter(|_| page["outbox"]["enabled"] == true) {
         problems.push(format!("{messages} outbox message(s) pending"));

@@ -5,7 +5,8 @@
 //! its stream, and takes it over at its first write.
 
 use super::child::Supervisor;
-use super::{disk, push, repair};
+use super::local::disk;
+use super::{push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};

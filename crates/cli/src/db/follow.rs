@@ -1,6 +1,7 @@
 //! `highwater db follow`: keeps a read-only replica of a database up to date from its stream.
 
-use super::{disk, times};
+use super::local::disk;
+use super::times;
 use crate::exit;
 use crate::output::Progress;
 use anyhow::Result;

@@ -1,7 +1,7 @@
 //! `highwater db history`, `retention` and `snapshot`: list the commits that can be restored, set how long they are
 //! kept, and take a snapshot.
 
-use super::disk;
+use super::local::disk;
 use super::times::{Window, show, show_window};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};

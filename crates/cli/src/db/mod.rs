@@ -10,6 +10,7 @@ mod exec;
 mod follow;
 mod history;
 mod list;
+mod local;
 mod push;
 mod repair;
 mod restore;
@@ -21,14 +22,12 @@ mod verify;
 use anyhow::{Context as _, Result};
 use arguments::DbCommand;
 use highwater_client::{Nodes, Options};
-use highwater_disk::Disk;
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::engine::Layout;
-use highwater_sqlite::permissions::DatabaseDisk;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreMode;
+use local::disk;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Runs one command.
 pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
@@ -79,11 +78,6 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::SetUrl { file, url, json } => repair::set_url(&absolute(&file)?, &url, client, json),
         DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
     }
-}
-
-/// The operating system's disk.
-fn disk() -> Arc<dyn Disk> {
-    Arc::new(DatabaseDisk::default())
 }
 
 /// The file's canonical path. Its directory must exist, but the file need not.

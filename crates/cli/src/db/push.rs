@@ -1,6 +1,6 @@
 //! `highwater db push`: sends a database's pending commits to its stream, and its outbox to the queues.
 
-use super::disk;
+use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;

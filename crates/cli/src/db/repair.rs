@@ -3,7 +3,8 @@
 //! `db adopt` replicates changes that were made without the SQLite extension. `db export-lost` saves the commits that
 //! the stream lacks in a plain SQLite file. `db set-url` records the stream's new address.
 
-use super::{disk, push};
+use super::local::disk;
+use super::push;
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;

@@ -1,6 +1,6 @@
 //! Rebuilding a database from its stream.
 
-use super::disk;
+use super::local::disk;
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;

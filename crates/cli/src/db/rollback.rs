@@ -1,6 +1,7 @@
 //! `highwater db rollback`: makes an earlier state of a database the current one, as a new commit.
 
-use super::{disk, times};
+use super::local::disk;
+use super::times;
 use crate::output::{self, Progress};
 use crate::{confirm, exit};
 use anyhow::{Context as _, Result};

@@ -1,6 +1,7 @@
 //! `highwater db status`: shows a database's replication progress.
 
-use super::{disk, push};
+use super::local::disk;
+use super::push;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};

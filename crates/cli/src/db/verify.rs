@@ -1,6 +1,6 @@
 //! Comparing a database with its stream.
 
-use super::disk;
+use super::local::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;

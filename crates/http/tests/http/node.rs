@@ -330,6 +330,14 @@ impl Clock for SkippingClock {
     }
 }
 
+/// Takes small steps with a write after each, because one long step would be a pause, which expires nothing.
+fn pass_140_seconds(clock: &SkippingClock, server: &Server) {
+    for _ in 0..70 {
+        let skipped_ms = clock.skipped_ms.fetch_add(2_000, Ordering::SeqCst);
+        assert_eq!(server.request("PUT", &format!("/v1/stream/step/{skipped_ms}"), &[TEXT], b"").status, 201);
+    }
+}
+
 /// Another server expired a stream that had just been closed or read at its end.
 #[test]
 fn every_request_but_head_restarts_the_ttl() {
@@ -354,7 +362,7 @@ fn every_request_but_head_restarts_the_ttl() {
     for (name, ..) in &touches {
         assert_eq!(server.request("PUT", &path(name), &[TEXT, ("stream-ttl", "200")], b"").status, 201);
     }
-    clock.skipped_ms.fetch_add(140_000, Ordering::SeqCst);
+    pass_140_seconds(&clock, &server);
     for (name, method, headers, _) in &touches {
         let query = match *name {
             "now" => "?offset=now",
@@ -367,7 +375,7 @@ fn every_request_but_head_restarts_the_ttl() {
     }
     // A read renews the TTL in the background, but the later writes to the same group are applied after that. This skip
     // passes the original deadline, including its slack of an eighth of the TTL.
-    clock.skipped_ms.fetch_add(140_000, Ordering::SeqCst);
+    pass_140_seconds(&clock, &server);
     for (name, _, _, renews) in &touches {
         let status = server.request("HEAD", &path(name), &[], b"").status;
         assert_eq!(status, if *renews { 200 } else { 404 }, "{name}");

@@ -1,11 +1,17 @@
 import type { VNode } from "preact";
 import { useApi } from "../api";
-import { type Group, type Spool, type Verdict, groupRisk, spoolRisk } from "../durability";
+import type { Group, Spool, Verdict } from "../durability";
 import { Badge, Card, Table, count } from "../ui";
 import { SpoolTable, Verdicts } from "./spools";
 
+interface Loss {
+  effect: string;
+  scope: string;
+  message: string;
+}
+
 interface Cluster {
-  nodes: { id: number; url: string; peer_address: string; witness: boolean; state: string; up: boolean; error: string | null }[];
+  nodes: { id: number; url: string; peer_address: string; witness: boolean; state: string; up: boolean; error: string | null; if_lost: Loss[] }[];
   groups: Group[];
   control: Group;
   clustered: boolean;
@@ -21,12 +27,7 @@ export function Nodes(): VNode {
       const replicas = groups.flatMap((group) => group.replicas).filter((replica) => replica.node === node.id);
       const lag = [...groups, control, ...(pds ? [pds] : [])].flatMap((group) => group.replicas).reduce((sum, replica) => sum + (replica.node === node.id ? replica.lag : 0), 0);
       const pdsRole = pds?.leader === node.id ? "leader" : pds?.replicas.some((replica) => replica.node === node.id) ? "replica" : "none";
-      const risks: Verdict[] = [
-        ...groupRisk("Streams", groups, node.id),
-        ...groupRisk("Keys and elections", [control], node.id),
-        ...groupRisk("PDS", pds ? [pds] : [], node.id),
-        ...(spools.data?.spools ?? []).flatMap((spool) => spoolRisk(spool, node.id)),
-      ];
+      const risks = node.if_lost.map(({ effect, scope, message }): Verdict => [effect === "data_lost" || !scope.startsWith("spool ") ? "bad" : "warn", message]);
       return [
         `${node.id}${node.witness ? " (witness)" : ""}`,
         <Badge tone={node.up ? "good" : "bad"}>{node.up ? node.state : "down"}</Badge>,
@@ -42,7 +43,7 @@ export function Nodes(): VNode {
       <Card title="Nodes" of={cluster}>
         <Table head={["Node", "State", "Address", "Stream groups", ...(cluster.data?.pds ? ["PDS"] : []), "Lag", "If it died now"]} rows={cluster.data && rows(cluster.data)} />
         <p class="muted">
-          Covers streams, keys{cluster.data?.pds && ", the PDS"} and the spools below. Lag is in log entries.
+          Covers streams, keys{cluster.data?.pds && ", the PDS"} and the spools of all accounts. Lag is in log entries.
           {cluster.data?.clustered && !cluster.data.pds && " The PDS, if enabled, is not replicated yet."}
         </p>
       </Card>

@@ -84,6 +84,10 @@ pub enum Bug {
     TrustStaleRoute,
     /// A queue move decides its steps by an outdated directory.
     MoveByStaleListing,
+    /// A stream group keeps the time of clocks that were ahead, after they are corrected.
+    TimeNeverGoesBack,
+    /// Status overlooks writes that wait for a missing copy.
+    HideWaitingSpool,
     /// A node expires data by its own system clock.
     TrustOwnClock,
     /// A node with a stalled or full disk, or a broken link, keeps its work.

@@ -94,8 +94,10 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if let Some(why) = &pds_error {
         eprintln!("highwater: PDS accounts are NOT in this backup: {why}");
     }
+    if except_damaged {
+        report_omissions(&to, &manifest.absent, &verified.faults)?;
+    }
     ensure_intact(&to, &verified.faults)?;
-    report_absent(&to, &manifest.absent)?;
     if may_lack_jobs {
         let text = "the backup may lack outbox jobs of its last commits, because the server's checkpoints took over 10 s; \
                     it is otherwise complete. Take another when the server is less busy";
@@ -358,12 +360,36 @@ fn ensure_intact(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     if faults.is_empty() {
         return Ok(());
     }
-    let mut words = format!("{} is corrupt in {} places:", backup.display(), faults.len());
+    let words = format!("{} is corrupt in {} places:{}", backup.display(), faults.len(), list_faults(faults));
+    Err(exit::with(Status::Differs, words))
+}
+
+/// Fails with a list of what a backup with `--except-damaged` lacks, if the rest of it can be restored.
+fn report_omissions(backup: &Path, absent: &[AbsentGroup], faults: &[BackupFault]) -> Result<()> {
+    let is_in_data_file = |fault: &BackupFault| fault.file.starts_with("store/") && fault.file.contains("/data-");
+    if !faults.iter().all(is_in_data_file) {
+        return Ok(());
+    }
+    let groups = report_absent(backup, absent);
+    if faults.is_empty() {
+        return groups;
+    }
+    let mut words =
+        format!("{} omits damaged data in {} places:{}", backup.display(), faults.len(), list_faults(faults));
+    words.push_str("\nThe rest can be restored");
+    if let Err(groups) = groups {
+        words.push_str(&format!("\n{groups}"));
+    }
+    Err(exit::with(Status::Partly, words))
+}
+
+fn list_faults(faults: &[BackupFault]) -> String {
+    let mut words = String::new();
     for BackupFault { file, what, stream } in faults {
         let of = stream.as_ref().map_or(String::new(), |stream| format!(" (stream {stream})"));
         words.push_str(&format!("\n  {file}: {what}{of}"));
     }
-    Err(exit::with(Status::Differs, words))
+    words
 }
 
 /// Restores a backup into an empty directory.

@@ -12,19 +12,13 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     target.url = url.map_or(target.url, values::url);
     let server = Server::new(&target)?;
     let status = server.get("/v1/admin/status")?;
-    let (node, mut problems) = (&status["node"], problems::node::problems(&status));
-    problems.extend(match cluster::status::fetch(&server) {
-        Ok(cluster) => {
-            let problem = problems::cluster::problem(&cluster);
-            Vec::from_iter(problem.into_iter().chain(problems::cluster::warnings_of_others(cluster)))
-        }
-        Err(error) if exit::is(&error, Status::Later) => vec![format!("no cluster status: {error}")],
+    let node = &status["node"];
+    let details = problems::node::list(&status, || {
         // The key may have only the metrics scope.
-        Err(error) => {
-            eprintln!("highwater: other nodes and spools were not checked: {error}");
-            Vec::new()
-        }
+        let unchecked = |error: &_| eprintln!("highwater: other nodes and spools were not checked: {error}");
+        cluster::status::fetch(&server).inspect_err(unchecked).ok()
     });
+    let problems = problems::node::messages(&details);
     let groups = || list(&node["groups"]);
     let sum = |field: &str| groups().filter_map(|group| group[field].as_u64()).sum::<u64>();
     let serving = groups().filter(|group| group["state"] == "serving").count();
@@ -33,12 +27,12 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
             "healthy": problems.is_empty(), "problems": problems, "uptime_ms": node["uptime_ms"],
             "groups": groups().count(), "groups_serving": serving, "streams": sum("streams"),
             "store_bytes": sum("store_bytes"), "wal_bytes": node["wal_bytes"], "disk_free_bytes": node["disk_free_bytes"],
-            "clock_skew_ms": node["clock"]["skew_ms"],
+            "clock_skew_ms": node["clock"]["skew_ms"], "details": details,
         }))?;
     } else {
         let bytes = |field: &str| node[field].as_u64().map_or("unknown".to_owned(), output::bytes);
         let uptime = std::time::Duration::from_secs(node["uptime_ms"].as_u64().unwrap_or(0) / 1_000);
-        let mut rows = vec![
+        let rows = [
             ("server", target.url.clone()),
             ("health", if problems.is_empty() { "healthy" } else { "degraded" }.to_owned()),
             ("uptime", humantime::format_duration(uptime).to_string()),
@@ -48,12 +42,15 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
             ("WAL", bytes("wal_bytes")),
             ("disk free", bytes("disk_free_bytes")),
         ];
-        rows.extend(problems.iter().map(|problem| ("problem", problem.clone())));
         output::table(&rows)?;
+        cluster::status::print_problems(&details);
     }
-    problems
-        .first()
-        .map_or(Ok(()), |first| Err(exit::with(Status::Later, format!("{} is degraded: {first}", target.url))))
+    if problems.is_empty() {
+        return Ok(());
+    }
+    // The worst problem may only follow from the next one.
+    let worst = Vec::from_iter(problems.iter().take(3).map(ToString::to_string));
+    Err(exit::with(Status::Later, format!("{} is degraded: {}", target.url, worst.join("; "))))
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {

@@ -11,7 +11,7 @@ use crate::spool::{DEFAULT_SPOOL, Spool, outdated};
 use crate::topology::{Change, Topology};
 use crate::version::V4;
 
-/// The `numReplicas` of a default spool whose account has no limit on it.
+/// The `numReplicas` of a default spool whose account has no limit on it, unless the cluster has more replicas.
 pub const DEFAULT_REPLICAS: usize = 3;
 
 /// Spools that one round of the control leader begins to grow.
@@ -24,6 +24,13 @@ pub fn default_sync(replicas: usize) -> usize {
 }
 
 impl Topology {
+    /// The `numSync` of a default spool with this many replicas. In a cluster of five replicas, writes and elections must
+    /// both work with two nodes lost.
+    #[must_use]
+    pub fn default_sync(&self, replicas: usize) -> usize {
+        if self.replicas() > DEFAULT_REPLICAS { default_sync(replicas).min(2) } else { default_sync(replicas) }
+    }
+
     /// The `numSync` that a spool gets once enough replicas hold its writes.
     #[must_use]
     pub fn pending_sync(&self, number: u32) -> Option<usize> {
@@ -87,8 +94,8 @@ impl Topology {
 
     pub(crate) fn grow_spool(&mut self, number: u32, replicas: usize, running: &[u64]) -> Result<(), Rejection> {
         let data_nodes = self.data_nodes();
+        let sync = self.default_sync(replicas);
         let spool = self.spools.grow(number, replicas, &data_nodes, running, &self.v3.zones)?;
-        let sync = default_sync(replicas);
         let has_no_writes = spool.epoch == 0 && !self.v3.suspended_sync.contains_key(&number);
         if has_no_writes {
             spool.sync = sync;

@@ -6,12 +6,12 @@
 use crate::zones::Zones;
 use std::collections::BTreeMap;
 
-/// Replicas of each stream group, when there are enough nodes.
+/// Replicas of each stream group by default, when there are enough nodes.
 pub(crate) const REPLICAS: usize = 3;
 
 /// Places every group on `nodes`. The first node of a group is its preferred leader.
-pub(crate) fn rebalance(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones) {
-    spread_replicas(groups, nodes, zones);
+pub(crate) fn rebalance(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones, replicas: usize) {
+    spread_replicas(groups, nodes, zones, replicas);
     spread_leaders(groups, nodes);
 }
 
@@ -42,7 +42,7 @@ struct MoveCost {
 /// A move to a node with one replica less would only swap the two loads.
 const NO_GAIN: MoveCost = MoveCost { shared_zones: 0, load_difference: -1 };
 
-fn spread_replicas(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones) {
+fn spread_replicas(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones, replicas: usize) {
     let mut load = Load::new(nodes);
     for group in groups.iter_mut() {
         group.retain(|node| nodes.contains(node));
@@ -54,15 +54,22 @@ fn spread_replicas(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones) {
     while changed {
         changed = false;
         for group in groups.iter_mut() {
-            changed |= improve_group(group, nodes, zones, &mut load);
+            changed |= improve_group(group, nodes, zones, replicas, &mut load);
         }
     }
 }
 
-/// Adds a missing replica, or else makes the best move. Returns whether the group changed.
-fn improve_group(group: &mut Vec<u64>, nodes: &[u64], zones: &Zones, load: &mut Load) -> bool {
+/// Adds a missing replica, removes a spare one, or else makes the best move. Returns whether the group changed.
+fn improve_group(group: &mut Vec<u64>, nodes: &[u64], zones: &Zones, replicas: usize, load: &mut Load) -> bool {
+    if group.len() > replicas
+        && let Some(from) = group.iter().copied().max_by_key(|node| (zones.shared(*node, group), load.of(*node)))
+    {
+        group.retain(|node| *node != from);
+        load.add(from, -1);
+        return true;
+    }
     let outside = nodes.iter().copied().filter(|node| !group.contains(node));
-    if group.len() < REPLICAS {
+    if group.len() < replicas {
         let Some(to) = outside.min_by_key(|node| (zones.shared(*node, group), load.of(*node))) else { return false };
         group.push(to);
         load.add(to, 1);
@@ -116,10 +123,10 @@ mod tests {
         let mut groups = vec![Vec::new(); 18];
         let mut zones = Zones::default();
         let nodes = Vec::from_iter(1..=9);
-        rebalance(&mut groups, &nodes, &zones);
+        rebalance(&mut groups, &nodes, &zones, REPLICAS);
         for node in &nodes {
             zones.set(*node, format!("zone-{}", node % 4 % 3));
-            rebalance(&mut groups, &nodes, &zones);
+            rebalance(&mut groups, &nodes, &zones, REPLICAS);
         }
         for node in &nodes {
             let held = Vec::from_iter(groups.iter().filter(|group| group.contains(node)));
@@ -133,7 +140,7 @@ mod tests {
         let mut groups = vec![Vec::new(); 16];
         for size in 1..=7 {
             let nodes: Vec<u64> = (1..=size).collect();
-            rebalance(&mut groups, &nodes, &Zones::default());
+            rebalance(&mut groups, &nodes, &Zones::default(), REPLICAS);
             let replicas = nodes.len().min(REPLICAS);
             assert!(groups.iter().all(|group| group.len() == replicas));
             for node in &nodes {

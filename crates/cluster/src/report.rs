@@ -115,6 +115,20 @@ pub struct NodeReport {
     /// Since protocol version 7: the last control entry that it applied which can take a permission away, or 0.
     #[serde(skip)]
     pub last_revocation: u64,
+    /// Since protocol version 7: its problems that the rest of the report does not show.
+    #[serde(skip)]
+    pub problems: Vec<ReportedProblem>,
+}
+
+/// A problem that only the affected node can see.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedProblem {
+    /// Its kind.
+    pub code: String,
+    /// What it affects.
+    pub scope: String,
+    /// A description for an operator.
+    pub message: String,
 }
 
 /// What protocol version 3 adds to a [`NodeReport`]. The default for an older peer.
@@ -166,7 +180,7 @@ impl NodeReport {
             replica.hosts = Some(hosts);
         }
         if !rest.is_empty() {
-            self.last_revocation = wire::decode(rest)?;
+            (self.last_revocation, self.problems) = wire::decode(rest)?;
         }
         Ok(())
     }
@@ -174,7 +188,7 @@ impl NodeReport {
     /// Encodes the fields of version 7 after `prefix`, which ends with those of version 6.
     #[must_use]
     pub fn encode_v7(&self, prefix: &[u8]) -> Vec<u8> {
-        wire::encode(prefix, &self.last_revocation)
+        wire::encode(prefix, &(self.last_revocation, &self.problems))
     }
 
     /// Reads what [`Self::encode_v3`] wrote, and the fields of later versions if they follow.

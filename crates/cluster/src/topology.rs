@@ -25,7 +25,7 @@ const TAG_V3: [u8; 2] = 0x8002_u16.to_le_bytes();
 /// The tag of a stored topology that also has the lineage of the PDS.
 const TAG_V6: [u8; 2] = 0x8003_u16.to_le_bytes();
 
-/// The tag of a stored topology that also has the numbers of queues.
+/// The tag of a stored topology that also has the numbers of queues and [`TopologyV7`].
 const TAG_V7: [u8; 2] = 0x8004_u16.to_le_bytes();
 
 /// A node's part in the cluster.
@@ -120,6 +120,10 @@ pub enum Change {
         /// The expected current lineage, so that a repeat of this change cannot undo a later one.
         replaces: Lineage,
     },
+    /// As `Replace`, and locks out the machine that had the ID. The result is the node's new generation.
+    Supersede(u64, Node),
+    /// Sets how many replicas each group has: 3 or 5.
+    SetReplicas(usize),
 }
 
 impl Change {
@@ -136,6 +140,7 @@ impl Change {
             | Self::Spool(_) => OLDEST,
             Self::SpoolWithin(..) | Self::GrowSpool { .. } | Self::RaiseSync { .. } => V4,
             Self::SetPds { .. } => V6,
+            Self::Supersede(..) | Self::SetReplicas(_) => V7,
             _ => V3,
         }
     }
@@ -190,6 +195,18 @@ pub struct Topology {
     /// The lineage of the replicated PDS. Since protocol version 6.
     #[serde(skip)]
     pub pds: Lineage,
+    /// Fields of protocol version 7.
+    #[serde(skip)]
+    pub v7: TopologyV7,
+}
+
+/// What protocol version 7 adds to the [`Topology`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopologyV7 {
+    /// The replicas of each group; 0 for the default.
+    pub replicas: usize,
+    /// How often each node ID was given to another machine or disk.
+    pub generations: BTreeMap<u64, u64>,
 }
 
 /// What protocol version 3 adds to the [`Topology`]. It stays at its default until every node supports that version.
@@ -230,8 +247,8 @@ impl Topology {
     /// The stored form, in the oldest format that holds it.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        if !self.spools.queue_numbers.is_empty() {
-            wire::encode(&TAG_V7, &(self, &self.v3, self.pds, &self.spools.queue_numbers))
+        if !self.spools.queue_numbers.is_empty() || self.v7 != TopologyV7::default() {
+            wire::encode(&TAG_V7, &(self, &self.v3, self.pds, &self.spools.queue_numbers, &self.v7))
         } else if self.pds != Lineage::NONE {
             wire::encode(&TAG_V6, &(self, &self.v3, self.pds))
         } else if self.v3 == TopologyV3::default() {
@@ -246,9 +263,9 @@ impl Topology {
     /// As [`decode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         if let Some(rest) = bytes.strip_prefix(&TAG_V7) {
-            let (mut topology, v3, pds, queue_numbers): (Self, TopologyV3, Lineage, _) = wire::decode(rest)?;
+            let (mut topology, v3, pds, queue_numbers, v7): (Self, TopologyV3, Lineage, _, _) = wire::decode(rest)?;
             topology.spools.queue_numbers = queue_numbers;
-            return Ok(Self { v3, pds, ..topology });
+            return Ok(Self { v3, pds, v7, ..topology });
         }
         if let Some(rest) = bytes.strip_prefix(&TAG_V6) {
             let (topology, v3, pds): (Self, TopologyV3, Lineage) = wire::decode(rest)?;
@@ -351,6 +368,13 @@ impl Topology {
                 let Node { witness, state, .. } = *self.member(id)?;
                 self.put(id, Node { witness, state, ..node })?
             }
+            Change::Supersede(id, node) => {
+                self.apply(Change::Replace(id, node))?;
+                let generation = self.v7.generations.entry(id).or_default();
+                *generation += 1;
+                return Ok(*generation);
+            }
+            Change::SetReplicas(replicas) => self.set_replicas(replicas)?,
             Change::Drain { id, force } => {
                 self.begin_drain(id, force)?;
                 id
@@ -371,20 +395,45 @@ impl Topology {
         let in_service = |id: &u64| self.nodes.get(id).is_some_and(|node| node.state == NodeState::Active);
         self.v3.absent.retain(in_service);
         let nodes = self.data_nodes();
-        rebalance(&mut self.groups, &nodes, &self.v3.zones);
+        let replicas = self.replicas();
+        rebalance(&mut self.groups, &nodes, &self.v3.zones, replicas);
         self.spools.place(&nodes, &Vec::from_iter(self.v3.absent.iter().copied()), &self.v3.zones);
         Ok(id)
     }
 
+    /// The replicas of each group, when there are enough nodes.
+    #[must_use]
+    pub fn replicas(&self) -> usize {
+        self.v7.replicas.max(REPLICAS)
+    }
+
+    fn set_replicas(&mut self, replicas: usize) -> Result<u64, Rejection> {
+        if ![3, 5].contains(&replicas) {
+            return Err(Rejection::Invalid("groups have 3 or 5 replicas".to_owned()));
+        }
+        if self.nodes.is_empty() {
+            return Err(Rejection::NotInitialized);
+        }
+        let nodes = self.data_nodes().len();
+        if replicas > self.replicas() && nodes < replicas {
+            return Err(Rejection::Conflict(format!(
+                "{replicas} replicas need {replicas} data nodes, and the cluster has {nodes}. Join more nodes first"
+            )));
+        }
+        self.v7.replicas = replicas;
+        Ok(replicas as u64)
+    }
+
     fn begin_drain(&mut self, id: u64, force: bool) -> Result<(), Rejection> {
+        let replicas = self.replicas();
         let left = self.data_nodes().iter().filter(|node| **node != id).count();
         let pending_sync = |number| self.pending_sync(number).filter(|_| self.v3.version >= V4);
         self.spools.check_drain(id, left, force, pending_sync)?;
         let node = self.member(id)?;
-        let loses_replicas = !node.witness && node.state == NodeState::Active && left < REPLICAS;
+        let loses_replicas = !node.witness && node.state == NodeState::Active && left < replicas;
         if left == 0 || loses_replicas && !force {
             return Err(Rejection::Conflict(format!(
-                "draining node {id} would leave {left} data nodes, and groups need {REPLICAS}. Join another node \
+                "draining node {id} would leave {left} data nodes, and groups need {replicas}. Join another node \
                  first, or pass --force to keep fewer replicas (at least one)"
             )));
         }
@@ -485,9 +534,21 @@ impl Topology {
     /// Where the control group should be: on every member, with three or five voters.
     #[must_use]
     pub fn control_placement(&self) -> Placement {
-        let count = if self.active().count() >= 5 { 5 } else { 3 };
+        let zones = &self.v3.zones;
+        let candidates = Vec::from_iter(self.active().map(|(id, _)| id));
         let mut voters = Vec::new();
-        self.v3.zones.fill(&mut voters, &Vec::from_iter(self.active().map(|(id, _)| id)), count);
+        zones.fill(&mut voters, &candidates, if candidates.len() >= 5 { 5 } else { 3 });
+        // Five voters are no gain if one zone then has a majority, unless the operator has asked for five.
+        let is_spread =
+            |voters: &[u64]| voters.iter().all(|node| 2 * (zones.shared(*node, voters) + 1) <= voters.len());
+        if voters.len() == 5
+            && self.replicas() == 3
+            && self.supports(V7)
+            && !is_spread(&voters)
+            && is_spread(&voters[..3])
+        {
+            voters.truncate(3);
+        }
         let learners = self.members().map(|(id, _)| id).filter(|id| !voters.contains(id)).collect();
         Placement { voters, learners }
     }

@@ -2,7 +2,6 @@
 //! too long, or has returned.
 
 use crate::peers::Peers;
-use crate::placement::REPLICAS;
 use crate::topology::{Change, Node, NodeState, Topology, check_node};
 use std::collections::BTreeMap;
 
@@ -47,7 +46,7 @@ impl AbsenceWatch {
             !peers.is_up(id) && now.saturating_sub(silent_since) >= delay_ms && !absent.contains(&id)
         };
         let (id, _) = topology.members().find(|(id, node)| node.state == NodeState::Active && is_overdue(*id))?;
-        let has_spare = topology.running_data_nodes(peers).len() >= REPLICAS;
+        let has_spare = topology.running_data_nodes(peers).len() >= topology.replicas();
         has_spare.then_some(Change::SetAbsent(id, true))
     }
 }

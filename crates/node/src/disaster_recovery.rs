@@ -171,6 +171,7 @@ impl Survivor {
             // A replica that must not vote still holds data.
             mark: Some(Mark { nonce: 0 }),
             hot_metadata_bytes: config.hot_metadata_bytes,
+            offloading: None,
         };
         let opener = recovery.opener(&log.reader());
         let numbers = Vec::from_iter(stores.list().map_err(failed)?.into_iter().map(|(number, _)| number));

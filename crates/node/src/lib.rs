@@ -11,6 +11,7 @@
 //! # Modules
 //! Each module imports only those above it in this list.
 //! - [`api`]: requests, replies, configuration, status and error types
+//! - [`problems`]: the health model, which derives the list of problems
 //! - [`data_dir`]: the cluster file, the member file and the restore marker
 //! - [`offload`]: the object store that takes old data files
 //! - [`read_budget`]: limits the memory held by unsent read responses
@@ -53,6 +54,7 @@ pub mod node;
 pub mod offload;
 pub mod open;
 pub mod pds;
+pub mod problems;
 pub mod read_budget;
 mod replication;
 mod runtime;

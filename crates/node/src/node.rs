@@ -71,6 +71,9 @@ impl Node {
             identity: Identity { cluster_id: cluster.cluster_id, node_id: cluster.node.0, protocol: PROTOCOL },
             time_offset: AtomicI64::new(clock.wall().0.wrapping_sub(clock.monotonic()).cast_signed()),
             health: Mutex::default(),
+            dismissal: Default::default(),
+            service_facts: Mutex::default(),
+            problem_history: Mutex::default(),
             opened_ms: clock.monotonic(),
             clock,
             random: Mutex::new(random),
@@ -208,7 +211,10 @@ impl Node {
         join(shard);
         peering::stop(&self.shared);
         join(checkpointer);
-        join(scrubber.thread);
+        // The scrub only reads, so it need not be waited for while it is blocked on the object store.
+        if self.shared.cold.is_none() || scrubber.thread.is_finished() {
+            join(scrubber.thread);
+        }
         for thread in pool_threads {
             join(thread);
         }

@@ -9,6 +9,7 @@ use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, DirectoryIdentity, Mark};
 use crate::data_dir::{pds_run, rotation};
 use crate::offload::{self, Cold};
+use crate::runtime::replay::Offloading;
 use crate::runtime::stores::Stores;
 use crate::shard::{self, Recovery, ShardCore, ShardOptions};
 use highwater_base::{NodeId, Random};
@@ -144,6 +145,11 @@ pub fn open<T: shard::Token>(
         },
         mark,
         hot_metadata_bytes: config.hot_metadata_bytes,
+        offloading: cold.as_ref().zip(config.cold.as_ref()).map(|(cold, options)| Offloading {
+            generation: cold.generation,
+            local_bytes_max: options.local_bytes_max,
+            nonce: random.next_u64(),
+        }),
     };
     if member.is_some() {
         shard::salvage_spools(&recovery, &log.reader());

@@ -3,11 +3,13 @@
 //! It wraps the *core* (`ShardCore`), the state machine that runs all of a node's replicated groups, and does the disk
 //! work that the core requests. A read has two steps: the core *locates* the bytes, and the caller then fetches them.
 
+use crate::api::cluster::ClusterStatus;
 use crate::api::config::Config;
 use crate::api::{ReadAnswer, ScrubStatus};
 use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
 use crate::open::{OpenError, Opened, open};
+use crate::problems::{self, NodeFacts, ServiceFacts};
 use crate::scrub::{Faults, scrub_group};
 use crate::shard::{
     Answer, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore, Token,
@@ -106,6 +108,25 @@ impl<T: Token> ThreadlessNode<T> {
         node.core.start(node.now(), &mut out);
         node.handle_outputs(out);
         node
+    }
+
+    /// The cluster as this node sees it, with its problems.
+    #[must_use]
+    pub fn cluster_status(&self) -> ClusterStatus {
+        let core = &self.core;
+        let groups = core.status().into_iter().chain([core.control_status()]);
+        let facts = NodeFacts {
+            id: core.own_node(),
+            is_member: core.is_member(),
+            is_unready: !core.ready(),
+            failed: self.failed.clone(),
+            health: Some(core.health()),
+            groups: groups.map(|group| (group.id, group.state)).collect(),
+            ..NodeFacts::default()
+        };
+        let mut status = core.cluster_view(self.cluster_id.clone(), Default::default());
+        problems::complete(&mut status, &facts, &ServiceFacts::default());
+        status
     }
 
     /// The cluster's identity.

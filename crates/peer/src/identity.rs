@@ -1,5 +1,6 @@
 //! A node's greeting and TLS configuration. Both can change while the transport runs.
 
+use crate::generation::Generations;
 use crate::hello::Hello;
 use rustls::{ClientConfig, ServerConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) struct Identity {
     /// The template for greetings. Each connection fills in the peer and the channel.
     pub hello: Hello,
+    pub generations: Generations,
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
 }

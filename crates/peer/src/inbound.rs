@@ -1,12 +1,13 @@
 //! The receiving end of one connection.
 
+use crate::generation::{self, Dismissal, Statement};
 use crate::hello::{Channel, Hello};
+use crate::identity::Identity;
 use crate::tls::{self, TIMEOUT};
 use bytes::{Buf as _, Bytes, BytesMut};
-use rustls::{ServerConfig, ServerConnection, Stream};
+use rustls::{ServerConnection, Stream};
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::Arc;
 
 /// Bytes of one frame: twice the largest request.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -18,28 +19,37 @@ pub trait Receiver: Send + Sync + 'static {
 
     /// A connection to or from a node closed; frames may be lost.
     fn closed(&self, node: u64, channel: Channel);
+
+    /// An authenticated peer says that the cluster no longer accepts this node.
+    fn dismissed(&self, _dismissal: Dismissal) {}
 }
 
-/// Greets and authenticates a peer.
+/// Greets and authenticates a peer. Also returns its generation.
 pub(crate) fn accept(
     mut socket: &TcpStream,
-    own: &Hello,
-    config: Arc<ServerConfig>,
-) -> io::Result<(Hello, ServerConnection)> {
+    identity: Identity,
+    receiver: &dyn Receiver,
+) -> io::Result<(Hello, u64, ServerConnection)> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_write_timeout(Some(TIMEOUT))?;
     let hello = Hello::read(&mut socket)?;
-    let reply = Hello { to: hello.from, channel: hello.channel, ..own.clone() };
+    let reply = Hello { to: hello.from, channel: hello.channel, ..identity.hello };
     socket.write_all(&reply.encode())?;
     reply.check(&hello)?;
-    let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
+    let mut connection = ServerConnection::new(identity.server).map_err(io::Error::other)?;
     let mut stream = Stream::new(&mut connection, &mut socket);
     let hello = Hello::read(&mut stream).map_err(tls::explain)?;
-    reply.check(&hello)?;
-    stream.write_all(&reply.encode())?;
+    let version = reply.check(&hello)?;
+    let theirs = Statement::read(&mut stream, version)?;
+    let mut greeting = reply.encode();
+    if version >= generation::VERSION {
+        greeting.extend(identity.generations.statement_for(hello.from).encode());
+    }
+    stream.write_all(&greeting)?;
     stream.flush()?;
-    Ok((hello, connection))
+    identity.generations.check(hello.from, theirs, |dismissal| receiver.dismissed(dismissal))?;
+    Ok((hello, theirs.generation, connection))
 }
 
 /// Delivers frames until the connection ends.

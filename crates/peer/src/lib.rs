@@ -6,6 +6,7 @@
 //!
 //! # Modules
 //! - [`hello`]: the greeting that names the cluster and nodes, and negotiates the version
+//! - [`generation`]: keeps replaced and removed nodes out
 //! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
 //! - `outbound`: a reconnecting sender with a bounded buffer
@@ -19,6 +20,7 @@
 //! # Must not depend on
 //! What the frames contain.
 
+pub mod generation;
 pub mod hello;
 mod identity;
 mod inbound;
@@ -26,6 +28,7 @@ mod outbound;
 mod tls;
 mod transport;
 
+pub use generation::Dismissal;
 pub use hello::{Channel, Hello};
 pub use inbound::{FRAME_BYTES_MAX, Receiver};
 pub use outbound::LinkStatus;

@@ -2,6 +2,7 @@
 //!
 //! A caller writes small amounts itself, without blocking, which saves a thread wake-up. The link's thread writes the rest.
 
+use crate::generation::{self, Statement};
 use crate::hello::{Channel, Hello};
 use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{FRAME_BYTES_MAX, Receiver};
@@ -36,6 +37,8 @@ pub struct LinkStatus {
 struct Session {
     socket: Arc<TcpStream>,
     version: u16,
+    /// The peer's.
+    generation: u64,
     tls: ClientConnection,
     plain: Vec<u8>,
     encrypted: Vec<u8>,
@@ -70,6 +73,8 @@ struct State {
     is_opening: bool,
     /// The protocol version of the latest connection.
     version: u16,
+    /// The generation of its peer.
+    generation: u64,
     session: Option<Box<Session>>,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
@@ -147,6 +152,12 @@ impl Link {
         state.socket.is_some().then_some(state.version)
     }
 
+    /// Whether it is connected to an earlier generation of its node than this one.
+    pub fn is_to_earlier(&self, generation: Option<&u64>) -> bool {
+        let state = self.state();
+        state.socket.is_some() && Some(&state.generation) < generation
+    }
+
     pub fn stop(&self) {
         let mut state = self.state();
         state.stopped = true;
@@ -209,7 +220,7 @@ impl Link {
         let mut pause_ms = 0;
         while !self.state().stopped {
             let identity = identity.lock().clone();
-            match self.connect(identity) {
+            match self.connect(identity, receiver) {
                 Ok(session) => {
                     self.serve(session);
                     receiver.closed(self.node, self.channel);
@@ -235,7 +246,7 @@ impl Link {
         }
     }
 
-    fn connect(&self, identity: Identity) -> io::Result<Session> {
+    fn connect(&self, identity: Identity, receiver: &dyn Receiver) -> io::Result<Session> {
         let hello = Hello { to: self.node, channel: self.channel, ..identity.hello };
         let mut connected = Err(io::Error::other("the name has no address"));
         for address in self.address.to_socket_addrs()? {
@@ -250,7 +261,7 @@ impl Link {
         socket.set_write_timeout(Some(TIMEOUT))?;
         SockRef::from(&socket).set_tcp_user_timeout(Some(TIMEOUT))?;
         socket.write_all(&hello.encode())?;
-        hello.check(&Hello::read(&mut socket)?)?;
+        let offered = hello.check(&Hello::read(&mut socket)?)?;
         let name = tls::NAME.try_into().map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(identity.client, name).map_err(io::Error::other)?;
         tls.set_buffer_limit(None);
@@ -258,10 +269,17 @@ impl Link {
         // Completes the TLS handshake, so that a peer with the wrong certificate never counts as opening.
         stream.flush().map_err(tls::explain)?;
         self.state().is_opening = self.channel == Channel::Calls;
-        stream.write_all(&hello.encode()).map_err(tls::explain)?;
+        let mut greeting = hello.encode();
+        if offered >= generation::VERSION {
+            greeting.extend(identity.generations.statement_for(self.node).encode());
+        }
+        stream.write_all(&greeting).map_err(tls::explain)?;
         let version = hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
+        let theirs = Statement::read(&mut stream, version)?;
+        identity.generations.check(self.node, theirs, |dismissal| receiver.dismissed(dismissal))?;
         socket.set_read_timeout(None)?;
-        Ok(Session { socket: Arc::new(socket), version, tls, plain: Vec::new(), encrypted: Vec::new() })
+        let generation = theirs.generation;
+        Ok(Session { socket: Arc::new(socket), version, generation, tls, plain: Vec::new(), encrypted: Vec::new() })
     }
 
     /// Writes what callers leave, until the connection ends.
@@ -270,6 +288,7 @@ impl Link {
         std::thread::scope(|scope| {
             let mut state = self.state();
             state.version = session.version;
+            state.generation = session.generation;
             state.is_opening = false;
             state.socket = Some(Arc::clone(&socket));
             state.session = Some(Box::new(session));

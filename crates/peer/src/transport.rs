@@ -1,5 +1,6 @@
 //! One node's listener and its links to the other nodes.
 
+use crate::generation::Generations;
 use crate::hello::{Channel, Hello, VERSION, VERSION_OLDEST};
 use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{self, Receiver};
@@ -22,6 +23,7 @@ struct Accepted {
     socket: Arc<TcpStream>,
     /// Its node and channel, once it has authenticated.
     peer: Option<(u64, Channel)>,
+    generation: u64,
 }
 
 impl Accepted {
@@ -57,6 +59,20 @@ impl Transport {
         secret: &[u8; 32],
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
+        Self::start_as(listener, cluster_id, node, Generations::default(), secret, receiver)
+    }
+
+    /// As [`Self::start`], with this node's generation and those that it requires.
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_as(
+        listener: TcpListener,
+        cluster_id: &str,
+        node: u64,
+        generations: Generations,
+        secret: &[u8; 32],
+        receiver: Arc<dyn Receiver>,
+    ) -> io::Result<Arc<Self>> {
         let (client, server) = tls::configs(secret, &[]).map_err(io::Error::other)?;
         let hello = Hello {
             version: VERSION_OLDEST,
@@ -66,7 +82,7 @@ impl Transport {
             to: 0,
             channel: Channel::Calls,
         };
-        let identity = SharedIdentity::new(Identity { hello, client, server });
+        let identity = SharedIdentity::new(Identity { hello, generations, client, server });
         let listener = Arc::new(listener);
         let transport = Arc::new(Self {
             identity,
@@ -161,6 +177,25 @@ impl Transport {
         self.identity.lock().hello.version = version;
     }
 
+    /// Accepts only these or later generations of nodes from now on, and closes the connections of earlier ones.
+    pub fn require_generations(&self, required: BTreeMap<u64, u64>) {
+        let mut identity = self.identity.lock();
+        identity.generations.required = required;
+        let generations = identity.generations.clone();
+        drop(identity);
+        let connections = self.read();
+        for accepted in &connections.accepted {
+            if accepted.peer.is_some_and(|(node, _)| generations.dismissal_of(node, accepted.generation).is_some()) {
+                accepted.close();
+            }
+        }
+        for ((node, _), link) in &connections.links {
+            if link.is_to_earlier(generations.required.get(node)) {
+                link.reconnect();
+            }
+        }
+    }
+
     /// The protocol version negotiated with a node, while it is connected.
     #[must_use]
     pub fn version(&self, node: u64) -> Option<u16> {
@@ -243,7 +278,7 @@ impl Transport {
                 oldest.close();
             }
             let socket = Arc::new(socket);
-            connections.accepted.push(Accepted { socket: Arc::clone(&socket), peer: None });
+            connections.accepted.push(Accepted { socket: Arc::clone(&socket), peer: None, generation: 0 });
             let transport = Arc::clone(&self);
             let spawned =
                 std::thread::Builder::new().name("peer-receive".to_owned()).spawn(move || transport.serve(&socket));
@@ -255,7 +290,7 @@ impl Transport {
 
     fn serve(&self, socket: &Arc<TcpStream>) {
         let identity = self.identity.lock().clone();
-        let (hello, tls) = match inbound::accept(socket, &identity.hello, identity.server) {
+        let (hello, generation, tls) = match inbound::accept(socket, identity, &*self.receiver) {
             Ok(accepted) => accepted,
             Err(error) => {
                 self.log_rejection(socket, &error);
@@ -263,7 +298,11 @@ impl Transport {
                 return;
             }
         };
-        self.register_peer(socket, hello.from, hello.channel);
+        self.register_peer(socket, &hello, generation);
+        // The node may have been replaced during the handshake.
+        if self.identity.lock().generations.dismissal_of(hello.from, generation).is_some() {
+            return self.remove_accepted(socket);
+        }
         if let Err(error) = inbound::receive(socket, tls, &hello, &*self.receiver) {
             tracing::debug!(node = hello.from, %error, "a peer connection failed");
         }
@@ -281,10 +320,12 @@ impl Transport {
         }
     }
 
-    fn register_peer(&self, socket: &Arc<TcpStream>, node: u64, channel: Channel) {
+    fn register_peer(&self, socket: &Arc<TcpStream>, hello: &Hello, generation: u64) {
+        let (node, channel) = (hello.from, hello.channel);
         let mut connections = self.write();
         if let Some(accepted) = connections.accepted.iter_mut().find(|other| Arc::ptr_eq(&other.socket, socket)) {
             accepted.peer = Some((node, channel));
+            accepted.generation = generation;
         }
         // The node is back: connect to it without waiting for the next attempt.
         if let Some(link) = connections.links.get(&(node, channel)) {
@@ -408,6 +449,18 @@ mod tests {
         pair[1].reconnect();
         wait_for(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].has_inbound(1, Channel::Calls)));
         stop(&pair);
+    }
+
+    #[test]
+    fn replaced_and_removed_nodes_lose_their_connections_and_learn_why() {
+        for (required, expected) in [(1, "this node was replaced"), (crate::generation::REMOVED, "was removed")] {
+            let (pair, _inbox) = pair("a", 2, 1);
+            wait_for(|| pair[1].has_inbound(1, Channel::Calls).then_some(()));
+            pair[1].require_generations([(1, required)].into());
+            wait_for(|| pair[0].status().remove(&2)?.error.filter(|error| error.contains(expected)));
+            assert!(!pair[1].has_inbound(1, Channel::Calls));
+            stop(&pair);
+        }
     }
 
     #[test]

@@ -31,6 +31,10 @@ pub enum Invariant {
     TimeIsKept,
     /// Messages and streams outlast an outage during which they would have expired.
     DowntimeDeletesNothing,
+    /// Status names what clients experience, and nothing else.
+    StatusIsHonest,
+    /// The loss of a node costs what status predicted.
+    LossIsPredicted,
     /// After a server restore, every stream has a new incarnation ID and reports how much it shares with the old one.
     RestoreIsTold,
     /// A revoked key stays revoked across crashes.
@@ -172,6 +176,8 @@ impl Invariant {
             Self::RetainedNeverGoesBack => "a stream's retention start offset never decreases",
             Self::SnapshotIsWhole => "published snapshots and acknowledged parts stay intact",
             Self::DowntimeDeletesNothing => "time during which the cluster is down expires nothing",
+            Self::StatusIsHonest => "status names what clients experience, and nothing else",
+            Self::LossIsPredicted => "the loss of a node costs what status predicted",
             Self::TimeIsKept => "a stream with an expiry exists until that time, and not after",
             Self::RestoreIsTold => "after a server restore, every stream has a new incarnation ID",
             Self::RevokedStaysRevoked => "a revoked key stays revoked across crashes",

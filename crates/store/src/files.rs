@@ -142,9 +142,13 @@ impl Files {
     }
 
     fn corrupt(&self, file: u32, position: u64, fault: DataFault) -> FileError {
+        FileError::Corrupt { path: self.location(file), position, fault }
+    }
+
+    /// The path of a data file or, if it is offloaded, the URL of its object.
+    pub fn location(&self, file: u32) -> PathBuf {
         let offloaded = self.cold(file).filter(|cold| cold.moved);
-        let path = offloaded.map_or_else(|| self.path(file), |cold| self.object_url(file, &cold).into());
-        FileError::Corrupt { path, position, fault }
+        offloaded.map_or_else(|| self.path(file), |cold| self.object_url(file, &cold).into())
     }
 
     fn io(&self, file: u32, source: io::Error) -> FileError {
@@ -299,18 +303,21 @@ impl Files {
 
 impl Files {
     /// Verifies every block of an extent, bypassing the page cache. Reports each corrupt block with its position, its
-    /// object offsets and the fault, and continues. Offloaded and deleted files are skipped.
+    /// object offsets and the fault, and continues. Deleted files are skipped, and so are offloaded ones while the
+    /// object store is unavailable.
     ///
-    /// Returns the bytes read, or `None` if `pace` asked to stop.
+    /// Returns the bytes read, or `None` if `pace` asked to stop. Sets `is_unreachable` when the object store fails.
     pub fn check(
         &self,
         object: u64,
         extent: &FileExtent,
         pace: &mut dyn FnMut(u64) -> bool,
         report: &mut dyn FnMut(u64, Range<u64>, String),
+        is_unreachable: &mut bool,
     ) -> Option<u64> {
         let whole = extent.start..extent.end();
-        let handle = match self.open_local(extent.file) {
+        let opened = if *is_unreachable { self.open_local(extent.file) } else { self.open(extent.file) };
+        let handle = match opened {
             Ok(handle) => handle,
             Err(FileError::Deleted | FileError::Offloaded | FileError::Unreachable { .. }) => return Some(0),
             Err(FileError::Corrupt { position, fault, .. }) => {
@@ -339,6 +346,14 @@ impl Files {
             buffer.resize(length as usize, 0);
             match handle.read_at(&mut buffer, position) {
                 Ok(read) => self.check_blocks(object, extent, from..to, &buffer[..read], position, report),
+                Err(error) if cold::cause(&error).is_some() => {
+                    match self.io(extent.file, error) {
+                        FileError::Corrupt { position, fault, .. } => report(position, whole, fault.to_string()),
+                        FileError::Unreachable { .. } => *is_unreachable = true,
+                        _ => {}
+                    }
+                    return Some(bytes);
+                }
                 Err(_) => self.check_block_by_block(&*handle, object, extent, from..to, position, report),
             }
             drop(handle.forget_cached(position, length));

@@ -66,14 +66,14 @@ mod victims;
 
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointError, CheckpointFault};
 pub use cold::{
-    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, GenerationId, MoveError, UploadId,
-    moved_files,
+    ColdCandidate, ColdError, ColdPlan, ColdStore, ColdTier, Erased, Folder, GenerationId, IncomingStore, MoveError,
+    UploadId, moved_files,
 };
 pub use data::DataFault;
 pub use log::{LogError, LogSource};
 pub use open::{Loaded, OpenError, Opening};
 pub use options::Options;
-pub use pin::{Pin, PinnedFile};
+pub use pin::{Pin, PinnedFile, blank_range};
 pub use plan::ReadPlan;
 pub use reader::{ReadError, StoreReader};
 pub use residence::{Found, Keep, Lookup, LookupError, Residence, Visited};

@@ -1,9 +1,12 @@
 //! Pins keep a checkpoint's files unchanged while they are copied.
 
+use crate::cold::{self, ColdError};
+use crate::data::encode_file_header;
 use crate::files::{self, Files};
 use crate::index;
 use crate::store::Store;
 use bytes::Bytes;
+use highwater_base::OwnerId;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,17 +50,37 @@ impl Pin {
 
     /// Reads up to `length` bytes of one of its files from `offset` on; fewer only at the end of what belongs to it.
     /// # Errors
-    /// `NotFound` for a name that is not one of its files, `UnexpectedEof` for a file that ends early, or the disk's.
+    /// `NotFound` for a name that is not one of its files, `InvalidData` for a file that is missing, ends early or has
+    /// a bad sector, or else the disk's.
     pub fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
         let Some(file) = self.files.iter().find(|file| file.name == name) else {
             return Err(io::ErrorKind::NotFound.into());
         };
         let length = file.bytes.saturating_sub(offset).min(length);
         let mut bytes = vec![0; length as usize];
-        let opened = self.store.open_named(name)?;
-        opened.read_exact_at(&mut bytes, offset)?;
+        let read = self.store.open_named(name).and_then(|opened| opened.read_exact_at(&mut bytes, offset));
+        read.map_err(
+            |error| if is_damage(&error) { io::Error::new(io::ErrorKind::InvalidData, error) } else { error },
+        )?;
         Ok(bytes.into())
     }
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+        || error.raw_os_error() == Some(EIO)
+        || cold::cause(error) == Some(&ColdError::Missing)
+}
+
+/// Stands in for a range of a data file that cannot be read. Its blocks fail verification, but the file's header is
+/// valid, so that later appends to the file can be read. `None` if `name` is not that of a data file.
+#[must_use]
+pub fn blank_range(owner: OwnerId, name: &str, offset: u64, length: u64) -> Option<Bytes> {
+    let header = encode_file_header(owner, files::number(name)?);
+    let mut bytes = header.get(offset as usize..).unwrap_or_default().to_vec();
+    bytes.resize(length as usize, 0);
+    Some(bytes.into())
 }
 
 impl std::fmt::Debug for Pin {

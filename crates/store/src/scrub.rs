@@ -228,9 +228,11 @@ pub(crate) fn check_extents(
     faults: &mut Vec<Fault>,
 ) -> u64 {
     let mut bytes = 0;
+    // Each further request to an unavailable object store could take its whole timeout.
+    let mut is_unreachable = false;
     for (object, extent) in extents {
         let mut report = |position: u64, range: Range<u64>, what: String| {
-            let path = files.path(extent.file);
+            let path = files.location(extent.file);
             // Merge adjacent blocks with the same fault, so that a lost file is one report and not a thousand.
             if let Some(Fault { path: last, what: last_what, object: Some((of, known)), .. }) = faults.last_mut()
                 && (&*last, &*last_what, *of, known.end) == (&path, &what, *object, range.start)
@@ -240,7 +242,7 @@ pub(crate) fn check_extents(
             }
             faults.push(Fault { path, position, what, object: Some((*object, range)) });
         };
-        match files.check(*object, extent, pace, &mut report) {
+        match files.check(*object, extent, pace, &mut report, &mut is_unreachable) {
             Some(read) => bytes += read,
             None => return bytes,
         }

@@ -338,6 +338,12 @@ impl Store {
         self.fresh_bytes + self.in_flight.as_ref().map_or(0, |flight| flight.moving_bytes)
     }
 
+    /// Payload in data files that was deleted, and that the next checkpoint frees.
+    #[must_use]
+    pub fn released_bytes(&self) -> u64 {
+        self.pending_free.iter().map(|extent| u64::from(extent.length)).sum()
+    }
+
     /// Whether a checkpoint was begun and neither finished nor failed.
     #[must_use]
     pub fn checkpoint_running(&self) -> bool {

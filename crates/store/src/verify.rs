@@ -29,7 +29,12 @@ pub struct Verified {
 /// # Errors
 /// As [`crate::Store::open`], if the index cannot be read. Corrupt payload is listed in [`Verified::faults`].
 pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<'_>) -> Result<Verified, OpenError> {
-    let listing = Listing::of(&*disk, directory)?;
+    verify_files(&Arc::new(Files::new(disk, directory.into(), owner, 1)), pace)
+}
+
+pub(crate) fn verify_files(files: &Arc<Files>, pace: Pace<'_>) -> Result<Verified, OpenError> {
+    let (disk, directory, owner) = (&files.disk, files.directory.as_path(), files.owner);
+    let listing = Listing::of(&**disk, directory)?;
     let Some(generation) = listing.generations.last().copied() else {
         return Err(OpenError::Damaged { path: directory.into(), what: "the index is missing".into() });
     };
@@ -47,13 +52,12 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
         let what = format!("{} unexpected bytes after the last complete checkpoint", opened.torn_bytes);
         verified.faults.push(Fault { path: path.clone(), position: opened.end, what, object: None });
     }
-    let files = Arc::new(Files::new(disk, directory.into(), owner, 1));
     let read = opened.read(&mut |key, entry| {
         let extents: Vec<_> = entry.extents.iter().map(|extent| (key, *extent)).collect();
         for (_, extent) in extents.iter() {
             files.mark_referenced(extent.file);
         }
-        verified.bytes += check_extents(&files, &extents, pace, &mut verified.faults);
+        verified.bytes += check_extents(files, &extents, pace, &mut verified.faults);
         verified.objects.push((key, entry.state));
         Ok(())
     });

@@ -12,9 +12,8 @@ use crate::queue::Message;
 use crate::worker::Worker;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
-use highwater_disk::{Disk, OpenMode, create_directory_durably};
+use highwater_disk::Disk;
 use highwater_pds::{Draft, Fact, Micros};
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -22,8 +21,6 @@ use thiserror::Error;
 /// The format version of the backup note.
 pub const NOTE_VERSION: u16 = 1;
 const NOTE_MAGIC: [u8; 8] = *b"HWPDSCPY";
-/// Bytes copied per read.
-const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The contents of the note file that identifies a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,60 +123,4 @@ impl Host {
     pub fn checkpoint_soon(&self) {
         self.shared.queue.send(Message::Checkpoint(Box::new(|_| ())));
     }
-
-    /// Backs up the running PDS into an empty directory. The backup includes every write acknowledged before the call.
-    /// # Errors
-    /// [`BackupError`].
-    pub fn backup(&self, to: &Path) -> Result<Backup, BackupError> {
-        let disk = &*self.shared.disk;
-        match disk.list(to) {
-            Ok(names) if names.is_empty() => {}
-            Ok(_) => return Err(BackupError::NotEmpty(to.to_owned())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(to)(error)),
-        }
-        let snapshot = self.snapshot()?;
-        let mut done = Backup { applied: snapshot.applied, files: 0, bytes: 0 };
-        let mut folders = BTreeSet::new();
-        let (nested, top): (Vec<_>, Vec<_>) = snapshot.files().partition(|(name, _)| name.contains('/'));
-        for (name, bytes) in nested {
-            let path = to.join(name);
-            if let Some(folder) = path.parent().filter(|folder| folders.insert(folder.to_path_buf())) {
-                create_directory_durably(disk, folder).map_err(failed(folder))?;
-            }
-            let read = |offset| snapshot.read(name, offset, CHUNK_BYTES);
-            done.bytes += copy(disk, &path, bytes, read).map_err(failed(&path))?;
-            done.files += 1;
-        }
-        for folder in &folders {
-            disk.sync_directory(folder).map_err(failed(folder))?;
-        }
-        // The note marks the backup as complete, so it must be written last. Its name sorts first.
-        for (name, bytes) in top.into_iter().rev() {
-            let path = to.join(name);
-            snapshot
-                .read(name, 0, bytes)
-                .and_then(|bytes| files::replace(disk, &path, &bytes))
-                .map_err(failed(&path))?;
-            done.bytes += bytes;
-            done.files += 1;
-        }
-        Ok(done)
-    }
-}
-
-/// Writes a file in chunks and syncs it. The caller must sync the directory.
-fn copy(disk: &dyn Disk, path: &Path, bytes: u64, read: impl Fn(u64) -> io::Result<Bytes>) -> io::Result<u64> {
-    let file = disk.open(path, OpenMode::CreateNew)?;
-    let mut offset = 0;
-    while offset < bytes {
-        let chunk = read(offset)?;
-        if chunk.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        file.write_at(&chunk, offset)?;
-        offset += chunk.len() as u64;
-    }
-    file.sync_all()?;
-    Ok(bytes)
 }

@@ -36,6 +36,7 @@
 mod account_blobs;
 mod background;
 pub mod backup;
+mod backup_copy;
 mod blob_import;
 mod blob_store;
 pub mod blobs;
@@ -83,6 +84,7 @@ pub mod worker;
 pub mod write;
 
 pub use backup::{Backup, BackupError};
+pub use backup_copy::back_up_leader;
 pub use boot::{Boot, Restored};
 #[doc(hidden)]
 pub use compat::*;

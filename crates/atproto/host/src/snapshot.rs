@@ -103,6 +103,15 @@ impl Snapshot {
         snapshot.with_restore_marker().map(Some)
     }
 
+    /// A checkpoint from the leader of a replicated PDS.
+    pub(crate) fn of_leader(link: &Link, disk: Arc<dyn Disk>, now: Micros) -> Result<Self, BackupError> {
+        let identity = link.summary().map_err(checkpoint_failed)?.identity;
+        let identity = identity.ok_or_else(|| BackupError::Checkpoint("the PDS is not replicated yet".into()))?;
+        let mut snapshot = Self::new(disk, Path::new(""));
+        snapshot.add_checkpoint(link, identity.key, now)?;
+        Ok(snapshot)
+    }
+
     fn add_checkpoint(&mut self, link: &Link, key: Option<u64>, now: Micros) -> Result<(), BackupError> {
         let names = Paths::new(Path::new(""));
         self.applied = link.summary().map_err(checkpoint_failed)?.applied;

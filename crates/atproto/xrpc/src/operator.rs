@@ -8,6 +8,7 @@ mod identity;
 mod import;
 mod status;
 
+pub(crate) use status::back_up_leader;
 pub use status::status;
 
 pub(crate) use crate::call::blocking;

@@ -88,6 +88,13 @@ pub enum ClusterCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Set how many nodes hold each group and default spool; 5 survives two failures at once
+    SetReplicas {
+        /// 3, which is the default, or 5
+        replicas: usize,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Replace the cluster secret, which locks out removed and replaced nodes
     RotateSecret {
         #[command(flatten)]

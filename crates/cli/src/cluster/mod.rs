@@ -53,6 +53,12 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
         ClusterCommand::SetReplaceAfter { delay, target } => {
             settings::set_replace_after(&connect(&target)?, &delay, target.json)
         }
+        ClusterCommand::SetReplicas { replicas, target } => {
+            let body = json!({ "replicas": replicas });
+            settings::change(&connect(&target)?, "/v1/admin/cluster/replicas", &body, target.json)?;
+            eprintln!("Next: `highwater cluster status --wait` returns once the replicas are in place.");
+            Ok(())
+        }
         ClusterCommand::RotateSecret { target } => {
             settings::change(&connect(&target)?, "/v1/admin/cluster/rotate-secret", &json!({}), target.json)
         }

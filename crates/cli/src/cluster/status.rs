@@ -4,11 +4,12 @@ use crate::exit::{self, Status};
 use crate::manage::{Server, columns, text};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_http::problems::cluster::{logs, members, problem, spool_name, warnings};
+use highwater_http::problems::cluster::{list, logs, members, problem};
+use highwater_node::api::Problem;
 use highwater_node::handle::cluster::{ClusterStatus, NodeStatus};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub const PATH: &str = "/v1/admin/cluster";
 
@@ -73,7 +74,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     let tolerance = if voters < 3 { " (three are needed to survive the loss of a node)" } else { "" };
     output::table(&[
         ("cluster", format!("{} ({view})", status.cluster_id)),
-        ("health", problem(status).unwrap_or_else(|| "healthy".into())),
+        ("health", if status.healthy { "healthy" } else { "degraded" }.to_owned()),
         ("protocol", status.protocol.to_string()),
         ("groups", status.groups.len().to_string()),
         ("voters", format!("{voters} per group{tolerance}")),
@@ -105,26 +106,17 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     for error in members(status).filter_map(|node| node.error.as_ref()) {
         println!("{error}");
     }
-    for warning in warnings(status) {
-        println!("{warning}");
-    }
-    for spool in &status.spools {
-        let name = spool_name(spool);
-        if let Some(copy) = spool.replicas.iter().find(|copy| copy.corrupt) {
-            println!("{name} is corrupt on node {}; see docs/operations/corruption.md", copy.node);
-        } else if spool.growing {
-            println!(
-                "{name} is short of copies, and may not survive the loss of a node yet; see `highwater spool show`"
-            );
-        } else if !spool.healthy {
-            println!("{name} lacks a primary or a current copy; see `highwater spool show`");
-        } else if status.clustered
-            && let [node] = spool.copies[..]
-        {
-            println!("{name} is not replicated: its only copy is on node {node}");
-        }
-    }
+    print_problems(&list(status));
     Ok(())
+}
+
+/// Prints each problem with its code, its age and the next command.
+pub fn print_problems(problems: &[Problem]) {
+    for Problem { code, severity, since_ms, message, command, .. } in problems {
+        let since = since_ms.map(|ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)));
+        let since = since.map(|time| format!(", since {time}")).unwrap_or_default();
+        println!("\n{}: {message}\n  {code}{since}; next: {command}", severity.name());
+    }
 }
 
 fn describe_pds(status: &ClusterStatus) -> String {

@@ -8,21 +8,21 @@ use std::path::Path;
 /// Bytes of one append; four of them fill more than one data file.
 const PART: usize = 24 << 20;
 
-fn part(number: u8) -> Vec<u8> {
+pub fn part(number: u8) -> Vec<u8> {
     // This code is not optimized, so it computes one period of the pattern and repeats that.
     const PERIOD: usize = 1 << 16;
     let period = Vec::from_iter((0..PERIOD).map(|at| (at as u8).wrapping_mul(31) ^ (at >> 8) as u8 ^ number));
     period.repeat(PART / PERIOD)
 }
 
-fn status(server: &Server) -> Value {
+pub fn status(server: &Server) -> Value {
     let url = format!("http://127.0.0.1:{}/v1/admin/status", server.port);
     let text = ureq::get(&url).call().expect("it answers").body_mut().read_to_string().expect("text");
     serde_json::from_str::<Value>(&text).expect("JSON")["node"]["object_store"].clone()
 }
 
 /// The status and the code of a read of one byte.
-fn read_at(server: &Server, offset: usize) -> (u16, String) {
+pub fn read_at(server: &Server, offset: usize) -> (u16, String) {
     let url = format!("{}?offset={offset:020}&max_bytes=1", server.url("films"));
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
     let mut answer = agent.get(&url).call().expect("it answers");

@@ -33,6 +33,7 @@ mod load;
 mod operations;
 mod packaging;
 mod pds;
+mod problems;
 mod processes;
 mod queues;
 mod readers;

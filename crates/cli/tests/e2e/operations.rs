@@ -8,27 +8,27 @@ use std::path::Path;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
-fn peer() -> String {
+pub fn peer() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
-fn url(server: &Server) -> String {
+pub fn url(server: &Server) -> String {
     format!("http://127.0.0.1:{}", server.port)
 }
 
 /// Runs `highwater cluster` against a server, and returns the JSON that it prints.
 #[track_caller]
-fn cluster(server: &Server, arguments: &[&str]) -> Value {
+pub fn cluster(server: &Server, arguments: &[&str]) -> Value {
     highwater([&["cluster"], arguments, &["--json", "--url", &url(server)]].concat()).json()
 }
 
 /// A server in its own folder that is not started yet.
-fn server(folder: &Path, name: &str) -> Server {
+pub fn server(folder: &Path, name: &str) -> Server {
     std::fs::create_dir(folder.join(name)).expect("a folder");
     Server::new(&folder.join(name))
 }
 
-fn join(first: &Server, mut new: Server, flags: &[&str]) -> Server {
+pub fn join(first: &Server, mut new: Server, flags: &[&str]) -> Server {
     cluster(first, &[&["join", "--peer-address", &peer(), "--data", text(&new.data)], flags].concat());
     new.restart();
     new

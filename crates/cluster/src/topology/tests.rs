@@ -149,3 +149,60 @@ fn a_placement_is_met_only_by_exactly_its_voters_and_learners() {
     assert!(!is_met(&[1, 2, 3], &[5]), "node 4 has no replica");
     assert!(!is_met(&[1, 2, 3], &[4, 5]), "node 5 has not left");
 }
+
+fn cluster_in(zones: &[&str]) -> Topology {
+    let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
+    let mut topology = Topology::default();
+    topology.apply(Change::Init { id: 1, node: node(1), groups: 4 }).expect("accepted");
+    topology.apply(Change::RaiseVersion(NEWEST)).expect("accepted");
+    for (id, zone) in (1..).zip(zones) {
+        if id > 1 {
+            topology.apply(Change::Join(node(id))).expect("accepted");
+        }
+        topology.apply(Change::SetZone(id, (*zone).to_owned())).expect("accepted");
+    }
+    topology
+}
+
+#[test]
+fn with_three_zones_none_has_a_majority_of_any_group() {
+    for layout in 0..3_usize.pow(7) {
+        let zones = Vec::from_iter((0..7).map(|place| ["a", "b", "c"][layout / 3_usize.pow(place) % 3]));
+        let zones = &zones[..3 + layout % 5];
+        if BTreeSet::from_iter(zones).len() < 3 {
+            continue;
+        }
+        let topology = cluster_in(zones);
+        for id in topology.partitions(4) {
+            let voters = topology.placement(id).voters;
+            let largest = voters.iter().map(|node| topology.v3.zones.shared(*node, &voters) + 1).max();
+            assert!(largest <= Some(voters.len() / 2), "{zones:?}: {id:?} is on {voters:?}");
+        }
+    }
+}
+
+#[test]
+fn replicas_can_be_raised_to_five_and_lowered_again() {
+    assert!(matches!(cluster_in(&[""; 4]).apply(Change::SetReplicas(5)), Err(Rejection::Conflict(_))));
+    let mut topology = cluster_in(&["a", "a", "b", "b", "c", "c"]);
+    assert!(matches!(topology.apply(Change::SetReplicas(4)), Err(Rejection::Invalid(_))));
+    for replicas in [5, 3] {
+        topology.apply(Change::SetReplicas(replicas)).expect("accepted");
+        for group in &topology.groups {
+            let largest = group.iter().map(|node| topology.v3.zones.shared(*node, group) + 1).max();
+            assert_eq!((group.len(), largest), (replicas, Some(replicas / 2)), "{group:?}");
+        }
+    }
+}
+
+#[test]
+fn generations_and_replicas_keep_their_bytes() {
+    let mut topology = cluster_in(&[""; 5]);
+    let supersede = Change::Supersede(2, Node { peer_address: "m:1".to_owned(), ..Node::default() });
+    let changes = [supersede.clone(), supersede, Change::SetReplicas(5)];
+    assert_eq!(wire::encode(&[], &(&changes[1], &changes[2])), b"\x10\x02\x03m:1\0\0\0\x11\x05");
+    assert_eq!(changes.map(|change| topology.apply(change)), [Ok(1), Ok(2), Ok(5)]);
+    let stored = topology.encode();
+    assert!(stored.starts_with(&TAG_V7) && stored.ends_with(&[5, 1, 2, 2]));
+    assert_eq!(Topology::decode(&stored), Ok(topology));
+}

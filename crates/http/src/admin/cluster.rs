@@ -23,6 +23,7 @@ pub(crate) fn routes(context: Context<Handle>) -> Router {
         .route("/v1/admin/cluster", with_allowed_methods("GET, POST", get(status).post(init)))
         .route("/v1/admin/cluster/address", with_allowed_methods("POST", post(set_address)))
         .route("/v1/admin/cluster/replace-after", with_allowed_methods("POST", post(set_replace_after)))
+        .route("/v1/admin/cluster/replicas", with_allowed_methods("POST", post(set_replicas)))
         .route("/v1/admin/cluster/rotate-secret", with_allowed_methods("POST", post(rotate_secret)))
         .route("/v1/admin/cluster/accept-single-copy", with_allowed_methods("POST", post(accept_single_copy)))
         .route("/v1/admin/nodes/{id}/zone", with_allowed_methods("POST", post(set_zone)))
@@ -60,6 +61,12 @@ struct Zone {
 #[serde(deny_unknown_fields)]
 struct ReplaceAfter {
     seconds: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Replicas {
+    replicas: usize,
 }
 
 #[derive(Deserialize)]
@@ -154,6 +161,13 @@ async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response
         by = caller_label(&head),
         "the delay before re-replication changed"
     );
+    status(app).await
+}
+
+async fn set_replicas(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let Replicas { replicas } = read(&app, &head, body).await?;
+    app.service.set_replicas(replicas).await.map_err(rejected)?;
+    tracing::info!(event = "replicas_changed", replicas, by = caller_label(&head), "the number of replicas changed");
     status(app).await
 }
 

@@ -16,6 +16,18 @@ pub(crate) use state::Admin;
 use crate::service::Service;
 use axum::Router;
 use axum::routing::get;
+use tokio::task::JoinSet;
+
+impl<S: Service> Admin<S> {
+    /// Starts the background work, which ends when `tasks` is shut down.
+    pub fn spawn(&self, tasks: &mut JoinSet<()>) {
+        if let Some(node) = self.of_node() {
+            tasks.spawn(self.history.clone().record(node.clone()));
+            tasks.spawn(status::watch_services(self.clone(), node.service.clone()));
+            tasks.spawn(node.service.clone().watch_problems());
+        }
+    }
+}
 
 pub(crate) fn routes<S: Service>(state: Admin<S>) -> Router {
     Router::new()

@@ -4,8 +4,9 @@
 use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
 use highwater_node::handle::queues::{CopyState, SpoolStatus};
+use highwater_node::problems::OverdueQueue;
 use highwater_queue::api::Description;
-use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A metric family: its name, type, help text, and a function that extracts the value.
 type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
@@ -45,12 +46,7 @@ const QUEUES: &[Family<Description>] = &[
 
 pub(super) async fn metrics(node: &Handle) -> String {
     let spools = node.active_spools().await.unwrap_or_default();
-    let led = spools
-        .iter()
-        .filter(|(_, status)| status.primary == Some(node.identity().node_id))
-        .map(|(number, _)| *number)
-        .collect();
-    let described = node.describe_queues(led).await;
+    let described = node.describe_queues(led_here(node, &spools)).await;
     let mut out = String::new();
     let labels =
         |status: &SpoolStatus| [label("account", &status.spool.account), label("spool", &status.spool.name)].concat();
@@ -63,18 +59,22 @@ pub(super) async fn metrics(node: &Handle) -> String {
     out
 }
 
-/// The queues with messages that only an outage keeps from expiring, for the status.
-pub(super) async fn overdue(node: &Handle) -> Vec<Value> {
+/// Those of this node's queues that have messages which only an outage keeps from expiring.
+pub(super) async fn overdue(node: &Handle) -> Vec<OverdueQueue> {
     let spools = node.active_spools().await.unwrap_or_default();
-
     let mut overdue = Vec::new();
-    for (number, queues) in node.describe_queues(spools.keys().copied().collect()).await {
-        let account = &spools[&number].spool.account;
-        for queue in queues.values().filter(|queue| queue.overdue > 0) {
-            overdue.push(json!({ "account": account, "queue": queue.name, "messages": queue.overdue }));
+    for (number, queues) in node.describe_queues(led_here(node, &spools)).await {
+        for queue in queues.into_values().filter(|queue| queue.overdue > 0) {
+            let account = spools[&number].spool.account.clone();
+            overdue.push(OverdueQueue { account, name: queue.name, messages: queue.overdue });
         }
     }
     overdue
+}
+
+fn led_here(node: &Handle, spools: &BTreeMap<u32, SpoolStatus>) -> BTreeSet<u32> {
+    let led = spools.iter().filter(|(_, status)| status.primary == Some(node.identity().node_id));
+    led.map(|(number, _)| *number).collect()
 }
 
 fn render<T>(families: &[Family<T>], rows: &[(Labels, &T)], out: &mut String) {

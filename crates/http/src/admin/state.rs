@@ -5,10 +5,8 @@ use crate::context::Context;
 use crate::core::metrics::Source;
 use crate::core::mount::Mounted;
 use crate::core::tls::Tls;
-use crate::service::Service;
 use std::ops::Deref;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 
 /// What admin handlers need.
 #[derive(Clone)]
@@ -21,15 +19,6 @@ pub(crate) struct Admin<S> {
     /// Metrics of the other services.
     pub metrics: Vec<Arc<dyn Source>>,
     pub history: Arc<History>,
-}
-
-impl<S: Service> Admin<S> {
-    /// Starts the background work, which ends when `tasks` is shut down.
-    pub fn spawn(&self, tasks: &mut JoinSet<()>) {
-        if let Some(node) = self.of_node() {
-            tasks.spawn(self.history.clone().record(node.clone()));
-        }
-    }
 }
 
 impl<S> Deref for Admin<S> {

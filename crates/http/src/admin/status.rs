@@ -7,7 +7,7 @@ use crate::core::mount::{Mounted, Number, StatusSource};
 use crate::core::policy::Arrival;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
-use crate::problems;
+use crate::problems::node::{messages, service_facts};
 use crate::service::Service;
 use axum::Json;
 use axum::extract::{Request, State};
@@ -15,13 +15,19 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::Millis;
-use highwater_node::api::{ClockState, NodeHealth};
-use highwater_node::{GroupState, Status};
+use highwater_node::api::{ClockState, NodeHealth, Problem, Severity};
+use highwater_node::problems::{NodeFacts, ServiceFacts, assess, kind};
+use highwater_node::{GroupState, Handle, Status};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::timeout;
 
-const SPOOLS_SHOWN: usize = 5;
+/// How long the status, and the metrics, wait for a shard that may be stuck.
+const STATUS_WAIT: Duration = Duration::from_secs(3);
+const METRICS_WAIT: Duration = Duration::from_millis(500);
+
+const SERVICES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// `/healthz`: the process is running.
 pub(crate) async fn health() -> Response {
@@ -37,26 +43,28 @@ pub(crate) async fn live() -> Response {
 pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Request) -> Response {
     let arrival = Arrival::of(request.extensions());
     let no_store = [(header::CACHE_CONTROL, "no-store")];
+    let status = match node_status(&app).await {
+        Ok(status) => status,
+        Err(error) => return error.into_response(),
+    };
+    let mut facts = node_facts(&app, &status);
+    facts.is_unready = !app.service.ready();
     // A cluster member forwards requests, so it needs no serving Raft group of its own.
-    let member = app.of_node().is_some_and(|node| node.service.is_member());
-    match node_status(&app).await {
-        Ok(status) if member && status.failed.is_none() && !app.service.ready() => {
-            let why = match status.health.impairment {
-                Some(impairment) => format!("{}\n", reason(&arrival, &format!("this node {impairment}"))),
-                None => "this node is catching up, or cannot reach a majority of the cluster\n".to_owned(),
-            };
-            (StatusCode::SERVICE_UNAVAILABLE, no_store, why).into_response()
-        }
-        Ok(status) if app.service.ready() && (member || is_serving(&status)) => match pds_readiness(&app, &arrival) {
-            Ok(body) => (no_store, body).into_response(),
-            Err(body) => (StatusCode::SERVICE_UNAVAILABLE, no_store, body).into_response(),
-        },
-        Ok(status) => {
-            (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", reason(&arrival, &not_ready_reason(&status))))
-                .into_response()
-        }
-        Err(error) => error.into_response(),
+    let result = if facts.is_unready || !(facts.is_member || is_serving(&status)) {
+        let problems = assess(&facts, &ServiceFacts::default(), None);
+        let causes = messages(problems.iter().filter(|problem| problem.severity <= Severity::Degraded));
+        Err(format!("{}\n", reason(&arrival, &causes.join("; "))))
+    } else {
+        pds_readiness(&app, &arrival)
+    };
+    match result {
+        Ok(body) => (no_store, body).into_response(),
+        Err(body) => (StatusCode::SERVICE_UNAVAILABLE, no_store, body).into_response(),
     }
+}
+
+fn node_facts<S: Service>(app: &Admin<S>, status: &Status) -> NodeFacts {
+    app.of_node().map_or_else(|| NodeFacts::of(status, false, false), |node| node.service.facts(status))
 }
 
 /// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
@@ -91,60 +99,50 @@ async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     result.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
-fn not_ready_reason(status: &Status) -> String {
-    if let Some(failure) = &status.failed {
-        return format!("stopped: {failure}");
-    }
-    let impairment = status.health.impairment.map(|impairment| format!("this node {impairment}"));
-    let faults = status.groups.iter().filter_map(|group| match &group.state {
-        GroupState::Serving => None,
-        GroupState::NoLeader => Some(format!("group {} has no leader", group.id)),
-        GroupState::Starting => Some(format!("group {} is starting", group.id)),
-        GroupState::HistoryPending => Some(format!("group {} is recording a restore", group.id)),
-        GroupState::Damaged(reason) => Some(format!("group {} is corrupt: {reason}", group.id)),
-        GroupState::Stopped(reason) => Some(format!("group {} has stopped: {reason}", group.id)),
-    });
-    let faults: Vec<String> = faults.chain(impairment).collect();
-    if faults.is_empty() { "starting".to_owned() } else { faults.join("; ") }
-}
-
-/// `/v1/admin/status`: the node, its groups and its log, as JSON.
+/// `/v1/admin/status`: the node, its groups, its log and the problems, as JSON.
 pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
-    Ok(uncached(describe(&app, &head).await?))
+    let node = node_status(&app).await?;
+    let mut status = describe_services(&app).await?;
+    status["problems"] = json!(list_problems(&app, &node, &status).await);
+    status["node"] = json!(node);
+    status["disk_pressure"] = app.of_node().is_some_and(|node| node.service.disk_pressure()).into();
+    status["http"]["mode"] = if Authority::of(&head)?.view.is_keyed() { "keyed" } else { "open" }.into();
+    Ok(uncached(status))
 }
 
 /// `/v1/admin/problems`: what `highwater status` reports.
-pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
-    let status = describe(&app, &head).await?;
-    let mut problems = problems::node::problems(&status);
-    let mut warnings = Vec::new();
-    let mut outage = !app.service.ready() || status["disk_pressure"] == true;
-    if let Some(node) = app.of_node() {
-        let mut has_majority = true;
-        match node.service.cluster_status().await {
-            Ok(cluster) => {
-                has_majority = problems::member::has_majority(&cluster);
-                outage |= !has_majority;
-                outage |= cluster
-                    .groups
-                    .iter()
-                    .chain([&cluster.control])
-                    .chain(&cluster.pds)
-                    .any(|group| group.leader.is_none());
-                outage |= cluster.spools.iter().any(|spool| spool.primary.is_none());
-                (problems, warnings) = problems::member::describe(&status, cluster);
-            }
-            Err(error) => problems.push(format!("no cluster status: {error}")),
-        }
-        let spools = node.service.active_spools().await.unwrap_or_default();
-        let waiting =
-            spools.values().filter(|status| status.primary.is_some() && status.have_copies < status.need_copies);
-        for status in waiting.filter(|_| has_majority).take(SPOOLS_SHOWN) {
-            outage = true;
-            problems.push(format!("writes to spool {} wait for a missing copy", status.spool.name));
-        }
+pub(crate) async fn problems<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
+    let details = list_problems(&app, &node_status(&app).await?, &describe_services(&app).await?).await;
+    let own = format!("node {}", app.service.identity().node_id);
+    let (warnings, problems): (Vec<_>, Vec<_>) = details.iter().partition(|problem| match problem.code.as_str() {
+        "clock_skewed" => problem.scope != own,
+        code => ["node_absent", "link_broken", "drain_blocked", "lost_writes_kept"].contains(&code),
+    });
+    let outage = details.iter().any(|problem| problem.severity == Severity::Outage);
+    let (problems, warnings) = (messages(problems), messages(warnings));
+    Ok(uncached(json!({ "outage": outage, "problems": problems, "warnings": warnings, "details": details })))
+}
+
+async fn list_problems<S: Service>(app: &Admin<S>, status: &Status, services: &Value) -> Vec<Problem> {
+    let Some(node) = app.of_node() else { return assess(&node_facts(app, status), &service_facts(services), None) };
+    update_service_facts(&node.service, services).await;
+    node.service.problems(STATUS_WAIT).await
+}
+
+async fn update_service_facts(node: &Handle, services: &Value) {
+    let mut facts = service_facts(services);
+    facts.overdue_queues = timeout(STATUS_WAIT, super::queues::overdue(node)).await.unwrap_or_default();
+    node.set_service_facts(facts);
+}
+
+/// Keeps the health model's view of the services current between requests for the status.
+pub(super) async fn watch_services<S: Service>(app: Admin<S>, node: Handle) {
+    while let Ok(services) = describe_services(&app).await {
+        update_service_facts(&node, &services).await;
+        // The PDS's status is cheap while it is unavailable, and its return should show at once.
+        let is_pds_unavailable = service_facts(&services).pds.unavailable.is_some();
+        tokio::time::sleep(if is_pds_unavailable { SERVICES_INTERVAL / 10 } else { SERVICES_INTERVAL }).await;
     }
-    Ok(uncached(json!({ "outage": outage, "problems": problems, "warnings": warnings })))
 }
 
 /// `/v1/admin/history`.
@@ -156,21 +154,16 @@ fn uncached(body: Value) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], Json(body)).into_response()
 }
 
-async fn describe<S: Service>(app: &Admin<S>, head: &Parts) -> Result<Value, Error> {
+/// The parts of the status that are about the listeners, the subscriptions and the PDS.
+async fn describe_services<S: Service>(app: &Admin<S>) -> Result<Value, Error> {
     let now = app.service.wall();
     let mut status = json!({
-        "node": node_status(app).await?,
-        "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
         "pds": query_mounted(app, |reporter| reporter.status()).await?,
         "http": {
-            "mode": if Authority::of(head)?.view.is_keyed() { "keyed" } else { "open" },
             "request_bytes_max": app.options.request_bytes_max,
             "certificates": app.certificates.iter().map(|tls| certificate(tls, now)).collect::<Vec<_>>(),
         },
     });
-    if let Some(node) = app.of_node() {
-        status["overdue_queues"] = super::queues::overdue(&node.service).await.into();
-    }
     for source in &app.metrics {
         source.describe(&mut status);
     }
@@ -221,19 +214,20 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
         number(&mut out, name, kind, help, value);
     }
     render_health(&status.health, &mut out);
+    let mut problems = Vec::new();
     render_certificates(&app.certificates, &mut out);
     crate::admin::storage::render(&status, &mut out);
     // A stuck or failed shard must not take the other metrics with it.
-    if let Some(node) = app.of_node()
-        && node.service.is_member()
-        && let Ok(Ok(cluster)) = tokio::time::timeout(Duration::from_millis(500), node.service.cluster_status()).await
-    {
-        crate::admin::cluster::render_metrics(&cluster, &mut out);
+    if let Some(node) = app.of_node().map(|context| &context.service) {
+        if node.is_member()
+            && let Ok(Ok(cluster)) = timeout(METRICS_WAIT, node.cluster_status()).await
+        {
+            crate::admin::cluster::render_metrics(&cluster, &mut out);
+        }
+        problems = node.problems(METRICS_WAIT).await;
+        out += &timeout(METRICS_WAIT, crate::admin::queues::metrics(node)).await.unwrap_or_default();
     }
-    if let Some(node) = app.of_node() {
-        let queues = crate::admin::queues::metrics(&node.service);
-        out += &tokio::time::timeout(Duration::from_millis(500), queues).await.unwrap_or_default();
-    }
+    render_problems(&problems, &mut out);
     for Number { name, kind, help, value } in
         query_mounted(&app, |reporter| reporter.numbers()).await?.unwrap_or_default()
     {
@@ -243,6 +237,14 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     out.push_str("# EOF\n");
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")], out).into_response())
+}
+
+fn render_problems(problems: &[Problem], out: &mut String) {
+    let counts = kind::ALL.iter().map(|kind| {
+        let labels = [label("code", kind.code), label("severity", kind.severity.name())].concat();
+        (labels, problems.iter().filter(|problem| problem.code == kind.code).count() as u64)
+    });
+    family(out, "highwater_problems", "gauge", "Current problems of each kind, as this node sees them.", counts);
 }
 
 fn render_health(health: &NodeHealth, out: &mut String) {

@@ -65,8 +65,8 @@ fn render_cold(cold: &ColdStatus, out: &mut String) {
         (
             "highwater_cold_failing",
             "gauge",
-            "1 while moving to the object store fails, else 0.",
-            u64::from(cold.failing_since_ms.is_some()),
+            "1 while the object store cannot be read or written, else 0.",
+            u64::from(cold.failing_since_ms.is_some() || cold.reads_failing),
         ),
     ];
     for (name, kind, help, value) in families {

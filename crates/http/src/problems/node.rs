@@ -1,8 +1,10 @@
-//! Derives problem messages for an operator from one node's status. The status is read as untyped JSON, because the
+//! The problems in a node's status, and the health model's inputs. The status is read as untyped JSON, because the
 //! command line also queries older servers.
 
-use super::skew;
-use highwater_node::api::{ClockState, Impairment, NodeHealth, SKEW_MS_MAX};
+use highwater_node::GroupState;
+use highwater_node::api::{NodeHealth, Problem, Severity};
+use highwater_node::handle::cluster::ClusterStatus;
+use highwater_node::problems::{NodeFacts, ServiceFacts, SubscriptionFault, assess};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -10,131 +12,83 @@ use serde_json::Value;
 pub const NO_ZONE: &str =
     "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
 
-/// Two WAL segments: below this, queues reject sends.
-const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
-
-const SUBSCRIPTIONS_SHOWN: usize = 5;
-const QUEUES_SHOWN: usize = 5;
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or("-").to_owned()
 }
 
-/// Lists a node's problems. `status` is the response of `/v1/admin/status`.
+/// The problems in `status`, the response of `/v1/admin/status`. `cluster` is called only for an older server.
+pub fn list(status: &Value, cluster: impl FnOnce() -> Option<ClusterStatus>) -> Vec<Problem> {
+    Vec::deserialize(&status["problems"])
+        .unwrap_or_else(|_| assess(&node_facts(status), &service_facts(status), cluster().as_ref()))
+}
+
+/// The messages of the problems that count as faults.
+pub fn messages<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<String> {
+    let faults = problems.into_iter().filter(|problem| problem.severity != Severity::Notice);
+    faults.map(|problem| problem.message.clone()).collect()
+}
+
+/// The messages of a node's problems. `status` is the response of `/v1/admin/status`.
 #[must_use]
 pub fn problems(status: &Value) -> Vec<String> {
-    problems_with_majority_state(status, true)
+    messages(&list(status, || None))
 }
 
-/// As `problems`. If the node cannot reach a majority, problems that merely follow from that are omitted.
-pub(super) fn problems_with_majority_state(status: &Value, has_majority: bool) -> Vec<String> {
-    let (node, pds) = (&status["node"], &status["pds"]);
-    let conditions = [
-        (status["disk_pressure"] == true, "the disk or the WAL is full, so writes are rejected"),
-        (
-            node["disk_free_bytes"].as_u64().is_some_and(|free| free < DISK_FREE_BYTES_MIN),
-            "the disk is full or nearly full",
-        ),
-        (list(&node["scrub"]["faults"]).count() > 0, "stored data is corrupt; see docs/operations/corruption.md"),
-        (node["looks_restored"] == true, "the data directory looks restored; see `highwater mark-restored --help`"),
-        (node["object_store"]["failing_since_ms"].is_u64(), "offloading to the object store fails"),
-    ];
-    let mut problems = Vec::from_iter(node["failed"].as_str().map(|why| format!("the node has stopped: {why}")));
-    problems.extend(conditions.iter().filter(|(holds, _)| *holds).map(|(_, problem)| (*problem).to_owned()));
-    // A server of version 0.1.0 reports no health.
-    if let Ok(health) = NodeHealth::deserialize(node) {
-        problems.extend(health_problems(&health, has_majority));
+fn node_facts(status: &Value) -> NodeFacts {
+    let node = &status["node"];
+    let mut facts = NodeFacts::default();
+    facts.id = node["identity"]["node_id"].as_u64().unwrap_or(1);
+    facts.failed = node["failed"].as_str().map(str::to_owned);
+    facts.is_disk_full = status["disk_pressure"] == true;
+    facts.disk_free_bytes = node["disk_free_bytes"].as_u64();
+    facts.faults = items(&node["scrub"]["faults"]).count();
+    facts.looks_restored = node["looks_restored"] == true;
+    facts.object_store.is_failing = node["object_store"]["failing_since_ms"].is_u64();
+    facts.object_store.error = text(&node["object_store"]["last_error"]);
+    facts.health = NodeHealth::deserialize(node).ok();
+    for group in items(&node["groups"]).chain([&node["control"]]) {
+        let state = match group["state"].as_str() {
+            Some("serving") => GroupState::Serving,
+            Some("no_leader") => GroupState::NoLeader,
+            Some("history_pending") => GroupState::HistoryPending,
+            Some("damaged") => GroupState::Damaged(text(&group["reason"])),
+            Some("stopped") => GroupState::Stopped(text(&group["reason"])),
+            _ => GroupState::Starting,
+        };
+        facts.groups.push((group["id"].as_u64().unwrap_or(0) as u32, state));
     }
-    let groups = || list(&node["groups"]).chain([&node["control"]]);
-    let leaderless = groups().filter(|group| group["state"] == "no_leader").count();
-    if leaderless > 0 && has_majority {
-        problems.push(format!("this node reaches no leader of {leaderless} groups, and rejects their requests"));
-    }
-    for group in groups().filter(|group| group["state"] != "serving" && group["state"] != "no_leader") {
-        let reason = group["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
-        problems.push(format!("group {} is {}{reason}", group["id"], text(&group["state"])));
-    }
-    for certificate in list(&status["http"]["certificates"]) {
+    facts
+}
+
+/// Reads the parts `http`, `subscriptions` and `pds` of a status.
+pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
+    let mut facts = ServiceFacts::default();
+    for certificate in items(&status["http"]["certificates"]) {
         if let Some("expired" | "not_yet") = certificate["state"].as_str() {
-            problems.push(format!("the certificate {} is expired or not valid yet", text(&certificate["file"])));
+            facts.invalid_certificates.push(text(&certificate["file"]));
         }
     }
-    let mut failed = list(&status["subscriptions"]["problems"]);
-    for subscription in failed.by_ref().take(SUBSCRIPTIONS_SHOWN) {
+    for subscription in items(&status["subscriptions"]["problems"]) {
         let [id, state, reason] = ["id", "state", "reason"].map(|field| text(&subscription[field]));
-        problems.push(format!("the subscription {id} is {}: {reason}", state.replace('_', " its ")));
+        facts.subscriptions.push(SubscriptionFault { id, state: state.replace('_', " its "), reason });
     }
-    if let more @ 1.. = failed.count() {
-        problems.push(format!("{more} more subscriptions do not work; see `highwater subscription list`"));
-    }
-    problems.extend(overdue_problems(status));
+    let pds = &status["pds"];
+    let first_text = |values: [&Value; 2]| values.into_iter().find_map(Value::as_str).map(str::to_owned);
+    let reason = first_text([&pds["reason"], &pds["failed"]]).filter(|_| pds["serving"] == false);
     // A PDS that runs on another member, or has no zone, is absent by configuration.
-    let reason = text(&pds["reason"]);
-    if has_majority
-        && pds["serving"] == false
-        && !["the PDS runs on node", NO_ZONE].iter().any(|why| reason.contains(why))
-    {
-        problems.push(format!("the PDS is unavailable: {reason}"));
+    facts.pds.unavailable = reason.filter(|why| !why.contains("the PDS runs on node") && !why.contains(NO_ZONE));
+    facts.pds.cannot_lead = pds["cannot_lead"].as_str().map(str::to_owned);
+    facts.pds.write_error = first_text([&pds["store"]["checkpoint_error"], &pds["witness"]["error"]]);
+    facts.pds.faults = pds["scrub"]["faults"].as_u64().unwrap_or(0);
+    facts.pds.identity_warnings = items(&pds["warnings"]).map(text).collect();
+    if pds["restore"].is_object() {
+        facts.pds.unannounced = pds["accounts"]["unannounced"].as_u64().unwrap_or(0);
     }
-    if let Some(why) = pds["cannot_lead"].as_str() {
-        problems.push(format!("this node could not take over the PDS: {why}"));
-    }
-    problems
-}
-
-/// Data that outlived its expiry during an outage, and will be deleted unless it is taken.
-fn overdue_problems(status: &Value) -> Vec<String> {
-    let mut problems = Vec::new();
-    let mut queues = list(&status["overdue_queues"]);
-    for queue in queues.by_ref().take(QUEUES_SHOWN) {
-        let owner = queue["account"].as_str().filter(|name| !name.is_empty());
-        let owner = owner.map(|name| format!(" of account {name}")).unwrap_or_default();
-        problems.push(format!(
-            "the queue {}{owner} has {} messages that passed their retention during an outage. Consume them soon, or \
-             pause the queue",
-            text(&queue["queue"]),
-            queue["messages"]
-        ));
-    }
-    if let more @ 1.. = queues.count() {
-        problems.push(format!("{more} more queues have such messages; see `overdue` in `highwater queue list --json`"));
-    }
-    let streams: u64 = list(&status["node"]["groups"]).filter_map(|group| group["overdue"].as_u64()).sum();
-    if streams > 0 {
-        problems.push(format!("{streams} streams passed their expiry during an outage, and stay for up to a day"));
-    }
-    problems
-}
-
-fn health_problems(health: &NodeHealth, has_majority: bool) -> Vec<String> {
-    let mut problems = Vec::new();
-    // A full disk has its own message.
-    let is_covered =
-        |impairment| impairment == Impairment::DiskFull || impairment == Impairment::Isolated && !has_majority;
-    if let Some(impairment) = health.impairment.filter(|impairment| !is_covered(*impairment)) {
-        problems.push(format!("this node {impairment}"));
-    }
-    let skew = skew(health.clock.skew_ms);
-    match health.clock.state {
-        ClockState::Jumped => problems.push(format!(
-            "the system clock jumped and is {skew}, so deletions are held. Correct it, or run `highwater clock accept`"
-        )),
-        ClockState::Unconfirmed if has_majority => {
-            problems.push("no majority agrees on the time, so deletions are held".to_owned())
-        }
-        _ if health.clock.skew_ms.unsigned_abs() > SKEW_MS_MAX => {
-            problems.push(format!("this node's system clock is {skew}, and is ignored"));
-        }
-        _ => {}
-    }
-    if let Some(max) = health.spool_copies_max.filter(|max| health.spool_copies >= *max) {
-        problems.push(format!("the limit on open files allows {max} spools, so new ones are refused"));
-    }
-    problems
+    facts
 }
 
 #[cfg(test)]
@@ -151,6 +105,6 @@ mod tests {
             "pds": {"serving": false, "reason": "the PDS runs on node 1"},
         }));
         assert!(found[0].contains("writes are rejected"));
-        assert_eq!(found[1..], ["the disk is full or nearly full", "group 3 is damaged: bad checksum"]);
+        assert_eq!(found[1..], ["the disk is full or nearly full", "group 3 is corrupt: bad checksum"]);
     }
 }

@@ -1,11 +1,13 @@
 //! Requests, replies and status types for the front ends.
 
 pub(crate) mod backup;
+pub(crate) mod cluster;
 pub mod config;
 mod health;
 pub mod json;
 mod offload;
 pub(crate) mod pds;
+mod problem;
 pub(crate) mod queue;
 pub mod route;
 mod scrub;
@@ -14,7 +16,9 @@ mod tally;
 pub mod usage;
 
 pub use health::{ClockState, ClockStatus, Impairment, NodeHealth, SKEW_MS_MAX};
+pub use highwater_peer::Dismissal;
 pub use offload::{ColdOptions, ColdStatus, OFFLOAD_INTERVAL_MS};
+pub use problem::{Loss, LossEffect, Problem, Severity};
 pub use scrub::{ScrubPass, ScrubStatus, StorageFault};
 
 use bytes::Bytes;

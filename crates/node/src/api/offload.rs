@@ -75,6 +75,8 @@ pub struct ColdStatus {
     /// Whether unreferenced objects are kept because the data directory appears to be a copy, whose original may
     /// still need them.
     pub erasures_held: bool,
-    /// Always false: scrubbing the object store would cost too much. Ordinary reads are still verified.
+    /// Whether a read has failed or timed out in the last ten seconds.
+    pub reads_failing: bool,
+    /// Always true: the scrub reads offloaded data too.
     pub scrubbed: bool,
 }

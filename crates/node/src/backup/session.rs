@@ -51,7 +51,7 @@ impl Handle {
     }
 
     /// Begins a backup by pinning a checkpoint of every group, which contains every write acknowledged so far. With
-    /// `except_damaged`, corrupt or stopped groups are omitted and listed in the plan.
+    /// `except_damaged`, corrupt, stopped or leaderless groups are omitted and listed in the plan.
     /// # Errors
     /// [`BackupError`]. No backup was started.
     pub async fn begin_backup(&self, except_damaged: bool) -> Result<BackupPlan, BackupError> {
@@ -65,7 +65,8 @@ impl Handle {
         let Checkpoints { pins, mut absent, may_lack_jobs } = self.pin_all(except_damaged).await?;
         absent.sort_by(|a, b| a.group.cmp(&b.group));
         let cluster = read_cluster(&shared)?;
-        let session = Session { cluster, pins, pds: OnceLock::new(), used_at: Mutex::new(shared.clock.monotonic()) };
+        let used_at = Mutex::new(shared.clock.monotonic());
+        let session = Session { cluster, pins, pds: OnceLock::new(), except_damaged, used_at };
         let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
         let id = format!("{draw:016x}");
         let identity = shared.identity.clone();
@@ -150,7 +151,7 @@ impl Handle {
             Ok(pin) => {
                 into.pins.insert(group.to_string(), pin);
             }
-            Err(why @ Unavailable::NoLeader { .. }) if except_damaged && id.is_spool() => {
+            Err(why @ Unavailable::NoLeader { .. }) if except_damaged && id != PartitionId::Control => {
                 into.absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
             }
             Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {

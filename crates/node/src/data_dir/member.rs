@@ -20,7 +20,9 @@ pub const NAME: &str = "member";
 /// empty PDS unless the operator requests it.
 pub const NAME_PDS_LOST: &str = "pds.lost";
 const MAGIC: &[u8; 8] = b"HWMEMBER";
-const VERSION: u16 = 1;
+
+/// Version 2 adds the generation. A node whose generation is 0 writes version 1, which older releases read.
+const VERSION: u16 = 2;
 
 /// What a node needs to reach its peers. Holds a secret, and so has no `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,9 @@ pub struct Member {
     pub addresses: BTreeMap<u64, String>,
     /// The node that runs the PDS.
     pub pds_node: u64,
+    /// How often this node's ID had been given to another machine or disk when it joined.
+    #[serde(default)]
+    pub generation: u64,
 }
 
 /// What a cluster gives to a node that joins it.
@@ -91,7 +96,12 @@ impl Member {
     /// # Errors
     /// The disk's, or what is wrong with the file.
     pub fn read(disk: &dyn Disk, data: &Path) -> io::Result<Option<Self>> {
-        let body = read(disk, &data.join(NAME), MAGIC, VERSION)?;
+        let path = data.join(NAME);
+        if let Ok(Some(body)) = read(disk, &path, MAGIC, 1) {
+            let (secret, listen, addresses, pds_node) = wire::decode(&body).map_err(io::Error::other)?;
+            return Ok(Some(Self { secret, listen, addresses, pds_node, generation: 0 }));
+        }
+        let body = read(disk, &path, MAGIC, VERSION)?;
         body.map(|body| wire::decode(&body)).transpose().map_err(io::Error::other)
     }
 
@@ -100,7 +110,12 @@ impl Member {
     /// The disk's.
     pub fn write(&self, disk: &dyn Disk, data: &Path) -> io::Result<()> {
         let mut writer = Writer::new();
-        writer.raw(MAGIC).u16(VERSION).raw(&wire::encode(&[], self));
+        if self.generation == 0 {
+            let fields = (self.secret, &self.listen, &self.addresses, self.pds_node);
+            writer.raw(MAGIC).u16(1).raw(&wire::encode(&[], &fields));
+        } else {
+            writer.raw(MAGIC).u16(VERSION).raw(&wire::encode(&[], self));
+        }
         write(disk, data, "member.tmp", NAME, &with_digest(writer))
     }
 }
@@ -110,16 +125,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_1_keeps_its_bytes() {
-        let (disk, data) = (highwater_disk::SimDisk::new(1), Path::new("/"));
-        let member = Member {
-            secret: [7; 32],
-            listen: "[::]:4439".into(),
-            addresses: [(2, "n2:4439".into())].into(),
-            pds_node: 1,
-        };
-        member.write(&disk, data).expect("written");
-        assert_eq!(disk.files()[0].1, include_bytes!("../../golden/member-1.bin"));
-        assert!(Member::read(&disk, data).expect("readable") == Some(member));
+    fn both_versions_keep_their_bytes() {
+        let goldens: [&[u8]; 2] =
+            [include_bytes!("../../golden/member-1.bin"), include_bytes!("../../golden/member-2.bin")];
+        for (generation, golden) in [0, 3].into_iter().zip(goldens) {
+            let (disk, data) = (highwater_disk::SimDisk::new(1), Path::new("/"));
+            let addresses = [(2, "n2:4439".into())].into();
+            let member = Member { secret: [7; 32], listen: "[::]:4439".into(), addresses, pds_node: 1, generation };
+            member.write(&disk, data).expect("written");
+            assert_eq!(disk.files()[0].1, golden);
+            assert!(Member::read(&disk, data).expect("readable") == Some(member));
+        }
     }
 }

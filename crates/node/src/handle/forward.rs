@@ -177,7 +177,7 @@ impl Handle {
         }
     }
 
-    /// Waits, for a second at most, until every node that is up has applied what the control group has applied here. A
+    /// Waits, two seconds at most, until every node that is up has applied what the control group has applied here. A
     /// new key then works on all of them, and a revoked one on none. `before` is an index that precedes the change.
     pub(crate) async fn propagate_control(&self, before: u64) {
         let Ok(applied) = self.query_core(control_applied).await else { return };
@@ -196,7 +196,7 @@ impl Handle {
         let all_confirmed = timeout_at(deadline, all).await.unwrap_or(false);
         if !all_confirmed && self.query_core(|core| core.last_revocation()).await.is_ok_and(|index| index > before) {
             // A node that this one cannot reach hears of the revocation from the others, and withdraws its keys.
-            sleep_until(deadline).await;
+            sleep_until(deadline + PROPAGATION_WAIT).await;
         }
     }
 
@@ -282,7 +282,11 @@ pub(crate) fn block_on<R: Send + 'static>(
     let (sender, receiver) = std::sync::mpsc::channel();
     network.runtime.spawn(async move { drop(sender.send(call.await)) });
     match receiver.recv_timeout(SNAPSHOT_TIMEOUT) {
-        Ok(Ok(response)) => response.map_err(|why| io::Error::other(format!("node {node}: {why}"))),
+        Ok(Ok(response)) => response.map_err(|why| {
+            let is_damage = matches!(why, Unavailable::StoredBytesDamaged(_));
+            let kind = if is_damage { io::ErrorKind::InvalidData } else { io::ErrorKind::Other };
+            io::Error::new(kind, format!("node {node}: {why}"))
+        }),
         Ok(Err(_)) | Err(_) => Err(io::Error::other(format!("node {node} is unreachable"))),
     }
 }

@@ -291,7 +291,12 @@ impl Handle {
         }
         match tokio::time::timeout(COLD_READ_TIMEOUT, shared.cold_reads.acquire()).await {
             Ok(Ok(permit)) => Ok(Some(permit)),
-            Ok(Err(_)) | Err(_) => Err(Unavailable::ColdReadsExhausted),
+            Ok(Err(_)) | Err(_) => {
+                if let Some(cold) = &shared.cold {
+                    cold.read_failed("the object store is too slow for the reads that wait", shared.clock.monotonic());
+                }
+                Err(Unavailable::ColdReadsExhausted)
+            }
         }
     }
 
@@ -301,7 +306,7 @@ impl Handle {
             ReadError::Unreachable { object, why } => {
                 tracing::debug!(object, why, "a read of the object store failed");
                 if let Some(cold) = &self.shared.cold {
-                    cold.read_failed(&format!("{object}: {why}"));
+                    cold.read_failed(&format!("{object}: {why}"), self.shared.clock.monotonic());
                 }
                 Unavailable::ColdStoreUnreachable
             }

@@ -107,7 +107,7 @@ impl ClaimedTier {
     }
 
     /// Whether it was found to be this cluster's.
-    pub fn is_ours(&self) -> bool {
+    fn is_ours(&self) -> bool {
         self.ours.load(Ordering::Relaxed)
     }
 

@@ -2,24 +2,34 @@
 
 use crate::api::ColdStatus;
 use highwater_store::GenerationId;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// How long reads count as failing after one has failed.
+const READS_FAILING_MS: u64 = 10_000;
 
 /// The current [`ColdStatus`], shared between threads.
 #[derive(Debug)]
-pub(crate) struct OffloadStatus(Mutex<ColdStatus>);
+pub(crate) struct OffloadStatus {
+    status: Mutex<ColdStatus>,
+    /// When a read last failed, in monotonic milliseconds; 0 if none has.
+    read_failed_at: AtomicU64,
+}
 
 impl OffloadStatus {
     pub fn new(url: String, generation: GenerationId, local_bytes_max: u64) -> Self {
         let life = format!("life-{:016x}", generation.0);
-        Self(Mutex::new(ColdStatus { place: url, life, local_bytes_max, ..ColdStatus::default() }))
+        let status = ColdStatus { place: url, life, local_bytes_max, scrubbed: true, ..ColdStatus::default() };
+        Self { status: Mutex::new(status), read_failed_at: AtomicU64::new(0) }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, ColdStatus> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn status(&self) -> ColdStatus {
-        self.lock().clone()
+    pub fn status(&self, monotonic: u64) -> ColdStatus {
+        let failed_at = self.read_failed_at.load(Ordering::Relaxed);
+        ColdStatus { reads_failing: failed_at > 0 && monotonic < failed_at + READS_FAILING_MS, ..self.lock().clone() }
     }
 
     /// Records a successful pass. Returns whether offloading had been failing.
@@ -38,7 +48,8 @@ impl OffloadStatus {
     }
 
     /// A read of it failed.
-    pub fn read_failed(&self, error: &str) {
+    pub fn read_failed(&self, error: &str, monotonic: u64) {
+        self.read_failed_at.store(monotonic.max(1), Ordering::Relaxed);
         let mut status = self.lock();
         status.reads_failed += 1;
         status.last_error = Some(error.to_owned());

@@ -30,6 +30,7 @@ pub fn is_replicated(disk: &Arc<dyn Disk>, data: &Path) -> Option<bool> {
         // A replica that must not vote still knows the topology.
         mark: Some(Mark { nonce: 0 }),
         hot_metadata_bytes: 0,
+        offloading: None,
     };
     let opener = recovery.opener(&log.reader());
     let owner = PartitionId::Control.owner();

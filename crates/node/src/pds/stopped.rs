@@ -55,6 +55,7 @@ pub(super) fn recovery<'a>(
         store,
         mark: None,
         hot_metadata_bytes: 0,
+        offloading: None,
     }
 }
 

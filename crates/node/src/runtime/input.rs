@@ -323,6 +323,8 @@ pub enum Input<T> {
     AcceptClock,
     /// The number of replicas in `divergent/` has changed.
     DivergentCopies(u32),
+    /// The problems that this node reports to the others have changed.
+    Problems(Vec<highwater_cluster::report::ReportedProblem>),
     /// A request to the PDS. The reply is [`Answer::Pds`].
     Pds {
         /// The reply handle.

@@ -4,52 +4,19 @@
 //! Before a job replaces or removes a replica that may hold writes which exist nowhere else, it saves a copy for the
 //! operator (see `Keep`).
 
+pub use super::fetch::Export;
+
+use super::fetch::{self, Transfer};
 use super::meta::Meta;
 use super::replay::{Opener, Replay};
 use super::stores::divergent_name;
 use crate::data_dir::pds_run;
-use bytes::Bytes;
 use highwater_base::{GroupId, NodeId, OwnerId};
 use highwater_cluster::{Lineage, PartitionId, ReplicaId, Spool};
 use highwater_consensus::{Base, ConfState, HardState};
-use highwater_disk::OpenMode;
 use highwater_store::Pin;
-use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
-
-/// Bytes of one snapshot read.
-const CHUNK_BYTES: u64 = 2 << 20;
-
-/// If a round of a transfer copied more than this, another round copies what was written meanwhile, so that the
-/// remaining entries are still in the leader's WAL.
-const FINAL_ROUND_BYTES: u64 = 256 << 20;
-const ROUNDS_MAX: u32 = 8;
-
-/// The files of a checkpoint, on this node or another. They do not change until this is dropped.
-pub trait Export: Send + Sync {
-    /// Names and lengths.
-    fn list(&self) -> Vec<(String, u64)>;
-
-    /// Reads up to `length` bytes. Blocks.
-    /// # Errors
-    /// The disk's or the network's.
-    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes>;
-
-    /// Says that the copied files failed verification, so that their node checks them and lets another replica lead.
-    fn report_corrupt(&self) {}
-}
-
-impl Export for Pin {
-    fn list(&self) -> Vec<(String, u64)> {
-        self.files().iter().map(|file| (file.name.clone(), file.bytes)).collect()
-    }
-
-    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
-        Self::read(self, name, offset, length)
-    }
-}
 
 /// Opens a fresh checkpoint of a partition on a node.
 pub type OpenExport<'a> = &'a mut dyn FnMut(u64, GroupId) -> io::Result<Box<dyn Export>>;
@@ -138,8 +105,9 @@ impl Job {
         let remove_stale_generations = || stores.remove_others(number, stores.current(number)?.as_deref());
         match &self.task {
             Task::Fetch { from, generation } => {
-                let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
+                let fetched = fetch::fetch(&self.opener, number, *generation, &mut || export(*from, GroupId(number)));
                 if fetched.is_err() {
+                    fetch::erase_objects(&self.opener, number);
                     drop(remove_stale_generations());
                 }
                 return fetched.map(|meta| Outcome::Fetched(Box::new(meta)));
@@ -162,7 +130,10 @@ impl Job {
                 forget()?;
                 return self.adopt(*replica, *lineage, *run).map(|replay| Outcome::Installed(Box::new(replay)));
             }
-            Task::Discard => remove_stale_generations()?,
+            Task::Discard => {
+                fetch::erase_objects(&self.opener, number);
+                remove_stale_generations()?;
+            }
             Task::Retire { keep } => {
                 self.keep(keep)?;
                 stores.retire(number)?;
@@ -247,7 +218,7 @@ impl Job {
         let stores = &self.opener.stores;
         let path = stores.divergent(name);
         highwater_disk::create_directory_durably(&*stores.disk, &path)?;
-        self.copy(pin, &path, &mut BTreeMap::new())?;
+        Transfer::new(&self.opener, self.number, &path, None)?.copy(pin)?;
         stores.disk.sync_directory(&path)
     }
 
@@ -276,59 +247,5 @@ impl Job {
         };
         tracing::warn!(event = "divergent_tail", spool = spool.name, "{message} in divergent/{name}");
         Ok(())
-    }
-
-    fn fetch(&self, path: &Path, open: &mut dyn FnMut() -> io::Result<Box<dyn Export>>) -> io::Result<Meta> {
-        let disk = &self.opener.stores.disk;
-        let owner = self.opener.stores.owner(self.number);
-        if self.opener.stores.id(self.number) == PartitionId::Pds {
-            highwater_disk::create_directory_durably(&**disk, &self.opener.stores.pds_directory())?;
-        }
-        disk.create_directory(path)?;
-        let mut have = BTreeMap::new();
-        let mut export = open()?;
-        for round in 1..=ROUNDS_MAX {
-            if self.copy(&*export, path, &mut have)? <= FINAL_ROUND_BYTES || round == ROUNDS_MAX {
-                break;
-            }
-            export = open()?;
-        }
-        disk.sync_directory(path)?;
-        let fault = match highwater_store::verify(Arc::clone(disk), path, owner, &mut |_| true) {
-            Ok(verified) => match verified.faults.first() {
-                None => return Meta::decode(verified.meta).map_err(io::Error::other),
-                Some(fault) => fault.what.clone(),
-            },
-            Err(error) => error.to_string(),
-        };
-        export.report_corrupt();
-        Err(io::Error::other(format!("the snapshot is corrupt: {fault}")))
-    }
-
-    /// Copies what `have` lacks and returns how much that was. A store only appends to its files.
-    fn copy(&self, export: &dyn Export, path: &Path, have: &mut BTreeMap<String, u64>) -> io::Result<u64> {
-        let disk = &self.opener.stores.disk;
-        let files = BTreeMap::from_iter(export.list());
-        for (name, _) in have.extract_if(.., |name, bytes| files.get(name) < Some(bytes)) {
-            disk.remove(&path.join(name))?;
-        }
-        let mut copied = 0;
-        let total = files.values().sum::<u64>() - have.values().sum::<u64>();
-        for (name, bytes) in files {
-            if !(name.starts_with("index-") || name.starts_with("data-")) || name.contains('/') {
-                return Err(io::Error::other(format!("the snapshot lists an unexpected file, {name:?}")));
-            }
-            let file = disk.open(&path.join(&name), OpenMode::Create)?;
-            for offset in (have.insert(name.clone(), bytes).unwrap_or(0)..bytes).step_by(CHUNK_BYTES as usize) {
-                let chunk = export.read(&name, offset, CHUNK_BYTES)?;
-                file.write_at(&chunk, offset)?;
-                copied += chunk.len() as u64;
-            }
-            file.sync_all()?;
-            if total > FINAL_ROUND_BYTES {
-                tracing::info!(event = "snapshot_progress", group = self.number, copied, total, "copying a snapshot");
-            }
-        }
-        Ok(copied)
     }
 }

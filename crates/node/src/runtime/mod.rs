@@ -5,6 +5,7 @@
 
 pub(crate) mod checkpoint;
 pub(crate) mod error;
+mod fetch;
 pub(crate) mod input;
 pub(crate) mod job;
 pub(crate) mod journal;

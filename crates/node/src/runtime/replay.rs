@@ -10,7 +10,7 @@ use highwater_base::NodeId;
 use highwater_base::codec::Reader;
 use highwater_cluster::{Lineage, PartitionId, ReplicaId};
 use highwater_consensus::{Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
-use highwater_store::{Opening, Store};
+use highwater_store::{GenerationId, Opening, Store};
 use highwater_wal::{Location, LogReader, ReplayedFrame};
 use std::any::Any;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,17 @@ pub(crate) struct Opener {
     pub node: NodeId,
     pub hot_bytes_max: u64,
     pub load: LoadMachine,
+    pub offloading: Option<Offloading>,
+}
+
+/// How a replica that is being fetched moves its data files to the object store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Offloading {
+    pub generation: GenerationId,
+    /// The limit on the local data files of all partitions.
+    pub local_bytes_max: u64,
+    /// Random for each process, so that object names are not reused.
+    pub nonce: u64,
 }
 
 /// A partition that is open and not yet running.
@@ -72,7 +83,7 @@ pub(crate) struct Replay {
 }
 
 impl Opener {
-    fn options(&self, number: u32) -> highwater_store::Options {
+    pub(super) fn options(&self, number: u32) -> highwater_store::Options {
         // The PDS directory must stay complete by itself.
         let cold = self.options.cold.clone().filter(|_| self.stores.id(number) != PartitionId::Pds);
         highwater_store::Options { cold, ..self.options.clone() }

@@ -160,6 +160,26 @@ impl Stores {
         Ok(None)
     }
 
+    /// A partition's directories that were fetched after its current one, and not installed.
+    pub fn uninstalled(&self, number: u32) -> io::Result<Vec<PathBuf>> {
+        let current = self.current(number)?;
+        Ok(self.generations(number)?.into_iter().rev().take_while(|path| Some(path) != current.as_ref()).collect())
+    }
+
+    /// The size of the data files that groups and spools have on disk.
+    pub fn local_data_bytes(&self) -> io::Result<u64> {
+        let mut bytes = 0;
+        for (number, generation) in self.list()?.into_iter().filter(|(number, _)| self.id(*number) != PartitionId::Pds)
+        {
+            let path = self.path(number, generation);
+            // Files and directories can be deleted meanwhile.
+            for name in self.disk.list(&path).unwrap_or_default().iter().filter(|name| name.starts_with("data-")) {
+                bytes += self.disk.open(&path.join(name), OpenMode::Read).and_then(|file| file.length()).unwrap_or(0);
+            }
+        }
+        Ok(bytes)
+    }
+
     pub fn is_retired(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(&path.join(RETIRED))
     }

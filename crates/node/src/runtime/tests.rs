@@ -49,6 +49,7 @@ impl Follower {
             log: wal.reader(),
             node: NodeId(1),
             hot_bytes_max: 0,
+            offloading: None,
             load: |_, _, opening, _| {
                 Ok((Box::new(Stateless), opening.load(&mut |_| Ok(Keep::Resident)).expect("loads")))
             },

@@ -11,7 +11,6 @@ use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_cluster::election::Elections;
-use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::topology::{self, TAG, Topology};
@@ -58,7 +57,7 @@ impl ControlState {
         if !account.is_empty() && view.account(account).is_none() {
             return 0;
         }
-        plan_replicas(&view, account).unwrap_or(DEFAULT_REPLICAS)
+        plan_replicas(&view, account).unwrap_or(self.topology.replicas())
     }
 
     pub fn load(meta: &[u8], opening: Opening) -> Result<(Self, Store), PartitionError> {

@@ -9,7 +9,31 @@ use highwater_cluster::version::V3;
 use highwater_consensus::Batch;
 use highwater_store::{CheckpointDone, CheckpointError};
 
+/// Ticks between two searches for deleted data that no checkpoint has freed.
+const FREEING_TICKS: u64 = 150;
+
+/// Less deleted data is not worth a checkpoint of its own.
+const FREEING_BYTES_MIN: u64 = 1 << 20;
+
 impl<T: Token> ShardCore<T> {
+    /// Finds the partitions that have deleted data. Only a checkpoint frees it, and an idle server would make none.
+    pub(super) fn plan_freeing(&mut self) {
+        if self.ticks.is_multiple_of(FREEING_TICKS) {
+            let due =
+                self.running_partitions().filter(|partition| partition.store.released_bytes() >= FREEING_BYTES_MIN);
+            self.freeing_due = due.map(|partition| partition.id.0).collect();
+        }
+    }
+
+    fn next_to_free(&mut self, now: Now) -> Option<GroupId> {
+        while let Some(number) = self.freeing_due.pop() {
+            if self.running(number).is_some_and(|partition| partition.checkpoint.may_begin(now.monotonic)) {
+                return Some(GroupId(number));
+            }
+        }
+        None
+    }
+
     /// Begins at most one checkpoint. Of the partitions that have a reason for one, the first reason below wins.
     pub(super) fn begin_checkpoint(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         if self.checkpoint_running.is_some() || self.failed.is_some() {
@@ -28,6 +52,7 @@ impl<T: Token> ShardCore<T> {
         if is_reclaim_due {
             due = due.or_else(|| self.largest_spool_log(now));
         }
+        due = due.or_else(|| self.next_to_free(now));
         // Compact only when no other checkpoint is due: releasing the WAL is more urgent.
         let compacting = if due.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = due.or(compacting) else { return };

@@ -7,7 +7,7 @@
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::ClusterView;
 use crate::runtime::input::Envelope;
-use highwater_cluster::report::{Grants, NodeReportV3};
+use highwater_cluster::report::{Grants, NodeReportV3, ReportedProblem};
 use highwater_cluster::revocation::RevocationWatch;
 use highwater_cluster::{
     Lineage, NodeReport, NodeState, PartitionId, Peers, Placement, Spool, Topology, lease, version,
@@ -53,6 +53,8 @@ pub(super) struct Cluster {
     pub ready: bool,
     /// Replicas that are kept in `divergent/`.
     pub divergent_copies: u32,
+    /// The problems that only this node can see.
+    pub problems: Vec<ReportedProblem>,
 }
 
 impl Cluster {
@@ -314,6 +316,7 @@ impl<T: Token> ShardCore<T> {
         let mut report = NodeReport {
             grants,
             last_revocation: self.last_revocation(),
+            problems: self.cluster.problems.clone(),
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding: self.is_yielding(),

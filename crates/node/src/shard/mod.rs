@@ -108,6 +108,8 @@ pub struct ShardCore<T> {
     send_budget: u64,
     /// The disk is nearly full, so a spool should reclaim the space of its settled messages.
     reclaim_due: bool,
+    /// The partitions whose next checkpoint frees deleted data, and should not wait for more writes.
+    freeing_due: Vec<u32>,
     segment_newest: u64,
     checkpoint_running: Option<u32>,
     compaction: compaction::CompactionThrottle,
@@ -190,12 +192,16 @@ impl<T: Token> ShardCore<T> {
             Input::Disconnected(node) => self.disconnected(node),
             Input::Member(addresses) => self.become_member(addresses),
             Input::DivergentCopies(count) => self.cluster.divergent_copies = count,
+            Input::Problems(problems) => {
+                self.cluster.problems = problems;
+                self.cluster.changed();
+            }
             Input::Leave => self.cluster.leave(),
             Input::Corrupt(group, file) => {
-                if let Some(partition) =
-                    self.running_mut(group.0).filter(|partition| file.starts_with(&partition.directory))
+                if let Some(partition) = self.running_mut(group.0).filter(|partition| partition.corrupt_since.is_none())
+                    && (file.starts_with(&partition.directory) || partition.store.has_object(&file))
                 {
-                    partition.corrupt_since.get_or_insert(now.monotonic);
+                    partition.corrupt_since = Some(now.monotonic);
                 }
             }
             Input::JobDone(done) => self.job_done(*done, now, out),
@@ -335,6 +341,7 @@ impl<T: Token> ShardCore<T> {
         self.cluster.tick(self.ticks, now);
         self.check_health(now, out);
         self.store_commit_indexes();
+        self.plan_freeing();
         self.retry(out);
         self.give_up_waiting(out);
     }
@@ -390,7 +397,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// How many groups the streams have.
-    fn groups(&self) -> u32 {
+    pub(crate) fn groups(&self) -> u32 {
         self.opener.stores.groups
     }
 

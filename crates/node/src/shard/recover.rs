@@ -6,7 +6,7 @@ use super::{Pending, ShardCore, ShardOptions, Slot};
 use crate::api::GroupState;
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::journal::FRAME_BASE;
-use crate::runtime::replay::{Opener, Replay};
+use crate::runtime::replay::{Offloading, Opener, Replay};
 use crate::runtime::stores::Stores;
 use highwater_base::{NodeId, OwnerId, Random};
 use highwater_cluster::PartitionId;
@@ -39,6 +39,8 @@ pub struct Recovery<'a> {
     pub mark: Option<Mark>,
     /// Memory budget for cached stream metadata and block locations, in all groups.
     pub hot_metadata_bytes: u64,
+    /// How replicas that are fetched from other nodes use the object store.
+    pub(crate) offloading: Option<Offloading>,
 }
 
 impl Recovery<'_> {
@@ -50,6 +52,7 @@ impl Recovery<'_> {
             node: self.node,
             hot_bytes_max: self.hot_bytes_max(),
             load: crate::services::load,
+            offloading: self.offloading,
         }
     }
 
@@ -173,6 +176,7 @@ impl<T> ShardCore<T> {
             health_state: Default::default(),
             pds: Default::default(),
             reclaim_due: false,
+            freeing_due: Vec::new(),
             segment_newest,
             checkpoint_running: None,
             compaction: Default::default(),

@@ -63,7 +63,7 @@ impl<T: Token> ShardCore<T> {
             waiters_left,
             may_write: true,
             may_free: true,
-            may_expire: false,
+            may_expire: self.health_state.clock.may_expire(),
             is_member,
             protocol,
             out,

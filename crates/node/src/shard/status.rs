@@ -2,6 +2,8 @@
 
 use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
+use highwater_cluster::health::Health;
+use highwater_cluster::{ReplicaId, Spool};
 use highwater_control::View;
 use std::sync::Arc;
 
@@ -71,6 +73,19 @@ impl<T: Token> ShardCore<T> {
         let Some(Slot::Control(control)) = self.slots.get(&self.control_number()) else { return false };
         let wanted = control.state.wanted_replicas(account);
         self.id_of(partition).as_spool().is_some_and(|spool| self.routes().topology.is_growing(spool, wanted))
+    }
+
+    /// Whether a node is up, and neither cut off nor stalled.
+    pub(crate) fn is_working(&self, node: u64) -> bool {
+        self.peers().is_up(node) && !self.peers().health(node).is_some_and(Health::is_unable)
+    }
+
+    /// How many replicas of a spool count towards a quorum, and how many a write needs or, without a primary, an
+    /// election.
+    pub(crate) fn spool_quorum(&self, partition: u32, spool: &Spool) -> (usize, usize) {
+        let counts = |id: &&ReplicaId| self.is_working(id.node()) && self.peers().live(**id, partition).is_some();
+        let has_primary = self.routes().leaders.contains_key(&partition);
+        (spool.copies.iter().filter(counts).count(), if has_primary { spool.sync + 1 } else { spool.seals_needed() })
     }
 
     /// The keys in a member's control replica, which may be outdated.

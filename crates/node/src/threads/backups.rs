@@ -4,6 +4,8 @@ use crate::api::backup::{BackupError, BackupFile, Files, IDLE_MS_MAX, PREFIX, Pr
 use crate::data_dir::cluster_file;
 use crate::shard::Export;
 use bytes::Bytes;
+use highwater_cluster::PartitionId;
+use highwater_store::blank_range;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,6 +16,8 @@ pub(crate) struct Session {
     /// By the store's folder.
     pub pins: BTreeMap<String, Box<dyn Export>>,
     pub pds: OnceLock<Result<PdsSnapshot, String>>,
+    /// Whether ranges of data files that cannot be read are left blank. Verifying the backup then names their streams.
+    pub except_damaged: bool,
     /// Monotonic milliseconds of the last read.
     pub used_at: Mutex<u64>,
 }
@@ -75,7 +79,16 @@ impl Session {
         let (folder, name) =
             path.strip_prefix("store/").and_then(|rest| rest.split_once('/')).ok_or(BackupError::Unknown)?;
         let pin = self.pins.get(folder).ok_or(BackupError::Unknown)?;
-        pin.read(name, offset, length).map_err(|error| match error.kind() {
+        let blank = || {
+            let (_, bytes) = pin.list().into_iter().find(|(file, _)| file == name)?;
+            blank_range(PartitionId::from_name(folder)?.owner(), name, offset, length.min(bytes.saturating_sub(offset)))
+        };
+        let read = pin.read(name, offset, length).or_else(|error| match error.kind() {
+            io::ErrorKind::InvalidData if self.except_damaged => blank().ok_or(error),
+            io::ErrorKind::InvalidData => Err(io::Error::other(format!("{error}; --except-damaged saves the rest"))),
+            _ => Err(error),
+        });
+        read.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if !pin.list().iter().any(|(file, _)| file == name) => BackupError::Unknown,
             _ => BackupError::Io { path: path.to_owned(), error },
         })

@@ -32,6 +32,7 @@ pub(crate) use snapshot_commits::Commits;
 use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
 use crate::network::Network;
 use crate::offload::OffloadStatus;
+use crate::problems::{ProblemHistory, ServiceFacts};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
@@ -90,6 +91,10 @@ pub(crate) struct Shared {
     pub time_offset: AtomicI64,
     /// As of the last tick.
     pub health: Mutex<NodeHealth>,
+    /// Set once a peer says that the cluster no longer accepts this node.
+    pub dismissal: std::sync::OnceLock<crate::api::Dismissal>,
+    pub service_facts: Mutex<ServiceFacts>,
+    pub problem_history: Mutex<ProblemHistory>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,
     /// A reader of each open partition.
@@ -209,7 +214,8 @@ impl Shared {
 
     /// Whether the node serves.
     pub fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed) && !self.closing.load(Ordering::Relaxed) && !self.has_failed()
+        let has_ended = self.closing.load(Ordering::Relaxed) || self.has_failed() || self.dismissal.get().is_some();
+        self.ready.load(Ordering::Relaxed) && !has_ended
     }
 
     pub fn status(&self) -> Status {
@@ -235,7 +241,7 @@ impl Shared {
             scrub: self.storage.status(),
             snapshot_commits: self.commits.running(),
             backups: self.backups.count(),
-            object_store: self.cold.as_ref().map(|cold| cold.status()),
+            object_store: self.cold.as_ref().map(|cold| cold.status(self.clock.monotonic())),
             health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }

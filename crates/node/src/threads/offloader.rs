@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The range of the backoff after failures, in milliseconds.
 const RETRY_MS_MIN: u64 = 1_000;
-const RETRY_MS_MAX: u64 = 60_000;
+const RETRY_MS_MAX: u64 = 10_000;
 
 /// The throttle adds up short delays, and sleeps only once their total reaches this.
 const SLEEP_MIN: Duration = Duration::from_millis(10);
@@ -184,7 +184,7 @@ impl Worker {
         let wanted = |p: &Planned| !p.plan.erasable.is_empty() || !p.plan.recalls.is_empty();
         if local <= self.options.local_bytes_max && !groups.iter().any(wanted) {
             // Check the object store anyway, so that a problem shows before it is needed.
-            return if self.cold.tier.is_ours() { Ok(()) } else { self.claim() };
+            return self.claim();
         }
         self.claim()?;
         for Planned { reader, plan } in &mut groups {

@@ -1,4 +1,4 @@
-//! A cluster simulation scenario in which an outage is longer than a queue's retention and passes a stream's expiry.
+//! Cluster simulation scenarios in which an outage, or a majority of wrong clocks, passes a stream's expiry.
 
 use super::faults::heal;
 use super::recovery::{CONTENT_TYPE, NoClients, PATH, contains, queue, set_up, stream, write};
@@ -16,13 +16,12 @@ use highwater_stream::{Create, Expiry, Operation};
 /// The queue's retention, and the life of the stream.
 const LIFE_MS: u64 = 60_000;
 
+const DAY_MS: i64 = 86_400_000;
+
 pub(super) fn long_outage(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
     set_up(cluster)?;
     queue(cluster, &Request::Manage(Manage::Patch(vec![Setting::RetentionSeconds(LIFE_MS / 1_000)])))?;
-    stream(cluster, &Operation::Delete { incarnation: None })?;
-    let expiry = Some(Expiry::At(EPOCH.plus(cluster.now() + LIFE_MS)));
-    let create = Create::plain(CONTENT_TYPE, Incarnation::issue(&mut cluster.random), Bytes::new());
-    stream(cluster, &Operation::Create(Create { expiry, ..create }))?;
+    recreate(cluster, LIFE_MS)?;
     let records = write(cluster, "before", 2)?;
 
     let outage_ms = LIFE_MS + cluster.random.below(LIFE_MS);
@@ -42,6 +41,47 @@ pub(super) fn long_outage(cluster: &mut Cluster, _: &mut dyn Workload) -> Checke
     cluster.run_for(LIFE_MS, &mut NoClients)?;
     let expired = describe(cluster)?.expired;
     hold(Invariant::TimeIsKept, expired == 2, || format!("{expired} of two messages expired after the outage"))
+}
+
+/// Two clocks of three are days ahead for a while. Streams from before and after must outlive that.
+pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
+    set_up(cluster)?;
+    let survives = |cluster: &mut Cluster, records: &[Bytes]| {
+        let kept = read_stream(cluster)?;
+        hold(Invariant::TimeIsKept, records.iter().all(|record| contains(&kept, record)), || {
+            format!("a stream that expires tomorrow holds {kept:?}")
+        })
+    };
+    let mut records = recreate_for_a_day(cluster)?;
+    let right = 1 + cluster.random.below(3);
+    for error_ms in [2 * DAY_MS, -2 * DAY_MS] {
+        for (_, process) in cluster.up.iter_mut().filter(|(node, _)| **node != right) {
+            process.threadless.jump_clock(error_ms);
+        }
+        cluster.run_for(5_000, &mut NoClients)?;
+        survives(cluster, &records)?;
+        records.extend(write(cluster, &format!("at {error_ms}"), 1)?);
+    }
+    let records = recreate_for_a_day(cluster)?;
+    cluster.run_for(2_000, &mut NoClients)?;
+    survives(cluster, &records)?;
+    // A time that stayed ahead would treat this expiry as part of an outage.
+    recreate(cluster, 3_000)?;
+    cluster.run_for(10_000, &mut NoClients)?;
+    let is_kept = write(cluster, "late", 1).is_ok();
+    hold(Invariant::TimeIsKept, !is_kept, || "an expired stream takes appends".to_owned())
+}
+
+fn recreate_for_a_day(cluster: &mut Cluster) -> Checked<Vec<Bytes>> {
+    recreate(cluster, DAY_MS.unsigned_abs())?;
+    write(cluster, "new", 1).map_err(|_| Invariant::TimeIsKept.violation("a new stream takes no append".to_owned()))
+}
+
+fn recreate(cluster: &mut Cluster, life_ms: u64) -> Checked {
+    stream(cluster, &Operation::Delete { incarnation: None })?;
+    let expiry = Some(Expiry::At(EPOCH.plus(cluster.now() + life_ms)));
+    let create = Create::plain(CONTENT_TYPE, Incarnation::issue(&mut cluster.random), Bytes::new());
+    stream(cluster, &Operation::Create(Create { expiry, ..create }))
 }
 
 fn stop_serving(cluster: &mut Cluster, outage_ms: u64) {

@@ -4,7 +4,6 @@
 use super::world::{CONTROL_GROUP, Cluster, DATA, Event, PDS, STREAM_GROUPS, Workload, spool_partition};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
-use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::{Change, Node, NodeState};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
@@ -32,7 +31,7 @@ pub(super) fn node_info(node: u64) -> Node {
 
 fn member(cluster: &Cluster) -> Member {
     let addresses = cluster.disks.keys().map(|node| (*node, node_info(*node).peer_address)).collect();
-    Member { secret: [0; 32], listen: String::new(), addresses, pds_node: 1 }
+    Member { secret: [0; 32], listen: String::new(), addresses, pds_node: 1, generation: 0 }
 }
 
 /// Submits a topology change to the control group, and returns the ID in its result, such as a new node's.
@@ -305,7 +304,8 @@ pub(super) fn unhealthy(cluster: &Cluster) -> Option<String> {
         let core = process.threadless.core();
         let topology = &core.routes().topology;
         let spools = &topology.spools;
-        if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, DEFAULT_REPLICAS)) {
+        if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, topology.replicas()))
+        {
             return Some(format!("node {node}: still growing: {spool:?}"));
         }
         let numbers = (0..=CONTROL_GROUP).chain(spools.active().map(|(spool, _)| spool_partition(spool)));

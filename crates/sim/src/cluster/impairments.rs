@@ -45,7 +45,7 @@ impl Impairments {
 
 /// The nodes that an episode's faults have impaired.
 #[derive(Default)]
-struct Affected {
+pub(super) struct Affected {
     nodes: BTreeSet<u64>,
     /// The ends of one-way links. They still store and vote.
     link_ends: BTreeSet<u64>,
@@ -138,7 +138,7 @@ fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.run_for(longer_ms, workload)
 }
 
-fn inject(cluster: &mut Cluster, affected: &mut Affected) {
+pub(super) fn inject(cluster: &mut Cluster, affected: &mut Affected) {
     let node = pick_victim(cluster);
     let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
     match cluster.random.below(10) {

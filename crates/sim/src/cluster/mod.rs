@@ -9,7 +9,9 @@ mod faults;
 mod fiber;
 mod forks;
 mod growth;
+mod honesty;
 mod impairments;
+mod lagging;
 mod manifests;
 mod operations;
 mod pds_scenarios;
@@ -96,7 +98,21 @@ pub fn run_downtime(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// # Errors
 /// The first invariant that broke.
 pub fn run_routing(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    run_scenario::<routing::Routing>(seed, print, routing::lagging_nodes, "routing")
+    run_scenario::<routing::Routing>(seed, print, lagging::lagging_nodes, "routing")
+}
+
+/// Runs one seed in which a majority of the clocks is days ahead, and is then corrected.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_corrected_clocks(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, downtime::corrected_clocks, "corrected")
+}
+
+/// Runs one seed that compares each node's status with what its clients experience.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_honesty(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, honesty::compare_status_with_clients, replay(seed, "cluster::status"))
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

@@ -5,9 +5,6 @@
 //! deleted, purged and created again. `old` starts with a second, unlisted queue, as earlier releases could leave.
 
 mod ledger;
-mod scenario;
-
-pub(super) use scenario::lagging_nodes;
 
 use super::faults::change_topology;
 use super::routed_calls::{Call, CallingNode, Progress};

@@ -108,6 +108,19 @@ fn downtime_expires_nothing() {
 }
 
 #[test]
+fn corrected_clocks_expire_nothing_early() {
+    explore(highwater_sim::cluster::run_corrected_clocks, 2, &[]);
+    assert_detected(highwater_sim::cluster::run_corrected_clocks, Bug::TimeNeverGoesBack, 1, &[TimeIsKept]);
+}
+
+#[test]
+fn status_agrees_with_clients() {
+    let expected = ["requests failed for 15 s", "five replicas", "only copy destroyed", "disk stalled", "one-way link"];
+    explore(highwater_sim::cluster::run_honesty, 6, &expected);
+    assert_detected(highwater_sim::cluster::run_honesty, Bug::HideWaitingSpool, 1, &[StatusIsHonest]);
+}
+
+#[test]
 fn the_corpus_breaks_no_invariant() {
     replay(run::<Queues>, include_str!("../../corpus/spools.txt"));
     replay(run_operations::<Queues>, include_str!("../../corpus/spool-operations.txt"));

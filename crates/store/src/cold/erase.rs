@@ -4,6 +4,7 @@
 
 use super::upload::MoveError;
 use super::{GenerationId, marker};
+use crate::files::Files;
 use crate::reader::StoreReader;
 use std::io;
 
@@ -26,19 +27,24 @@ impl StoreReader {
     /// # Errors
     /// [`MoveError`]. The marker stays for the next attempt.
     pub fn erase(&self, file: u32, generation: GenerationId) -> Result<Erased, MoveError> {
-        let files = &self.files;
-        let Some(cold) = files.cold(file).filter(|_| files.may_be_erased(file)) else { return Ok(Erased::Kept) };
+        self.files.erase(file, generation)
+    }
+}
+
+impl Files {
+    pub(super) fn erase(&self, file: u32, generation: GenerationId) -> Result<Erased, MoveError> {
+        let Some(cold) = self.cold(file).filter(|_| self.may_be_erased(file)) else { return Ok(Erased::Kept) };
         let own = cold.generation == generation;
         if own {
-            let deleted = files.tier()?.delete(&cold.name(files.owner, file));
-            deleted.map_err(files.tier_error(file, &cold))?;
+            let deleted = self.tier()?.delete(&cold.name(self.owner, file));
+            deleted.map_err(self.tier_error(file, &cold))?;
         }
-        let path = marker::path(&files.directory, file);
-        match files.disk.remove(&path) {
+        let path = marker::path(&self.directory, file);
+        match self.disk.remove(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(|source| MoveError::Io { path, source })?,
         }
-        files.forget_cold(file);
+        self.forget_cold(file);
         Ok(if own { Erased::Deleted } else { Erased::Left })
     }
 }

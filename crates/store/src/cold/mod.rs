@@ -20,6 +20,7 @@
 mod erase;
 mod file;
 mod folder;
+mod incoming;
 pub(crate) mod marker;
 mod plan;
 mod recall;
@@ -27,6 +28,7 @@ mod upload;
 
 pub use erase::Erased;
 pub use folder::Folder;
+pub use incoming::IncomingStore;
 pub use plan::{ColdCandidate, ColdPlan};
 pub use upload::{MoveError, UploadId};
 

@@ -4,6 +4,7 @@
 use crate::reader::StoreReader;
 use crate::store::Store;
 use highwater_disk::OpenMode;
+use std::path::Path;
 
 /// A data file that may move to the object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +49,12 @@ impl Store {
         let offloaded = self.files.offloaded();
         let bytes = offloaded.iter().filter_map(|file| self.usage.get(*file));
         bytes.map(|found| found.bytes).sum()
+    }
+
+    /// Whether `url` is that of one of its files in the object store.
+    #[must_use]
+    pub fn has_object(&self, url: &Path) -> bool {
+        self.files.offloaded().into_iter().any(|file| self.files.location(file) == url)
     }
 
     /// The work that is possible now. Does no I/O.

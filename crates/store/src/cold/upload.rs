@@ -98,12 +98,17 @@ impl StoreReader {
     /// # Errors
     /// [`MoveError`]. The file stays on disk.
     pub fn offload(&self, file: u32, id: UploadId, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
-        let files = &self.files;
-        let tier = Arc::clone(files.tier()?);
-        let Some(begun) = files.may_offload(file) else { return Ok(None) };
-        let path = files.path(file);
+        self.files.offload(file, id, pace)
+    }
+}
+
+impl Files {
+    pub(super) fn offload(&self, file: u32, id: UploadId, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
+        let tier = Arc::clone(self.tier()?);
+        let Some(begun) = self.may_offload(file) else { return Ok(None) };
+        let path = self.path(file);
         let io = |source| MoveError::Io { path: path.clone(), source };
-        let local = match files.disk.open(&path, OpenMode::Read) {
+        let local = match self.disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(io)?,
         };
@@ -115,10 +120,10 @@ impl StoreReader {
         let fresh = RemoteLocation { generation: id.life, nonce: id.nonce, bytes: 0, moved: false };
         let uploading = begun.filter(|begun| begun.generation == id.life).unwrap_or(fresh);
         if begun != Some(uploading) {
-            files.write_marker(file, uploading, [0; blake3::OUT_LEN])?;
-            files.set_cold(file, uploading);
+            self.write_marker(file, uploading, [0; blake3::OUT_LEN])?;
+            self.set_cold(file, uploading);
         }
-        let failed = files.tier_error(file, &uploading);
+        let failed = self.tier_error(file, &uploading);
         let mut at = 0;
         let mut stopped = false;
         let mut next_chunk = || {
@@ -132,25 +137,25 @@ impl StoreReader {
             at += length;
             Ok(Bytes::from(chunk))
         };
-        let put = tier.put(&uploading.name(files.owner, file), bytes, &mut next_chunk);
+        let put = tier.put(&uploading.name(self.owner, file), bytes, &mut next_chunk);
         if stopped {
             return Err(MoveError::Stopped);
         }
         put.map_err(&failed)?;
 
         let moved = RemoteLocation { bytes, moved: true, ..uploading };
-        let object = files.object(file, &moved)?;
+        let object = self.object(file, &moved)?;
         let read_back = digest_of_object(&object, bytes, pace).map_err(&failed)?.ok_or(MoveError::Stopped)?;
         if read_back != digest {
-            return Err(MoveError::Differs(files.object_url(file, &moved)));
+            return Err(MoveError::Differs(self.object_url(file, &moved)));
         }
         if !pace(0) {
             return Err(MoveError::Stopped);
         }
-        files.write_marker(file, moved, digest)?;
+        self.write_marker(file, moved, digest)?;
         // From now on, a reader that misses the file goes to the object store.
-        files.set_cold(file, moved);
-        match files.disk.remove(&path) {
+        self.set_cold(file, moved);
+        match self.disk.remove(&path) {
             // A checkpoint may have deleted it during the upload.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
             _ => Ok(Some(bytes)),
@@ -159,12 +164,12 @@ impl StoreReader {
 
     /// Verifies a file's blocks. A torn tail after the last complete block is not corruption.
     fn verify_blocks(&self, file: u32, local: &dyn File, bytes: u64) -> Result<(), MoveError> {
-        let path = self.files.path(file);
+        let path = self.path(file);
         let io = |source| MoveError::Io { path: path.clone(), source };
         let corrupt = |position, fault| MoveError::Damaged { path: path.clone(), position, fault };
         let mut header = [0; BLOCK_HEADER_BYTES];
         let read = local.read_at(&mut header, 0).map_err(io)?;
-        check_file_header(&header[..read], self.files.owner, file).map_err(|fault| corrupt(0, fault))?;
+        check_file_header(&header[..read], self.owner, file).map_err(|fault| corrupt(0, fault))?;
         let mut window = Window { local, start: 0, bytes: Vec::new() };
         let mut at = u64::from(PAGE_BYTES);
         let mut first_invalid = None;

@@ -142,8 +142,11 @@ fn missing_truncated_or_altered_object_is_corruption() {
             }
             other => panic!("{fault:?}: {other:?}"),
         }
+        let (_, scrubbed) = crate::scrub::scrub(&world, 1 << 20);
+        assert!(!scrubbed.is_empty() && scrubbed.iter().all(|found| world.store.has_object(&found.path)), "{fault:?}");
     }
     fake.objects().insert(first, sound);
+    assert_eq!(crate::scrub::scrub(&world, 1 << 20).1, []);
     world.check_payload();
 }
 

@@ -23,7 +23,7 @@ fn world(disk: &SimDisk) -> World {
 }
 
 /// Runs a full scrub in slices of `bytes_max`. Returns the payload bytes covered and the faults found.
-fn scrub(world: &World, bytes_max: u64) -> (u64, Vec<Fault>) {
+pub fn scrub(world: &World, bytes_max: u64) -> (u64, Vec<Fault>) {
     let (mut faults, mut bytes, mut cursor) = (Vec::new(), 0, Some(ScrubCursor::default()));
     while let Some(from) = cursor {
         let slice = world.store.plan_scrub(from, bytes_max);

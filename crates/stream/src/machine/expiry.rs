@@ -109,6 +109,13 @@ impl Machine {
 
     pub(super) fn heartbeat(&mut self, at: Millis, after_outage: bool) -> Transition {
         let group = &mut self.group;
+        // The clocks were ahead, and what they recorded has not happened.
+        if group.lead.since(at) > HEARTBEAT_INTERVAL_MS {
+            group.lead = at;
+        }
+        if group.outage.end.since(at) > HEARTBEAT_INTERVAL_MS {
+            group.outage = Outage::default();
+        }
         if after_outage && at > group.heartbeat && !active(Bug::DowntimeExpires) {
             group.outage = group.outage.followed_by(group.heartbeat, at);
         }

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::firehose::handshake;
 use crate::firehose::socket::{self, Frames, Next, POLICY};
+use crate::operator;
 use crate::options::StreamOptions;
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
@@ -180,11 +181,8 @@ impl Gateway {
                 }
                 (None, _) => {}
                 (Some(_), _) if remote.is_none() && first.is_none() => {}
-                (Some(node), BACKUP) if remote.is_some() => {
-                    return mount::unavailable(
-                        BACKUP,
-                        &format!("node {node} leads the PDS. Run this there, or use `highwater backup`"),
-                    );
+                (Some(_), BACKUP) if remote.is_some() && head.method == Method::POST => {
+                    return operator::back_up_leader(self.link.clone(), body).await.into_response();
                 }
                 (Some(_), FIREHOSE) if head.method == Method::GET => {
                     return self.subscribe(&mut head, deadline).await.unwrap_or_else(gateway_error);

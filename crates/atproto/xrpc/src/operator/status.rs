@@ -5,11 +5,12 @@ use crate::context::Context;
 use crate::{directory, handles};
 use axum::body::Body;
 use axum::extract::State;
-use highwater_host::{Host, Refused, Subscriber};
+use highwater_host::partition::Link;
+use highwater_host::{Backup, BackupError, Host, Refused, Subscriber};
 use highwater_pds::{AccountId, Refused as StatusError, boot};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The limit on unannounced or failed accounts listed in a response.
 const LISTED_MAX: usize = 100;
@@ -207,6 +208,19 @@ struct BackupRequest {
 
 /// `POST /v1/pds/backup`
 pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outcome {
+    let host = operator.context.host.clone();
+    write_backup(body, move |to| host.backup(to)).await
+}
+
+/// The same route on a node that does not lead the PDS.
+pub(crate) async fn back_up_leader(link: Link, body: Body) -> Outcome {
+    write_backup(body, move |to| highwater_host::back_up_leader(&link, to)).await
+}
+
+async fn write_backup(
+    body: Body,
+    write: impl FnOnce(&Path) -> Result<Backup, BackupError> + Send + 'static,
+) -> Outcome {
     let BackupRequest { to } = read(body).await?;
     if !to.is_absolute() {
         return Err(Failure::new(
@@ -214,9 +228,8 @@ pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outc
             "the backup directory must be an absolute path on the server's machine",
         ));
     }
-    let host = operator.context.host.clone();
     let folder = to.clone();
-    let summary = blocking(move || host.backup(&folder)).await??;
+    let summary = blocking(move || write(&folder)).await??;
     tracing::info!(event = "pds_backup", to = %to.display(), files = summary.files, bytes = summary.bytes, "PDS backup complete");
     Ok(json_response(
         &json!({ "backup": to, "applied": summary.applied, "files": summary.files, "bytes": summary.bytes }),

@@ -7,6 +7,7 @@ mod clients;
 mod databases;
 mod disk;
 mod faults;
+mod honesty;
 mod pds;
 mod queues;
 mod sqs;
@@ -81,6 +82,9 @@ fn check_during(folder: &Path, lab: &Lab, extras: Extras, disturb: impl FnOnce(&
 #[test]
 fn histories_hold_under_faults() {
     let minutes = std::env::var("HIGHWATER_CHAOS_MINUTES").map_or(0, |text| text.parse().expect("whole minutes"));
+    if minutes > 0 {
+        honesty::status_agrees_with_clients();
+    }
     let folder = folder();
     let lab = Lab::with_shim(folder.path());
     let (mut injector, began) = (Injector::new(&lab), Instant::now());

@@ -137,6 +137,13 @@ fn only_a_restore_of_the_pds_is_announced() {
     account.write(&follower, "kept", "kept");
     let backup = folder.path().join("backup");
     assert_eq!(highwater(["backup", lab.url(follower_id), text(&backup), "--json"]).json()["pds_included"], 1);
+    let (separate, restored) = (folder.path().join("separate"), folder.path().join("restored"));
+    lab.run(follower_id, &["pds", "backup", text(&separate)]).ok();
+    std::fs::create_dir(&restored).expect("a folder");
+    assert_eq!(
+        highwater(["pds", "restore", text(&separate), "--data", text(&restored), "--json"]).json()["records"],
+        1
+    );
     account.write(&follower, "lost", "lost");
     let seq = newest(&follower);
 

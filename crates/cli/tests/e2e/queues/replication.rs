@@ -318,7 +318,7 @@ fn corruption_in_an_only_copy_names_the_message_and_ends_with_its_deletion() {
     let reported = format!("spool {name} is corrupt on node 2");
     wait_for("the report", || {
         let status = String::from_utf8(lab.run(1, &["cluster", "status"]).stdout).expect("text");
-        (status.contains("corrupt replicas: 1") && status.contains(&reported)).then_some(())
+        status.contains(&reported).then_some(())
     });
     for id in ["1", "2"] {
         lab.run(1, &["queue", "delete-message", name, id]).ok();

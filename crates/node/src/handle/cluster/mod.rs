@@ -3,6 +3,7 @@
 mod catch_up;
 mod drain;
 pub(crate) mod peering;
+mod problems;
 mod quotas;
 mod rescue;
 mod rotation;
@@ -10,8 +11,8 @@ mod settings;
 mod status;
 mod verify;
 
+pub use crate::api::cluster::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary, ZoneStatus};
 pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
-pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
 
 use crate::api::usage::RateLimiter;
 use crate::api::{ClockState, Durability, GroupState, Unavailable};
@@ -21,6 +22,7 @@ use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Input, Proposal, Routes, ShardCore};
 use crate::threads::{Reply, ShardMessage};
+use highwater_cluster::version::V7;
 use highwater_cluster::{Change, PartitionId, topology};
 use std::sync::Arc;
 use thiserror::Error;
@@ -135,7 +137,8 @@ impl Handle {
         let listen = listen.unwrap_or_else(|| node.peer_address.clone());
         let listener = peering::bind(&listen).map_err(Rejection::Conflict)?;
         let secret = std::array::from_fn(|_| self.draw() as u8);
-        let member = Member { secret, listen, addresses: [(id, node.peer_address.clone())].into(), pds_node: id };
+        let addresses = [(id, node.peer_address.clone())].into();
+        let member = Member { secret, listen, addresses, pds_node: id, generation: 0 };
         self.change_topology(Change::Init { id, node, groups: self.groups() }).await??;
         let failed = |error| Unavailable::Internal(format!("cannot create the cluster: {error}"));
         member.write(&*shared.disk, &shared.data).map_err(failed)?;
@@ -161,14 +164,18 @@ impl Handle {
                 "node {id} is running. Stop it before another node takes its ID or its peer address"
             ));
         }
-        let change = match replaces {
-            Some(id) => Change::Replace(id, node),
-            None => Change::Join(node),
+        let (id, generation) = match replaces {
+            Some(id) if routes.topology.supports(V7) => (id, self.change_topology(Change::Supersede(id, node)).await??),
+            Some(id) => (self.change_topology(Change::Replace(id, node)).await??, 0),
+            None => {
+                // A repeated join returns an existing ID.
+                let id = self.change_topology(Change::Join(node)).await??;
+                (id, self.routes().topology.v7.generations.get(&id).copied().unwrap_or(0))
+            }
         };
-        let id = self.change_topology(change).await??;
         let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
         let addresses = others.chain([(id, listen.clone())]).collect();
-        let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node };
+        let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node, generation };
         Ok(Invitation {
             cluster_id: self.identity().cluster_id.clone(),
             node: id,

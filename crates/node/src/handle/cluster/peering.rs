@@ -14,8 +14,9 @@ use crate::shard::{Export as _, Input, Job, Packet, ShardCore, WriteTarget};
 use crate::threads::{Reply, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
-use highwater_cluster::version;
-use highwater_peer::{Channel, Receiver, Transport, hello};
+use highwater_cluster::{NodeState, Topology, version};
+use highwater_peer::generation::{Generations, REMOVED};
+use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
 use highwater_queue::format::{Version1, Version4};
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +39,9 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     let identity = handle.identity();
     let local = Arc::new(Handle { forwards: false, ..handle.clone() });
     let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
-    let transport = Transport::start(listener, &identity.cluster_id, identity.node_id, &member.secret, inbox)?;
+    let generations = Generations { own: member.generation, required: required_generations(&handle.routes().topology) };
+    let transport =
+        Transport::start_as(listener, &identity.cluster_id, identity.node_id, generations, &member.secret, inbox)?;
     transport.set_secrets(&member.secret, &rotation::load(&*handle.shared.disk, &handle.shared.data)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -63,6 +66,14 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     Ok(runtime)
 }
 
+/// The lowest generation with which each node may connect.
+fn required_generations(topology: &Topology) -> BTreeMap<u64, u64> {
+    let mut required = topology.v7.generations.clone();
+    let removed = topology.nodes.iter().filter(|(_, node)| node.state == NodeState::Removed);
+    required.extend(removed.map(|(id, _)| (*id, REMOVED)));
+    required
+}
+
 /// Polls `divergent/`, because the operator empties it while the server runs.
 async fn count_divergent(handle: Arc<Handle>) {
     let mut reported = 0;
@@ -84,6 +95,7 @@ async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>) {
         network.fail_calls(|node| !routes.up.contains(&node));
         // An older node could not apply the records that are now in use.
         network.transport.require_version(routes.topology.v3.version.max(version::OLDEST));
+        network.transport.require_generations(required_generations(&routes.topology));
         let mut result = network.transport.set_peers(&routes.addresses);
         if !routes.up.is_empty() {
             result = result.and(store_addresses(shared, &network, routes.addresses.clone()));
@@ -180,6 +192,12 @@ impl Receiver for Inbox {
                 network.end_served((node, 0)..=(node, u64::MAX));
             }
             _ => drop(handle.send(Input::Disconnected(node))),
+        }
+    }
+
+    fn dismissed(&self, dismissal: Dismissal) {
+        if let Some(handle) = self.0.upgrade() {
+            handle.shared.dismissal.get_or_init(|| dismissal);
         }
     }
 }
@@ -320,7 +338,11 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
                 .cloned()
                 .ok_or_else(|| io::Error::other("the transfer was interrupted"));
             let read = tokio::task::block_in_place(|| pin?.read(&name, offset, length.min(32 << 20)));
-            network.respond(call, &read.map(Chunk).map_err(|error| Unavailable::Internal(error.to_string())));
+            let read = read.map(Chunk).map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => Unavailable::StoredBytesDamaged(error.to_string()),
+                _ => Unavailable::Internal(error.to_string()),
+            });
+            network.respond(call, &read);
         }
     }
     network.calls().serving.remove(&call);

@@ -80,6 +80,13 @@ impl Handle {
         Ok(self.send(Input::Member(member.addresses.clone()))?)
     }
 
+    /// Sets how many replicas each group and each default spool has: 3 or 5.
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn set_replicas(&self, replicas: usize) -> Result<(), ClusterError> {
+        Ok(self.change_topology(Change::SetReplicas(replicas)).await?.map(drop)?)
+    }
+
     /// Sets a node's zone; an empty name removes it. Replicas then move so that each partition spans as many zones as it can.
     /// # Errors
     /// [`ClusterError`].

@@ -9,8 +9,6 @@ use crate::handle::cluster::ClusterError;
 use crate::services::control::plan_replicas;
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::PartitionId;
-use highwater_cluster::growth::{DEFAULT_REPLICAS, default_sync};
-use highwater_cluster::health::Health;
 use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
 use highwater_control::Resource;
 use std::collections::BTreeSet;
@@ -66,7 +64,6 @@ impl<T: Token> ShardCore<T> {
         let peers = self.peers();
         let primary = self.routes().leaders.get(&partition).copied();
         let leader = peers.leader(partition);
-        let works = |node: u64| peers.is_up(node) && !peers.health(node).is_some_and(Health::is_unable);
         // A node without a majority still reaches its own replica.
         let is_here = |node: u64| node == self.own_node() && !peers.health(node).is_some_and(|health| health.stalled);
         let copy = |node: u64| {
@@ -75,7 +72,7 @@ impl<T: Token> ShardCore<T> {
                 leader.and_then(|leader| leader.confirmed.get(&copy.id)).map_or(copy.commit, |lsn| *lsn)
             });
             let state = match known {
-                _ if !works(node) && !is_here(node) => CopyState::Unreachable,
+                _ if !self.is_working(node) && !is_here(node) => CopyState::Unreachable,
                 None => CopyState::Rebuilding,
                 Some(copy) if copy.corrupt => CopyState::Corrupt,
                 Some(_) => CopyState::Active,
@@ -88,9 +85,7 @@ impl<T: Token> ShardCore<T> {
             }
         };
         let nodes = BTreeSet::from_iter(spool.copies.iter().map(|id| id.node()).chain(spool.nodes.iter().copied()));
-        let have_copies =
-            spool.copies.iter().filter(|id| works(id.node()) && peers.live(**id, partition).is_some()).count();
-        let need_copies = if primary.is_some() { spool.sync + 1 } else { spool.seals_needed() };
+        let (have_copies, need_copies) = self.spool_quorum(partition, &spool);
         let growing = self.is_growing(partition, &spool.account);
         SpoolStatus { copies: nodes.into_iter().map(copy).collect(), growing, spool, primary, need_copies, have_copies }
     }
@@ -153,14 +148,15 @@ impl Handle {
         self.routes().topology.data_nodes().len().max(1)
     }
 
-    /// The default spool that an account gets now: its plan's replicas, or three, as far as there are nodes.
+    /// The default spool that an account gets now: its plan's replicas, or the cluster's, as far as there are nodes.
     fn default_spool(&self, account: &str) -> Spool {
-        let replicas = self.plan_replicas(account).unwrap_or(DEFAULT_REPLICAS).min(self.data_nodes());
+        let routes = self.routes();
+        let replicas = self.plan_replicas(account).unwrap_or(routes.topology.replicas()).min(self.data_nodes());
         Spool {
             account: account.to_owned(),
             name: DEFAULT_SPOOL.to_owned(),
             replicas,
-            sync: default_sync(replicas),
+            sync: routes.topology.default_sync(replicas),
             ..Spool::default()
         }
     }

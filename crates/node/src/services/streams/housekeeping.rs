@@ -10,7 +10,7 @@ use super::wait::Waiter;
 use crate::runtime::input::{Answer, Now, Output};
 use crate::runtime::service::Context;
 
-use crate::api::GroupState;
+use crate::api::{GroupState, SKEW_MS_MAX};
 use crate::data_dir::restore_marker::Mark;
 use highwater_base::Millis;
 
@@ -35,6 +35,8 @@ pub(super) struct InternalProposals {
     proposed: Option<(u64, u64)>,
     /// The monotonic time of the leader's last tick.
     ticked_at: u64,
+    /// The cluster's time then.
+    ticked_wall: Millis,
     /// The index of the last heartbeat that this leader proposed.
     heartbeat_index: u64,
 
@@ -69,6 +71,7 @@ impl<T> Streams<T> {
     /// expiring data. Returns whether they are applied.
     pub fn prepare_to_lead(&mut self, term: u64, cx: &mut Context<'_, T>) -> bool {
         self.own.ticked_at = cx.now.monotonic;
+        self.own.ticked_wall = cx.now.wall;
         self.own.heartbeat_index = 0;
         if let Some((_, index)) = self.own.proposed.filter(|(proposed, _)| *proposed == term) {
             return self.partition.replication.status().applied >= index;
@@ -97,18 +100,21 @@ impl<T> Streams<T> {
         operations
     }
 
-    /// Proposes a heartbeat when one is due, and treats a pause of this process as an outage. Call it before a sweep.
+    /// Proposes a heartbeat when one is due, and treats a pause of this process as an outage. So is a jump of a cluster's
+    /// time, which may be taken back. Call it before a sweep.
     pub fn keep_time(&mut self, cx: &mut Context<'_, T>) {
         if self.partition.serving.is_none() {
             return;
         }
         let was_paused = cx.now.monotonic.saturating_sub(self.own.ticked_at) >= PAUSE_MS;
         self.own.ticked_at = cx.now.monotonic;
+        let before = std::mem::replace(&mut self.own.ticked_wall, cx.now.wall);
+        let has_jumped = cx.is_member && before.0.abs_diff(cx.now.wall.0) > SKEW_MS_MAX;
         let is_in_flight = self.partition.replication.status().applied < self.own.heartbeat_index;
-        let operations = if was_paused {
+        let is_due = cx.may_write && !is_in_flight && self.state.machine.is_heartbeat_due(cx.now.wall);
+        let operations = if was_paused || has_jumped && before < cx.now.wall {
             self.resumption(cx.protocol)
-        } else if cx.protocol >= V7 && cx.may_write && !is_in_flight && self.state.machine.is_heartbeat_due(cx.now.wall)
-        {
+        } else if cx.protocol >= V7 && (has_jumped || is_due) {
             vec![Operation::Heartbeat { after_outage: false }]
         } else {
             Vec::new()

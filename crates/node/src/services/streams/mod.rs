@@ -12,7 +12,7 @@ pub use feed::Changes;
 pub(crate) use machine::StreamState;
 pub(crate) use read::PendingRead;
 
-use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
+use crate::api::{GroupState, GroupStatus, HotStatus, SKEW_MS_MAX, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output, Token, WriteTarget};
@@ -21,6 +21,7 @@ use crate::runtime::replay::StateMachine;
 use crate::runtime::request::{Query, Request};
 use crate::runtime::service::{Applied, Context, Service};
 use highwater_base::Millis;
+use highwater_base::planted::{Bug, active};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_consensus::{Entry, ReadConfirmed};
 use highwater_stream::tail::Position;
@@ -66,8 +67,10 @@ impl<T> Streams<T> {
     }
 
     /// Gives a record the leader's time, which does not go back when a node with a slower clock takes over.
-    fn stamp(&mut self, record: &mut [u8], now: Now) {
-        self.clock = self.clock.max(now.wall);
+    /// It does go back once a majority of the clocks, which was far ahead, has been corrected.
+    fn stamp(&mut self, record: &mut [u8], cx: &Context<'_, T>) {
+        let was_wrong = cx.may_expire && self.clock.since(cx.now.wall) > SKEW_MS_MAX && !active(Bug::TimeNeverGoesBack);
+        self.clock = if was_wrong { cx.now.wall } else { self.clock.max(cx.now.wall) };
         Command::restamp(&mut record[ENTRY_HEADER_BYTES..], self.clock);
     }
 
@@ -119,7 +122,7 @@ impl<T: Token> Service<T> for Streams<T> {
                     self.prefetch(path);
                 }
                 if cx.is_member {
-                    self.stamp(&mut proposal.record, cx.now);
+                    self.stamp(&mut proposal.record, cx);
                 }
                 self.partition.propose_write(token, proposal, cx.uncommitted, cx.out);
             }

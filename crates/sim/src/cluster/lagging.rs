@@ -7,7 +7,7 @@ use highwater_base::Random as _;
 
 const ROUNDS: u32 = 5;
 
-pub(in crate::cluster) fn lagging_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn lagging_nodes(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     grow_cluster(cluster, workload)?;
     workload.begin(cluster)?;
     for _ in 0..ROUNDS {

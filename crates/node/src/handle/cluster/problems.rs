@@ -1,0 +1,78 @@
+//! Gives the health model its inputs on a running node, logs its results, and shares them with the other nodes.
+
+use crate::api::{Problem, Status, Unavailable};
+use crate::handle::Handle;
+use crate::problems::{self, NodeFacts, ProblemChange, ServiceFacts};
+use crate::shard::Input;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Handle {
+    /// What the health model knows about this node, given its status.
+    #[must_use]
+    pub fn facts(&self, status: &Status) -> NodeFacts {
+        let facts = NodeFacts::of(status, self.is_member(), self.disk_pressure());
+        NodeFacts { dismissal: self.shared.dismissal.get().copied(), ..facts }
+    }
+
+    pub(super) async fn node_facts(&self) -> Result<NodeFacts, Unavailable> {
+        let handle = self.clone();
+        tokio::task::spawn_blocking(move || handle.facts(&handle.status()))
+            .await
+            .map_err(|_| Unavailable::GroupRestarting)
+    }
+
+    /// Tells the health model the state of the services that run on top of this node.
+    pub fn set_service_facts(&self, facts: ServiceFacts) {
+        *self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner) = facts;
+    }
+
+    pub(super) fn service_facts(&self) -> ServiceFacts {
+        self.shared.service_facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The problems of this node and of its cluster. A shard that does not respond within `wait` counts as not ready.
+    pub async fn problems(&self, wait: Duration) -> Vec<Problem> {
+        if let Ok(Ok(status)) = tokio::time::timeout(wait, self.cluster_status()).await {
+            return status.problems.unwrap_or_default();
+        }
+        let node = NodeFacts { is_unready: true, ..self.node_facts().await.unwrap_or_default() };
+        problems::assess(&node, &self.service_facts(), None)
+    }
+
+    /// Fills in the start times, and logs the problems that have begun or ended.
+    pub(super) fn record_problems(&self, problems: &mut [Problem]) {
+        let mut history = self.shared.problem_history.lock().unwrap_or_else(PoisonError::into_inner);
+        for change in history.observe(problems, self.shared.clock.monotonic(), self.wall().0) {
+            match change {
+                ProblemChange::Began(Problem { code, scope, severity, message, command, .. }) => {
+                    tracing::warn!(
+                        event = "problem_began",
+                        code,
+                        scope,
+                        severity = severity.name(),
+                        command,
+                        "{message}"
+                    );
+                }
+                ProblemChange::Ended(Problem { code, scope, .. }) => {
+                    tracing::info!(event = "problem_ended", code, scope, "a problem has ended");
+                }
+            }
+        }
+    }
+
+    /// Keeps the log, the start times and this node's report current. Ends when the node stops.
+    pub async fn watch_problems(self) {
+        let mut reported = Vec::new();
+        while let (Ok(_), Ok(node)) = (self.cluster_status().await, self.node_facts().await) {
+            let current = problems::for_peers(&node, &self.service_facts());
+            if current != reported && self.send(Input::Problems(current.clone())).is_ok() {
+                reported = current;
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+}

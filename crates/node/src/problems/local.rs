@@ -1,0 +1,296 @@
+//! The problems that a node finds in itself and in the services that it runs.
+
+use super::kind;
+use super::list::{List, for_account, node_scope, of_account};
+use crate::api::{ClockState, Dismissal, GroupState, Impairment, NodeHealth, SKEW_MS_MAX, Status};
+use std::time::Duration;
+
+/// Two WAL segments: below this, queues reject sends.
+const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
+
+/// What the health model needs to know about the responding node.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct NodeFacts {
+    /// Its ID.
+    pub id: u64,
+    /// Whether it belongs to a cluster.
+    pub is_member: bool,
+    /// Whether it is starting, stopping, catching up or cut off.
+    pub is_unready: bool,
+    /// Why it has stopped.
+    pub failed: Option<String>,
+    /// Why its cluster does not accept it.
+    pub dismissal: Option<Dismissal>,
+    /// Whether it rejects writes for lack of space.
+    pub is_disk_full: bool,
+    /// Free bytes on its disk.
+    pub disk_free_bytes: Option<u64>,
+    /// Corrupt locations that it knows of.
+    pub faults: usize,
+    /// Whether its data directory is an unmarked copy.
+    pub looks_restored: bool,
+    /// Its object store.
+    pub object_store: ObjectStoreFacts,
+    /// Its disk, links, clock and descriptors.
+    pub health: Option<NodeHealth>,
+    /// Its stream groups and its control group, by number.
+    pub groups: Vec<(u32, GroupState)>,
+    /// Streams that only an outage keeps from expiring.
+    pub overdue_streams: u64,
+}
+
+/// The state of a node's object store.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ObjectStoreFacts {
+    /// Whether offloading, or the periodic check of the store, fails.
+    pub is_failing: bool,
+    /// Whether reads of offloaded data fail.
+    pub is_unreadable: bool,
+    /// The latest error.
+    pub error: String,
+}
+
+/// What the front ends know.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ServiceFacts {
+    /// The files of certificates that are expired or not valid yet.
+    pub invalid_certificates: Vec<String>,
+    /// The subscriptions that do not work.
+    pub subscriptions: Vec<SubscriptionFault>,
+    /// Those of the queues that this node serves.
+    pub overdue_queues: Vec<OverdueQueue>,
+    /// The PDS.
+    pub pds: PdsFacts,
+}
+
+/// A subscription that does not work.
+#[derive(Debug, Clone)]
+pub struct SubscriptionFault {
+    /// Its ID.
+    pub id: String,
+    /// Its state, as it follows "is".
+    pub state: String,
+    /// The cause.
+    pub reason: String,
+}
+
+/// A queue with messages that only an outage keeps from expiring.
+#[derive(Debug, Clone)]
+pub struct OverdueQueue {
+    /// Its account; empty if it has none.
+    pub account: String,
+    /// Its name.
+    pub name: String,
+    /// The number of such messages.
+    pub messages: u64,
+}
+
+/// The state of the PDS on a node.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct PdsFacts {
+    /// Why requests to it fail.
+    pub unavailable: Option<String>,
+    /// Why this node could not take over from the one that leads.
+    pub cannot_lead: Option<String>,
+    /// Why its checkpoint or its witness file cannot be written.
+    pub write_error: Option<String>,
+    /// Corrupt locations that its scrub has found.
+    pub faults: u64,
+    /// After a restore: the accounts that relays have not been told about.
+    pub unannounced: u64,
+    /// Disagreements between this server and DID documents.
+    pub identity_warnings: Vec<String>,
+}
+
+impl NodeFacts {
+    /// Takes them from a node's status.
+    #[must_use]
+    pub fn of(status: &Status, is_member: bool, is_disk_full: bool) -> Self {
+        let groups = status.groups.iter().chain([&status.control]);
+        let object_store = status.object_store.as_ref().map(|store| ObjectStoreFacts {
+            is_failing: store.failing_since_ms.is_some(),
+            is_unreadable: store.reads_failing,
+            error: store.last_error.clone().unwrap_or_default(),
+        });
+        Self {
+            id: status.identity.node_id,
+            is_member,
+            is_unready: !status.ready,
+            failed: status.failed.clone(),
+            dismissal: None,
+            is_disk_full,
+            disk_free_bytes: status.disk_free_bytes,
+            faults: status.scrub.faults.len(),
+            looks_restored: status.looks_restored,
+            object_store: object_store.unwrap_or_default(),
+            health: Some(status.health.clone()),
+            groups: groups.map(|group| (group.id, group.state.clone())).collect(),
+            overdue_streams: status.groups.iter().map(|group| group.overdue).sum(),
+        }
+    }
+}
+
+/// A clock's error, such as `5days ahead`.
+#[must_use]
+pub fn skew(milliseconds: i64) -> String {
+    let length =
+        humantime::format_duration(Duration::from_secs(milliseconds.unsigned_abs().saturating_add(500) / 1_000));
+    format!("{length} {}", if milliseconds < 0 { "behind" } else { "ahead" })
+}
+
+pub(super) fn add_node_problems(node: &NodeFacts, has_majority: bool, list: &mut List) {
+    let scope = node_scope(node.id);
+    if let Some(why) = &node.failed {
+        list.add(&kind::NODE_STOPPED, &scope, format!("the node has stopped: {why}"));
+    }
+    if let Some(dismissal) = node.dismissal {
+        let what = if dismissal == Dismissal::Replaced { "was replaced" } else { "was removed from its cluster" };
+        let message = format!(
+            "this node {what}. Stop it. To use the machine again, run `highwater cluster join` with an empty data directory"
+        );
+        list.add(&kind::NODE_DISMISSED, &scope, message);
+    }
+    add_storage_problems(node, list);
+    if let Some(health) = &node.health {
+        add_health_problems(&scope, health, has_majority, list);
+    }
+    for (id, state) in &node.groups {
+        let (kind, what) = match state {
+            GroupState::Serving | GroupState::NoLeader => continue,
+            GroupState::Starting => (kind::GROUP_STARTING, "is starting".to_owned()),
+            GroupState::HistoryPending => (kind::GROUP_STARTING, "is recording a restore".to_owned()),
+            GroupState::Damaged(reason) => (kind::GROUP_STOPPED, format!("is corrupt: {reason}")),
+            GroupState::Stopped(reason) => (kind::GROUP_STOPPED, format!("has stopped: {reason}")),
+        };
+        list.add(&kind, format!("group {id} on {scope}"), format!("group {id} {what}"));
+    }
+    if let count @ 1.. = node.overdue_streams {
+        let message = format!(
+            "{count} streams passed their expiry during an outage, and stay for a grace period of ten minutes to a day"
+        );
+        list.add(&kind::STREAMS_OVERDUE, "streams", message);
+    }
+}
+
+fn add_storage_problems(node: &NodeFacts, list: &mut List) {
+    let scope = node_scope(node.id);
+    let is_impaired = node.health.as_ref().is_some_and(|health| health.impairment == Some(Impairment::DiskFull));
+    if node.is_disk_full {
+        list.add(&kind::DISK_FULL, &scope, "the disk or the WAL is full, so writes are rejected");
+    }
+    if is_impaired {
+        list.add_with_command(&kind::NODE_IMPAIRED, &scope, "the disk is full or nearly full", kind::DISK_FULL.command);
+    } else if node.disk_free_bytes.is_some_and(|free| free < DISK_FREE_BYTES_MIN) {
+        list.add(&kind::DISK_LOW, &scope, "the disk is full or nearly full");
+    }
+    if node.faults > 0 {
+        list.add(&kind::DATA_CORRUPT, &scope, "stored data is corrupt; see docs/operations/corruption.md");
+    }
+    if node.looks_restored {
+        let message = "the data directory looks restored; see `highwater mark-restored --help`";
+        list.add(&kind::LOOKS_RESTORED, &scope, message);
+    }
+    let ObjectStoreFacts { is_failing, is_unreadable, error } = &node.object_store;
+    if *is_unreadable {
+        list.add(&kind::OBJECT_STORE_UNREADABLE, &scope, format!("reads of offloaded data fail: {error}"));
+    } else if *is_failing {
+        list.add(&kind::OFFLOAD_FAILING, &scope, format!("offloading to the object store fails: {error}"));
+    }
+}
+
+fn add_health_problems(scope: &str, health: &NodeHealth, has_majority: bool, list: &mut List) {
+    // The lack of a majority has its own problem.
+    if let Some(impairment) = health.impairment.filter(|impairment| has_majority || *impairment != Impairment::Isolated)
+    {
+        list.add(&kind::NODE_IMPAIRED, scope, format!("this node {impairment}"));
+    }
+    let skew = skew(health.clock.skew_ms);
+    match health.clock.state {
+        ClockState::Jumped => {
+            let message = format!(
+                "the system clock jumped and is {skew}, so deletions are held. Correct it, or run `highwater clock accept`"
+            );
+            list.add(&kind::CLOCK_JUMPED, scope, message);
+        }
+        ClockState::Unconfirmed if has_majority => {
+            list.add(&kind::CLOCK_UNCONFIRMED, scope, "no majority agrees on the time, so deletions are held");
+        }
+        _ if health.clock.skew_ms.unsigned_abs() > SKEW_MS_MAX => {
+            list.add(&kind::CLOCK_SKEWED, scope, format!("this node's system clock is {skew}, and is ignored"));
+        }
+        _ => {}
+    }
+    if let Some(max) = health.spool_copies_max.filter(|max| health.spool_copies >= *max) {
+        let message = format!("the limit on open files allows {max} spools, so new ones are refused");
+        list.add(&kind::OPEN_FILES_LOW, scope, message);
+    }
+}
+
+/// For a node whose view of the cluster is not at hand.
+pub(super) fn add_leaderless_groups(node: &NodeFacts, list: &mut List) {
+    if let count @ 1.. = node.groups.iter().filter(|(_, state)| *state == GroupState::NoLeader).count() {
+        let message = format!("this node reaches no leader of {count} groups, and rejects their requests");
+        list.add(&kind::NO_LEADER, "streams", message);
+    }
+}
+
+/// Comes last, because it only covers for a cause that has no other problem.
+pub(super) fn add_unreadiness(node: &NodeFacts, list: &mut List) {
+    // A single node is not ready exactly while a group is not.
+    let has_group_problem = !node.is_member && node.groups.iter().any(|(_, state)| *state != GroupState::Serving);
+    if !node.is_unready || has_group_problem || list.has_outage() {
+        return;
+    }
+    let message = if node.is_member {
+        "this node is catching up, or cannot reach a majority of the cluster"
+    } else {
+        "this node is starting or stopping"
+    };
+    list.add(&kind::NODE_NOT_READY, node_scope(node.id), message);
+}
+
+pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_majority: bool, list: &mut List) {
+    let scope = node_scope(node);
+    for file in &services.invalid_certificates {
+        let message = format!("the certificate {file} is expired or not valid yet");
+        list.add(&kind::CERTIFICATE_INVALID, format!("{file} on {scope}"), message);
+    }
+    for SubscriptionFault { id, state, reason } in &services.subscriptions {
+        let message = format!("the subscription {id} is {state}: {reason}");
+        list.add(&kind::SUBSCRIPTION_FAILING, format!("subscription {id}"), message);
+    }
+    for OverdueQueue { account, name, messages } in &services.overdue_queues {
+        let queue = of_account(&format!("queue {name}"), account);
+        let message = format!(
+            "the {queue} has {messages} messages that passed their retention during an outage. Consume them soon, or \
+             pause the queue"
+        );
+        let command = for_account(&format!("highwater queue pause {name}"), account);
+        list.add_with_command(&kind::MESSAGES_OVERDUE, queue, message, command);
+    }
+    let pds = &services.pds;
+    if let Some(why) = pds.unavailable.as_ref().filter(|_| has_majority) {
+        list.add(&kind::PDS_UNAVAILABLE, "pds", format!("the PDS is unavailable: {why}"));
+    }
+    if let Some(why) = &pds.cannot_lead {
+        list.add(&kind::PDS_CANNOT_LEAD, &scope, format!("this node could not take over the PDS: {why}"));
+    }
+    if let Some(why) = &pds.write_error {
+        list.add(&kind::PDS_WRITES_FAILING, "pds", format!("the PDS cannot write a file: {why}"));
+    }
+    if pds.faults > 0 {
+        let message = "stored data of the PDS is corrupt; see docs/operations/corruption.md";
+        list.add_with_command(&kind::DATA_CORRUPT, "pds", message, kind::PDS_FAILED.command);
+    }
+    if let count @ 1.. = pds.unannounced {
+        let message = format!("the PDS was restored, and relays have not been told about {count} accounts");
+        list.add(&kind::PDS_UNANNOUNCED, "pds", message);
+    }
+    if let Some(first) = pds.identity_warnings.first() {
+        list.add(&kind::PDS_IDENTITY, "pds", first);
+    }
+}

@@ -1,70 +1,94 @@
 #!/usr/bin/env bash
-# Runs a server with S3 as its object store against a local server of the same protocol (moto, from PyPI), by hand:
-#   cargo build -p highwater --features s3 && interop/s3/run.sh
-# Needs python3 with venv, and PyPI. HIGHWATER names another program than the debug build, MOTO a moto_server that is
-# there. Ends with 0 and "s3: sound" if everything held.
+# Tests offloading against SeaweedFS, a real S3 server. `cargo xtask s3` runs it.
+# Usage: run.sh HIGHWATER, a build with the feature s3. Needs `weed`, curl and python3 on the PATH.
 set -euo pipefail
-root=$(cd "$(dirname "$0")/../.." && pwd)
-highwater=${HIGHWATER:-$root/target/debug/highwater}
+highwater=$1
+command -v weed >/dev/null || { echo "s3: install SeaweedFS, which provides weed" >&2; exit 1; }
 folder=$(mktemp -d)
-port=${PORT:-14437} s3_port=${S3_PORT:-15437}
 pids=()
 finish() {
-    for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
+    for pid in "${pids[@]}"; do kill -KILL "$pid" 2>/dev/null || true; done
     wait 2>/dev/null || true
     rm -rf "$folder"
 }
 trap finish EXIT
-fail() { echo "s3: $*" >&2; sed -n '$p' "$folder/server.log" >&2 || true; exit 1; }
+fail() { echo "s3: $*" >&2; tail -n 3 "$folder"/*.log >&2 || true; exit 1; }
+wait_for() {
+    local what=$1
+    shift
+    for _ in $(seq 180); do "$@" >/dev/null 2>&1 && return; sleep 0.5; done
+    fail "timed out waiting for $what"
+}
 
-moto=${MOTO:-}
-if [ -z "$moto" ]; then
-    python3 -m venv "$folder/venv"
-    "$folder/venv/bin/pip" install -q 'moto[server]==5.*'
-    moto=$folder/venv/bin/moto_server
-fi
-export AWS_ACCESS_KEY_ID=interop AWS_SECRET_ACCESS_KEY=not-to-be-logged AWS_REGION=us-east-1
-export AWS_ENDPOINT_URL=http://127.0.0.1:$s3_port AWS_ALLOW_HTTP=true
-"$moto" -H 127.0.0.1 -p "$s3_port" >"$folder/moto.log" 2>&1 &
-moto_pid=$!
-pids+=("$moto_pid")
-for _ in $(seq 100); do curl -fsS -o /dev/null "$AWS_ENDPOINT_URL/moto-api/" 2>/dev/null && break; sleep 0.2; done
-curl -fsS -o /dev/null -X PUT "$AWS_ENDPOINT_URL/archive" || fail "the bucket could not be made"
-
-place=s3://archive/prefix
+read -r port master master_rpc volume volume_rpc filer filer_rpc s3 s3_rpc < <(python3 -c '
+import socket
+listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(9)]
+print(*(listener.getsockname()[1] for listener in listeners))')
 url=http://127.0.0.1:$port
-start() {
+stream=$url/v1/stream/films
+place=s3://archive/prefix
+export AWS_ACCESS_KEY_ID=interop AWS_SECRET_ACCESS_KEY=not-to-be-logged AWS_REGION=us-east-1
+export AWS_ENDPOINT_URL=http://127.0.0.1:$s3 AWS_ALLOW_HTTP=true
+
+s3_request() {
+    curl -fsS --aws-sigv4 "aws:amz:$AWS_REGION:s3" --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" \
+        -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X "$1" "$AWS_ENDPOINT_URL/archive$2"
+}
+start_store() {
+    mkdir -p "$folder/weed"
+    # SeaweedFS takes its credentials from the AWS variables.
+    weed server -dir="$folder/weed" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=256 \
+        -master.port="$master" -master.port.grpc="$master_rpc" -volume.port="$volume" -volume.port.grpc="$volume_rpc" \
+        -filer.port="$filer" -filer.port.grpc="$filer_rpc" -s3 -s3.port="$s3" -s3.port.grpc="$s3_rpc" -s3.port.iceberg=0 \
+        >>"$folder/weed.log" 2>&1 &
+    store_pid=$!
+    pids+=("$store_pid")
+}
+start_server() {
     "$highwater" serve --data "$folder/data" --listen "127.0.0.1:$port" --groups 1 --object-store "$place" \
         --object-store-local-bytes 0 --log debug 2>>"$folder/server.log" &
-    pid=$!
-    pids+=("$pid")
-    for _ in $(seq 100); do curl -fsS -o /dev/null "$url/readyz" 2>/dev/null && return; sleep 0.2; done
-    fail "the server does not start"
+    server_pid=$!
+    pids+=("$server_pid")
+    wait_for "the server" curl -fsS "$url/readyz"
 }
-status() { curl -fsS "$url/v1/admin/status" | python3 -c "import json,sys; print(json.load(sys.stdin)['node']['object_store']['$1'])"; }
+has_offloaded() { curl -fsS "$url/metrics" | grep "^highwater_cold_moved_files_total 2"; }
+has_problem() { curl -fsS "$url/v1/admin/problems" | grep "\"code\":\"$1\""; }
+is_intact() { "$highwater" stream read "$stream" | cmp - "$folder/expected"; }
+objects() { s3_request GET "" | grep -o 'prefix/life-[^<]*/data-[^<]*' || true; }
+has_no_objects() { [ -z "$(objects)" ]; }
 
-"$highwater" check-config --data "$folder/data" --object-store "$place" || fail "check-config"
-start
-"$highwater" stream create "$url/v1/stream/films" >/dev/null
-for part in 1 2 3 4 5; do
-    head -c 30000000 /dev/urandom | tee -a "$folder/expected" | "$highwater" stream append "$url/v1/stream/films" >/dev/null
+start_store
+wait_for "the bucket" s3_request PUT ""
+"$highwater" check-config --data "$folder/data" --object-store "$place" >/dev/null || fail "check-config failed"
+start_server
+"$highwater" stream create "$stream" >/dev/null
+for _ in 1 2 3 4 5 6; do
+    head -c 30000000 /dev/urandom | tee -a "$folder/expected" | "$highwater" stream append "$stream" >/dev/null
 done
-for _ in $(seq 60); do [ "$(status moved_files)" -ge 2 ] && break; sleep 1; done
-[ "$(status moved_files)" -ge 2 ] || fail "nothing moved: $(status last_error)"
-"$highwater" stream read "$url/v1/stream/films" | cmp - "$folder/expected" || fail "what is read is not what was written"
-kill -TERM "$pid" && wait "$pid" || fail "the end was not clean"
-start
-"$highwater" stream read "$url/v1/stream/films" | cmp - "$folder/expected" || fail "after a restart it reads otherwise"
-"$highwater" backup "$url" "$folder/backup" >/dev/null || fail "no backup"
+wait_for "two offloaded files" has_offloaded
+is_intact || fail "the offloaded stream differs"
+"$highwater" backup "$url" "$folder/backup" >/dev/null || fail "the backup failed"
 
-# Another cluster keeps off.
 "$highwater" serve --data "$folder/other" --listen 127.0.0.1:0 --object-store "$place" 2>"$folder/other.log" && fail "another cluster started"
-grep -q "is the object store of cluster" "$folder/other.log" || fail "the reason is not told"
+grep -q "is the object store of cluster" "$folder/other.log" || fail "another cluster was not told why it cannot start"
 
-# Gone: what lies there waits, what is here does not.
-kill "$moto_pid" && wait "$moto_pid" 2>/dev/null || true
-code=$(curl -s -o "$folder/answer" -w '%{http_code}' "$url/v1/stream/films?offset=00000000000000000000")
-[ "$code" = 503 ] && grep -q COLD_BACKPRESSURE "$folder/answer" || fail "without it a read is answered $code"
-echo more | "$highwater" stream append "$url/v1/stream/films" >/dev/null || fail "without it nothing is written"
+# While the store hangs, offloaded reads fail, status says so, and writes continue.
+kill -STOP "$store_pid"
+code=$(curl -s -o "$folder/answer" -w '%{http_code}' "$stream?offset=00000000000000000000")
+[ "$code" = 503 ] && grep -q COLD_BACKPRESSURE "$folder/answer" || fail "a read without the store got $code"
+has_problem object_store_unreadable >/dev/null || fail "status does not name the outage"
+echo more | tee -a "$folder/expected" | "$highwater" stream append "$stream" >/dev/null || fail "a write without the store failed"
+kill -CONT "$store_pid"
+wait_for "the end of the outage" "$highwater" status "$url"
+is_intact || fail "the stream differs after the outage"
+
+# The scrub that follows a start finds a lost object.
+kill -TERM "$server_pid" && wait "$server_pid" || fail "the server did not stop cleanly"
+s3_request DELETE "/$(objects | sed -n 1p)"
+start_server
+wait_for "the scrub" has_problem data_corrupt
+
+"$highwater" stream delete "$stream" --yes >/dev/null
+wait_for "the deletion of the objects" has_no_objects
 grep -q not-to-be-logged "$folder/server.log" && fail "the secret is in the log"
-echo "s3: sound ($(status moved_files) files moved, $(status files) lie there)"
+echo "s3: passed"

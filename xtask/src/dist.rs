@@ -140,6 +140,7 @@ fn tarball(stage: &Path, out: &Path) -> Result<PathBuf> {
         "packaging/highwater.service",
         "packaging/highwater.socket",
         "packaging/highwater.toml",
+        "packaging/monitoring",
     ];
     checked(command("cp").args(documents).args(LICENSES).arg(folder("share/doc/highwater")?))?;
     let path = out.join(format!("{name}.tar.gz"));

@@ -44,6 +44,12 @@ pub fn sqs() -> Result<()> {
     run("node", &[options.as_slice(), &[&suites, &failover, &restart]].concat())
 }
 
+/// Offloads to a real S3 server.
+pub fn s3() -> Result<()> {
+    run("cargo", &["build", "--locked", "--package", "highwater", "--features", "s3"])?;
+    run("bash", &[&text(&folder().join("s3/run.sh"))?, &text(&target().join("debug/highwater"))?])
+}
+
 /// Runs one script against `@atproto/pds` and Highwater, and compares the responses.
 pub fn compare_pds() -> Result<()> {
     install_reference_pds()?;

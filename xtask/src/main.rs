@@ -6,6 +6,7 @@ mod console;
 mod dist;
 mod gate;
 mod interop;
+mod monitoring;
 mod openapi;
 mod packages;
 mod process;
@@ -47,6 +48,8 @@ usage: cargo xtask <command>
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   sqs     moto's and kombu's SQS tests, and Celery across a failover of three nodes
+  s3      offload to SeaweedFS over S3; needs `weed` on the PATH
+  monitoring   check the alert rules and the dashboard's queries with promtool
   compare-pds  compare responses with those of @atproto/pds
   pds-identity  run OAuth clients in Chromium, and move an account from @atproto/pds and back
   sqlite-newest  run the VFS and host tests on the SQLite of the newest apsw, better-sqlite3 and libsqlite3-sys
@@ -99,6 +102,8 @@ fn run() -> Result<()> {
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["sqs"] => process::build().and_then(|()| interop::sqs()),
+        ["s3"] => interop::s3(),
+        ["monitoring"] => tools::check(&["monitoring"]).and_then(|()| monitoring::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
         ["pds-identity"] => process::build().and_then(|()| interop::pds_identity()),
         ["sqlite-newest"] => tools::check(&["build", "tests", "sqlite"]).and_then(|()| sqlite::newest()),

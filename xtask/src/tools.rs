@@ -35,6 +35,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
     (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients"]),
+    (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
     (&["npm", "--version"], Debian("nodejs npm"), NEED_NODE),
 ];

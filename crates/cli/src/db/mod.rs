@@ -26,7 +26,6 @@ use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreMode;
-use local::disk;
 use std::path::{Path, PathBuf};
 
 /// Runs one command.

@@ -164,7 +164,7 @@ fn lacks_confirmations(status: &ClusterStatus, spool: &SpoolSummary, primary: &N
         spool.copies.contains(&node.id) && (is_cut_off || node.impairment == Some(Impairment::DiskFull))
     };
     let blocked = members(status).filter(is_blocked).count();
-    let is_short = blocked > 0 && spool.copies.len() - blocked < spool.need_copies as usize;
+    let is_short = blocked > 0 && spool.copies.len() - blocked < spool.need_copies;
     is_short || spool.have_copies < spool.need_copies
 }
 

@@ -58,7 +58,10 @@ pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> C
         for (_, process) in cluster.up.iter_mut().filter(|(node, _)| **node != right) {
             process.threadless.jump_clock(error_ms);
         }
-        cluster.run_for(5_000, &mut NoClients)?;
+        cluster.run_for(30_000, &mut NoClients)?;
+        let tomorrow = EPOCH.plus(cluster.now() + DAY_MS.unsigned_abs());
+        let follows = cluster.up.values().all(|process| (process.threadless.time() > tomorrow) == (error_ms > 0));
+        hold(Invariant::TimeIsKept, follows, || format!("the time did not follow a majority's jump of {error_ms} ms"))?;
         survives(cluster, &records)?;
         records.extend(write(cluster, &format!("at {error_ms}"), 1)?);
     }
@@ -73,8 +76,8 @@ pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> C
 }
 
 fn recreate_for_a_day(cluster: &mut Cluster) -> Checked<Vec<Bytes>> {
-    recreate(cluster, DAY_MS.unsigned_abs())?;
-    write(cluster, "new", 1).map_err(|_| Invariant::TimeIsKept.violation("a new stream takes no append".to_owned()))
+    let written = recreate(cluster, DAY_MS.unsigned_abs()).and_then(|()| write(cluster, "new", 1));
+    written.map_err(|why| Invariant::TimeIsKept.violation(format!("a stream that expires tomorrow is unusable: {why}")))
 }
 
 fn recreate(cluster: &mut Cluster, life_ms: u64) -> Checked {

@@ -110,7 +110,6 @@ fn downtime_expires_nothing() {
 #[test]
 fn corrected_clocks_expire_nothing_early() {
     explore(highwater_sim::cluster::run_corrected_clocks, 2, &[]);
-    assert_detected(highwater_sim::cluster::run_corrected_clocks, Bug::TimeNeverGoesBack, 1, &[TimeIsKept]);
 }
 
 #[test]

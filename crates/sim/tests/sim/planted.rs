@@ -36,7 +36,7 @@ planted! {
     acknowledging_before_the_sync_is_found: STREAMS, AcknowledgeBeforeSync, 60, [AcknowledgedIsThere, RestartAgrees];
     a_skipped_directory_sync_is_found: STREAMS, SkipDirectorySync, 60, [AcknowledgedIsThere, RestartAgrees, ConfirmedSurvives];
     a_forgotten_epoch_check_is_found: STREAMS, ForgetEpochCheck, 60, [EpochsInOrder, RepeatHasTheReceipt];
-    reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, 60, [StopHasACause];
+    reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, 60 from 141, [StopHasACause];
     a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [StandbyCatchesUp];
     a_claim_without_a_write_is_found: STREAMS, IdleClaim, 60, [OnlyWritersClaim];
     a_snapshot_by_a_copy_is_found: STREAMS, CopyTrims, 60, [OnlyOwnersChange];

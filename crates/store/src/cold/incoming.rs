@@ -44,9 +44,9 @@ impl IncomingStore {
         self.0.offload(file, id, &mut |_| true)
     }
 
-    /// As [`crate::verify`], but reads offloaded files too.
+    /// As [`crate::verify()`], but reads offloaded files too.
     /// # Errors
-    /// As [`crate::verify`].
+    /// As [`crate::verify()`].
     pub fn verify(&self) -> Result<Verified, OpenError> {
         verify_files(&self.0, &mut |_| true)
     }

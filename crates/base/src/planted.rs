@@ -88,6 +88,12 @@ pub enum Bug {
     TimeNeverGoesBack,
     /// Status overlooks writes that wait for a missing copy.
     HideWaitingSpool,
+    /// Status overlooks an object store that fails.
+    HideObjectStoreFailure,
+    /// The objects of a deleted replica stay in the object store.
+    LeakObjects,
+    /// Members accept a machine that was replaced or removed.
+    AcceptDismissedNode,
     /// A node expires data by its own system clock.
     TrustOwnClock,
     /// A node with a stalled or full disk, or a broken link, keeps its work.

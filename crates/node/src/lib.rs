@@ -24,6 +24,7 @@
 //! - [`open`]: creates, locks and recovers a data directory
 //! - [`disaster_recovery`]: turns a member into a single node after the loss of a majority
 //! - [`divergent`]: counts and exports replicas that held writes which their group lost
+//! - `offload_passes`: moves data files to the object store, and deletes unreferenced objects
 //! - `threads`: the threads that drive the shard in production, and their shared state
 //! - [`handle`]: what front ends call: streams, snapshots, queues, cluster administration, forwarding
 //! - [`backup`]: taking, verifying and restoring backups
@@ -52,6 +53,7 @@ pub mod handle;
 mod network;
 pub mod node;
 pub mod offload;
+mod offload_passes;
 pub mod open;
 pub mod pds;
 pub mod problems;

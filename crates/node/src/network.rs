@@ -5,7 +5,10 @@
 use crate::api::Unavailable;
 use crate::data_dir::member::Member;
 use bytes::Bytes;
+use highwater_base::planted::{Bug, active};
 use highwater_base::wire;
+use highwater_cluster::{NodeState, Topology};
+use highwater_peer::generation::REMOVED;
 use highwater_peer::{Channel, Transport};
 use highwater_store::Pin;
 use serde::Serialize;
@@ -169,4 +172,15 @@ impl Network {
             task.abort();
         }
     }
+}
+
+/// The lowest generation with which each node may connect.
+pub(crate) fn required_generations(topology: &Topology) -> BTreeMap<u64, u64> {
+    if active(Bug::AcceptDismissedNode) {
+        return BTreeMap::new();
+    }
+    let mut required = topology.v7.generations.clone();
+    let removed = topology.nodes.iter().filter(|(_, node)| node.state == NodeState::Removed);
+    required.extend(removed.map(|(id, _)| (*id, REMOVED)));
+    required
 }

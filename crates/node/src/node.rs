@@ -5,7 +5,7 @@ use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
 use crate::data_dir::clock_jump;
 use crate::handle::Handle;
 use crate::handle::cluster::peering;
-use crate::offload::OffloadStatus;
+use crate::offload_passes::OffloadPasses;
 use crate::open::{OpenError, Opened, open};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
@@ -57,6 +57,7 @@ impl Node {
         // Before the recovery, which writes to the WAL.
         let clock_set_back = clock_jump::is_set_back(&config.data, clock.wall());
         let mut opened = open::<Reply>(&config, &disk, random.as_mut())?;
+        let offload_passes = OffloadPasses::new(&config, &disk, &opened, random.as_mut());
         if clock_set_back {
             opened.core.note_clock_set_back();
         }
@@ -109,9 +110,7 @@ impl Node {
             storage: Faults::new(config.scrub_bytes_per_second),
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),
-            cold: config.cold.as_ref().zip(cold.as_ref()).map(|(options, cold)| {
-                Arc::new(OffloadStatus::new(options.store.0.place(), cold.generation, options.local_bytes_max))
-            }),
+            cold: cold.map(|cold| cold.status),
             pds_peer: Default::default(),
             cold_reads: Semaphore::new(config.cold_reads_max),
             disk,
@@ -132,10 +131,7 @@ impl Node {
         let scrub =
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;
-        let offload_parts = config.cold.clone().zip(cold).zip(shared.cold.clone());
-        let offloader = offload_parts.map(|((options, cold), offload_status)| {
-            Offloader::spawn(options, cold, offload_status, Arc::clone(&shared), Arc::clone(&shard))
-        });
+        let offloader = offload_passes.map(|passes| Offloader::spawn(passes, Arc::clone(&shared), Arc::clone(&shard)));
         let offloader = offloader.transpose().map_err(spawn_failed)?;
         let shard_for_thread = Arc::clone(&shard);
         let thread = std::thread::Builder::new().name("shard".to_owned()).spawn(move || shard_for_thread.run());

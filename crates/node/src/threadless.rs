@@ -5,11 +5,13 @@
 
 use crate::api::cluster::ClusterStatus;
 use crate::api::config::Config;
-use crate::api::{ReadAnswer, ScrubStatus};
+use crate::api::{ColdStatus, Dismissal, ReadAnswer, ScrubStatus};
 use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
+use crate::network::required_generations;
+use crate::offload_passes::{OffloadPasses, Planned};
 use crate::open::{OpenError, Opened, open};
-use crate::problems::{self, NodeFacts, ServiceFacts};
+use crate::problems::{self, NodeFacts, ObjectStoreFacts, ServiceFacts};
 use crate::scrub::{Faults, scrub_group};
 use crate::shard::{
     Answer, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore, Token,
@@ -18,6 +20,7 @@ use bytes::Bytes;
 use highwater_base::{GroupId, Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, File};
+use highwater_peer::generation::Generations;
 use highwater_store::{Checkpoint, ReadError, StoreReader};
 use highwater_stream::fork::Cleanup;
 use highwater_wal::{Frame, Log};
@@ -44,6 +47,11 @@ pub struct ThreadlessNode<T> {
     answers: Vec<(T, Answer)>,
     control: Option<Arc<View>>,
     failed: Option<String>,
+    generation: u64,
+    dismissal: Option<Dismissal>,
+    offload_passes: Option<OffloadPasses>,
+    /// The monotonic time of the last offload pass.
+    offloaded_at: u64,
     monotonic: u64,
     wall: Millis,
     disk: Arc<dyn Disk>,
@@ -68,9 +76,13 @@ impl<T: Token> ThreadlessNode<T> {
         random: &mut dyn Random,
         wall: Millis,
     ) -> Result<Self, OpenError> {
-        let Opened { cluster, lock, log, core, readers, .. } = open(config, disk, random)?;
+        let opened = open(config, disk, random)?;
+        let offload_passes = OffloadPasses::new(config, disk, &opened, random);
+        let Opened { cluster, lock, log, core, readers, member, .. } = opened;
         let mut node = Self::start(core, log, (Arc::clone(disk), config.data.clone()), wall, readers);
         node.cluster_id = cluster.cluster_id;
+        node.generation = member.map_or(0, |member| member.generation);
+        node.offload_passes = offload_passes;
         node._lock = Some(lock);
         Ok(node)
     }
@@ -98,6 +110,10 @@ impl<T: Token> ThreadlessNode<T> {
             answers: Vec::new(),
             control: None,
             failed: None,
+            generation: 0,
+            dismissal: None,
+            offload_passes: None,
+            offloaded_at: 0,
             monotonic: 0,
             wall,
             disk,
@@ -110,23 +126,67 @@ impl<T: Token> ThreadlessNode<T> {
         node
     }
 
-    /// The cluster as this node sees it, with its problems.
-    #[must_use]
-    pub fn cluster_status(&self) -> ClusterStatus {
+    fn facts(&self) -> NodeFacts {
         let core = &self.core;
         let groups = core.status().into_iter().chain([core.control_status()]);
-        let facts = NodeFacts {
+        NodeFacts {
             id: core.own_node(),
             is_member: core.is_member(),
             is_unready: !core.ready(),
             failed: self.failed.clone(),
+            dismissal: self.dismissal,
+            object_store: self.object_store_status().as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),
             health: Some(core.health()),
             groups: groups.map(|group| (group.id, group.state)).collect(),
             ..NodeFacts::default()
-        };
-        let mut status = core.cluster_view(self.cluster_id.clone(), Default::default());
-        problems::complete(&mut status, &facts, &ServiceFacts::default());
+        }
+    }
+
+    /// The cluster as this node sees it, with its problems.
+    #[must_use]
+    pub fn cluster_status(&self) -> ClusterStatus {
+        let mut status = self.core.cluster_view(self.cluster_id.clone(), Default::default());
+        problems::complete(&mut status, &self.facts(), &ServiceFacts::default());
         status
+    }
+
+    /// Puts the problems that only this node can see into its reports.
+    pub fn report_problems(&mut self) {
+        self.turn([Input::Problems(problems::for_peers(&self.facts(), &ServiceFacts::default()))]);
+    }
+
+    /// Makes both nodes' checks of a connection between them, and returns whether it is accepted.
+    pub fn handshake(&mut self, other: &mut Self) -> bool {
+        let is_accepted = other.accepts(self);
+        self.accepts(other) && is_accepted
+    }
+
+    fn accepts(&mut self, other: &Self) -> bool {
+        let [ours, theirs] = [&*self, other].map(|node| Generations {
+            own: node.generation,
+            required: required_generations(&node.core.routes().topology),
+        });
+        let dismissed = |dismissal| self.dismissal = Some(dismissal);
+        ours.check_against(self.core.own_node(), &theirs, other.core.own_node(), dismissed).is_ok()
+    }
+
+    /// The status of its object store, if it has one.
+    #[must_use]
+    pub fn object_store_status(&self) -> Option<ColdStatus> {
+        Some(self.offload_passes.as_ref()?.cold.status.status(self.monotonic, self.wall))
+    }
+
+    /// Runs an offload pass, if the node has an object store and a pass is due.
+    pub fn offload(&mut self) {
+        let Some(passes) = &mut self.offload_passes else { return };
+        if self.monotonic < self.offloaded_at + passes.wait_ms() {
+            return;
+        }
+        self.offloaded_at = self.monotonic;
+        let groups = (0..).zip(&self.readers).filter_map(|(number, reader)| {
+            Some(Planned { reader: reader.clone()?, plan: self.core.cold_plan(GroupId(number))? })
+        });
+        passes.run(groups.collect(), self.wall, &mut |_| true);
     }
 
     /// The cluster's identity.
@@ -312,7 +372,11 @@ impl<T: Token> ThreadlessNode<T> {
     /// `Moved` if it must be located again, or else the read error.
     pub fn fetch(&self, located: ReadLocated) -> Result<ReadAnswer, ReadError> {
         let reader = self.readers.get(located.group.0 as usize).and_then(Option::as_ref);
-        located.fetch(reader)
+        let fetched = located.fetch(reader);
+        if let (Err(error @ ReadError::Unreachable { .. }), Some(passes)) = (&fetched, &self.offload_passes) {
+            passes.cold.status.read_failed(&error.to_string(), self.monotonic);
+        }
+        fetched
     }
 
     /// Reads the messages of a queue's response.

@@ -73,6 +73,19 @@ impl Generations {
         Dismissal::of(generation, self.statement_for(node).required)
     }
 
+    /// The check that node `own_node` makes in its handshake with `other_node`, for a simulator, which has no sockets.
+    /// # Errors
+    /// If either node does not accept the other.
+    pub fn check_against(
+        &self,
+        own_node: u64,
+        other: &Self,
+        other_node: u64,
+        dismissed: impl FnOnce(Dismissal),
+    ) -> io::Result<()> {
+        self.check(other_node, other.statement_for(own_node), dismissed)
+    }
+
     /// Checks another node's statement, and calls `dismissed` if that node does not accept this one.
     pub(crate) fn check(&self, node: u64, theirs: Statement, dismissed: impl FnOnce(Dismissal)) -> io::Result<()> {
         let describe = |dismissal| match dismissal {

@@ -77,7 +77,7 @@ pub use pin::{Pin, PinnedFile, blank_range};
 pub use plan::ReadPlan;
 pub use reader::{ReadError, StoreReader};
 pub use residence::{Found, Keep, Lookup, LookupError, Residence, Visited};
-pub use scrub::{Fault, IndexSlice, ScrubCursor, ScrubSlice, Scrubbed};
+pub use scrub::{Fault, IndexSlice, Pace, ScrubCursor, ScrubSlice, Scrubbed};
 pub use store::{Reclaim, Store, StoreStatus};
 pub use verify::{Verified, verify};
 

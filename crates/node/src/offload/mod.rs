@@ -6,6 +6,7 @@
 mod claim;
 mod generation;
 mod status;
+mod watch;
 
 pub(crate) use claim::ClaimedTier;
 pub(crate) use generation::GenerationFile;
@@ -22,6 +23,7 @@ use highwater_store::{ColdTier as _, GenerationId, moved_files};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use watch::WatchedTier;
 
 /// How long startup waits for the ownership check. An unreachable object store does not prevent a start.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +35,7 @@ pub(crate) struct Cold {
     pub tier: Arc<ClaimedTier>,
     /// The generation ID for new objects.
     pub generation: GenerationId,
+    pub status: Arc<OffloadStatus>,
 }
 
 /// Reads an object store's owner without opening the data directory, for `check-config`.
@@ -74,14 +77,16 @@ pub(crate) fn open(
         // collisions.
         file = GenerationFile::draw(mark, file.established, random);
     }
-    let tier = Arc::new(ClaimedTier::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
+    let watched = Arc::new(WatchedTier::new(Arc::clone(&options.store.0)));
+    let status = Arc::new(OffloadStatus::new(Arc::clone(&watched), file.id, options.local_bytes_max));
+    let tier = Arc::new(ClaimedTier::new(watched, cluster.cluster_id.clone(), file.established));
     if known.as_ref() != Some(&file) {
         file.write(&**disk, data).map_err(failed)?;
     }
     if claim_with_timeout(&tier)? && !file.established {
         GenerationFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
     }
-    Ok(Some(Cold { tier, generation: file.id }))
+    Ok(Some(Cold { tier, generation: file.id, status }))
 }
 
 /// Claims the object store, with a timeout. Returns whether it responded.

@@ -2,7 +2,7 @@
 
 use super::kind;
 use super::list::{List, for_account, node_scope, of_account};
-use crate::api::{ClockState, Dismissal, GroupState, Impairment, NodeHealth, SKEW_MS_MAX, Status};
+use crate::api::{ClockState, ColdStatus, Dismissal, GroupState, Impairment, NodeHealth, SKEW_MS_MAX, Status};
 use std::time::Duration;
 
 /// Two WAL segments: below this, queues reject sends.
@@ -50,6 +50,16 @@ pub struct ObjectStoreFacts {
     pub is_unreadable: bool,
     /// The latest error.
     pub error: String,
+}
+
+impl ObjectStoreFacts {
+    pub(crate) fn of(status: &ColdStatus) -> Self {
+        Self {
+            is_failing: status.failing_since_ms.is_some(),
+            is_unreadable: status.reads_failing,
+            error: status.last_error.clone().unwrap_or_default(),
+        }
+    }
 }
 
 /// What the front ends know.
@@ -111,11 +121,6 @@ impl NodeFacts {
     #[must_use]
     pub fn of(status: &Status, is_member: bool, is_disk_full: bool) -> Self {
         let groups = status.groups.iter().chain([&status.control]);
-        let object_store = status.object_store.as_ref().map(|store| ObjectStoreFacts {
-            is_failing: store.failing_since_ms.is_some(),
-            is_unreadable: store.reads_failing,
-            error: store.last_error.clone().unwrap_or_default(),
-        });
         Self {
             id: status.identity.node_id,
             is_member,
@@ -126,7 +131,7 @@ impl NodeFacts {
             disk_free_bytes: status.disk_free_bytes,
             faults: status.scrub.faults.len(),
             looks_restored: status.looks_restored,
-            object_store: object_store.unwrap_or_default(),
+            object_store: status.object_store.as_ref().map(ObjectStoreFacts::of).unwrap_or_default(),
             health: Some(status.health.clone()),
             groups: groups.map(|group| (group.id, group.state.clone())).collect(),
             overdue_streams: status.groups.iter().map(|group| group.overdue).sum(),

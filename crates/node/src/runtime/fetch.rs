@@ -85,20 +85,6 @@ pub(super) fn fetch(
     Err(io::Error::other(format!("the snapshot is corrupt: {fault}")))
 }
 
-/// Deletes the objects of a partition's fetched directories that were never installed. A failure only wastes space.
-pub(super) fn erase_objects(opener: &Opener, number: u32) {
-    let Some(offloading) = opener.offloading else { return };
-    let erase = || -> io::Result<()> {
-        for path in opener.stores.uninstalled(number)? {
-            incoming(opener, number, &path)?.erase_objects(offloading.generation).map_err(io::Error::other)?;
-        }
-        Ok(())
-    };
-    if let Err(error) = erase() {
-        tracing::warn!(event = "object_left", %error, "cannot delete the objects of an unfinished replica");
-    }
-}
-
 fn incoming(opener: &Opener, number: u32, path: &Path) -> io::Result<IncomingStore> {
     let stores = &opener.stores;
     IncomingStore::open(Arc::clone(&stores.disk), path, stores.owner(number), opener.options(number).cold)

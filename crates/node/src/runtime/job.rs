@@ -107,7 +107,6 @@ impl Job {
             Task::Fetch { from, generation } => {
                 let fetched = fetch::fetch(&self.opener, number, *generation, &mut || export(*from, GroupId(number)));
                 if fetched.is_err() {
-                    fetch::erase_objects(&self.opener, number);
                     drop(remove_stale_generations());
                 }
                 return fetched.map(|meta| Outcome::Fetched(Box::new(meta)));
@@ -130,10 +129,7 @@ impl Job {
                 forget()?;
                 return self.adopt(*replica, *lineage, *run).map(|replay| Outcome::Installed(Box::new(replay)));
             }
-            Task::Discard => {
-                fetch::erase_objects(&self.opener, number);
-                remove_stale_generations()?;
-            }
+            Task::Discard => remove_stale_generations()?,
             Task::Retire { keep } => {
                 self.keep(keep)?;
                 stores.retire(number)?;

@@ -8,6 +8,7 @@ use crate::data_dir::pds_run;
 use highwater_base::OwnerId;
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
+use highwater_store::cold::DiscardedObjects;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,9 @@ const PDS_STORE: &str = "store";
 
 /// The directory, next to the stores, of replicas that held writes which their partition lost.
 pub(crate) const DIVERGENT: &str = "divergent";
+
+/// The directory, next to the stores, that lists the offloaded objects of deleted replicas.
+pub(crate) const DISCARDED: &str = "discarded";
 
 /// The name in [`DIVERGENT`] of a replica whose log ends with this term and index.
 pub(crate) fn divergent_name(owner: OwnerId, term: u64, index: u64) -> String {
@@ -160,12 +164,6 @@ impl Stores {
         Ok(None)
     }
 
-    /// A partition's directories that were fetched after its current one, and not installed.
-    pub fn uninstalled(&self, number: u32) -> io::Result<Vec<PathBuf>> {
-        let current = self.current(number)?;
-        Ok(self.generations(number)?.into_iter().rev().take_while(|path| Some(path) != current.as_ref()).collect())
-    }
-
     /// The size of the data files that groups and spools have on disk.
     pub fn local_data_bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
@@ -215,9 +213,23 @@ impl Stores {
         self.disk.sync_directory(path)
     }
 
+    /// Hands the objects of a store that is about to be deleted to the offloader.
+    fn discard_objects(&self, number: u32, path: &Path) -> io::Result<()> {
+        let discarded = DiscardedObjects::new(Arc::clone(&self.disk), self.home().join(DISCARDED));
+        match discarded.take_from(path, self.owner(number)) {
+            // Deleting the store is what frees space.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                tracing::warn!(event = "object_left", %error, "a deleted replica's objects stay in the object store");
+                Ok(())
+            }
+            taken => taken,
+        }
+    }
+
     /// Deletes a partition's directories other than `keep`.
     pub fn remove_others(&self, number: u32, keep: Option<&Path>) -> io::Result<()> {
         for path in self.generations(number)?.into_iter().filter(|path| Some(path.as_path()) != keep) {
+            self.discard_objects(number, &path)?;
             // The marker goes last, so that a half-deleted store is never opened.
             let (last, first): (Vec<_>, Vec<_>) = self.disk.list(&path)?.into_iter().partition(|name| name == RETIRED);
             for names in [first, last] {

@@ -2,7 +2,7 @@
 //! than the original.
 
 use super::marker::{self, Marker};
-use super::{ColdStore, GenerationId, MoveError, UploadId};
+use super::{ColdStore, MoveError, UploadId};
 use crate::files::Files;
 use crate::names;
 use crate::open::OpenError;
@@ -49,15 +49,5 @@ impl IncomingStore {
     /// As [`crate::verify()`].
     pub fn verify(&self) -> Result<Verified, OpenError> {
         verify_files(&self.0, &mut |_| true)
-    }
-
-    /// Deletes the objects of a copy that is given up.
-    /// # Errors
-    /// [`MoveError`].
-    pub fn erase_objects(self, generation: GenerationId) -> Result<(), MoveError> {
-        for file in self.0.erasable() {
-            self.0.erase(file, generation)?;
-        }
-        Ok(())
     }
 }

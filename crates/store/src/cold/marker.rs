@@ -114,7 +114,11 @@ impl Marker {
     }
 
     pub fn read(disk: &dyn Disk, directory: &Path, owner: OwnerId, file: u32) -> Result<Self, MarkerError> {
-        let opened = disk.open(&path(directory, file), OpenMode::Read)?;
+        Self::read_path(disk, &path(directory, file), owner, file)
+    }
+
+    pub fn read_path(disk: &dyn Disk, path: &Path, owner: OwnerId, file: u32) -> Result<Self, MarkerError> {
+        let opened = disk.open(path, OpenMode::Read)?;
         let mut bytes = [0; BYTES + 1];
         let length = opened.read_at(&mut bytes, 0)?;
         Self::decode(&bytes[..length], owner, file)

@@ -17,6 +17,7 @@
 //! Checkpoints never call the object store, so it cannot block the WAL. Offloaded extents are not merged, and a file
 //! that is half dead is *recalled* (downloaded again) before it is compacted.
 
+mod discarded;
 mod erase;
 mod file;
 mod folder;
@@ -26,6 +27,7 @@ mod plan;
 mod recall;
 mod upload;
 
+pub use discarded::DiscardedObjects;
 pub use erase::Erased;
 pub use folder::Folder;
 pub use incoming::IncomingStore;

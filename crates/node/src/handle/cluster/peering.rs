@@ -8,14 +8,14 @@ use crate::divergent;
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
-use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE};
+use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE, required_generations};
 use crate::read_budget::ClientId;
 use crate::shard::{Export as _, Input, Job, Packet, ShardCore, WriteTarget};
 use crate::threads::{Reply, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
-use highwater_cluster::{NodeState, Topology, version};
-use highwater_peer::generation::{Generations, REMOVED};
+use highwater_cluster::version;
+use highwater_peer::generation::Generations;
 use highwater_peer::{Channel, Dismissal, Receiver, Transport, hello};
 use highwater_queue::format::{Version1, Version4};
 use std::collections::BTreeMap;
@@ -64,14 +64,6 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     runtime.spawn(count_divergent(Arc::clone(&local)));
     runtime.spawn(follow_routes(local, Arc::clone(network)));
     Ok(runtime)
-}
-
-/// The lowest generation with which each node may connect.
-fn required_generations(topology: &Topology) -> BTreeMap<u64, u64> {
-    let mut required = topology.v7.generations.clone();
-    let removed = topology.nodes.iter().filter(|(_, node)| node.state == NodeState::Removed);
-    required.extend(removed.map(|(id, _)| (*id, REMOVED)));
-    required
 }
 
 /// Polls `divergent/`, because the operator empties it while the server runs.

@@ -35,6 +35,10 @@ pub enum Invariant {
     StatusIsHonest,
     /// The loss of a node costs what status predicted.
     LossIsPredicted,
+    /// A machine that was replaced or removed takes no part in the cluster, and says so.
+    DismissedStaysOut,
+    /// Old data is in the object store only, and every object there belongs to a replica.
+    OffloadingWastesNoSpace,
     /// After a server restore, every stream has a new incarnation ID and reports how much it shares with the old one.
     RestoreIsTold,
     /// A revoked key stays revoked across crashes.
@@ -177,6 +181,8 @@ impl Invariant {
             Self::SnapshotIsWhole => "published snapshots and acknowledged parts stay intact",
             Self::DowntimeDeletesNothing => "time during which the cluster is down expires nothing",
             Self::StatusIsHonest => "status names what clients experience, and nothing else",
+            Self::DismissedStaysOut => "a replaced or removed machine stays out, and says so",
+            Self::OffloadingWastesNoSpace => "old data is offloaded, and every object belongs to a replica",
             Self::LossIsPredicted => "the loss of a node costs what status predicted",
             Self::TimeIsKept => "a stream with an expiry exists until that time, and not after",
             Self::RestoreIsTold => "after a server restore, every stream has a new incarnation ID",

@@ -4,7 +4,7 @@ use super::faults::heal;
 use super::recovery::{CONTENT_TYPE, NoClients, PATH, contains, queue, set_up, stream, write};
 use super::streams::read;
 use super::world::{Cluster, EPOCH, STREAM_GROUPS, Workload};
-use crate::invariants::{Checked, Invariant, hold};
+use crate::invariants::{Checked, Invariant, Violation, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Random as _};
 use highwater_node::api::route::group_of;
@@ -63,7 +63,7 @@ pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> C
         let follows = cluster.up.values().all(|process| (process.threadless.time() > tomorrow) == (error_ms > 0));
         hold(Invariant::TimeIsKept, follows, || format!("the time did not follow a majority's jump of {error_ms} ms"))?;
         survives(cluster, &records)?;
-        records.extend(write(cluster, &format!("at {error_ms}"), 1)?);
+        records.extend(write(cluster, &format!("at {error_ms}"), 1).map_err(expired_early)?);
     }
     let records = recreate_for_a_day(cluster)?;
     cluster.run_for(2_000, &mut NoClients)?;
@@ -77,7 +77,12 @@ pub(super) fn corrected_clocks(cluster: &mut Cluster, _: &mut dyn Workload) -> C
 
 fn recreate_for_a_day(cluster: &mut Cluster) -> Checked<Vec<Bytes>> {
     let written = recreate(cluster, DAY_MS.unsigned_abs()).and_then(|()| write(cluster, "new", 1));
-    written.map_err(|why| Invariant::TimeIsKept.violation(format!("a stream that expires tomorrow is unusable: {why}")))
+    written.map_err(expired_early)
+}
+
+/// Only the clocks are wrong in this scenario, so they are why a write keeps failing.
+fn expired_early(why: Violation) -> Violation {
+    Invariant::TimeIsKept.violation(format!("a stream that expires tomorrow is unusable: {why}"))
 }
 
 fn recreate(cluster: &mut Cluster, life_ms: u64) -> Checked {

@@ -63,13 +63,15 @@ pub(super) fn provision_with_secrets(
     let disk = SimDisk::new(cluster.random.next_u64());
     cluster.disks.insert(node, disk.clone());
     let member = Member { secret, ..member(cluster) };
-    let invitation =
-        Invitation { cluster_id: "simulated".to_owned(), node, groups: STREAM_GROUPS, member, accepted_secrets };
+    // An object store accepts the nodes of one cluster only.
+    let sponsor = cluster.up.values().next().filter(|_| cluster.config.cold.is_some());
+    let cluster_id = sponsor.map_or("simulated", |process| process.threadless.cluster_id()).to_owned();
+    let invitation = Invitation { cluster_id, node, groups: STREAM_GROUPS, member, accepted_secrets };
     highwater_node::open::join(&disk, Path::new(DATA), &invitation).expect("an empty disk");
     cluster.schedule.after(1, Event::Start(node));
 }
 
-fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     let next = cluster.disks.keys().last().map_or(1, |last| last + 1);
     let node = change_topology(cluster, workload, &Change::Join(node_info(next)))?;
     cluster.note("joined", node);

@@ -18,10 +18,10 @@ use highwater_stream::{Create, Operation};
 use std::collections::BTreeMap;
 
 /// How long requests may fail, or succeed, before status must agree.
-const DELAY_MS: u64 = 15_000;
+pub(super) const DELAY_MS: u64 = 15_000;
 const PROBE_INTERVAL_MS: u64 = 1_000;
 const EPISODES: u32 = 3;
-const FOREVER_MS: u64 = 1 << 40;
+pub(super) const FOREVER_MS: u64 = 1 << 40;
 
 /// The `numReplicas` and `numSync` of spools 1 to 4. Spool 5 is never used.
 const SPOOLS: [(usize, usize); 4] = [(3, 1), (1, 0), (2, 1), (3, 0)];
@@ -187,7 +187,7 @@ fn set_up(cluster: &mut Cluster, probes: &mut Probes) -> Checked {
     heal(cluster, probes)
 }
 
-fn problems(cluster: &Cluster, node: u64) -> Vec<Problem> {
+pub(super) fn problems(cluster: &Cluster, node: u64) -> Vec<Problem> {
     cluster.up[&node].threadless.cluster_status().problems.unwrap_or_default()
 }
 

@@ -3,6 +3,7 @@
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks its acknowledged writes.
 
+mod dismissal;
 mod downtime;
 mod failover;
 mod faults;
@@ -13,6 +14,8 @@ mod honesty;
 mod impairments;
 mod lagging;
 mod manifests;
+mod object_store;
+mod offloading;
 mod operations;
 mod pds_scenarios;
 mod pds_server;
@@ -113,6 +116,20 @@ pub fn run_corrected_clocks(seed: u64, print: bool) -> Result<Report, Box<Failur
 /// The first invariant that broke.
 pub fn run_honesty(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_workload(seed, print, honesty::compare_status_with_clients, replay(seed, "cluster::status"))
+}
+
+/// Runs one seed with an object store that is down or slow, and loses or damages objects.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_offloading(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<recovery::NoClients>(seed, print, offloading::faulty_object_store, "offloading")
+}
+
+/// Runs one seed in which a machine wakes up after it was replaced or drained.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_dismissal<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_scenario::<W>(seed, print, dismissal::old_machines_wake_up, "dismissed")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

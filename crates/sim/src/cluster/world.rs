@@ -137,6 +137,8 @@ pub struct Cluster {
     /// Whether a disk that stops at a scheduled operation means a power cut, or else a killed process.
     pub(super) disk_stop_is_power_loss: bool,
     pub(super) impairments: Impairments,
+    /// Whether a packet needs a handshake, which a replaced or removed machine fails.
+    pub(super) has_handshakes: bool,
     pub(super) size: usize,
     token: u64,
     /// The token that [`Self::call`] waits for, and its response.
@@ -167,6 +169,7 @@ impl Cluster {
             blocked_links,
             fault_percent: 0,
             impairments: Impairments::default(),
+            has_handshakes: false,
             tampered,
             size,
             token: 0,
@@ -350,6 +353,7 @@ impl Cluster {
                     process.threadless.measure_disk();
                     process.threadless.make_spare();
                     process.threadless.checkpoint();
+                    process.threadless.offload();
                     self.run_job(node);
                 }
                 self.schedule_local(100, node, Local::Tick);
@@ -422,7 +426,7 @@ impl Cluster {
                 voted |=
                     self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
             }
-            let lost = self.blocked_links.contains(&(node, to)) || self.chance(self.fault_percent);
+            let lost = !self.connect(node, to) || self.chance(self.fault_percent);
             for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.fault_percent / 2)) } {
                 let (delay_ms, bytes) = (self.delay(2, 800), packet.encode(|| Some(version::NEWEST)));
                 self.trace.mix(bytes.len() as u64);
@@ -442,6 +446,21 @@ impl Cluster {
             self.crash(node, true, 1);
         }
         Ok(())
+    }
+
+    /// Whether one node can send to another.
+    fn connect(&mut self, from: u64, to: u64) -> bool {
+        if self.blocked_links.contains(&(from, to)) {
+            return false;
+        }
+        if !self.has_handshakes {
+            return true;
+        }
+        let mut ends = self.up.iter_mut().filter(|(node, _)| [from, to].contains(node));
+        match (ends.next(), ends.next()) {
+            (Some((_, first)), Some((_, second))) => first.threadless.handshake(&mut second.threadless),
+            _ => false,
+        }
     }
 
     fn check_vote(&mut self, group: u32, message: &Message) -> Result<bool, Violation> {

@@ -7,8 +7,8 @@ use crate::worlds::{Run, parse_corpus};
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
-    Branches, Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations,
-    run_recovery, run_replacement, run_rollback, run_rotation, run_routing,
+    Branches, Forks, Queues, Streams, run, run_dismissal, run_failovers, run_growth, run_impaired, run_isolation,
+    run_offloading, run_operations, run_recovery, run_replacement, run_rollback, run_rotation, run_routing,
 };
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -110,6 +110,30 @@ fn downtime_expires_nothing() {
 #[test]
 fn corrected_clocks_expire_nothing_early() {
     explore(highwater_sim::cluster::run_corrected_clocks, 2, &[]);
+    assert_detected(highwater_sim::cluster::run_corrected_clocks, Bug::TimeNeverGoesBack, 1, &[TimeIsKept]);
+}
+
+#[test]
+fn offloading_survives_a_faulty_object_store() {
+    let faults = [
+        "object store down",
+        "object store slow",
+        "object lost",
+        "object damaged",
+        "replaced",
+        "faults during a repair",
+    ];
+    explore(run_offloading, 3, &faults);
+    assert_detected(run_offloading, Bug::HideObjectStoreFailure, 1, &[StatusIsHonest]);
+    assert_detected(run_offloading, Bug::LeakObjects, 1, &[OffloadingWastesNoSpace]);
+}
+
+#[test]
+fn dismissed_machine_stays_out() {
+    let expected = ["replaced machine woke up", "drained machine woke up", "a member missed the replacement"];
+    explore(run_dismissal::<Streams>, 3, &expected);
+    explore(run_dismissal::<Queues>, 2, &[]);
+    assert_detected(run_dismissal::<Streams>, Bug::AcceptDismissedNode, 1, &[DismissedStaysOut]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
         cluster::status::fetch(&server).inspect_err(unchecked).ok()
     });
     let problems = problems::node::messages(&details);
+    let health = cluster::status::headline(problems.is_empty(), &details);
     let groups = || list(&node["groups"]);
     let sum = |field: &str| groups().filter_map(|group| group[field].as_u64()).sum::<u64>();
     let serving = groups().filter(|group| group["state"] == "serving").count();
@@ -34,7 +35,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
         let uptime = std::time::Duration::from_secs(node["uptime_ms"].as_u64().unwrap_or(0) / 1_000);
         let rows = [
             ("server", target.url.clone()),
-            ("health", if problems.is_empty() { "healthy" } else { "degraded" }.to_owned()),
+            ("health", health.to_owned()),
             ("uptime", humantime::format_duration(uptime).to_string()),
             ("groups", format!("{serving} of {} serving", groups().count())),
             ("streams", sum("streams").to_string()),
@@ -50,7 +51,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     }
     // The worst problem may only follow from the next one.
     let worst = Vec::from_iter(problems.iter().take(3).map(ToString::to_string));
-    Err(exit::with(Status::Later, format!("{} is degraded: {}", target.url, worst.join("; "))))
+    Err(exit::with(Status::Later, format!("{}: {health}: {}", target.url, worst.join("; "))))
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {

@@ -91,6 +91,7 @@ pub enum ClusterCommand {
     /// Set how many nodes hold each group and default spool; 5 survives two failures at once
     SetReplicas {
         /// 3, which is the default, or 5
+        #[arg(value_parser = replica_count)]
         replicas: usize,
         #[command(flatten)]
         target: Target,
@@ -203,4 +204,8 @@ mod tests {
             assert!(peer_address(wrong).is_err(), "{wrong}");
         }
     }
+}
+
+fn replica_count(text: &str) -> Result<usize, &'static str> {
+    text.trim().parse().ok().filter(|count| [3, 5].contains(count)).ok_or("groups have 3 or 5 replicas")
 }

@@ -5,7 +5,7 @@ use crate::manage::{Server, columns, text};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_http::problems::cluster::{list, logs, members, problem};
-use highwater_node::api::Problem;
+use highwater_node::api::{Problem, Severity};
 use highwater_node::handle::cluster::{ClusterStatus, NodeStatus};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     let tolerance = if voters < 3 { " (three are needed to survive the loss of a node)" } else { "" };
     output::table(&[
         ("cluster", format!("{} ({view})", status.cluster_id)),
-        ("health", if status.healthy { "healthy" } else { "degraded" }.to_owned()),
+        ("health", headline(status.healthy, &list(status)).to_owned()),
         ("protocol", status.protocol.to_string()),
         ("groups", status.groups.len().to_string()),
         ("voters", format!("{voters} per group{tolerance}")),
@@ -108,6 +108,17 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     }
     print_problems(&list(status));
     Ok(())
+}
+
+/// The state in one word.
+pub fn headline(is_healthy: bool, problems: &[Problem]) -> &'static str {
+    if problems.iter().any(|problem| problem.severity == Severity::Outage) {
+        "outage"
+    } else if is_healthy {
+        "healthy"
+    } else {
+        "degraded"
+    }
 }
 
 /// Prints each problem with its code, its age and the next command.

@@ -191,7 +191,7 @@ fn status_shows_a_blocked_drain_and_works_without_a_majority() {
         !metrics.body().contains("highwater_groups_serving 0\n")
     };
     wait_for("no group to serve", || (!serving()).then_some(()));
-    lab.run(1, &["status"]).fails(5, &["degraded"]);
+    lab.run(1, &["status"]).fails(5, &["outage"]);
 
     // A node that starts without a majority has no current keys.
     lab.act("kill", 1);

@@ -137,7 +137,7 @@ fn five_replicas_survive_two_failures() {
     lab.healthy();
     assert_eq!(details(lab.url(1)), Vec::<Value>::new(), "three replicas survive the loss of any zone");
 
-    lab.run(1, &["cluster", "set-replicas", "4"]).fails(1, &["3 or 5"]);
+    lab.run(1, &["cluster", "set-replicas", "4"]).fails(2, &["3 or 5"]);
     lab.run(1, &["cluster", "set-replicas", "5"]).ok();
     lab.healthy();
     assert_eq!(wait_for_problem(lab.url(1), "zone_risk")["scope"], "zone c");
@@ -148,6 +148,26 @@ fn five_replicas_survive_two_failures() {
         let stream = lab.stream(3, &format!("a/{number}"));
         wait_for("a write", || send("PUT", &stream, "", "").status().is_success().then_some(()));
     }
+
+    lab.act("kill", 4);
+    wait_for_problem(lab.url(3), "no_majority");
+    let backup = folder.path().join("backup");
+    highwater(["backup", lab.url(3), text(&backup), "--except-damaged"]).fails(5, &["Start a majority"]);
+}
+
+/// Opening a FIFO blocks as a hung network mount does, without an error.
+#[test]
+fn object_store_that_hangs_is_a_problem() {
+    let folder = folder();
+    let archive = folder.path().join("archive");
+    let mut server = Server::new(folder.path());
+    server.options = offloading(&archive);
+    server.restart();
+    let fifo = archive.join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().expect("mkfifo runs").success());
+    fs::rename(fifo, archive.join("highwater-cluster")).expect("renamed");
+    let problem = wait_for_problem(&url(&server), "offload_failing");
+    assert!(problem["message"].as_str().expect("text").contains("does not respond"), "{problem}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::Unavailable;
 use bytes::Bytes;
 use highwater_base::OwnerId;
+use highwater_cluster::PartitionId;
 use serde::{Deserialize, Serialize};
 use std::io;
 use thiserror::Error;
@@ -14,7 +15,7 @@ pub const IDLE_MS_MAX: u64 = 300_000;
 #[derive(Debug, Error)]
 pub enum BackupError {
     /// A group has no valid checkpoint at the moment.
-    #[error("{group} cannot be backed up: {why}. Pass --except-damaged to back up the other groups")]
+    #[error("{group} cannot be backed up: {why}. {}", advice(*group, why))]
     Group {
         /// The group.
         group: OwnerId,
@@ -38,6 +39,18 @@ pub enum BackupError {
         /// The I/O error.
         error: io::Error,
     },
+}
+
+fn advice(group: OwnerId, why: &Unavailable) -> &'static str {
+    match why {
+        Unavailable::NoLeader { .. } if group == PartitionId::Control.owner() => {
+            "Start a majority of the nodes, or see `highwater cluster recover --help`"
+        }
+        Unavailable::NoLeader { .. } | Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_) => {
+            "Pass --except-damaged to back up the other groups"
+        }
+        _ => "Run `highwater status`, and try again",
+    }
 }
 
 /// One file of a backup being taken.

@@ -13,7 +13,7 @@ pub enum Severity {
     Degraded,
     /// An operator should act, although everything works.
     Warning,
-    /// A risk that follows from how the cluster is set up. It does not count as a fault.
+    /// A risk to know of, such as one of the set-up. It does not count as a fault.
     #[serde(other)]
     Notice,
 }

@@ -1,5 +1,6 @@
 //! Remembers when each problem began, and decides which beginnings and ends are logged.
 
+use super::kind::NO_MAJORITY;
 use crate::api::{Problem, Severity};
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ pub(crate) struct ProblemHistory(BTreeMap<(String, String), Seen>);
 impl ProblemHistory {
     /// Fills in each problem's start time, and forgets the problems that are no longer listed.
     pub fn observe(&mut self, problems: &mut [Problem], monotonic: u64, wall_ms: u64) -> Vec<ProblemChange> {
+        let is_partial = problems.iter().any(|problem| problem.code == NO_MAJORITY.code);
         let mut earlier = std::mem::take(&mut self.0);
         let mut changes = Vec::new();
         for problem in problems {
@@ -39,6 +41,10 @@ impl ProblemHistory {
                 changes.push(ProblemChange::Began(problem.clone()));
             }
             self.0.insert(key, Seen { problem: problem.clone(), since_monotonic, is_logged: is_logged || was_logged });
+        }
+        // Without a majority, the list leaves out problems that have not ended.
+        if is_partial {
+            self.0.append(&mut earlier);
         }
         let ended = earlier.into_values().filter(|seen| seen.is_logged);
         changes.extend(ended.map(|seen| ProblemChange::Ended(seen.problem)));
@@ -56,6 +62,19 @@ mod tests {
         let mut list = List::default();
         list.add(&NODE_DOWN, node, "down");
         list.finish()
+    }
+
+    #[test]
+    fn losing_the_majority_ends_no_problem() {
+        let mut history = ProblemHistory::default();
+        history.observe(&mut down("node 2"), 0, 100);
+        history.observe(&mut down("node 2"), 6_000, 6_100);
+        let mut list = List::default();
+        list.add(&NO_MAJORITY, "cluster", "no majority");
+        assert_eq!(history.observe(&mut list.finish(), 7_000, 7_100), []);
+        let mut problems = down("node 2");
+        assert_eq!(history.observe(&mut problems, 8_000, 8_100), []);
+        assert_eq!(problems[0].since_ms, Some(100));
     }
 
     #[test]

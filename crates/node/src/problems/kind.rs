@@ -88,11 +88,11 @@ kinds! {
     LOOKS_RESTORED = Kind::new("looks_restored", Warning, "highwater mark-restored --help");
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
-    STREAMS_OVERDUE = Kind::new("streams_overdue", Warning, "highwater stream list");
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 
+    STREAMS_OVERDUE = Kind::new("streams_overdue", Notice, "highwater stream list");
     ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }

@@ -159,6 +159,11 @@ impl Host {
         }
     }
 
+    /// Blocks until a result is available. Unlike [`Pending::wait`], this also works in the simulator's virtual time.
+    pub fn wait<T>(&self, pending: Pending<T>) -> T {
+        self.shared.storage.wait(pending)
+    }
+
     /// Durably records one `Fact`: a change to the caller's own credentials, blobs or private values.
     pub fn fact(&self, caller: impl Into<Caller>, fact: Fact) -> PendingResult<()> {
         self.facts(caller, vec![fact])

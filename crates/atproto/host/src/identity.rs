@@ -112,7 +112,7 @@ impl Host {
     fn commit_without_account(&self, draft: Draft) -> Result<(), CommitError> {
         let (reply, waiting) = pending(stopped);
         submit_without_account(&self.shared, draft, Box::new(move |result| reply.send(result)))?;
-        waiting.wait()
+        self.wait(waiting)
     }
 
     /// Applies and announces a change that the account's DID document already shows.
@@ -138,6 +138,6 @@ impl Host {
             let submission = Submission { blocks: commit_blocks(&draft), ..Submission::default() };
             Ok(Built { draft, submission, output: () })
         });
-        updating.wait()
+        self.wait(updating)
     }
 }

@@ -4,10 +4,15 @@
 //! directory. The transaction that announces it on the firehose deletes the value. [`reconcile`] finishes whatever such
 //! values describe, so a crash or an unreachable directory only delays a change.
 
+pub(crate) mod audit;
+pub(crate) mod lost;
+pub(crate) mod repair;
+
 use crate::context::Context;
-use crate::error::{Error, Result};
+use crate::error::{Error, Name, Result};
+use crate::findings::{Finding, Location};
 use crate::handles::{self, MISMATCH};
-use crate::plc::{self, Current};
+use crate::plc::{self, Current, Document};
 use crate::request::values::PendingKey;
 use crate::request::waiting::GENESIS;
 use crate::response;
@@ -16,21 +21,16 @@ use highwater_pds::account::StoredKey;
 use highwater_pds::identity::{RESTORED, Update, WAS_ACTIVE};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, Caller};
+use highwater_repo::syntax::Handle;
 use serde_json::json;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
 /// The [`PendingKey`] that is being published.
 const NEXT_KEY: &str = "plc.key";
-/// The handle that is being published.
+/// The handle that is being published. It is announced even if the account has it already.
 const NEXT_HANDLE: &str = "plc.handle";
 /// Set from an import until the next activation.
 const IMPORTED: &str = "repo.imported";
 const PENDING: [&str; 4] = [GENESIS, NEXT_KEY, NEXT_HANDLE, RESTORED];
-const RETRY: Duration = Duration::from_secs(5);
-/// A handle mismatch may persist, so `upkeep` queries the directory about it only once in this many rounds.
-const MISMATCH_ROUNDS: u64 = 120;
 
 /// Whether the account has an unfinished change, or must be compared with the directory after a restore.
 pub(crate) fn is_pending(state: &highwater_pds::State, id: AccountId) -> bool {
@@ -88,11 +88,22 @@ async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
     {
         plc::submit(services, did, &serde_json::from_str(genesis).map_err(|error| response::corrupt(&error))?).await?;
     }
-    let current = plc::current(services, did).await?;
+    let mut current = plc::current(services, did).await?;
     let mut update = Update { private: cleared(&PENDING), ..Update::default() };
     update.private.extend(cleared(&[MISMATCH]));
-    let mut is_ours = current.document.is_hosted_at(&context.options.public_url);
+    let mut is_ours = match locate(context, &row, &current.document).await? {
+        Location::Here => true,
+        Location::Elsewhere => false,
+        // The setting may be wrong, so everything stays pending.
+        Location::OtherAddress(address) => return Err(Error::invalid(Finding::OtherAddress(address).to_string())),
+    };
     if is_ours {
+        // After a restore, a pending handle may be older than the one in the directory.
+        let next_handle = context.private_text(id, NEXT_HANDLE).filter(|_| restored.is_none());
+        if let Some(handle) = next_handle.and_then(|text| text.parse().ok()) {
+            current = publish_handle(context, &row, current, &handle).await?;
+            update.handle = Some(row.handle.clone());
+        }
         update.key = publish_key(context, &row, &current).await?;
         is_ours = update.key.is_some() || current.document.key() == Some(&row.key.public);
         handles::follow(context, &row, &current.document, &mut update).await;
@@ -109,15 +120,44 @@ async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
     context.update_identity(id.into(), update).await
 }
 
+/// The server that an account's document names.
+async fn locate(context: &Context, row: &Account, document: &Document) -> Result<Location> {
+    if document.is_hosted_at(&context.options.public_url) {
+        return Ok(Location::Here);
+    }
+    let Some(address) = document.endpoint() else { return Ok(Location::Elsewhere) };
+    let has_moved = document.key() != Some(&row.key.public)
+        && plc::has_moved(&plc::history(&context.services, row.did.as_str()).await?, &row.key.public);
+    Ok(if has_moved { Location::Elsewhere } else { Location::OtherAddress(address.to_owned()) })
+}
+
+/// Publishes a pending handle again, because the directory may yet apply an attempt that timed out. Gives up if the
+/// handle was taken meanwhile or the directory rejects it. Returns the resulting document.
+async fn publish_handle(context: &Context, row: &Account, current: Current, handle: &Handle) -> Result<Current> {
+    if current.document.handle().as_ref() != Some(&row.handle) || context.host.check_handle(handle).is_err() {
+        return Ok(current);
+    }
+    let (services, did) = (&context.services, row.did.as_str());
+    match plc::amend(services, did, &current, |document| document.set_handle(handle)).await {
+        Err(error) if error.name() != Name::InvalidRequest => Err(error),
+        _ => plc::current(services, did).await,
+    }
+}
+
+/// Whether the account's DID now belongs to another server.
+pub(crate) async fn has_left(context: &Context, row: &Account) -> Result<bool> {
+    let document = plc::current(&context.services, row.did.as_str()).await?.document;
+    Ok(locate(context, row, &document).await? == Location::Elsewhere)
+}
+
 /// Publishes the pending key, or a new one if a restore lost the key that the directory names.
 async fn publish_key(context: &Context, row: &Account, current: &Current) -> Result<Option<StoredKey>> {
     let services = &context.services;
     let published = current.document.key();
-    if next_key(context, row.id)?.is_none() && published != Some(&row.key.public) {
-        let was_silenced = [RESTORED, GENESIS].iter().any(|name| context.private_text(row.id, name).is_some());
-        if was_silenced {
-            store_next_key(context, row.id).await?;
-        }
+    let was_silenced = [RESTORED, GENESIS].iter().any(|name| context.private_text(row.id, name).is_some());
+    let has_lost_key = was_silenced && published != Some(&row.key.public);
+    if has_lost_key && next_key(context, row.id)?.is_none() {
+        store_next_key(context, row.id).await?;
     }
     let Some(key) = next_key(context, row.id)? else { return Ok(None) };
     if published == Some(&key.public) {
@@ -127,8 +167,7 @@ async fn publish_key(context: &Context, row: &Account, current: &Current) -> Res
     plc::rotation_key(services)?;
     if let Err(error) = current.document.signer(services) {
         // After a restore the file may hold the wrong key, and the account has no other way to sign.
-        let is_stranded = published != Some(&row.key.public) && context.private_text(row.id, RESTORED).is_some();
-        return if is_stranded { Err(error) } else { Ok(None) };
+        return if has_lost_key { Err(error) } else { Ok(None) };
     }
     plc::amend(services, row.did.as_str(), current, |document| document.set_key(&key.public)).await?;
     Ok(Some(key))
@@ -220,39 +259,4 @@ pub(crate) async fn change_status(context: &Context, caller: Caller, change: Cha
             Update { deactivated: Some(false), private: cleared(&[IMPORTED]), ..Update::default() },
         )
         .await
-}
-
-/// Retries the pending changes of all accounts until the server stops.
-pub(crate) async fn upkeep(context: Arc<Context>) {
-    let mut reported = BTreeSet::new();
-    for round in 0.. {
-        let mut pending: BTreeSet<AccountId> = context.host.state(|state| {
-            let ids = PENDING.iter().flat_map(|name| state.private.all(name)).map(|(id, _)| id);
-            ids.filter(|id| state.accounts.get(id).is_some_and(|row| !row.standing.decommissioned)).collect()
-        });
-        for (row, published) in handles::mismatches(&context) {
-            if round % MISMATCH_ROUNDS == 0 || handles::is_free_in_zone(&context, &published) {
-                pending.insert(row.id);
-            }
-        }
-        reported.retain(|id| pending.contains(id));
-        for id in pending {
-            if let Err(error) = reconcile(&context, id).await
-                && reported.insert(id)
-            {
-                let did = context.account(id).map(|row| row.did.to_string()).unwrap_or_default();
-                let error = error.message();
-                tracing::warn!(
-                    event = "directory_pending",
-                    did,
-                    error,
-                    "the account waits for the PLC directory; will retry"
-                );
-            }
-        }
-        tokio::select! {
-            () = context.closing() => return,
-            () = tokio::time::sleep(RETRY) => {}
-        }
-    }
 }

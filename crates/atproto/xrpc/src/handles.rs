@@ -104,7 +104,7 @@ pub(crate) fn is_free_in_zone(context: &Context, text: &str) -> bool {
 pub(crate) fn warning(row: &Account, published: &str) -> String {
     format!(
         "{} has an invalid handle: the document of {} names {published}, which is taken or unverified. Erase or \
-         rename the account that has it, or run `highwater pds account set-handle`",
+         rename the account that has it, or keep this handle with `highwater pds repair`",
         row.handle, row.did
     )
 }

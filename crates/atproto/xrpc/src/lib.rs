@@ -13,7 +13,7 @@
 //! - [`limits`]: rate limits; `quota`, `response_budget`: per-client shares of memory and concurrency
 //! - `server`, `admin`, `repo`, `sync`, `blobs`: the `com.atproto` methods; `bsky`: local `app.bsky` methods
 //! - `plc`, `directory`, `migration`: PLC operations, keeping accounts in agreement with them, and moving accounts
-//! - `handles`, `rotation`, `reserved_keys`: the choice of handles, the check of the rotation key, and keys for movers
+//! - `handles`, `findings`, `reserved_keys`: the choice of handles, disagreements with documents, and keys for movers
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
 //! - `oauth`, `scope`, `dpop`: the authorization server, its scopes and proofs of possession
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
@@ -23,6 +23,7 @@
 //! - `names`, `pages`: DID documents, handle resolution and plain pages
 //! - [`operator`]: the `/v1/pds` management API
 //! - `response`, `streaming`: response helpers and streamed bodies; [`fuzz`]: the fuzzing entry point
+//! - [`simulation`]: what the simulator replaces
 //!
 //! # Invariants
 //! Every method and every error has a table row, from which the reference page is generated. Every body, wait and queue
@@ -41,6 +42,7 @@ pub mod dns;
 mod dpop;
 mod email;
 pub mod error;
+mod findings;
 mod firehose;
 pub mod fuzz;
 pub mod gateway;
@@ -69,11 +71,11 @@ mod request;
 mod reserved_keys;
 mod response;
 mod response_budget;
-mod rotation;
 pub mod router;
 mod scope;
 mod server;
 pub mod services;
+pub mod simulation;
 mod streaming;
 mod sync;
 mod takedown;
@@ -84,6 +86,7 @@ pub use call::{Call, Peer};
 #[doc(hidden)]
 pub use compat::*;
 pub use context::{Context, Dependencies};
+pub use directory::audit::check_identities;
 pub use error::{Error, Name};
 pub use options::Options;
 pub use quota::Party;
@@ -94,5 +97,5 @@ pub use sessions::{Auth, AuthError, AuthOptions};
 
 /// Runs the background work until the server stops: expiry of uploads, and changes that wait for the PLC directory.
 pub async fn upkeep(context: std::sync::Arc<Context>) {
-    tokio::join!(blobs::upkeep(context.clone()), rotation::watch(context.clone()), directory::upkeep(context));
+    tokio::join!(blobs::upkeep(context.clone()), directory::audit::upkeep(context));
 }

@@ -70,6 +70,8 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts/{account}/token", allow_only("POST", post(identity::token)))
         .route("/v1/pds/invites", allow_only("POST", post(identity::invite)))
         .route("/v1/pds/reclaim", allow_only("POST", post(import::reclaim)))
+        .route("/v1/pds/recover", allow_only("POST", post(import::recover)))
+        .route("/v1/pds/repair", allow_only("POST", post(identity::repair)))
         .route("/v1/pds/status", allow_only("GET", get(status::status_page)))
         .route("/v1/pds/announce", allow_only("POST", post(status::announce)))
         .route("/v1/pds/backup", allow_only("POST", post(status::backup)))

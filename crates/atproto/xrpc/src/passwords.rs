@@ -85,7 +85,7 @@ impl Passwords {
         self.computed.fetch_add(1, Ordering::Relaxed);
         let kept = Arc::clone(&self.memory);
         // The thread holds the permits, so a client that disconnects does not release them before the memory is free.
-        let work = tokio::task::spawn_blocking(move || {
+        let work = crate::simulation::spawn_blocking(move || {
             let _held = (admitted, running);
             let free = || kept.lock().unwrap_or_else(PoisonError::into_inner);
             let mut memory = free().pop().unwrap_or_default();

@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const LIMITS: Limits = Limits { timeout: Duration::from_secs(10), response_bytes_max: 64 << 10 };
+/// A log of several thousand operations.
+const LOG_LIMITS: Limits = Limits { response_bytes_max: 4 << 20, ..LIMITS };
 const DID_DIGITS: usize = 24;
 const SIGNING_KEY: &str = "atproto";
 const PDS: &str = "atproto_pds";
@@ -62,7 +64,7 @@ impl Document {
         let mut document = Self { rotation_keys, ..Self::default() };
         document.set_handle(handle);
         document.set_key(key);
-        document.services.insert(PDS.into(), Service { r#type: PDS_TYPE.into(), endpoint: url.into() });
+        document.set_endpoint(url);
         document
     }
 
@@ -105,6 +107,10 @@ impl Document {
 
     pub fn set_key(&mut self, key: &str) {
         self.verification_methods.insert(SIGNING_KEY.into(), format!("did:key:{key}"));
+    }
+
+    pub fn set_endpoint(&mut self, url: &str) {
+        self.services.insert(PDS.into(), Service { r#type: PDS_TYPE.into(), endpoint: url.into() });
     }
 
     pub fn is_hosted_at(&self, url: &str) -> bool {
@@ -207,12 +213,17 @@ fn unreachable(why: impl std::fmt::Display) -> Error {
 }
 
 async fn send(services: &Services, path: &str, operation: Option<&Value>) -> Result<(StatusCode, Bytes)> {
+    if let Some(directory) = &services.simulated_directory {
+        let (status, body) = directory.exchange(path, operation).ok_or_else(|| unreachable("no response"))?;
+        return Ok((status, body.to_string().into()));
+    }
+    let limits = if path.ends_with("/log") { LOG_LIMITS } else { LIMITS };
     let url = format!("{}/{path}", services.plc_url.as_ref().ok_or_else(|| unreachable("pds.plc_url is not set"))?);
     let request = match operation {
         Some(json) => Request::post(url).header(header::CONTENT_TYPE, "application/json").body(json.to_string().into()),
         None => Request::get(url).body(Body::empty()),
     };
-    let response = services.configured.fetch(request.map_err(unreachable)?, LIMITS).await.map_err(unreachable)?;
+    let response = services.configured.fetch(request.map_err(unreachable)?, limits).await.map_err(unreachable)?;
     Ok((response.status(), response.into_body()))
 }
 
@@ -237,15 +248,38 @@ pub(crate) async fn current(services: &Services, did: &str) -> Result<Current> {
     find(services, did).await?.ok_or_else(|| Error::invalid(format!("the PLC directory does not know {did}")))
 }
 
-/// The server that hosted a DID before the one at `url`.
-pub(crate) async fn previous_host(services: &Services, did: &str, url: &str) -> Result<Option<String>> {
+/// Every document that a DID has had, oldest first.
+pub(crate) async fn history(services: &Services, did: &str) -> Result<Vec<Document>> {
     let (status, body) = send(services, &format!("{did}/log"), None).await?;
     if status != StatusCode::OK {
         return Err(unreachable(format!("status {status}")));
     }
     let log: Vec<Value> = serde_json::from_slice(&body).map_err(unreachable)?;
-    let previous = log.iter().rev().filter_map(Document::of).find(|document| !document.is_hosted_at(url));
-    Ok(previous.and_then(|document| document.endpoint().map(str::to_owned)))
+    Ok(log.iter().filter_map(Document::of).collect())
+}
+
+/// The server that hosted a DID before the one at `url`.
+pub(crate) async fn previous_host(services: &Services, did: &str, url: &str) -> Result<Option<String>> {
+    let history = history(services, did).await?;
+    // An earlier address of this server has the same signing key as the document after it.
+    let is_arrival = |pair: &&[Document]| {
+        !pair[0].is_hosted_at(url) && pair[0].endpoint() != pair[1].endpoint() && pair[0].key() != pair[1].key()
+    };
+    let arrival = history.windows(2).rfind(is_arrival);
+    Ok(arrival.and_then(|pair| pair[0].endpoint().map(str::to_owned)))
+}
+
+/// Whether a DID has left the server that holds the signing key `key`, or was never there. It depends on no setting.
+///
+/// This server never changes the address and the signing key in one operation. A move does, or else it also brings
+/// the new server's rotation key.
+pub(crate) fn has_moved(history: &[Document], key: &str) -> bool {
+    let Some(last_own) = history.iter().rposition(|document| document.key() == Some(key)) else { return true };
+    let since = &history[last_own..];
+    let is_move = |from: &Document, to: &Document| from.endpoint() != to.endpoint() && from.key() != to.key();
+    let (own, latest) = (&since[0], &since[since.len() - 1]);
+    since.windows(2).any(|pair| is_move(&pair[0], &pair[1]))
+        || is_move(own, latest) && own.rotation_keys != latest.rotation_keys
 }
 
 /// Publishes an operation. Succeeds if it is the latest already, as after a lost response.
@@ -285,6 +319,28 @@ pub(crate) async fn amend(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn move_differs_from_own_changes_of_key_and_address() {
+        // Each word is a document: its address, signing key and rotation key.
+        let document = |word: &str| {
+            let mut document = Document { rotation_keys: vec![word[2..].into()], ..Document::default() };
+            document.set_endpoint(&word[..1]);
+            document.set_key(&word[1..2]);
+            document
+        };
+        for (log, expected) in [
+            ("a1x", false),
+            ("a1x a2y", false),
+            ("a1x a2x b2x", false),
+            ("a1x b2y a1x", false),
+            ("b2y", true),
+            ("a1x b2x", true),
+            ("a1x b1y b2y", true),
+        ] {
+            assert_eq!(has_moved(&Vec::from_iter(log.split(' ').map(document)), "1"), expected, "{log}");
+        }
+    }
 
     #[test]
     fn legacy_create_is_read_as_a_document() {

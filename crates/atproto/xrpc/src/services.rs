@@ -26,6 +26,8 @@ pub struct Services {
     pub appview: Option<AppView>,
     /// The origin of the PLC directory, which may have a private address.
     pub plc_url: Option<String>,
+    /// Replaces the directory at `plc_url` in the simulator.
+    pub simulated_directory: Option<Arc<dyn crate::simulation::Directory>>,
     /// For TXT records of handles.
     pub dns: Dns,
     /// The HTTP client for hosts that users name.
@@ -53,6 +55,7 @@ impl Default for Services {
         Self {
             appview: None,
             plc_url: None,
+            simulated_directory: None,
             dns: Dns::default(),
             outbound: Outbound::with_resolver(Vec::new(), Arc::new(Dns::default())),
             configured: Outbound::unrestricted(),

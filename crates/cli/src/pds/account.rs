@@ -1,7 +1,7 @@
 //! `highwater pds account`: administers the AT Protocol accounts of a running PDS.
 
 use super::arguments::{AccountArguments, PdsAccountCommand};
-use super::{identity, import};
+use super::{identity, import, repair};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, segment, text};
@@ -19,6 +19,7 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
             create(handle, password, !inactive, &target)
         }
         PdsAccountCommand::Import(arguments) => import::run(&arguments, &read_password()?),
+        PdsAccountCommand::Recover(arguments) => repair::recover(&arguments),
         PdsAccountCommand::SetHandle { one, handle } => identity::set_handle(&one, &handle),
         PdsAccountCommand::RotateKey(one) => identity::rotate_key(&one),
         PdsAccountCommand::Token { one, purpose } => identity::token(&one, &purpose),

@@ -25,6 +25,20 @@ pub enum PdsCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Compare every did:plc account with its DID document, and repair the differences
+    ///
+    /// It is safe to repeat. Exit status: 0 if all accounts agree with their documents afterwards, 6 if some do not.
+    Repair {
+        /// This server's previous public URL. Documents that name it get the current one
+        #[arg(long, value_name = "URL")]
+        from: Option<String>,
+        /// Only list the differences
+        #[arg(long)]
+        dry_run: bool,
+        /// Which server.
+        #[command(flatten)]
+        target: Target,
+    },
     /// Request a crawl from the relays in pds.relays
     ///
     /// Run this after first setup, a restore or an outage. It is safe to repeat; each relay is contacted at most once
@@ -179,6 +193,8 @@ pub enum PdsAccountCommand {
     },
     /// Move a did:plc account here from another PDS. Reads its password from standard input; run it again to resume
     Import(ImportArguments),
+    /// Create an empty account for a lost did:plc that still names this server, and print its new password
+    Recover(RecoverArguments),
     /// Change an account's handle. One on another domain must name the account's DID first
     SetHandle {
         /// Which account.
@@ -216,7 +232,7 @@ pub enum PdsAccountCommand {
     },
     /// Show an account's current and last announced status, and its latest commit
     Show(AccountArguments),
-    /// Activate a new account and announce it to relays
+    /// Activate a new account, or a deactivated did:plc whose document names this server
     Activate(AccountArguments),
     /// Block an account's reads and writes immediately, including existing sessions
     Lock(AccountArguments),
@@ -235,7 +251,7 @@ pub enum PdsAccountCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Permanently delete an account's records, blobs and key; its DID and handle are never reused
+    /// Permanently delete an account's records, blobs and key; a did:web and its handle are never reused
     Erase {
         /// Which account.
         #[command(flatten)]
@@ -276,6 +292,25 @@ pub struct ImportArguments {
     /// Move even if the old server has lost blobs
     #[arg(long)]
     pub skip_missing_blobs: bool,
+    /// Which server.
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The arguments of `highwater pds account recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArguments {
+    /// The account's DID
+    pub did: String,
+    /// The handle, or its first label. Defaults to the one in the DID document
+    #[arg(long)]
+    pub handle: Option<String>,
+    /// The owner's email address
+    #[arg(long)]
+    pub email: Option<String>,
+    /// Go on even if the account moved here, and `import` might get records from its old server
+    #[arg(long)]
+    pub empty: bool,
     /// Which server.
     #[command(flatten)]
     pub target: Target,

@@ -17,6 +17,8 @@ use std::io::{IsTerminal as _, Read};
 use std::time::{Duration, Instant};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+const WITHOUT_OLD_SERVER: &str =
+    "if the DID has already moved and the old server is gone, `highwater pds repair` activates what was copied";
 
 /// The account, logged in at both servers.
 struct Move {
@@ -28,6 +30,8 @@ struct Move {
     copied: Value,
     /// Blobs that the old server does not have.
     lost: BTreeSet<String>,
+    /// Steps that the old server refused after the DID had moved.
+    skipped: Vec<String>,
 }
 
 pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
@@ -38,9 +42,9 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     if let Some(code) = &arguments.login_code {
         login["authFactorToken"] = code.as_str().into();
     }
-    let session = old
-        .post("server.createSession", &login)
-        .context("cannot log in to the old server; give the password that the account has there")?;
+    let session = old.post("server.createSession", &login).with_context(|| {
+        format!("cannot log in to the old server; give the password that it has ({WITHOUT_OLD_SERVER})")
+    })?;
     old.token = session["accessJwt"].as_str().map(str::to_owned);
     let did = text(&session["did"]);
     if !did.starts_with("did:plc:") {
@@ -62,13 +66,21 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     };
     check_handle(handle, &text(&arrived["handle"]))?;
     new.token = arrived["accessJwt"].as_str().map(str::to_owned);
-    let mut moving = Move { server, old, new, did, copied: Value::Null, lost: BTreeSet::new() };
+    let mut moving = Move { server, old, new, did, copied: Value::Null, lost: BTreeSet::new(), skipped: Vec::new() };
     let status = moving.status()?;
     if status["activated"] != true || status["validDid"] != true {
         moving.check_replaceable()?;
-        moving.run(arguments, &status).context("the move is not finished; run the same command again to resume it")?;
-    } else if status["importedBlobs"] != status["expectedBlobs"] {
-        moving.copy_blobs()?;
+        let outcome = moving.run(arguments, &status);
+        outcome.with_context(|| {
+            format!("the move is not finished; run the same command again to resume it ({WITHOUT_OLD_SERVER})")
+        })?;
+    } else {
+        if session["active"] == true {
+            moving.deactivate_old();
+        }
+        if status["importedBlobs"] != status["expectedBlobs"] {
+            moving.copy_blobs()?;
+        }
     }
     let status = moving.status()?;
     if arguments.target.json {
@@ -80,7 +92,10 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
         let (handle, records, blobs) = (text(&arrived["handle"]), &status["indexedRecords"], &status["importedBlobs"]);
         println!("{handle} ({}) is active here, with {records} records and {blobs} blobs", moving.did);
     }
-    if moving.lost.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, moving.lost_blobs())) }
+    if !moving.lost.is_empty() {
+        moving.skipped.push(moving.lost_blobs());
+    }
+    if moving.skipped.is_empty() { Ok(()) } else { Err(exit::with(Status::Partly, moving.skipped.join("; "))) }
 }
 
 fn rejection(error: &anyhow::Error) -> Option<&Rejected> {
@@ -148,7 +163,7 @@ fn create_account(
     eprintln!("creating the account {handle}");
     let query = [("aud", here["did"].as_str().unwrap_or_default()), ("lxm", "com.atproto.server.createAccount")];
     let granted = old.get("server.getServiceAuth", &query);
-    let granted = granted.context("a move needs an active account and its own password, not an app password")?;
+    let granted = granted.context("a move needs the account's own password, not an app password")?;
     let token = granted["token"].as_str().map(str::to_owned);
     let invite = server.change(Verb::Post, "/v1/pds/invites", &json!({}))?;
     let account = json!({ "did": session["did"], "handle": handle, "email": session["email"], "password": password, "inviteCode": invite["code"] });
@@ -188,12 +203,24 @@ impl Move {
         if status["validDid"] != true {
             self.switch_identity(arguments.token.as_deref())?;
         }
-        eprintln!("deactivating the old account");
-        self.old.post("server.deactivateAccount", &json!({}))?;
+        self.deactivate_old();
         // The old account accepted writes until now.
-        self.copy(arguments.skip_missing_blobs)?;
+        match self.copy(arguments.skip_missing_blobs) {
+            Err(error) if self.old.has_refused(&error) => {
+                self.skipped.push(format!("anything written at the old server during the move is missing: {error:#}"));
+            }
+            other => other?,
+        }
         eprintln!("activating the account");
         self.new.post("server.activateAccount", &Value::Null).map(drop)
+    }
+
+    /// A failure does not stop the move, since the network no longer listens to the old server about this DID.
+    fn deactivate_old(&mut self) {
+        eprintln!("deactivating the old account");
+        if let Err(error) = self.old.post("server.deactivateAccount", &json!({})) {
+            self.skipped.push(format!("the old account is still active, so log out of it in every app: {error:#}"));
+        }
     }
 
     fn copy(&mut self, skip_missing_blobs: bool) -> Result<()> {

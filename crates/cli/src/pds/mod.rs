@@ -6,6 +6,7 @@ mod backups;
 mod follow;
 mod identity;
 mod import;
+mod repair;
 mod restored;
 
 pub use backups::check;
@@ -30,6 +31,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
     match command {
         PdsCommand::Account(command) => account::run(command),
         PdsCommand::Invite { uses, target } => identity::invite(uses, &target),
+        PdsCommand::Repair { from, dry_run, target } => repair::run(from.as_deref(), dry_run, &target),
         PdsCommand::Status { target } => status(&target),
         PdsCommand::Announce { resync, force, yes, target } => announce(resync, force, yes, &target),
         PdsCommand::MarkRestored { data, min_rev, min_seq, json } => {

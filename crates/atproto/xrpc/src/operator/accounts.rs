@@ -113,9 +113,15 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
     if matches!(change, Change::Activate(_)) {
         verify_handle(&operator.context, id).await?;
     }
-    // Building the transaction may read from disk.
-    let building = host.clone();
-    let changed = blocking(move || building.change(id, change)).await?.await?;
+    let before = operator.context.account(id)?;
+    let changed = if matches!(change, Change::Activate(_)) && before.is_plc() && before.standing.deactivated {
+        crate::directory::change_status(&operator.context, id.into(), Change::Reactivate).await?;
+        true
+    } else {
+        // Building the transaction may read from disk.
+        let building = host.clone();
+        blocking(move || building.change(id, change)).await?.await?
+    };
     if change == Change::Restore && host.state(|state| !state.private.get(id, TAKEDOWN_REF).is_empty()) {
         operator.context.store_private(id.into(), vec![(TAKEDOWN_REF, String::new())]).await?;
     }
@@ -167,7 +173,7 @@ pub(super) fn handle(host: &Host, text: &str) -> Outcome<Handle> {
 }
 
 /// A password of twenty letters and digits, in four groups: 100 random bits.
-fn generate_password(host: &Host) -> String {
+pub(super) fn generate_password(host: &Host) -> String {
     let drawn = u128::from(host.random_u64()) << 64 | u128::from(host.random_u64());
     let letter = |index: usize| char::from(LETTERS[(drawn >> (5 * index)) as usize % LETTERS.len()]);
     let groups = (0..4).map(|group| (0..5).map(|index| letter(group * 5 + index)).collect::<String>());

@@ -99,3 +99,9 @@ pub(super) async fn document(State(Operator { context, .. }): State<Operator>, P
     let current = plc::current(&context.services, row.did.as_str()).await?;
     Ok(json_response(&json!(current.document)))
 }
+
+/// `POST /v1/pds/repair`
+pub(super) async fn repair(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
+    let request = read(body).await?;
+    Ok(json_response(&json!(directory::repair::page(&context, &request).await?)))
+}

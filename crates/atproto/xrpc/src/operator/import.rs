@@ -1,15 +1,14 @@
-//! Management routes for `highwater pds account import`, which moves an account here from another server.
+//! Management routes that move an account here from another server, or create a lost one again.
 
-use super::accounts::find;
+use super::accounts::{self, find};
 use super::{Failure, Operator, Outcome, json_response, read};
-use crate::quota::Party;
-use crate::request::values::EMAIL;
-use crate::{directory, email, handles, plc};
+use crate::context::Context;
+use crate::directory::lost::{self, LostAccount};
+use crate::{directory, plc};
 use axum::body::Body;
 use axum::extract::{Path, State};
-use highwater_host::identity::SignUp;
+use highwater_pds::Authority;
 use highwater_pds::credentials::Grant;
-use highwater_pds::{AccountId, Authority};
 use highwater_repo::syntax::Did;
 use serde::Deserialize;
 use serde_json::json;
@@ -38,8 +37,7 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
     let (services, url) = (&context.services, &context.options.public_url);
     let invalid = |message: String| Failure::new("INVALID_REQUEST", message);
     let did: Did = lost.did.parse().map_err(|_| invalid("invalid DID".into()))?;
-    // The account has no ID yet, so all requests to this route share one lock.
-    let _exclusive = context.lock_account(AccountId(0)).await;
+    let _exclusive = context.lock_account(lost::LOCK).await;
     let current = plc::current(services, &lost.did).await?;
     if !current.document.is_hosted_at(url) {
         return Ok(json_response(&json!({ "reclaimed": false })));
@@ -60,27 +58,35 @@ pub(super) async fn reclaim(State(Operator { context, .. }): State<Operator>, bo
         let session = json!({ "handle": row.handle.as_str(), "accessJwt": tokens.access });
         return Ok(json_response(&json!({ "reclaimed": false, "session": session })));
     }
-    let handle = lost.handle.or_else(|| current.document.handle().map(|handle| handle.to_string())).unwrap_or_default();
-    let handle = super::accounts::handle(&context.host, &handle)?;
-    let handle = handles::parse_and_check(&context, handle.as_str(), Some(lost.did.as_str())).await?;
-    context.host.check_handle(&handle)?;
-    let password_hash =
-        context.auth()?.passwords.hash(Party::Operator, &lost.password, context.random_16_bytes()).await?;
-    let key = context.host.new_key()?;
-    // Publish before creating the account, so that a retry after a failure can start over with another key.
-    let publishing = plc::amend(services, &lost.did, &current, |document| {
-        document.set_key(&key.public);
-        document.set_handle(&handle);
-    });
-    publishing.await?;
-    let address = lost.email;
-    let creating = context.exclusively(move |context| {
-        // Another account may have taken the address since the restore.
-        let address = address.and_then(|address| email::available(context, &address, None).ok());
-        let private = address.into_iter().map(|address| (EMAIL.to_owned(), address.into())).collect();
-        Ok(context.host.sign_up(SignUp { did: Some(did), handle, key, password_hash, private, values: Vec::new() })?)
-    });
-    creating.await?;
-    tracing::info!(event = "account_reclaimed", did = lost.did.as_str(), "published a new key for a lost account");
+    let handle = full_handle(&context, lost.handle)?;
+    let account = LostAccount { did: lost.did, handle, email: lost.email, password: lost.password };
+    lost::recreate(&context, account, &current, Vec::new()).await?;
     Ok(json_response(&json!({ "reclaimed": true })))
+}
+
+fn full_handle(context: &Context, text: Option<String>) -> Outcome<Option<String>> {
+    text.map(|text| Ok(accounts::handle(&context.host, &text)?.to_string())).transpose()
+}
+
+/// `POST /v1/pds/recover`: gives a DID that names this server an empty account with a new password.
+pub(super) async fn recover(State(Operator { context, .. }): State<Operator>, body: Body) -> Outcome {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Input {
+        did: String,
+        handle: Option<String>,
+        email: Option<String>,
+        #[serde(default)]
+        empty: bool,
+    }
+    let Input { did, handle, email, empty } = read(body).await?;
+    let password = accounts::generate_password(&context.host);
+    let handle = full_handle(&context, handle)?;
+    let account = LostAccount { did: did.trim().to_owned(), handle, email, password: password.clone() };
+    let id = lost::recover(&context, account, empty).await?;
+    // The password must be shown even if the activation has to be retried in the background.
+    drop(directory::reconcile(&context, id).await);
+    let mut row = accounts::row(&context.host, id)?;
+    row["password"] = password.into();
+    Ok(json_response(&row))
 }

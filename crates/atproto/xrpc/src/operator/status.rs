@@ -44,7 +44,8 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let handle = busiest.and_then(|(id, _)| host.state(|state| Some(state.accounts.get(&id)?.handle.to_string())));
     let scrub = host.last_scrub().unwrap_or_default();
     let report = status.restore.map(|restore| host.paths().report(restore.id).display().to_string());
-    let mut warnings = Vec::from_iter(context.rotation_key_warning.borrow().clone());
+    let mut warnings = directory::audit::warnings(context);
+    warnings.truncate(LISTED_MAX);
     let mismatches = handles::mismatches(context);
     warnings.extend(mismatches.iter().take(LISTED_MAX).map(|(row, published)| handles::warning(row, published)));
     json!({

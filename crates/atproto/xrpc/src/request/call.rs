@@ -260,7 +260,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// # Errors
 /// `InternalServerError` if it panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| crate::response::internal(&error))
+    crate::simulation::spawn_blocking(work).await.map_err(|error| crate::response::internal(&error))
 }
 
 /// Runs a storage read on a blocking thread, with limited concurrency.

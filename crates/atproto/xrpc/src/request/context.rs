@@ -2,6 +2,7 @@
 
 use crate::auth::Authenticator;
 use crate::dpop::{self, Seen};
+use crate::findings::Findings;
 use crate::firehose::{Permits, SubscriberAddresses};
 use crate::identity::Cache;
 use crate::limits::Limits;
@@ -74,8 +75,7 @@ pub struct Context {
     pub(crate) assertions: Seen,
     /// The PKCE challenges of recent requests. Those of granted requests are also in the PDS state.
     pub(crate) challenges: Seen,
-    /// Why the rotation key cannot change some DID documents, as of the last check.
-    pub(crate) rotation_key_warning: watch::Sender<Option<String>>,
+    pub(crate) findings: Findings,
     random: Mutex<Box<dyn Random>>,
     closing: watch::Sender<bool>,
 }
@@ -91,7 +91,7 @@ impl Context {
             proofs: dpop::Verifier::new([host.random_u64(), host.random_u64()]),
             assertions: Seen::new(2 * dpop::SKEW_SECONDS * 1_000),
             challenges: Seen::new(DAY_MS),
-            rotation_key_warning: watch::Sender::new(None),
+            findings: Findings::default(),
             host,
             permits: Permits::new(&options.stream),
             subscriber_addresses: SubscriberAddresses::default(),

@@ -135,7 +135,7 @@ impl Auth {
             None => {
                 let drawn = random_32_bytes(host);
                 let (sealed, secret) = host.seal(&drawn);
-                host.note(Fact::SessionSecret { sealed, secret }).wait()?;
+                host.wait(host.note(Fact::SessionSecret { sealed, secret }))?;
                 Some(drawn)
             }
         };

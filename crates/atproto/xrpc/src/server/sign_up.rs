@@ -3,6 +3,7 @@
 use super::session::session_response;
 use crate::call::{Call, Received};
 use crate::context::Context;
+use crate::directory::lost::{self, LostAccount};
 use crate::error::{Error, Name, Result};
 use crate::jose::{ServiceExpected, parse_service};
 use crate::plc::{self, Document};
@@ -48,6 +49,9 @@ pub async fn create_account(mut call: Call) -> Result {
     let operation = new.plc_op.clone();
     let id = match earlier_attempt(&received, &new).await {
         Some(id) => id,
+        None if is_operator && new.plc_op.is_none() && new.did.as_deref().is_some_and(plc::is_plc) => {
+            recover(&received, new).await?
+        }
         None => create(&received, new).await?,
     };
     directory::reconcile(&call.context, id).await?;
@@ -56,8 +60,17 @@ pub async fn create_account(mut call: Call) -> Result {
         check_operation(&call.context, &operation, &row.handle, &row.key.public)?;
         plc::submit(&call.context.services, row.did.as_str(), &operation).await?;
     }
+    tracing::info!(event = "account_signed_up", did = row.did.as_str(), handle = row.handle.as_str(), "new account");
     let (account, tokens) = call.context.open_session(row.did.as_str(), Grant::Full, Authority::Server).await?;
     session_response(&call, &account, &tokens)
+}
+
+/// The operator needs no service token for a DID that already names this server.
+async fn recover(call: &Received, new: New) -> Result<AccountId> {
+    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
+    let email = new.email.filter(|email| !email.is_empty());
+    let account = LostAccount { did: new.did.unwrap_or_default(), handle: Some(new.handle), email, password };
+    lost::recover(&call.context, account, false).await
 }
 
 fn check_operation(context: &Context, operation: &Value, handle: &Handle, key: &str) -> Result<()> {

@@ -46,6 +46,14 @@ impl Remote {
         Self { agent: config.build().into(), url, token: None }
     }
 
+    /// Whether this server refused a request in a way that repeating it is unlikely to change.
+    pub fn has_refused(&self, error: &anyhow::Error) -> bool {
+        let Some(rejected) = error.downcast_ref::<Rejected>() else { return false };
+        // The next run logs in again, which replaces an expired token.
+        let is_temporary = matches!(rejected.status, 408 | 429 | 500 | 502..) || rejected.name == "ExpiredToken";
+        rejected.url.starts_with(&format!("{}/xrpc/", self.url)) && !is_temporary
+    }
+
     fn method_url(&self, method: &str) -> String {
         let namespace = if method.starts_with("app.") { "" } else { "com.atproto." };
         format!("{}/xrpc/{namespace}{method}", self.url)

@@ -1,0 +1,57 @@
+//! `highwater pds repair` and `highwater pds account recover`: make a DID lead to a working account again.
+
+use super::arguments::RecoverArguments;
+use crate::exit::{self, Status};
+use crate::manage::arguments::Target;
+use crate::manage::{Server, text};
+use crate::output;
+use anyhow::Result;
+use highwater_client::Verb;
+use serde_json::json;
+
+pub fn run(from: Option<&str>, dry_run: bool, target: &Target) -> Result<()> {
+    let server = Server::new(target)?;
+    let mut request = json!({ "from": from, "dry_run": dry_run });
+    let mut accounts = Vec::new();
+    let mut checked = 0;
+    loop {
+        let page = server.change(Verb::Post, "/v1/pds/repair", &request)?;
+        checked += page["checked"].as_u64().unwrap_or(0);
+        for account in page["accounts"].as_array().into_iter().flatten() {
+            if !target.json {
+                let lines = account["actions"].as_array().into_iter().flatten().chain([&account["problem"]]);
+                for line in lines.filter(|line| line.is_string()) {
+                    println!("{} ({}): {}", text(&account["handle"]), text(&account["did"]), text(line));
+                }
+            }
+            accounts.push(account.clone());
+        }
+        if page["cursor"].is_null() {
+            break;
+        }
+        eprintln!("checked {checked} accounts");
+        request["cursor"] = page["cursor"].clone();
+    }
+    let remaining = accounts.iter().filter(|account| account["problem"].is_string()).count();
+    if target.json {
+        output::json(&json!({ "checked": checked, "accounts": accounts }))?;
+    } else {
+        println!("checked {checked} accounts, and repaired {}", accounts.len() - remaining);
+    }
+    if remaining > 0 {
+        return Err(exit::with(Status::Partly, format!("{remaining} accounts still need attention")));
+    }
+    Ok(())
+}
+
+pub fn recover(arguments: &RecoverArguments) -> Result<()> {
+    let RecoverArguments { did, handle, email, empty, target } = arguments;
+    let request = json!({ "did": did, "handle": handle, "email": email, "empty": empty });
+    let account = Server::new(target)?.change(Verb::Post, "/v1/pds/recover", &request)?;
+    if target.json {
+        return output::json(&account);
+    }
+    output::table(&["did", "handle", "state", "password"].map(|field| (field, text(&account[field]))))?;
+    eprintln!("highwater: the password is shown only once; whoever gets it controls this identity");
+    Ok(())
+}

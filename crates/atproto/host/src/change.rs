@@ -172,15 +172,25 @@ impl Host {
     /// Like [`Self::fact`], for several changes in one transaction. They may include `Fact::ServerValue`, which
     /// stores a named value that belongs to the server rather than to an account.
     pub fn facts(&self, caller: impl Into<Caller>, facts: Vec<Fact>) -> PendingResult<()> {
+        self.facts_from(caller, |_| facts)
+    }
+
+    /// Like [`Self::facts`], for changes that depend on the account's row. The row includes every queued change.
+    pub fn facts_from(
+        &self,
+        caller: impl Into<Caller>,
+        build: impl FnOnce(&Account) -> Vec<Fact>,
+    ) -> PendingResult<()> {
         let caller = caller.into();
         let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == caller.account);
-        if !facts.iter().all(|fact| of_account(fact) || matches!(fact, Fact::ServerValue(_))) {
-            return Pending::ready(Err(Refused::Invalid(
-                "this call can change only the account's own credentials, blobs and private values".into(),
-            )));
-        }
         run_transaction(&self.shared, &caller, Refused::NoAccount, |open_transaction| {
             let row = open_transaction.row();
+            let facts = build(row);
+            if !facts.iter().all(|fact| of_account(fact) || matches!(fact, Fact::ServerValue(_))) {
+                return Err(Refused::Invalid(
+                    "this call can change only the account's own credentials, blobs and private values".into(),
+                ));
+            }
             if row.standing.erased {
                 return Err(highwater_pds::Refused::Erased.into());
             }

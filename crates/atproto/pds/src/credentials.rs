@@ -18,7 +18,7 @@ use crate::time::Micros;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::BTreeMap;
 
-/// The limit on an account's sessions. A new session evicts the least recently refreshed one.
+/// The limit on an account's sessions. A login that has not made space evicts the least recently refreshed one.
 ///
 /// A program that logs in every minute opens 120 sessions within an access token's two-hour lifetime, and must not
 /// evict a well-behaved session that refreshes only on expiry. A session takes about 60 bytes of the row.

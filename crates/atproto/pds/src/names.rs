@@ -190,10 +190,10 @@ impl Zone {
         name.strip_suffix(&self.host).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     }
 
-    /// A handle on another domain. The caller must verify it before activating the account.
+    /// A handle on another domain, or the zone's own domain. The caller must verify it before activating the account.
     #[must_use]
     pub fn custom_handle(&self, text: &str) -> Option<Handle> {
-        text.parse().ok().filter(|_| !self.contains(text) && is_resolvable(text))
+        text.parse().ok().filter(|_| (text == self.host || !self.contains(text)) && is_resolvable(text))
     }
 
     /// Whether a handle of this zone could be mistaken for the operator or its infrastructure.

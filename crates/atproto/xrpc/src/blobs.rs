@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// The method that a service token for uploads must name.
 const UPLOAD: &str = "com.atproto.repo.uploadBlob";
+/// App passwords leave the last of an account's unreferenced uploads to its owner.
+const BOT_TEMPORARY_MAX: u64 = highwater_pds::blob::TEMPORARY_MAX as u64 - 100;
 /// Bytes buffered before each disk write, which needs a blocking thread.
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -74,12 +76,18 @@ pub async fn upload_blob(mut call: Call) -> Result {
         return Err(BlobError::TooLarge(bytes_max).into());
     }
     // Anything smaller may be a blob that the account already has, which only its hash can tell.
-    let (quota, used) =
-        (context.services.blob_quota_bytes, context.host.state(|state| state.blob_usage(access.account).stored_bytes));
+    let usage = context.host.state(|state| state.blob_usage(access.account));
+    let (quota, used) = (context.services.blob_quota_bytes, usage.stored_bytes);
     if declared.is_some_and(|declared| declared > quota.max(used)) {
         return Err(KeepError::Quota(quota).into());
     }
-    let _permit = context.uploads.take(Party::Account(access.account), 1)?;
+    let is_bot = matches!(call.party(), Party::AppPasswords(_));
+    if is_bot && usage.temporary >= BOT_TEMPORARY_MAX {
+        return Err(Error::invalid(format!(
+            "the account has {BOT_TEMPORARY_MAX} uploads that no record refers to; use them, or wait until they expire"
+        )));
+    }
+    let _permit = context.uploads.take(if is_bot { call.party() } else { Party::Account(access.account) }, 1)?;
     let (host, account) = (context.host.clone(), access.account);
     let upload =
         call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(bytes_max).max(1))).await??;

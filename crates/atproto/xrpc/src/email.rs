@@ -3,11 +3,14 @@
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
+use crate::holder::Holder;
+use crate::limits::EmailCause;
 use crate::mail::is_address;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response::{self, nothing};
 use crate::scope::RequiredScope;
 use crate::tokens::{self, Purpose};
+use crate::two_factor;
 use bytes::Bytes;
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{AccountId, Caller, Fact, credentials};
@@ -27,13 +30,24 @@ pub(crate) fn available(context: &Context, text: &str, account: Option<AccountId
     Ok(email)
 }
 
+/// Sets a new address. It may be mistyped, so logins stop depending on it.
 fn unconfirmed(id: AccountId, email: String) -> Vec<Fact> {
-    vec![Fact::Private(id, EMAIL.into(), email.into()), Fact::Private(id, EMAIL_CONFIRMED.into(), Bytes::new())]
+    vec![
+        Fact::Private(id, EMAIL.into(), email.into()),
+        Fact::Private(id, EMAIL_CONFIRMED.into(), Bytes::new()),
+        two_factor::set(id, false),
+    ]
 }
 
 /// Emails a token to the caller.
 pub(crate) async fn request(context: &Arc<Context>, caller: Caller, purpose: Purpose) -> Result<()> {
-    context.limits.email(caller.account, context.clock.wall())?;
+    let cause = match context.holder(&caller)? {
+        _ if purpose == Purpose::ResetPassword => EmailCause::Reset,
+        Holder::Owner => EmailCause::Owner,
+        Holder::AppPassword(_) => EmailCause::AppPassword,
+        Holder::Client(_) => EmailCause::Client,
+    };
+    context.limits.email(caller.account, cause, context.clock.wall())?;
     tokens::send(context, caller, purpose).await
 }
 
@@ -56,15 +70,19 @@ pub async fn confirm_email(mut call: Call) -> Result {
     }
     let caller = call.access_for(RequiredScope::ManageEmail)?.caller();
     let Input { email, token } = call.json().await?;
-    let confirming = call.context.exclusively(move |context| {
+    confirm(&call.context, caller, email, token).await?;
+    Ok(nothing())
+}
+
+pub(crate) async fn confirm(context: &Arc<Context>, caller: Caller, email: String, token: String) -> Result<()> {
+    let confirming = context.exclusively(move |context| {
         if context.private_text(caller.account, EMAIL) != Some(email.trim().to_lowercase()) {
             return Err(Error::new(Name::InvalidEmail, "this is not the account's email address"));
         }
         let confirmed = Fact::Private(caller.account, EMAIL_CONFIRMED.into(), context.host.now().to_string().into());
         tokens::spend(context, caller, Purpose::ConfirmEmail, &token, vec![confirmed])
     });
-    confirming.await?;
-    Ok(nothing())
+    confirming.await
 }
 
 /// `com.atproto.server.requestEmailUpdate`
@@ -79,23 +97,46 @@ pub async fn request_email_update(call: Call) -> Result {
 
 /// `com.atproto.server.updateEmail`. The address can reset the password, so no OAuth client may change it.
 pub async fn update_email(mut call: Call) -> Result {
-    #[derive(Deserialize)]
-    struct Input {
-        email: String,
-        token: Option<String>,
-    }
     let caller = call.owner()?.caller();
-    let Input { email, token } = call.json().await?;
-    let updating = call.context.exclusively(move |context| {
-        let facts = unconfirmed(caller.account, available(context, &email, Some(caller.account))?);
-        if context.private_text(caller.account, EMAIL_CONFIRMED).is_none() {
+    let input = call.json().await?;
+    update(&call.context, caller, input).await?;
+    Ok(nothing())
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct EmailUpdate {
+    pub email: String,
+    pub email_auth_factor: Option<bool>,
+    pub token: Option<String>,
+}
+
+/// Changes the address or the two-factor setting. Turning the factor on needs no token, as the Bluesky app expects.
+pub(crate) async fn update(context: &Arc<Context>, caller: Caller, input: EmailUpdate) -> Result<()> {
+    let updating = context.exclusively(move |context| {
+        let id = caller.account;
+        let email = available(context, &input.email, Some(id))?;
+        let is_same = context.private_text(id, EMAIL).as_ref() == Some(&email);
+        let is_confirmed = context.private_text(id, EMAIL_CONFIRMED).is_some();
+        let (facts, needs_token) = match input.email_auth_factor {
+            Some(true) if !is_same || !is_confirmed => {
+                return Err(Error::invalid("confirm the email address before turning on two-factor login"));
+            }
+            Some(true) if context.services.mailer.is_none() => {
+                return Err(Error::invalid("two-factor login is unavailable, because this server sends no email"));
+            }
+            Some(true) => (vec![two_factor::set(id, true)], false),
+            _ if !is_same => (unconfirmed(id, email), is_confirmed),
+            Some(false) => (vec![two_factor::set(id, false)], two_factor::is_on(context, id)),
+            None => return Ok(()),
+        };
+        if !needs_token {
             return Ok(context.host.facts(caller, facts).wait()?);
         }
-        let token = token.ok_or_else(|| Error::new(Name::TokenRequired, "confirmation token required"))?;
+        let token = input.token.ok_or_else(|| Error::new(Name::TokenRequired, "confirmation token required"))?;
         tokens::spend(context, caller, Purpose::UpdateEmail, &token, facts)
     });
-    updating.await?;
-    Ok(nothing())
+    updating.await
 }
 
 /// `com.atproto.server.requestPasswordReset`. The response is the same for an unknown address.

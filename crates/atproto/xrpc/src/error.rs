@@ -83,11 +83,12 @@ names! {
     UpstreamTimeout 504 "The proxied service did not respond in time. It may have applied the request.";
     InvalidInviteCode 400 "The invite code is unknown, disabled or used up.";
     InvalidEmail 400 "The address is not the account's.";
-    TokenRequired 400 "Changing a confirmed address needs the token that was sent to it.";
+    TokenRequired 400 "Changing a confirmed address, or turning off two-factor login, needs the token that was emailed.";
     ScopeMissingError 403 "The OAuth session lacks the scope that the message names.";
     InvalidOauthToken ["invalid_token"] 401 "The OAuth access token has expired, was revoked, or is bound to another key. Refresh it.";
     InvalidDpopProof ["invalid_dpop_proof"] 401 "The DPoP proof is invalid or was used before.";
     UseDpopNonce ["use_dpop_nonce"] 401 "Retry with the nonce in the `DPoP-Nonce` header.";
+    AuthFactorTokenRequired 401 "Log in again with the emailed code as `authFactorToken`.";
 }
 
 /// An XRPC error response.

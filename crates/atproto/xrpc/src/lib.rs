@@ -15,7 +15,8 @@
 //! - `plc`, `directory`, `migration`: PLC operations, keeping accounts in agreement with them, and moving accounts
 //! - `handles`, `findings`, `reserved_keys`: the choice of handles, disagreements with documents, and keys for movers
 //! - `invites`, `tokens`, `email`, [`mail`]: invite codes, emailed tokens, their methods and SMTP
-//! - `oauth`, `scope`, `dpop`: the authorization server, its scopes and proofs of possession
+//! - `two_factor`: emailed login codes; `holder`: the owner, app password or client that a limit is charged to
+//! - `oauth`, `scope`, `dpop`: the authorization server with the account page, its scopes and proofs of possession
 //! - `takedown`, `read_after_write`: hidden records and blobs, and unindexed writes in AppView responses
 //! - `firehose`: the `subscribeRepos` WebSocket; [`gateway`]: forwarding to the node that leads the PDS
 //! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings
@@ -47,6 +48,7 @@ mod firehose;
 pub mod fuzz;
 pub mod gateway;
 mod handles;
+mod holder;
 mod identity;
 mod invites;
 pub mod jose;
@@ -80,6 +82,7 @@ mod streaming;
 mod sync;
 mod takedown;
 mod tokens;
+mod two_factor;
 
 pub use auth::{Access, Authenticator, Scope};
 pub use call::{Call, Peer};

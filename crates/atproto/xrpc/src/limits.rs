@@ -4,6 +4,7 @@
 //! number of keys.
 
 use crate::error::{Error, Name, Result};
+use crate::holder::Holder;
 use crate::options::Rates;
 use crate::quota::Party;
 use axum::http::{HeaderName, HeaderValue, header};
@@ -97,17 +98,64 @@ impl<K: Hash + Eq> RateLimit<K> {
     }
 }
 
+/// An hourly and a daily limit on write points.
+#[derive(Debug)]
+struct WriteLimit<K> {
+    hour: RateLimit<K>,
+    day: RateLimit<K>,
+}
+
+impl<K: Hash + Eq + Clone> WriteLimit<K> {
+    fn new(rates: &Rates, factor: u64) -> Self {
+        Self {
+            hour: RateLimit::new(rates.points_per_hour.saturating_mul(factor), HOUR_MS),
+            day: RateLimit::new(rates.points_per_day.saturating_mul(factor), DAY_MS),
+        }
+    }
+
+    fn spend(&self, key: &K, cost: u64, now: Millis) -> Result<Rate> {
+        let hour = self.hour.spend(key.clone(), cost, now)?;
+        match self.day.spend(key.clone(), cost, now) {
+            Ok(day) => Ok(if day.remaining < hour.remaining { day } else { hour }),
+            Err(error) => {
+                self.hour.refund(key.clone(), cost, now);
+                Err(error)
+            }
+        }
+    }
+
+    fn refund(&self, key: &K, cost: u64, now: Millis) {
+        self.hour.refund(key.clone(), cost, now);
+        self.day.refund(key.clone(), cost, now);
+    }
+}
+
 /// All rate limiters.
 #[derive(Debug)]
 pub struct Limits {
     enabled: bool,
     requests: RateLimit<Party>,
-    hour: RateLimit<AccountId>,
-    day: RateLimit<AccountId>,
-    sessions: RateLimit<(IpAddr, Requester)>,
+    /// Write points of one holder.
+    writes: WriteLimit<(AccountId, Holder)>,
+    /// Write points of all of an account's app passwords and OAuth clients.
+    delegated_writes: WriteLimit<AccountId>,
+    sessions: RateLimit<(IpAddr, Requester, Holder)>,
     /// Logins per address, over all identifiers.
     logins: RateLimit<IpAddr>,
-    emails: RateLimit<AccountId>,
+    emails: RateLimit<(AccountId, EmailCause)>,
+    resets: RateLimit<AccountId>,
+    reserved_keys: RateLimit<IpAddr>,
+}
+
+/// Why an email is sent. Each cause has its own allowance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum EmailCause {
+    Owner,
+    AppPassword,
+    Client,
+    Login,
+    /// Anyone can request a password reset.
+    Reset,
 }
 
 /// The target of a login attempt.
@@ -134,8 +182,16 @@ impl Requester {
 /// An address may attempt this many times the per-account login limit in total. More bots than that must reuse their
 /// sessions.
 const LOGIN_NAMES: u64 = 10;
-/// Emails per account and hour, so that the server cannot be used to flood an address.
+/// Emails per account, cause and hour, so that the server cannot be used to flood an address.
 const EMAILS_PER_HOUR: u64 = 10;
+/// Password reset emails per account and window. The window is shorter than a token's life, so an owner whose allowance
+/// a stranger has used up already has a valid token.
+const RESETS_MAX: u64 = 2;
+const RESET_WINDOW_MS: u64 = 2 * FIVE_MINUTES_MS;
+/// A tenth of the keys that the server can reserve.
+const RESERVED_KEYS_PER_DAY: u64 = 100;
+/// An account's apps together get this many write allowances, so that more app passwords cannot flood the relays.
+const DELEGATED_ALLOWANCES: u64 = 3;
 
 impl Limits {
     pub(crate) fn new(rates: Rates) -> Self {
@@ -143,8 +199,10 @@ impl Limits {
             enabled: rates.enabled,
             emails: RateLimit::new(EMAILS_PER_HOUR, HOUR_MS),
             requests: RateLimit::new(rates.requests_per_5_min, FIVE_MINUTES_MS),
-            hour: RateLimit::new(rates.points_per_hour, HOUR_MS),
-            day: RateLimit::new(rates.points_per_day, DAY_MS),
+            resets: RateLimit::new(RESETS_MAX, RESET_WINDOW_MS),
+            reserved_keys: RateLimit::new(RESERVED_KEYS_PER_DAY, DAY_MS),
+            writes: WriteLimit::new(&rates, 1),
+            delegated_writes: WriteLimit::new(&rates, DELEGATED_ALLOWANCES),
             sessions: RateLimit::new(rates.sessions_per_5_min, FIVE_MINUTES_MS),
             logins: RateLimit::new(rates.sessions_per_5_min.saturating_mul(LOGIN_NAMES), FIVE_MINUTES_MS),
         }
@@ -160,7 +218,7 @@ impl Limits {
         self.requests.spend(who, 1, now).map(Some)
     }
 
-    /// Charges an account for writes.
+    /// Charges an account's owner for writes.
     /// # Errors
     /// `RateLimitExceeded`. Nothing is charged.
     pub fn write(
@@ -169,29 +227,48 @@ impl Limits {
         writes: impl IntoIterator<Item = Points>,
         now: Millis,
     ) -> Result<Option<Rate>> {
+        self.write_as(account, Holder::Owner, writes, now)
+    }
+
+    pub(crate) fn write_as(
+        &self,
+        account: AccountId,
+        holder: Holder,
+        writes: impl IntoIterator<Item = Points>,
+        now: Millis,
+    ) -> Result<Option<Rate>> {
         if !self.enabled {
             return Ok(None);
         }
         let cost = writes.into_iter().map(|points| points as u64).sum();
-        let hour = self.hour.spend(account, cost, now)?;
-        let day = match self.day.spend(account, cost, now) {
-            Ok(day) => day,
-            Err(error) => {
-                self.hour.refund(account, cost, now);
-                return Err(error);
-            }
-        };
-        Ok(Some(if day.remaining < hour.remaining { day } else { hour }))
+        let is_delegated = holder != Holder::Owner;
+        let key = (account, holder);
+        let rate = self.writes.spend(&key, cost, now)?;
+        if is_delegated && let Err(error) = self.delegated_writes.spend(&account, cost, now) {
+            self.writes.refund(&key, cost, now);
+            return Err(error);
+        }
+        Ok(Some(rate))
     }
 
     /// Counts a login attempt.
     /// # Errors
     /// `RateLimitExceeded`.
     pub fn session(&self, address: IpAddr, requester: Requester, now: Millis) -> Result<Option<Rate>> {
+        self.session_as(address, requester, Holder::Owner, now)
+    }
+
+    pub(crate) fn session_as(
+        &self,
+        address: IpAddr,
+        requester: Requester,
+        holder: Holder,
+        now: Millis,
+    ) -> Result<Option<Rate>> {
         if !self.enabled {
             return Ok(None);
         }
-        let key = (network(address), requester);
+        let key = (network(address), requester, holder);
         let rate = self.sessions.spend(key.clone(), 1, now)?;
         if let Err(error) = self.logins.spend(key.0, 1, now) {
             self.sessions.refund(key, 1, now);
@@ -216,19 +293,28 @@ impl Limits {
         if !self.enabled {
             return Ok(());
         }
-        let rate = self.sessions.spend((network(address), Requester::Administrator), 0, now)?;
+        let rate = self.sessions.spend((network(address), Requester::Administrator, Holder::Owner), 0, now)?;
         if rate.remaining == 0 { Err(rate.refuse(now)) } else { Ok(()) }
     }
 
     /// Counts an email to an account.
-    pub(crate) fn email(&self, account: AccountId, now: Millis) -> Result<()> {
-        if self.enabled { self.emails.spend(account, 1, now).map(drop) } else { Ok(()) }
+    pub(crate) fn email(&self, account: AccountId, cause: EmailCause, now: Millis) -> Result<()> {
+        match cause {
+            _ if !self.enabled => Ok(()),
+            EmailCause::Reset => self.resets.spend(account, 1, now).map(drop),
+            _ => self.emails.spend((account, cause), 1, now).map(drop),
+        }
+    }
+
+    /// Counts a request to reserve a signing key.
+    pub(crate) fn reserved_key(&self, address: IpAddr, now: Millis) -> Result<()> {
+        if self.enabled { self.reserved_keys.spend(network(address), 1, now).map(drop) } else { Ok(()) }
     }
 
     /// Counts a wrong admin password.
     pub fn admin_failed(&self, address: IpAddr, now: Millis) {
         // The limit is enforced on the next attempt.
-        let _rate = self.sessions.spend((network(address), Requester::Administrator), 1, now);
+        let _rate = self.sessions.spend((network(address), Requester::Administrator, Holder::Owner), 1, now);
     }
 }
 

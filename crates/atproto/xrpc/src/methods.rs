@@ -142,7 +142,7 @@ methods! {
     "com.atproto.server.confirmEmail" Procedure "the account" crate::email::confirm_email, "Confirms the address.";
     "com.atproto.server.requestEmailUpdate" Procedure "the account" crate::email::request_email_update,
         "Emails the token that `updateEmail` needs, if the address is confirmed.";
-    "com.atproto.server.updateEmail" Procedure "the account's password" crate::email::update_email, "Changes the address.";
+    "com.atproto.server.updateEmail" Procedure "the account's password" crate::email::update_email, "Changes the address, or turns two-factor login on or off.";
     "com.atproto.server.requestPasswordReset" Procedure "anyone" crate::email::request_password_reset,
         "Emails the token that `resetPassword` needs.";
     "com.atproto.server.resetPassword" Procedure "an emailed token" crate::email::reset_password,

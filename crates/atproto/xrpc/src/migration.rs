@@ -22,7 +22,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Authenticates a change that sends firehose events, and charges it to the account's write rate limit.
 fn authorize_and_charge(call: &Call, need: RequiredScope<'_>) -> Result<Caller> {
     let access = call.owner_for(need)?;
-    call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
+    call.context.charge(&access, [Points::Stand])?;
     Ok(access.caller())
 }
 

@@ -111,7 +111,9 @@ pub async fn resolve_handle(call: Call) -> Result {
         let may_have_left = row.is_plc() && row.standing.deactivated;
         row.standing.activated && !row.standing.erased && !row.standing.decommissioned && !may_have_left
     };
-    let did = if host.zone().contains(&handle) || host.state(|state| state.by_handle(&handle).is_some_and(verified)) {
+    // The zone's own domain can also be the handle of an account on another server.
+    let is_allocated_here = host.zone().contains(&handle) && handle != host.zone().host();
+    let did = if is_allocated_here || host.state(|state| state.by_handle(&handle).is_some_and(verified)) {
         resolve(&call.context, &handle).ok_or_else(|| "no account on this server has it".to_owned())
     } else {
         resolve_remote(&call.context, call.party(), &handle).await?
@@ -159,7 +161,7 @@ pub async fn root(State(context): State<Arc<Context>>) -> Response {
     let zone = context.host.zone();
     pages::text(format!(
         "This is {zone}, an AT Protocol Personal Data Server.\n\nThe API is under /xrpc/; start with \
-         /xrpc/com.atproto.server.describeServer\nProtocol documentation: https://atproto.com\n"
+         /xrpc/com.atproto.server.describeServer\nManage your account at /account\nProtocol documentation: https://atproto.com\n"
     ))
     .into_response()
 }

@@ -5,12 +5,15 @@
 //!
 //! Source: atproto OAuth specification; RFC 6749, 7009, 7523, 7636, 9126, 9207.
 
+mod account;
 mod client;
 mod consent;
+mod login;
 mod page;
 mod push;
 pub(crate) mod sessions;
 mod sets;
+mod stored_sets;
 mod token;
 
 use crate::call::{Call, Received};
@@ -117,6 +120,7 @@ pub(crate) fn routes() -> Router<Arc<Context>> {
             }
         };
     }
+    let account_page = get(page!(account::show)).post(page!(account::submit));
     Router::new()
         .route("/.well-known/oauth-authorization-server", get(server_metadata))
         .route("/.well-known/oauth-protected-resource", get(resource_metadata))
@@ -124,7 +128,8 @@ pub(crate) fn routes() -> Router<Arc<Context>> {
         .route("/oauth/authorize", get(page!(consent::show)).post(page!(consent::decide)))
         .route("/oauth/token", post(api!(token::exchange)))
         .route("/oauth/revoke", post(api!(token::revoke)))
-        .route("/oauth/sessions", get(page!(sessions::show)).post(page!(sessions::manage)))
+        .route("/oauth/sessions", account_page.clone())
+        .route("/account", account_page)
 }
 
 async fn resource_metadata(State(context): State<Arc<Context>>) -> Json<Value> {

@@ -61,6 +61,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts", allow_only("GET, POST", get(accounts::list).post(accounts::create)))
         .route("/v1/pds/accounts/{account}", allow_only("GET", get(accounts::one)))
         .route("/v1/pds/accounts/{account}/{what}", allow_only("POST", post(accounts::change)))
+        .route("/v1/pds/accounts/{account}/disable-2fa", allow_only("POST", post(identity::disable_two_factor)))
         .route("/v1/pds/accounts/{account}/document", allow_only("GET", get(identity::document)))
         .route("/v1/pds/accounts/{account}/handle", allow_only("POST", post(identity::handle)))
         .route("/v1/pds/accounts/{account}/import", allow_only("GET", get(import::state)))

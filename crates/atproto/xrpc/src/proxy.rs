@@ -13,7 +13,7 @@ use crate::read_after_write::Merge;
 use crate::scope::RequiredScope;
 use crate::server::{is_audience, may_call, service_token};
 use crate::services::{AppView, Services};
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use highwater_http::outbound::{Outbound, OutboundError};
@@ -250,6 +250,10 @@ async fn send(
     let mut request = Request::builder().method(&call.head.method).uri(format!("{}/xrpc/{nsid}{query}", target.url));
     if let Some(token) = token {
         request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+    }
+    // The HTTP client omits the length of an empty body, and some load balancers then respond with 411.
+    if call.head.method == Method::POST && body.size_hint().exact() == Some(0) {
+        request = request.header(header::CONTENT_LENGTH, 0);
     }
     let mut request = request.body(body).map_err(|error| Error::invalid(error.to_string()))?;
     let forwarded = |name: &str| REQUEST_HEADERS.contains(&name) || name.starts_with("x-atproto-");

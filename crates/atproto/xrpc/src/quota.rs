@@ -19,6 +19,8 @@ pub enum Party {
     Account(AccountId),
     /// The IPv4 address or IPv6 /64 of an anonymous client.
     Address(IpAddr),
+    /// An account's app passwords, so that its bots cannot use up its owner's share.
+    AppPasswords(AccountId),
 }
 
 /// A limited resource that clients share fairly.

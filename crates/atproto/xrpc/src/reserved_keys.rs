@@ -59,6 +59,7 @@ pub async fn reserve_signing_key(mut call: Call) -> Result {
         return Err(Error::invalid("only a did:plc can move to this server"));
     }
     call.context.limits.anonymous(call.peer, call.context.clock.wall())?;
+    call.context.limits.reserved_key(call.peer, call.context.clock.wall())?;
     let public = call.context.exclusively(move |context| reserve(context, did.as_deref())).await?;
     response::json(&json!({ "signingKey": format!("did:key:{public}") }))
 }

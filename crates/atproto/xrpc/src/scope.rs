@@ -8,7 +8,6 @@ use percent_encoding::percent_decode_str;
 
 const ANY: &str = "*";
 const ACTIONS: [&str; 3] = ["create", "update", "delete"];
-const PREFIXES: [&str; 6] = ["repo", "rpc", "blob", "account", "identity", "include"];
 
 /// What a request needs from an OAuth session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,11 +79,6 @@ pub(crate) enum Permission {
         nsid: String,
         audience: Option<String>,
     },
-}
-
-/// Whether a scope is of a kind that this server knows. Others are dropped from a request.
-pub(crate) fn is_known(scope: &str) -> bool {
-    Permission::parse(scope).is_some() || scope.split([':', '?']).next().is_some_and(|kind| PREFIXES.contains(&kind))
 }
 
 /// Whether any of the space-separated scopes permits a request.
@@ -285,7 +279,7 @@ mod tests {
             "blob:*/png",
             "identity:key",
         ] {
-            assert!(is_known(invalid) && Permission::parse(invalid).is_none(), "{invalid}");
+            assert!(Permission::parse(invalid).is_none(), "{invalid}");
         }
     }
 }

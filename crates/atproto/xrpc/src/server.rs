@@ -7,6 +7,7 @@ mod session;
 mod sign_up;
 
 pub use account::{activate_account, check_account_status, deactivate_account};
+pub(crate) use app_password::add_app_password;
 pub use app_password::{create_app_password, list_app_passwords, revoke_app_password};
 pub use service_auth::get_service_auth;
 pub(crate) use service_auth::{is_audience, may_call, service_token};

@@ -5,7 +5,7 @@ use crate::error::{Error, Name, Result};
 use crate::jose;
 use crate::passwords::app_password;
 use crate::request::values::{self, EMAIL};
-use highwater_pds::values::SINGLE_USE;
+use highwater_pds::values::{SINGLE_USE, ServerValue};
 use highwater_pds::{AccountId, Caller, Fact};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) const TOKEN_MINUTES: u64 = 15;
 /// The pauses between attempts to send a password reset, which end well before its token expires.
 const RETRY_SECONDS: [u64; 8] = [1, 2, 5, 10, 30, 60, 120, 240];
 
-/// What a token permits. An account has at most one token of each kind.
+/// What a token permits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Purpose {
@@ -24,6 +24,7 @@ pub(crate) enum Purpose {
     ResetPassword,
     DeleteAccount,
     PlcOperation,
+    Login,
 }
 
 impl Purpose {
@@ -38,9 +39,10 @@ impl Purpose {
     fn action(self) -> &'static str {
         match self {
             Self::ConfirmEmail => "confirm the email address",
-            Self::UpdateEmail => "change the email address",
+            Self::UpdateEmail => "change the email address or turn off two-factor login",
             Self::ResetPassword => "reset the password",
             Self::DeleteAccount => "permanently delete the account",
+            Self::Login => "log in",
             Self::PlcOperation => "change the DID document, which can hand over control",
         }
     }
@@ -54,12 +56,26 @@ fn digest(context: &Context, id: AccountId, token: &str) -> String {
     jose::digest(&format!("{} {email} {}", token.to_ascii_uppercase(), password.unwrap_or_default()))
 }
 
-/// Stores a new token of 50 random bits, in the form that the Bluesky app expects.
+/// The account's valid tokens for a purpose, as stored.
+fn outstanding(context: &Context, id: AccountId, purpose: Purpose) -> Vec<ServerValue> {
+    let (name, now) = (purpose.name(id), context.host.now());
+    let mut found: Vec<ServerValue> =
+        context.host.state(|state| state.values.with_prefix(&name, now).cloned().collect());
+    found.retain(|value| {
+        let is_own = value.name == name || value.name[name.len()..].starts_with('.');
+        is_own && value.expires.is_some_and(|at| context.is_unexpired(at.0 / 1_000_000, TOKEN_MINUTES * 60))
+    });
+    found
+}
+
+/// Stores a new token of 50 random bits, in the form that the Bluesky app expects. Earlier tokens stay valid, or else
+/// anyone who can request one could void the token that the owner is typing.
 pub(crate) async fn issue(context: &Arc<Context>, caller: Caller, purpose: Purpose) -> Result<String> {
     let digits = app_password([context.draw(), context.draw()]).replace('-', "").to_ascii_uppercase();
     let token = format!("{}-{}", &digits[..5], &digits[5..10]);
     let expires = context.host.now().plus_seconds(TOKEN_MINUTES * 60);
-    let value = values::stored(purpose.name(caller.account), &digest(context, caller.account, &token), Some(expires));
+    let name = format!("{}.{:016x}", purpose.name(caller.account), context.draw());
+    let value = values::stored(name, &digest(context, caller.account, &token), Some(expires));
     context.exclusively(move |context| Ok(context.host.fact(caller, Fact::ServerValue(value)).wait()?)).await?;
     Ok(token)
 }
@@ -115,17 +131,21 @@ fn invalid() -> Error {
 }
 
 pub(crate) fn check(context: &Context, id: AccountId, purpose: Purpose, token: &str) -> Result<()> {
-    let stored: Option<String> = context.value(&purpose.name(id));
-    if stored == Some(digest(context, id, token)) { Ok(()) } else { Err(invalid()) }
+    let expected = serde_json::json!(digest(context, id, token)).to_string();
+    if outstanding(context, id, purpose).iter().any(|value| value.bytes == expected) { Ok(()) } else { Err(invalid()) }
 }
 
 /// The account that a token was issued to.
 pub(crate) fn owner(context: &Context, purpose: Purpose, token: &str) -> Result<AccountId> {
-    let ids = context.values::<String>(&purpose.prefix()).into_iter().filter_map(|(id, _)| id.parse().ok());
+    let ids = context
+        .values::<String>(&purpose.prefix())
+        .into_iter()
+        .filter_map(|(name, _)| name.split('.').next()?.parse().ok());
     ids.map(AccountId).find(|id| check(context, *id, purpose, token).is_ok()).ok_or_else(invalid)
 }
 
-/// Deletes a token in the transaction that applies `facts`. Call this inside [`Context::exclusively`].
+/// Deletes a token, and all others for its purpose, in the transaction that applies `facts`.
+/// Call this inside [`Context::exclusively`].
 pub(crate) fn spend(
     context: &Context,
     caller: Caller,
@@ -134,6 +154,8 @@ pub(crate) fn spend(
     mut facts: Vec<Fact>,
 ) -> Result<()> {
     check(context, caller.account, purpose, token)?;
-    facts.push(Fact::ServerValue(values::deleted(purpose.name(caller.account))));
+    for value in outstanding(context, caller.account, purpose) {
+        facts.push(Fact::ServerValue(values::deleted(value.name)));
+    }
     Ok(context.host.facts(caller, facts).wait()?)
 }

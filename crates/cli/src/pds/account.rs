@@ -23,6 +23,7 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
         PdsAccountCommand::SetHandle { one, handle } => identity::set_handle(&one, &handle),
         PdsAccountCommand::RotateKey(one) => identity::rotate_key(&one),
         PdsAccountCommand::Token { one, purpose } => identity::token(&one, &purpose),
+        PdsAccountCommand::DisableTwoFactor(one) => identity::disable_two_factor(&one),
         PdsAccountCommand::Sessions(one) => identity::sessions(&one),
         PdsAccountCommand::Revoke { one, session } => identity::revoke(&one, &session),
         PdsAccountCommand::List { target } => list(&target),

@@ -211,9 +211,12 @@ pub enum PdsAccountCommand {
         #[command(flatten)]
         one: AccountArguments,
         /// What the token permits
-        #[arg(value_parser = ["confirm-email", "update-email", "reset-password", "delete-account", "plc-operation"])]
+        #[arg(value_parser = ["confirm-email", "update-email", "reset-password", "delete-account", "plc-operation", "login"])]
         purpose: String,
     },
+    /// Turn off two-factor login for an owner who cannot get the emailed code
+    #[command(name = "disable-2fa")]
+    DisableTwoFactor(AccountArguments),
     /// List an account's OAuth and password sessions
     Sessions(AccountArguments),
     /// End one of an account's sessions

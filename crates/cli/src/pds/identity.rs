@@ -35,6 +35,10 @@ pub fn rotate_key(one: &AccountArguments) -> Result<()> {
     post(&one.target, &path(&one.account, "rotate-key"), &json!({}), "key")
 }
 
+pub fn disable_two_factor(one: &AccountArguments) -> Result<()> {
+    post(&one.target, &path(&one.account, "disable-2fa"), &json!({}), "handle")
+}
+
 pub fn revoke(one: &AccountArguments, session: &str) -> Result<()> {
     post(&one.target, &path(&one.account, "revoke"), &json!({ "session": session }), "revoked")
 }

@@ -17,6 +17,8 @@ use std::io::{IsTerminal as _, Read};
 use std::time::{Duration, Instant};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+/// The errors with which this server says that the old password opens no account here.
+const LOGIN_ERRORS: [&str; 2] = ["AuthenticationRequired", "AuthFactorTokenRequired"];
 const WITHOUT_OLD_SERVER: &str =
     "if the DID has already moved and the old server is gone, `highwater pds repair` activates what was copied";
 
@@ -56,7 +58,7 @@ pub fn run(arguments: &ImportArguments, password: &str) -> Result<()> {
     }
     let (login, handle) = (json!({ "identifier": did, "password": password }), arguments.handle.as_deref());
     let arrived = match new.post("server.createSession", &login) {
-        Err(error) if rejection(&error).is_some_and(|rejected| rejected.name == "AuthenticationRequired") => {
+        Err(error) if rejection(&error).is_some_and(|rejected| LOGIN_ERRORS.contains(&rejected.name.as_str())) => {
             match reclaim(&server, (&old, &new), &session, handle, password)? {
                 Some(arrived) => arrived,
                 None => create_account(&server, (&old, &new), &session, handle, password)?,

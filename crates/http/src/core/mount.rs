@@ -52,7 +52,7 @@ pub trait StatusSource: Send + Sync {
 /// The routers of a running service.
 #[derive(Clone)]
 pub struct Routers {
-    /// `/xrpc`, `/oauth`, `/.well-known` and `/robots.txt`.
+    /// `/xrpc`, `/oauth`, `/account`, `/.well-known` and `/robots.txt`.
     pub xrpc: Router,
     /// `/v1/pds`.
     pub operator: Router,

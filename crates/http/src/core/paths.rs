@@ -16,9 +16,12 @@ pub(crate) fn is_databases(path: &str) -> bool {
     path == "/v1/databases"
 }
 
-/// Whether the PDS serves a path: XRPC, OAuth and their metadata.
+/// Whether the PDS serves a path: XRPC, OAuth, their metadata and the account page.
 pub(crate) fn is_xrpc(path: &str) -> bool {
-    is_under(path, "/xrpc") || is_under(path, "/oauth") || is_under(path, "/.well-known") || path == "/robots.txt"
+    is_under(path, "/xrpc")
+        || is_under(path, "/oauth")
+        || is_under(path, "/.well-known")
+        || matches!(path, "/account" | "/robots.txt")
 }
 
 /// Whether a request is from an SQS client, which posts to the root or to a queue's URL.

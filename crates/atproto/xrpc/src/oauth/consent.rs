@@ -1,17 +1,16 @@
 //! The OAuth consent page, where an account's owner logs in and grants or denies a client's authorization request.
 
+use super::login::{self, Incomplete};
 use super::push::Pushed;
 use super::token::{self, Code};
 use super::{Outcome, failure, page, sets};
 use crate::call::{Call, Received};
-use crate::error::{Error, Name, Result};
+use crate::error::{Error, Result};
 use crate::jose;
-use crate::query::Query;
 use crate::request::values;
-use crate::scope::Permission;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
-use highwater_pds::{Authority, Fact};
+use highwater_pds::{Caller, Fact};
 use serde_json::json;
 
 const COOKIE: &str = "oauth_csrf";
@@ -40,15 +39,14 @@ fn redirect(call: &Received, request: &Pushed, name: &str, value: &str) -> Outco
         .into_response())
 }
 
-async fn form(call: &Received, uri: &str, request: &Pushed, attempt: Option<(&str, &Error)>) -> Outcome {
-    let permissions = sets::expand(call, &request.scope).await?;
-    let permissions: Vec<String> =
-        permissions.split(' ').filter_map(Permission::parse).map(|one| one.describe()).collect();
+async fn form(call: &Received, uri: &str, request: &Pushed, attempt: Option<(&str, &Incomplete)>) -> Outcome {
+    let permissions = sets::describe(call, &request.scope).await?;
     let drawn = || format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes()));
     let secret = cookie(call).map_or_else(drawn, str::to_owned);
     let values = json!({
         "title": format!("Log in to {}", call.context.host.zone().host()),
-        "error": attempt.map(|(_, error)| error.message()),
+        "error": attempt.map(|(_, why)| why.error.message()),
+        "password_ticket": attempt.and_then(|(_, why)| why.password_ticket.as_ref()),
         "client_id": request.client_id,
         "permissions": permissions,
         "action": "/oauth/authorize",
@@ -100,22 +98,20 @@ pub(super) async fn decide(mut call: Call) -> Outcome {
     if fields.optional("decision")? != Some("allow") {
         return redirect(&call, &request, "error", "access_denied");
     }
-    match grant(&call, &request, &fields).await {
+    let identifier = request.login_hint.as_deref().or(fields.optional("identifier")?).unwrap_or_default();
+    let granted = match login::submit(&call, identifier, &fields).await {
+        Ok(caller) => grant(&call, &request, caller).await.map_err(Incomplete::from),
+        Err(incomplete) => Err(incomplete),
+    };
+    match granted {
         Ok(code) => redirect(&call, &request, "code", &code),
-        Err(error) => {
-            form(&call, uri, &request, Some((fields.optional("identifier")?.unwrap_or_default(), &error))).await
-        }
+        Err(incomplete) => form(&call, uri, &request, Some((identifier, &incomplete))).await,
     }
 }
 
-/// Verifies the password, and stores an authorization code.
-async fn grant(call: &Received, request: &Pushed, fields: &Query) -> Result<String> {
-    let identifier = request.login_hint.as_deref().map_or_else(|| fields.required("identifier"), Ok)?;
-    let caller = call.verify_password(identifier, fields.required("password")?).await?;
-    let Authority::Password(hash) = &caller.authority else {
-        return Err(Error::new(Name::Forbidden, "log in with the account password"));
-    };
-    let code = Code { request: request.clone(), password: jose::digest(hash) };
+/// Stores an authorization code.
+async fn grant(call: &Received, request: &Pushed, caller: Caller) -> Result<String> {
+    let code = Code { request: request.clone(), password: login::password_digest(&caller)? };
     let (text, stored) = token::new_code(&call.context, caller.account, &code)?;
     let granting = call.context.exclusively(move |context| {
         if code.request.was_granted(context) {

@@ -9,7 +9,16 @@ use serde_json::{Value, json};
 /// There is no `form-action`, because Chrome applies it to the redirect that follows the form.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'";
 
+/// The login form, the consent page or an error.
 pub(super) fn render(status: StatusCode, values: &Value) -> Response {
+    render_template(concat!(include_str!("head.html"), include_str!("page.html")), status, values)
+}
+
+pub(super) fn account(status: StatusCode, values: &Value) -> Response {
+    render_template(concat!(include_str!("head.html"), include_str!("account.html")), status, values)
+}
+
+fn render_template(template: &str, status: StatusCode, values: &Value) -> Response {
     let mut templates = Environment::empty();
     templates.set_auto_escape_callback(|_| AutoEscape::Html);
     let headers = [
@@ -19,7 +28,7 @@ pub(super) fn render(status: StatusCode, values: &Value) -> Response {
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    match templates.render_str(include_str!("page.html"), values) {
+    match templates.render_str(template, values) {
         Ok(html) => (status, headers, html).into_response(),
         Err(error) => crate::response::internal(&error).into_response(),
     }

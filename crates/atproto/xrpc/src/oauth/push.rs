@@ -8,7 +8,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::dpop;
 use crate::request::oauth::ClientKey;
-use crate::scope::{self, Permission};
+use crate::scope::Permission;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -57,13 +57,10 @@ impl Pushed {
     }
 }
 
-/// The requested scopes that this server knows.
+/// The requested scopes that this server can parse. Others may come from a newer specification.
 fn checked_scope(requested: &str, client: &Client) -> Outcome<String> {
     let mut scopes = Vec::new();
-    for scope in requested.split_ascii_whitespace().filter(|scope| scope::is_known(scope)) {
-        if Permission::parse(scope).is_none() {
-            return Err(failure("invalid_scope", format!("the scope {scope} is not valid")));
-        }
+    for scope in requested.split_ascii_whitespace().filter(|scope| Permission::parse(scope).is_some()) {
         if !client.scope.split_ascii_whitespace().any(|declared| declared == scope) {
             return Err(failure("invalid_scope", format!("the scope {scope} is not declared in the client metadata")));
         }

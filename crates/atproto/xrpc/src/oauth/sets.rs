@@ -1,6 +1,7 @@
 //! Resolves OAuth permission sets. A set is a list of permissions that an `include:` scope names. It is published as a
 //! lexicon schema in a signed repository record.
 
+use super::stored_sets::{self, Set};
 use super::{Outcome, failure};
 use crate::call::Received;
 use crate::identity::{self, Resolved};
@@ -11,37 +12,95 @@ use bytes::Bytes;
 use highwater_repo::data::Encoded;
 use highwater_repo::key::PublicKey;
 use highwater_repo::{Commit, Tree, car};
-use serde_json::Value;
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
 const SCHEMAS: &str = "com.atproto.lexicon.schema";
 const SETS_MAX: usize = 16;
 /// The size limit of the expanded scopes, which are stored with the account once for each session.
 const PERMISSIONS_BYTES_MAX: usize = 32 << 10;
+const TITLE_CHARS_MAX: usize = 80;
 
-/// Returns the scopes, with each `include:` followed by the scopes that its set grants now.
-pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<String> {
-    let (context, mut expanded, mut sets) = (&call.context, Vec::new(), 0);
+pub(super) struct Expanded {
+    /// The scopes, with each `include:` followed by the scopes that its set grants now.
+    pub permissions: String,
+    pub sets: Vec<Set>,
+}
+
+pub(super) async fn expand(call: &Received, scopes: &str) -> Outcome<Expanded> {
+    let (mut expanded, mut sets) = (Vec::new(), Vec::new());
     for scope in scopes.split(' ') {
         expanded.push(scope.to_owned());
         let Some(Permission::Include { nsid, audience }) = Permission::parse(scope) else { continue };
-        sets += 1;
-        if sets > SETS_MAX {
+        if sets.len() == SETS_MAX {
             return Err(failure("invalid_scope", format!("the request has more than {SETS_MAX} permission sets")));
         }
-        let _permit = context.lookups.take(call.party, 1)?;
-        let resolving =
-            async { Ok(granted(&nsid, audience.as_deref(), &schema(&context.services, &nsid).await?)?.join(" ")) };
-        let found = context.identities.get(scope, context.clock.monotonic(), resolving).await;
-        let unresolved = |why| failure("invalid_scope", format!("cannot resolve the permission set {nsid}: {why}"));
-        let found = found.map_err(|why| unresolved(why).temporary())?;
-        expanded.extend(found.split_whitespace().map(str::to_owned));
+        let definition = resolve(call, &nsid).await?;
+        expanded.extend(granted(&nsid, audience.as_deref(), &serde_json::from_str(&definition).unwrap_or_default()));
+        sets.push(Set { nsid, definition });
     }
     let expanded = expanded.join(" ");
     if expanded.len() > PERMISSIONS_BYTES_MAX {
         return Err(failure("invalid_scope", format!("the permissions exceed {PERMISSIONS_BYTES_MAX} bytes")));
     }
-    Ok(expanded)
+    Ok(Expanded { permissions: expanded, sets })
+}
+
+/// A set's definition from its publisher, or else the stored one.
+async fn resolve(call: &Received, nsid: &str) -> Outcome<String> {
+    let context = &call.context;
+    let _permit = context.lookups.take(call.party, 1)?;
+    let fetching = async { definition(nsid, &schema(&context.services, nsid).await?) };
+    let fetched = context.identities.get(&format!("include:{nsid}"), context.clock.monotonic(), fetching).await;
+    let found = fetched.or_else(|why| stored_sets::newest(context, nsid).ok_or(why));
+    found
+        .map_err(|why| failure("invalid_scope", format!("cannot resolve the permission set {nsid}: {why}")).temporary())
+}
+
+/// The parts of a schema that this server uses.
+fn definition(nsid: &str, schema: &Value) -> Resolved {
+    let set = &schema["defs"]["main"];
+    if schema["id"] != nsid || set["type"] != "permission-set" {
+        return Err("its schema is not a permission set".to_owned());
+    }
+    let title: String = set["title"].as_str().unwrap_or_default().chars().take(TITLE_CHARS_MAX).collect();
+    let definition = json!({ "title": title, "permissions": set["permissions"] }).to_string();
+    if definition.len() > PERMISSIONS_BYTES_MAX {
+        return Err(format!("it exceeds {PERMISSIONS_BYTES_MAX} bytes"));
+    }
+    Ok(definition)
+}
+
+/// One entry of the consent page for each scope. That of a set has a summary, and its permissions as details.
+pub(super) async fn describe(call: &Received, scopes: &str) -> Outcome<Vec<Value>> {
+    let mut entries = Vec::new();
+    for permission in scopes.split(' ').filter_map(Permission::parse) {
+        let mut entry = json!({ "text": permission.describe() });
+        if let Permission::Include { nsid, audience } = &permission {
+            let set: Value = serde_json::from_str(&resolve(call, nsid).await?).unwrap_or_default();
+            let scopes = granted(nsid, audience.as_deref(), &set);
+            let included = Vec::from_iter(scopes.iter().filter_map(|scope| Permission::parse(scope)));
+            entry["title"] = set["title"].clone();
+            entry["summary"] = summary(&included).into();
+            entry["details"] = included.iter().map(Permission::describe).collect();
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+/// Counts what a set permits, because its title is only the publisher's claim.
+fn summary(permissions: &[Permission]) -> String {
+    let (mut types, mut calls) = (BTreeSet::new(), BTreeSet::new());
+    for permission in permissions {
+        match permission {
+            Permission::Repo { collections, .. } => types.extend(collections),
+            Permission::Rpc { methods, .. } => calls.extend(methods),
+            _ => {}
+        }
+    }
+    let count = |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+    format!("Writes {} and calls {} for you", count(types.len(), "record type"), count(calls.len(), "method"))
 }
 
 /// Fetches a schema from the repository that its domain names.
@@ -89,11 +148,7 @@ fn proven_record(archive: &[u8], did: &str, key: &str, path: &str) -> Option<Byt
 }
 
 /// The scopes that a set grants. Entries that are unknown, or reach outside the set's namespace, are skipped.
-fn granted(nsid: &str, audience: Option<&str>, schema: &Value) -> Result<Vec<String>, String> {
-    let set = &schema["defs"]["main"];
-    if schema["id"] != nsid || set["type"] != "permission-set" {
-        return Err("its schema is not a permission set".to_owned());
-    }
+fn granted(nsid: &str, audience: Option<&str>, set: &Value) -> Vec<String> {
     let namespace = &nsid[..nsid.rfind('.').map_or(0, |dot| dot + 1)];
     let scope = |entry: &Value| {
         let (resource, names, others): (_, _, &[&str]) = match entry["resource"].as_str()? {
@@ -123,13 +178,12 @@ fn granted(nsid: &str, audience: Option<&str>, schema: &Value) -> Result<Vec<Str
         };
         Some(format!("{resource}?{}", query.finish())).filter(|scope| Permission::parse(scope).is_some())
     };
-    Ok(set["permissions"].as_array().into_iter().flatten().filter_map(scope).collect())
+    set["permissions"].as_array().into_iter().flatten().filter_map(scope).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn set_grants_only_known_entries_of_its_namespace() {
@@ -145,7 +199,7 @@ mod tests {
         let schema =
             json!({ "id": "a.b.basic", "defs": { "main": { "type": "permission-set", "permissions": permissions } } });
         let expected = ["repo?collection=a.b.post&action=create", "rpc?lxm=a.b.feed.get&aud=did%3Aweb%3Ax.test%23main"];
-        assert_eq!(granted("a.b.basic", Some("did:web:x.test#main"), &schema).expect("a set"), expected);
-        assert!(granted("a.b.other", None, &schema).is_err());
+        assert_eq!(granted("a.b.basic", Some("did:web:x.test#main"), &schema["defs"]["main"]), expected);
+        assert!(definition("a.b.other", &schema).is_err());
     }
 }

@@ -2,25 +2,25 @@
 
 use super::client::{Client, Endpoint};
 use super::push::Pushed;
-use super::{Failure, Outcome, failure, json_response, proof_key, sets};
+use super::sets::Expanded;
+use super::{Failure, Outcome, failure, json_response, proof_key, sets, stored_sets};
 use crate::call::{Call, Received};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::jose;
 use crate::query::Query;
-use crate::request::oauth::{ACCESS_TOKEN, Consent, Handle};
+use crate::request::oauth::{ACCESS_SECONDS, ACCESS_TOKEN, Consent, Handle};
 use crate::request::values;
+use crate::{holder, jose};
 use axum::http::StatusCode;
-use highwater_pds::credentials::{Change, REFRESH_SECONDS, SessionId};
+use highwater_pds::credentials::{Change, REFRESH_GRACE_SECONDS, REFRESH_SECONDS, Session, SessionId};
 use highwater_pds::values::{SINGLE_USE, ServerValue};
-use highwater_pds::{AccountId, Authority, Caller, Fact};
+use highwater_pds::{AccountId, Authority, Caller, Fact, Micros};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 const CODE: &str = "code";
 const REFRESH_TOKEN: &str = "refresh";
 const CODE_SECONDS: u64 = 300;
-const ACCESS_SECONDS: u64 = 15 * 60;
 /// The total lifetime of a public client's session. A confidential client's session lasts as long as it is refreshed.
 const PUBLIC_SESSION_SECONDS: u64 = 14 * 86_400;
 
@@ -110,7 +110,7 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
             return Err(invalid_grant("the code is bound to another key of the client"));
         }
     }
-    let permissions = sets::expand(call, &request.scope).await?;
+    let Expanded { permissions, sets } = sets::expand(call, &request.scope).await?;
     let Pushed { client_id, client_key, scope, may_refresh, .. } = request;
     let consent = Consent { client_id, client_key, dpop_key, scope, permissions };
     let grant = consent.grant();
@@ -122,9 +122,14 @@ async fn redeem(call: &Received, form: &Query, dpop_key: String) -> Outcome {
         let account = AccountId(handle.account);
         let hash = context.account(account)?.credentials.password.filter(|hash| jose::digest(hash) == password);
         let caller = Caller { account, authority: Authority::Password(hash.ok_or_else(reused)?) };
-        let opened = Change::SessionOpened { id: SessionId(handle.session), grant, at: context.host.now() };
-        let facts = vec![Fact::ServerValue(values::deleted(code_name(&handle))), Fact::Credentials(account, opened)];
-        Ok(context.host.facts(caller, facts).wait()?)
+        let mut facts = stored_sets::store(context, account, &sets);
+        facts.push(Fact::ServerValue(values::deleted(code_name(&handle))));
+        let now = context.host.now();
+        let storing = context.host.facts_from(caller, |row| {
+            facts.extend(holder::open_session(row, SessionId(handle.session), grant, now));
+            facts
+        });
+        Ok(storing.wait()?)
     });
     opening.await?;
     let lifetime = if consent.client_key.is_some() { REFRESH_SECONDS } else { PUBLIC_SESSION_SECONDS };
@@ -160,21 +165,23 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     let mut changes =
         vec![Change::SessionRotated { id: SessionId(handle.session), from: handle.generation, at: context.host.now() }];
     // If a permission set cannot be resolved now, the session keeps what it had.
-    if let Ok(permissions) = sets::expand(call, &consent.scope).await
-        && permissions != consent.permissions
-    {
+    let unchanged = |_| Expanded { permissions: consent.permissions.clone(), sets: Vec::new() };
+    let Expanded { permissions, sets } = sets::expand(call, &consent.scope).await.unwrap_or_else(unchanged);
+    if permissions != consent.permissions {
         consent.permissions = permissions;
         changes.push(Change::SessionRegranted(SessionId(handle.session), consent.grant()));
     }
     let rotating = context.exclusively(move |context| {
-        let is_newest =
-            context.session(&handle).is_some_and(|session| session.newest().generation == handle.generation);
-        if !is_newest || context.seconds() >= handle.expires {
+        let is_usable = context
+            .session(&handle)
+            .is_some_and(|session| may_refresh(&session, handle.generation, context.host.now()));
+        if !is_usable || context.seconds() >= handle.expires {
             end(context, &handle)?;
             return Err(reused());
         }
         let account = AccountId(handle.account);
-        let facts = changes.into_iter().map(|change| Fact::Credentials(account, change)).collect();
+        let mut facts = stored_sets::store(context, account, &sets);
+        facts.extend(changes.into_iter().map(|change| Fact::Credentials(account, change)));
         Ok(context
             .host
             .facts(Caller { account, authority: Authority::Session(SessionId(handle.session)) }, facts)
@@ -182,6 +189,14 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     });
     rotating.await?;
     tokens(context, Handle { generation: handle.generation + 1, expires, ..handle }, &consent, true)
+}
+
+/// A refresh whose response was lost can be repeated until the token from that response is used. The repeat rotates
+/// nothing, so the session never has two chains of tokens.
+fn may_refresh(session: &Session, generation: u32, now: Micros) -> bool {
+    let newest = session.newest();
+    let is_repeat = session.after(generation) == Some(newest) && now < newest.at.plus_seconds(REFRESH_GRACE_SECONDS);
+    newest.generation == generation || is_repeat
 }
 
 fn tokens(context: &Context, refresh: Handle, consent: &Consent, may_refresh: bool) -> Outcome {

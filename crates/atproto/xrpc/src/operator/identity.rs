@@ -4,7 +4,7 @@ use super::accounts::{find, row};
 use super::{Operator, Outcome, json_response, read};
 use crate::oauth::sessions;
 use crate::tokens::{self, Purpose};
-use crate::{directory, invites, plc};
+use crate::{directory, invites, plc, two_factor};
 use axum::body::Body;
 use axum::extract::{Path, State};
 use serde::Deserialize;
@@ -40,6 +40,22 @@ pub(super) async fn token(
     let did = context.account(id)?.did;
     tracing::info!(event = "token_issued", account = did.as_str(), ?purpose, "the operator issued a token");
     Ok(json_response(&json!({ "token": token, "expires_in_s": tokens::TOKEN_MINUTES * 60 })))
+}
+
+/// `POST /v1/pds/accounts/{account}/disable-2fa`
+pub(super) async fn disable_two_factor(
+    State(Operator { context, .. }): State<Operator>,
+    Path(name): Path<String>,
+) -> Outcome {
+    let id = context.find_account(&name).map_or_else(|| find(&context.host, &name), |row| Ok(row.id))?;
+    context.store_private(id.into(), vec![(two_factor::FACTOR, String::new())]).await?;
+    let row = row(&context.host, id)?;
+    tracing::info!(
+        event = "two_factor_disabled",
+        did = row["did"].as_str(),
+        "the operator turned off two-factor login"
+    );
+    Ok(json_response(&row))
 }
 
 /// `POST /v1/pds/accounts/{account}/handle`
@@ -89,7 +105,7 @@ pub(super) async fn revoke(
         session: String,
     }
     let Input { session } = read(body).await?;
-    sessions::revoke(&context, find(&context.host, &name)?, &session).await?;
+    sessions::revoke(&context, find(&context.host, &name)?.into(), &session).await?;
     Ok(json_response(&json!({ "revoked": session })))
 }
 

@@ -7,7 +7,8 @@ use axum::body::Body;
 use axum::extract::State;
 use highwater_host::partition::Link;
 use highwater_host::{Backup, BackupError, Host, Refused, Subscriber};
-use highwater_pds::{AccountId, Refused as StatusError, boot};
+use highwater_pds::restore::REV_AHEAD_MICROS_MAX;
+use highwater_pds::{AccountId, Micros, Refused as StatusError, boot};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -48,6 +49,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     warnings.truncate(LISTED_MAX);
     let mismatches = handles::mismatches(context);
     warnings.extend(mismatches.iter().take(LISTED_MAX).map(|(row, published)| handles::warning(row, published)));
+    warnings.extend(future_revisions(host));
     json!({
         "serving": status.ended.is_none(),
         "failed": status.ended,
@@ -107,6 +109,22 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         },
         "poke_pending": status.relay_poke_pending,
         "relays": announcer.relays(),
+    })
+}
+
+/// A warning about accounts that wrote while the clock was ahead. Their revisions cannot go back with it.
+fn future_revisions(host: &Host) -> Option<String> {
+    let now = host.now().0;
+    host.state(|state| {
+        let revisions = boot::live(state).filter_map(|row| Some((row.head?.rev.micros(), row.did.as_str())));
+        let ahead = Vec::from_iter(revisions.filter(|(micros, _)| *micros > now + REV_AHEAD_MICROS_MAX));
+        let (micros, did) = ahead.iter().max()?;
+        Some(format!(
+            "{} accounts have revisions ahead of the clock, {did} until {}, and relays reject their commits. If the \
+             clock is right, run `highwater pds announce --resync` after that time",
+            ahead.len(),
+            Micros(*micros)
+        ))
     })
 }
 

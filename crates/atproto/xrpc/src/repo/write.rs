@@ -115,7 +115,7 @@ async fn commit(
         Action::Put | Action::Update => Points::Update,
         Action::Delete | Action::Remove => Points::Delete,
     });
-    let rate = context.limits.write(access.account, points, context.clock.wall())?;
+    let rate = context.charge(access, points)?;
     let batch = WriteBatch { writes, swap_commit };
     let (host, caller) = (context.host.clone(), access.caller());
     // Signing and tree reads block. The body's memory reservation is held until the write is durable.

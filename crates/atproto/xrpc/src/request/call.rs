@@ -1,6 +1,6 @@
 //! The request passed to a method handler, with size-limited body readers.
 
-use crate::auth::Access;
+use crate::auth::{Access, Scope};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::network;
@@ -15,7 +15,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use highwater_host::Host;
 use highwater_http::bounded::{BodyError, Bounded, Pace};
-use highwater_pds::{Account, AccountId};
+use highwater_pds::Account;
 use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,8 +48,8 @@ pub struct Call {
     pub peer: IpAddr,
     /// The unread body.
     pub body: Body,
-    /// The account, once authenticated.
-    pub(super) account: OnceLock<AccountId>,
+    /// The client, once authenticated.
+    pub(super) party: OnceLock<Party>,
     /// The OAuth session, once its token and proof have been verified.
     pub(super) oauth: OnceLock<Delegated>,
     /// Whether the admin password has been verified.
@@ -80,7 +80,7 @@ impl Call {
             query,
             peer,
             body,
-            account: OnceLock::new(),
+            party: OnceLock::new(),
             oauth: OnceLock::new(),
             operator: AtomicBool::new(false),
         })
@@ -96,7 +96,10 @@ impl Call {
             return Err(Error::new(Name::Forbidden, "OAuth credentials are not supported for this endpoint"));
         }
         let access = self.context.gatekeeper.access(&self.context, &self.head)?;
-        self.account.get_or_init(|| access.account);
+        self.party.get_or_init(|| match access.scope {
+            Scope::Full => Party::Account(access.account),
+            Scope::AppPassword | Scope::AppPasswordPrivileged => Party::AppPasswords(access.account),
+        });
         Ok(access)
     }
 
@@ -125,8 +128,7 @@ impl Call {
         if self.operator.load(Ordering::Relaxed) {
             return Party::Operator;
         }
-        let account = self.account.get().copied().map(Party::Account);
-        account.unwrap_or_else(|| Party::Address(network(self.peer)))
+        self.party.get().copied().unwrap_or_else(|| Party::Address(network(self.peer)))
     }
 
     /// The body's media type, in lower case and without its parameters.

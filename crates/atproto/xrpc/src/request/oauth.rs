@@ -6,8 +6,9 @@
 use crate::auth::{Access, Scope};
 use crate::call::Call;
 use crate::context::Context;
-use crate::dpop::ProofError;
+use crate::dpop::{ProofError, SKEW_SECONDS};
 use crate::error::{Error, Name, Result};
+use crate::quota::Party;
 use crate::response;
 use crate::scope::{self, RequiredScope};
 use crate::sessions::authorization;
@@ -18,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const ACCESS_TOKEN: &str = "access";
+pub(crate) const ACCESS_SECONDS: u64 = 15 * 60;
 
 /// The key with which a confidential client authenticates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,16 @@ impl Context {
         self.clock.wall().0 / 1_000
     }
 
+    /// Whether a token was issued by a clock that has since been set back. It would outlive its lifetime by as much.
+    pub(crate) fn is_from_the_future(&self, issued_seconds: u64) -> bool {
+        issued_seconds > self.seconds() + SKEW_SECONDS
+    }
+
+    /// Whether a token with this expiry time and lifetime, both in seconds, is valid now.
+    pub(crate) fn is_unexpired(&self, expires: u64, lifetime: u64) -> bool {
+        self.seconds() < expires && !self.is_from_the_future(expires.saturating_sub(lifetime))
+    }
+
     pub(crate) fn session(&self, handle: &Handle) -> Option<Session> {
         self.host.state(|state| {
             state
@@ -121,7 +133,8 @@ impl Call {
         let expired = || challenge(Name::InvalidOauthToken, "the token has expired, or was replaced or revoked");
         let handle: Handle = context.verified(ACCESS_TOKEN, token).ok_or_else(expired)?;
         let is_newest = |session: &Session| session.newest().generation == handle.generation;
-        let session = context.session(&handle).filter(is_newest).filter(|_| context.seconds() < handle.expires);
+        let session =
+            context.session(&handle).filter(is_newest).filter(|_| context.is_unexpired(handle.expires, ACCESS_SECONDS));
         let consent = session.as_ref().and_then(Consent::of).ok_or_else(expired)?;
         let key = context.proofs.verify(&self.head, &context.options.public_url, Some(token), &*context.clock);
         let key = key.map_err(|error| match error {
@@ -135,7 +148,7 @@ impl Call {
         let (account, authority) = (AccountId(handle.account), Authority::Session(SessionId(handle.session)));
         // The OAuth scopes decide access to direct messages. Account management is denied, as for an app password.
         let access = Access { account, scope: Scope::AppPasswordPrivileged, authority };
-        self.account.get_or_init(|| account);
+        self.party.get_or_init(|| Party::Account(account));
         Ok(self.oauth.get_or_init(|| Delegated { access, permissions: consent.permissions }))
     }
 

@@ -11,8 +11,9 @@ use crate::auth::{Access, Authenticator, Scope};
 use crate::call::{self, Call, Received};
 use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
+use crate::holder::{self, Holder};
 use crate::jose::{SessionClaims, SessionKey, TokenError, TokenScope};
-use crate::limits::Requester;
+use crate::limits::{Points, Rate, Requester};
 use crate::passwords::{Cost, Passwords};
 use axum::http::header;
 use axum::http::request::Parts;
@@ -220,6 +221,9 @@ impl Auth {
 impl Authenticator for Auth {
     fn access(&self, context: &Context, head: &Parts) -> Result<Access> {
         let claims = self.claims(context, head)?;
+        if context.is_from_the_future(claims.issued) {
+            return Err(TokenError::Expired.into());
+        }
         let scope = match claims.scope {
             TokenScope::Access => Scope::Full,
             TokenScope::AppPass => Scope::AppPassword,
@@ -311,6 +315,16 @@ impl Received {
 }
 
 impl Context {
+    pub(crate) fn holder(&self, caller: &Caller) -> Result<Holder> {
+        self.host.state(|state| Holder::of(state.accounts.get(&caller.account)?, &caller.authority)).ok_or_else(ended)
+    }
+
+    /// Charges writes to the rate limit of the credential's holder.
+    pub(crate) fn charge(&self, access: &Access, writes: impl IntoIterator<Item = Points>) -> Result<Option<Rate>> {
+        let holder = self.holder(&access.caller())?;
+        self.limits.write_as(access.account, holder, writes, self.clock.wall())
+    }
+
     /// Durably applies credential changes, on a blocking thread. With no changes, it only checks the caller's
     /// credential.
     pub(crate) async fn commit_credentials(
@@ -372,8 +386,11 @@ impl Context {
         let host = &self.host;
         let row = || host.state(|state| state.by_did(did).cloned()).ok_or_else(ended);
         let (account, id) = (row()?.id, SessionId(self.random_16_bytes()));
-        let change = Change::SessionOpened { id, grant, at: host.now() };
-        self.commit_credentials(Caller { account, authority }, [change]).await?;
+        let (opener, at) = (host.clone(), host.now());
+        let caller = Caller { account, authority };
+        call::blocking(move || opener.facts_from(caller, |row| holder::open_session(row, id, grant, at)))
+            .await?
+            .await?;
         let row = row()?;
         let issued = row.credentials.sessions.get(&id).ok_or_else(ended)?.newest();
         let tokens = self.auth()?.tokens(self, &row, id, issued)?;

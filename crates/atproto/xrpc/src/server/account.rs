@@ -1,8 +1,10 @@
 //! Account activation, deactivation and status.
 
+use crate::auth::Access;
 use crate::call::{self, Call};
+use crate::context::Context;
 use crate::directory;
-use crate::error::Result;
+use crate::error::{Error, Name, Result};
 use crate::limits::Points;
 use crate::response;
 use crate::scope::RequiredScope;
@@ -13,20 +15,25 @@ use serde_json::json;
 
 /// `com.atproto.server.activateAccount`
 pub async fn activate_account(call: Call) -> Result {
-    change_status(call, Change::Reactivate).await
+    let access = call.owner()?;
+    change_status(&call.context, &access, Change::Reactivate).await
 }
 
-/// `com.atproto.server.deactivateAccount`
+/// `com.atproto.server.deactivateAccount`. An OAuth client may do this only as the last step of a move.
 pub async fn deactivate_account(call: Call) -> Result {
-    change_status(call, Change::Deactivate).await
+    let access = call.owner_for(RequiredScope::Document)?;
+    let row = call.row(&access)?;
+    if call.uses_oauth() && !(row.is_plc() && directory::has_left(&call.context, &row).await?) {
+        return Err(Error::new(Name::Forbidden, "an OAuth client can deactivate only an account that has moved away"));
+    }
+    change_status(&call.context, &access, Change::Deactivate).await
 }
 
 /// Changes the account's status. This counts against its write rate limit, because relays limit events per host and one
 /// account could otherwise starve the rest.
-async fn change_status(call: Call, change: Change) -> Result {
-    let access = call.owner()?;
-    call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
-    directory::change_status(&call.context, access.caller(), change).await?;
+async fn change_status(context: &Context, access: &Access, change: Change) -> Result {
+    context.charge(access, [Points::Stand])?;
+    directory::change_status(context, access.caller(), change).await?;
     Ok(super::nothing())
 }
 

@@ -1,12 +1,14 @@
 //! App password methods.
 
 use crate::call::Call;
+use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::passwords::{app_password, keep_app_password};
 use crate::response;
+use highwater_pds::Caller;
 use highwater_pds::credentials::{APP_PASSWORD_NAME_BYTES_MAX, APP_PASSWORDS_MAX, Change};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[derive(Deserialize)]
 struct New {
@@ -19,13 +21,23 @@ struct New {
 pub async fn create_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let New { name, privileged } = call.json().await?;
+    response::secret(&add_app_password(&call.context, access.caller(), name, privileged).await?)
+}
+
+/// Creates an app password, and returns it with its description.
+pub(crate) async fn add_app_password(
+    context: &Context,
+    caller: Caller,
+    name: String,
+    privileged: bool,
+) -> Result<Value> {
     if !(1..=APP_PASSWORD_NAME_BYTES_MAX).contains(&name.len()) || name.chars().any(char::is_control) {
         return Err(Error::invalid(format!(
             "the app password name must be 1 to {APP_PASSWORD_NAME_BYTES_MAX} bytes long"
         )));
     }
-    let row = call.row(&access)?;
-    call.context.may_act(row.id)?;
+    let row = context.account(caller.account)?;
+    context.may_act(row.id)?;
     let taken = || Error::invalid(format!("an app password named {name} already exists"));
     if row.credentials.app_passwords.contains_key(&name) {
         return Err(taken());
@@ -35,16 +47,16 @@ pub async fn create_app_password(mut call: Call) -> Result {
             "the account has reached the limit of {APP_PASSWORDS_MAX} app passwords: revoke one"
         )));
     }
-    let password = app_password([call.context.draw(), call.context.draw()]);
-    let kept = keep_app_password(&password, call.context.random_16_bytes(), privileged, call.context.host.now());
+    let password = app_password([context.draw(), context.draw()]);
+    let kept = keep_app_password(&password, context.random_16_bytes(), privileged, context.host.now());
     let change = Change::AppPasswordCreated(name.clone(), kept.clone());
-    call.context.commit_credentials(access.caller(), [change]).await?;
+    context.commit_credentials(caller, [change]).await?;
     // A concurrent request may have taken the name.
-    if call.row(&access)?.credentials.app_passwords.get(&name) != Some(&kept) {
+    if context.account(row.id)?.credentials.app_passwords.get(&name) != Some(&kept) {
         return Err(taken());
     }
     let created = kept.created.to_string();
-    response::secret(&json!({ "name": name, "password": password, "createdAt": created, "privileged": privileged }))
+    Ok(json!({ "name": name, "password": password, "createdAt": created, "privileged": privileged }))
 }
 
 /// `com.atproto.server.listAppPasswords`

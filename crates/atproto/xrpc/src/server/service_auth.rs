@@ -17,10 +17,18 @@ use serde_json::json;
 
 /// Account management methods. No service token is issued for them, because its holder could take over the account.
 const PROTECTED: [&str; 3] = ["com.atproto.admin.", "com.atproto.server.", "com.atproto.identity."];
-/// The one exception, which another server needs when an account migrates there.
+/// How the names of their read-only methods start. Those are not protected, except for [`PRIVATE_READS`].
+const READ_VERBS: [&str; 7] = ["check", "describe", "get", "list", "refreshidentity", "resolve", "search"];
+const PRIVATE_READS: [&str; 4] = ["getaccountinvitecodes", "getserviceauth", "getsession", "listapppasswords"];
+/// Another exception, which the new server needs when an account migrates there.
 const MIGRATION_METHOD: &str = "com.atproto.server.createAccount";
 /// Methods that need the account password or a privileged app password.
 const PRIVILEGED: &str = "chat.bsky.";
+
+fn is_protected(lowercase_method: &str) -> bool {
+    let Some(name) = PROTECTED.iter().find_map(|prefix| lowercase_method.strip_prefix(prefix)) else { return false };
+    PRIVATE_READS.contains(&name) || !READ_VERBS.iter().any(|verb| name.starts_with(verb))
+}
 
 /// Checks that a session may get a service token for a method.
 pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
@@ -36,7 +44,7 @@ pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     }
     // The domain part of an NSID is case-insensitive, and the receiving service may treat all of it so.
     let (folded, moves) = (method.to_ascii_lowercase(), method.eq_ignore_ascii_case(MIGRATION_METHOD));
-    let protected = !moves && PROTECTED.iter().any(|prefix| folded.starts_with(prefix));
+    let protected = !moves && is_protected(&folded);
     let moving = moves && scope != Scope::Full;
     let private = folded.starts_with(PRIVILEGED) && scope == Scope::AppPassword;
     if protected || moving || private {
@@ -56,13 +64,21 @@ pub(crate) fn is_audience(text: &str) -> bool {
 pub async fn get_service_auth(call: Call) -> Result {
     let access = call.access_for(RequiredScope::Session)?;
     let row = call.row(&access)?;
-    call.context.may_act(row.id)?;
+    let method = call.query.optional("lxm")?;
+    // A deactivated account can still leave.
+    let is_leaving = method == Some(MIGRATION_METHOD);
+    if !is_leaving {
+        call.context.may_act(row.id)?;
+    }
     let audience = call.query.required("aud")?;
     if !is_audience(audience) {
         return Err(Error::invalid("the parameter aud must be a DID with an optional service fragment"));
     }
-    let method = call.query.optional("lxm")?;
-    may_call(access.scope, method)?;
+    if is_leaving && call.uses_oauth() {
+        call.require(RequiredScope::Document)?;
+    } else {
+        may_call(access.scope, method)?;
+    }
     call.require(RequiredScope::Rpc { method: method.unwrap_or("*"), audience })?;
     let now = call.context.clock.wall().0 / 1_000;
     let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };

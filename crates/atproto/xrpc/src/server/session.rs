@@ -3,6 +3,7 @@
 use crate::app_texts::WRONG_LOGIN;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
+use crate::holder::Holder;
 use crate::limits::Requester;
 use crate::names;
 use crate::passwords::{is_app_password, verify_app_password};
@@ -10,6 +11,7 @@ use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::response;
 use crate::scope::RequiredScope;
 use crate::sessions::Tokens;
+use crate::two_factor;
 use highwater_pds::credentials::{AppPassword, Change, Grant, Refresh};
 use highwater_pds::{Account, AccountId, Authority, Caller};
 use serde::Deserialize;
@@ -30,6 +32,7 @@ fn session_json(call: &Call, account: &Account) -> Json {
     {
         body["email"] = email.into();
         body["emailConfirmed"] = call.context.private_text(account.id, EMAIL_CONFIRMED).is_some().into();
+        body["emailAuthFactor"] = two_factor::is_on(&call.context, account.id).into();
     }
     if !is_active {
         body["status"] = "deactivated".into();
@@ -45,9 +48,11 @@ pub(super) fn session_response(call: &Call, account: &Account, tokens: &Tokens) 
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Login {
     identifier: String,
     password: String,
+    auth_factor_token: Option<String>,
 }
 
 /// The stored credentials that a login is checked against.
@@ -79,11 +84,17 @@ pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
     let kept = stored_credentials(&call, &login.identifier);
     let requester = Requester::named(&login.identifier, kept.id);
-    call.context.limits.session(call.peer, requester, call.context.clock.wall())?;
     let looked_like = is_app_password(&login.password);
-    let app_password = kept.app_passwords.iter().filter(|_| looked_like);
-    let (grant, authority) = match app_password.into_iter().find(|(_, kept)| verify_app_password(&login.password, kept))
-    {
+    let app_password =
+        kept.app_passwords.iter().find(|(_, kept)| looked_like && verify_app_password(&login.password, kept));
+    let holder = match app_password {
+        Some((name, _)) => Holder::AppPassword(name.clone()),
+        // Probably a bot that retries a revoked password, which must not lock its owner out.
+        None if looked_like => Holder::AppPassword(String::new()),
+        None => Holder::Owner,
+    };
+    call.context.limits.session_as(call.peer, requester, holder, call.context.clock.wall())?;
+    let (grant, authority) = match app_password {
         Some((name, kept)) => (
             Grant::AppPassword { name: name.clone(), privileged: kept.privileged },
             Authority::AppPassword(name.clone(), kept.clone()),
@@ -93,7 +104,10 @@ pub async fn create_session(mut call: Call) -> Result {
             let fits = passwords.verify(call.party(), &login.password, kept.hash.as_deref()).await?;
             let hash = kept.hash.filter(|_| fits);
             let wrong = || Error::new(Name::AuthenticationRequired, WRONG_LOGIN);
-            (Grant::Full, Authority::Password(hash.ok_or_else(wrong)?))
+            let (account, hash) = kept.id.zip(hash).ok_or_else(wrong)?;
+            let caller = Caller { account, authority: Authority::Password(hash) };
+            two_factor::verify(&call.context, caller.clone(), login.auth_factor_token.as_deref()).await?;
+            (Grant::Full, caller.authority)
         }
     };
     let (account, tokens) = call.context.open_session(&kept.did, grant, authority).await?;

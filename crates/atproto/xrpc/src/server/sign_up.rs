@@ -10,7 +10,7 @@ use crate::plc::{self, Document};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::request::waiting::GENESIS;
 use crate::sessions::bearer;
-use crate::{directory, email, handles, invites, reserved_keys, response};
+use crate::{directory, email, handles, invites, reserved_keys, response, two_factor};
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
@@ -88,7 +88,8 @@ async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
         Some(did) => has_used_code && did == row.did.as_str() && directory::is_copy(context, &row),
         None => has_used_code || context.private_text(row.id, GENESIS).is_some(),
     };
-    if !is_repeat {
+    // A repeat is a login with the password alone.
+    if !is_repeat || two_factor::is_on(context, row.id) {
         return None;
     }
     Some(call.verify_password(&new.handle, new.password.as_deref()?).await.ok()?.account)
@@ -177,7 +178,8 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         let deactivated = (!row.standing.deactivated).then_some(true);
         let update = Update { handle: Some(handle), deactivated, private, key: None };
         context.host.update_identity(row.id, update)?;
-        let mut facts = vec![Fact::Credentials(row.id, Change::Password(password_hash))];
+        let mut facts =
+            vec![Fact::Credentials(row.id, Change::Password(password_hash)), two_factor::set(row.id, false)];
         facts.extend(invite.map(Fact::ServerValue));
         context.host.facts(row.id, facts).wait()?;
         Ok(row.id)

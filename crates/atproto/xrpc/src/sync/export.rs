@@ -1,7 +1,7 @@
 //! CAR responses: whole repositories, record proofs and individual blocks.
 
 use super::status::account;
-use crate::call::{self, Call};
+use crate::call::{self, Call, Received};
 use crate::error::{Error, Name, Result};
 use crate::limits::network;
 use crate::quota::Party;
@@ -12,7 +12,8 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use highwater_host::export::ExportRequest;
-use highwater_host::{Export, ReadError};
+use highwater_host::{Export, Host, ReadError};
+use highwater_pds::AccountId;
 use highwater_repo::syntax::{is_nsid, is_record_key};
 use highwater_repo::{Cid, Tid, car};
 use std::collections::BTreeSet;
@@ -37,7 +38,13 @@ pub async fn get_checkout(call: Call) -> Result {
 
 async fn export(call: Call, since: Option<Tid>) -> Result {
     let account = account(&call)?;
-    let (host, id) = (call.reads(&account)?, account.id);
+    let host = call.reads(&account)?;
+    let call = call.received();
+    export_repository(&call, host, account.id, since).await
+}
+
+/// Streams a repository that the caller may read through `host`.
+pub(crate) async fn export_repository(call: &Received, host: Host, id: AccountId, since: Option<Tid>) -> Result {
     let begun = call.context.exports.take(Party::Address(network(call.peer)), 1)?;
     let request = ExportRequest { since, whose: network(call.peer) };
     let export = call::blocking(move || {

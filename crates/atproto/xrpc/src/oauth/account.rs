@@ -1,0 +1,177 @@
+//! The `/account` page, where a person manages sessions, passwords and the email address, and downloads the repository.
+
+use super::login::{self, Incomplete};
+use super::{Failure, Outcome, page, sessions};
+use crate::call::{Call, Received};
+use crate::context::Context;
+use crate::email::{self, EmailUpdate};
+use crate::error::{Error, Result};
+use crate::query::Query;
+use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
+use crate::tokens::Purpose;
+use crate::{response, server, sync, two_factor};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+use highwater_pds::credentials::Change;
+use highwater_pds::{Authority, Caller};
+use serde_json::json;
+
+const TICKET: &str = "account";
+
+/// The person who has logged in, and the proof of it that each form carries.
+struct Visitor {
+    caller: Caller,
+    ticket: String,
+}
+
+impl Visitor {
+    fn new(context: &Context, caller: Caller) -> Result<Self> {
+        Ok(Self { ticket: login::issue_ticket(context, TICKET, &caller)?, caller })
+    }
+}
+
+/// `GET /account`
+pub(super) async fn show(call: Call) -> Outcome {
+    Ok(login_form(&call.received(), "", None))
+}
+
+/// `POST /account`
+pub(super) async fn submit(mut call: Call) -> Outcome {
+    let form = call.form().await?;
+    let call = call.received();
+    let identifier = form.optional("identifier")?.unwrap_or_default();
+    let mut visitor = match authenticate(&call, identifier, &form).await {
+        Ok(visitor) => visitor,
+        Err(incomplete) => return Ok(login_form(&call, identifier, Some(&incomplete))),
+    };
+    let outcome = match (form.optional("action")?, form.optional("revoke")?) {
+        (Some("download"), _) => return Ok(download(&call, &visitor.caller).await?),
+        (Some("change-password"), _) => change_password(&call, &mut visitor, &form).await,
+        (Some(action), _) => act(&call, visitor.caller.clone(), action, &form).await,
+        (None, Some(session)) => {
+            let revoked = sessions::revoke(&call.context, visitor.caller.clone(), session).await;
+            revoked.map(|()| "The session has ended.".into())
+        }
+        (None, None) => Ok(String::new()),
+    };
+    overview(&call.context, &visitor, outcome.map_err(Failure::from))
+}
+
+async fn authenticate(call: &Received, identifier: &str, form: &Query) -> std::result::Result<Visitor, Incomplete> {
+    match form.optional("ticket")? {
+        Some(ticket) => {
+            Ok(Visitor { caller: login::verify_ticket(&call.context, TICKET, ticket)?, ticket: ticket.to_owned() })
+        }
+        None => Ok(Visitor::new(&call.context, login::submit(call, identifier, form).await?)?),
+    }
+}
+
+fn login_form(call: &Received, identifier: &str, attempt: Option<&Incomplete>) -> Response {
+    let values = json!({
+        "title": format!("Your account at {}", call.context.host.zone().host()),
+        "action": call.head.uri.path(),
+        "identifier": identifier,
+        "error": attempt.map(|why| why.error.message()),
+        "password_ticket": attempt.and_then(|why| why.password_ticket.as_ref()),
+    });
+    page::render(if attempt.is_some() { StatusCode::FORBIDDEN } else { StatusCode::OK }, &values)
+}
+
+fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> Outcome {
+    let row = context.account(visitor.caller.account)?;
+    let mut sessions = sessions::list(&row);
+    sessions.sort_by(|a, b| b["refreshed"].as_str().cmp(&a["refreshed"].as_str()));
+    let app_passwords = row.credentials.app_passwords.iter();
+    let app_passwords =
+        Vec::from_iter(app_passwords.map(|(name, kept)| json!({ "name": name, "privileged": kept.privileged })));
+    let failure = outcome.as_ref().err();
+    let values = json!({
+        "title": format!("@{}", row.handle),
+        "notice": outcome.as_ref().ok(),
+        "error": failure.map(|failure| &failure.description),
+        "ticket": visitor.ticket,
+        "did": row.did.as_str(),
+        "deactivated": row.standing.deactivated && !context.is_active_after_wait(&row),
+        "sessions": sessions,
+        "app_passwords": app_passwords,
+        "email": context.private_text(row.id, EMAIL),
+        "confirmed": context.private_text(row.id, EMAIL_CONFIRMED).is_some(),
+        "two_factor": two_factor::is_on(context, row.id),
+    });
+    Ok(page::account(failure.map_or(StatusCode::OK, |failure| failure.status), &values))
+}
+
+/// Applies a form, and returns the notice to show.
+async fn act(call: &Received, caller: Caller, action: &str, form: &Query) -> Result<String> {
+    let (context, id) = (&call.context, caller.account);
+    let address = context.private_text(id, EMAIL).unwrap_or_default();
+    let token = form.optional("code")?.map(str::to_owned);
+    Ok(match action {
+        "revoke-all" => {
+            let closed =
+                Vec::from_iter(context.account(id)?.credentials.sessions.into_keys().map(Change::SessionClosed));
+            context.commit_credentials(caller, closed).await?;
+            "All sessions have ended. App passwords can still log in.".into()
+        }
+        "create-app-password" => {
+            let (name, is_privileged) = (form.required("name")?.trim(), form.optional("privileged")?.is_some());
+            let created = server::add_app_password(context, caller, name.to_owned(), is_privileged).await?;
+            format!(
+                "Copy the app password now. It is not shown again: {}",
+                created["password"].as_str().unwrap_or_default()
+            )
+        }
+        "delete-app-password" => {
+            context.commit_credentials(caller, [Change::AppPasswordRevoked(form.required("name")?.to_owned())]).await?;
+            "The app password is deleted, and its sessions have ended.".into()
+        }
+        "send-code" => {
+            let is_confirmed = context.private_text(id, EMAIL_CONFIRMED).is_some();
+            email::request(context, caller, if is_confirmed { Purpose::UpdateEmail } else { Purpose::ConfirmEmail })
+                .await?;
+            match context.services.mailer {
+                Some(_) => format!("A code was sent to {address}. Enter it below."),
+                None => "This server sends no email. Ask its operator for the code.".into(),
+            }
+        }
+        "confirm-email" => {
+            email::confirm(context, caller, address, token.unwrap_or_default()).await?;
+            "The address is confirmed.".into()
+        }
+        "change-email" => {
+            let email = form.required("email")?.trim().to_lowercase();
+            if email == address {
+                return Err(Error::invalid("That is already your address."));
+            }
+            email::update(context, caller, EmailUpdate { email, email_auth_factor: None, token }).await?;
+            "The address is changed. Two-factor login is off until you confirm the address and turn it on.".into()
+        }
+        "enable-two-factor" | "disable-two-factor" => {
+            let is_on = action == "enable-two-factor";
+            email::update(context, caller, EmailUpdate { email: address, email_auth_factor: Some(is_on), token })
+                .await?;
+            format!("Two-factor login is {}.", if is_on { "on" } else { "off" })
+        }
+        _ => return Err(Error::invalid("unknown action")),
+    })
+}
+
+async fn change_password(call: &Received, visitor: &mut Visitor, form: &Query) -> Result<String> {
+    let context = &call.context;
+    let row = context.account(visitor.caller.account)?;
+    let caller = call.verify_password(row.did.as_str(), form.required("password")?).await?;
+    let hash =
+        context.auth()?.passwords.hash(call.party, form.required("new_password")?, context.random_16_bytes()).await?;
+    context.commit_credentials(caller, [Change::Password(hash.clone())]).await?;
+    *visitor = Visitor::new(context, Caller { account: row.id, authority: Authority::Password(hash) })?;
+    Ok("The password is changed, and all sessions have ended. App passwords can still log in.".into())
+}
+
+async fn download(call: &Received, caller: &Caller) -> Result {
+    let row = call.context.account(caller.account)?;
+    let disposition = HeaderValue::try_from(format!("attachment; filename=\"{}.car\"", row.handle));
+    let disposition = disposition.map_err(|error| response::internal(&error))?;
+    let mut response = sync::export_repository(call, call.context.host.for_owner(), row.id, None).await?;
+    response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
+    Ok(response)
+}

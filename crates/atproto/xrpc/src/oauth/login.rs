@@ -1,0 +1,82 @@
+//! The login form of the consent page and the account page: the password, and then the emailed code if one is needed.
+
+use crate::call::Received;
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::limits::Requester;
+use crate::query::Query;
+use crate::{jose, two_factor};
+use highwater_pds::{AccountId, Authority, Caller};
+use serde::{Deserialize, Serialize};
+
+const TICKET_SECONDS: u64 = 15 * 60;
+
+/// Proof of a recent login step. It is a form field and not a cookie, so no other site can make use of it.
+#[derive(Serialize, Deserialize)]
+struct Ticket {
+    account: u64,
+    /// A digest of the password hash, so that a new password voids the ticket.
+    password: String,
+    expires: u64,
+}
+
+pub(super) fn password_digest(caller: &Caller) -> Result<String> {
+    match &caller.authority {
+        Authority::Password(hash) => Ok(jose::digest(hash)),
+        _ => Err(Error::new(Name::Forbidden, "log in with the account password")),
+    }
+}
+
+pub(super) fn issue_ticket(context: &Context, purpose: &str, caller: &Caller) -> Result<String> {
+    let expires = context.seconds() + TICKET_SECONDS;
+    context.sign(purpose, &Ticket { account: caller.account.0, password: password_digest(caller)?, expires })
+}
+
+pub(super) fn verify_ticket(context: &Context, purpose: &str, text: &str) -> Result<Caller> {
+    let expired = || Error::new(Name::ExpiredToken, "This page has expired. Log in again.");
+    let ticket = context.verified::<Ticket>(purpose, text);
+    let ticket = ticket.filter(|ticket| context.is_unexpired(ticket.expires, TICKET_SECONDS)).ok_or_else(expired)?;
+    let row = context.account(AccountId(ticket.account))?;
+    row.may_have_sessions()?;
+    let hash = row.credentials.password.filter(|hash| jose::digest(hash) == ticket.password).ok_or_else(expired)?;
+    Ok(Caller { account: row.id, authority: Authority::Password(hash) })
+}
+
+/// Why the form must be shown again.
+pub(super) struct Incomplete {
+    pub error: Error,
+    /// Proof of the password, if only the code is missing.
+    pub password_ticket: Option<String>,
+}
+
+impl From<Error> for Incomplete {
+    fn from(error: Error) -> Self {
+        Self { error, password_ticket: None }
+    }
+}
+
+/// Checks a submitted login form.
+pub(super) async fn submit(
+    call: &Received,
+    identifier: &str,
+    fields: &Query,
+) -> std::result::Result<Caller, Incomplete> {
+    let context = &call.context;
+    let purpose = format!("password {}", jose::digest(identifier));
+    let (caller, ticket) = match fields.optional("password_ticket")? {
+        Some(ticket) => {
+            let caller = verify_ticket(context, &purpose, ticket)?;
+            context.limits.session(call.peer, Requester::Account(caller.account), context.clock.wall())?;
+            (caller, ticket.to_owned())
+        }
+        None => {
+            let caller = call.verify_password(identifier, fields.required("password")?).await?;
+            let ticket = issue_ticket(context, &purpose, &caller)?;
+            (caller, ticket)
+        }
+    };
+    match two_factor::verify(context, caller.clone(), fields.optional("code")?).await {
+        Ok(()) => Ok(caller),
+        Err(error) => Err(Incomplete { error, password_ticket: Some(ticket) }),
+    }
+}

@@ -1,0 +1,36 @@
+//! Two-factor login: after the account password, a code sent to the confirmed email address.
+
+use crate::context::Context;
+use crate::error::{Error, Name, Result};
+use crate::limits::EmailCause;
+use crate::tokens::{self, Purpose};
+use highwater_pds::{AccountId, Caller, Fact};
+use std::sync::Arc;
+
+/// The private value that is set while two-factor login is on.
+pub(crate) const FACTOR: &str = "email.factor";
+
+pub(crate) fn is_on(context: &Context, id: AccountId) -> bool {
+    context.private_text(id, FACTOR).is_some()
+}
+
+pub(crate) fn set(id: AccountId, is_on: bool) -> Fact {
+    Fact::Private(id, FACTOR.into(), if is_on { "yes" } else { "" }.into())
+}
+
+/// Completes a login whose password was verified. Spends the code, or else emails one and fails.
+pub(crate) async fn verify(context: &Arc<Context>, caller: Caller, code: Option<&str>) -> Result<()> {
+    if !is_on(context, caller.account) {
+        return Ok(());
+    }
+    // The Bluesky app sends an empty code with the first attempt.
+    let Some(code) = code.filter(|code| !code.trim().is_empty()).map(str::to_owned) else {
+        context.limits.email(caller.account, EmailCause::Login, context.clock.wall())?;
+        tokens::send(context, caller, Purpose::Login).await?;
+        return Err(Error::new(
+            Name::AuthFactorTokenRequired,
+            "Enter the login code that was sent to your email address",
+        ));
+    };
+    context.exclusively(move |context| tokens::spend(context, caller, Purpose::Login, &code, Vec::new())).await
+}

@@ -133,3 +133,38 @@ test("a permission set is resolved, and the owner and the operator revoke sessio
     assert.equal((await write(send)).status, 401)
   }
 })
+
+test("a large set is summarized and outlasts its publisher, and the login takes an emailed code", async () => {
+  const id = "com.example.authAll"
+  const names = (kind, length) => Array.from({ length }, (_, n) => `com.example.feed.${kind}Number${n}`)
+  const permissions = [
+    { type: "permission", resource: "repo", collection: names("record", 20) },
+    { type: "permission", resource: "rpc", aud: "*", lxm: names("get", 100) },
+  ]
+  const record = { lexicon: 1, id, defs: { main: { type: "permission-set", title: "<b>Everything", permissions } } }
+  await alice.post("repo.putRecord", { repo: alice.did, collection: "com.atproto.lexicon.schema", rkey: id, record })
+  world.network.txt.set("_lexicon.example.com", `did=${alice.did}`)
+  const client = official(`atproto include:${id}`)
+  await client.callback((await consent(await client.authorize(alice.did))).searchParams)
+  world.network.txt.delete("_lexicon.example.com")
+  await world.server.end("SIGKILL")
+  await world.server.restart()
+
+  const [bob, email] = [await world.signUp("bob"), "bob@owner.test"]
+  await bob.post("server.requestEmailConfirmation")
+  await bob.post("server.confirmEmail", { email, token: await world.code(email) })
+  await bob.post("server.updateEmail", { email, emailAuthFactor: true })
+  const page = await browser.newPage()
+  await page.goto(String(await client.authorize(bob.did)))
+  assert.match(await page.innerText("main"), /<b>Everything[^]*Writes 20 record types and calls 100 methods/)
+  assert.ok((await page.locator("main").boundingBox()).height < 900)
+  await page.click("summary")
+  assert.match(await page.innerText("main"), /getNumber99/)
+  await page.fill("[name=password]", PASSWORD)
+  await page.getByRole("button", { name: "Allow" }).click()
+  await page.fill("[name=code]", await world.code(email))
+  await page.getByRole("button", { name: "Allow" }).click()
+  await page.waitForURL(/callback/)
+  const { session } = await client.callback(new URL(page.url()).searchParams)
+  assert.match((await session.getTokenInfo()).scope, /getNumber99/)
+})

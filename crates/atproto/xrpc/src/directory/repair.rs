@@ -77,7 +77,8 @@ async fn repair(context: &Context, id: AccountId, request: &Request, actions: &m
             Finding::OtherAddress(address) if request.names(address) => publish_address(context, &row, address).await?,
             _ if pending.is_err() => break,
             Finding::OtherKey => replace_key(context, &row).await?,
-            Finding::OtherHandle => settle_handle(context, &row).await?,
+            // During a change of address, the handle may be held by an account whose turn has not come yet.
+            Finding::OtherHandle if request.from.is_none() => settle_handle(context, &row).await?,
             Finding::Left => {
                 context.update_identity(id.into(), Update { deactivated: Some(true), ..Update::default() }).await?;
                 "deactivated"

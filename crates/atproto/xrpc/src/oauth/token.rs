@@ -174,7 +174,7 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
     let rotating = context.exclusively(move |context| {
         let is_usable = context
             .session(&handle)
-            .is_some_and(|session| may_refresh(&session, handle.generation, context.host.now()));
+            .is_some_and(|session| is_accepted(&session, handle.generation, context.host.now()));
         if !is_usable || context.seconds() >= handle.expires {
             end(context, &handle)?;
             return Err(reused());
@@ -193,7 +193,7 @@ async fn refresh(call: &Received, form: &Query, dpop_key: &str) -> Outcome {
 
 /// A refresh whose response was lost can be repeated until the token from that response is used. The repeat rotates
 /// nothing, so the session never has two chains of tokens.
-fn may_refresh(session: &Session, generation: u32, now: Micros) -> bool {
+fn is_accepted(session: &Session, generation: u32, now: Micros) -> bool {
     let newest = session.newest();
     let is_repeat = session.after(generation) == Some(newest) && now < newest.at.plus_seconds(REFRESH_GRACE_SECONDS);
     newest.generation == generation || is_repeat

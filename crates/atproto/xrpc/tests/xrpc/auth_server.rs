@@ -32,6 +32,10 @@ impl ManualClock {
         self.0.fetch_add(seconds * 1_000, Ordering::Relaxed);
     }
 
+    pub fn set_back_seconds(&self, seconds: u64) {
+        self.0.fetch_sub(seconds * 1_000, Ordering::Relaxed);
+    }
+
     pub fn seconds(&self) -> u64 {
         self.wall().0 / 1_000
     }

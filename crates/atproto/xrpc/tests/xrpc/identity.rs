@@ -157,3 +157,16 @@ fn key_rotation_signs_again_and_replaces_a_retired_rotation_key() {
     home.post(&home.row(&alice.did), &alice.token).ok();
     assert!(is_signed_by_published_key(&network, &home, &alice.did));
 }
+
+#[test]
+fn zone_itself_is_a_handle_only_by_proof_or_the_operator() {
+    let home = AuthServer::new();
+    let alice = home.sign_up("alice");
+    let unproven = home.call_as(&alice, "identity.updateHandle", json!({ "handle": "pds.test" })).json();
+    assert!(text(&unproven["message"]).contains("_atproto.pds.test"), "{unproven}");
+    let input = json!({ "handle": "pds.test", "password": PASSWORD, "inviteCode": home.invite() });
+    assert_eq!(home.send("com.atproto.server.createAccount", &[], Some(input)).status, 400);
+    let did = text(&home.manage("accounts", &json!({ "handle": "pds.test" })).ok()["did"]);
+    assert_eq!(home.server.query("com.atproto.identity.resolveHandle", "handle=pds.test").ok()["did"], did);
+    assert_eq!(home.server.get("/.well-known/atproto-did").body, did.as_bytes());
+}

@@ -3,6 +3,7 @@
 use crate::auth_server::{AuthServer, PASSWORD, audience, error_code};
 use crate::identity::is_signed_by_published_key;
 use crate::network::{Network, Person, rotation_key, text};
+use crate::oauth_client::Client;
 use crate::server::COLLECTION;
 use crate::wire::{self, Response};
 use bytes::Bytes;
@@ -262,4 +263,52 @@ fn operator_resumes_an_unfinished_move_without_its_password() {
     new.call("com.atproto.server.activateAccount", &token, Some(json!({}))).ok_empty();
     new.login(&at_new.did, PASSWORD);
     assert_eq!(resume("https://pds.test").status, 409, "the move is finished");
+}
+
+#[test]
+fn deactivated_account_can_leave() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let at_old = old.sign_up("alice");
+    old.call_as(&at_old, "server.deactivateAccount", json!({})).ok_empty();
+    let other = "server.getServiceAuth?aud=did:web:other.test&lxm=com.example.other";
+    assert_eq!(old.call_as(&at_old, other, Value::Null).error_code(), error_code(401, "AccountDeactivated"));
+    let at_new = migrate_in(&old, &new, &at_old);
+    upload(&new, &at_new, "importRepo", &export(&old, &at_old, "")).ok_empty();
+    switch((&old, &at_old), (&new, &at_new));
+    assert!(is_signed_by_published_key(&network, &new, &at_new.did));
+}
+
+#[test]
+fn oauth_tool_moves_an_account_out() {
+    let network = Network::start();
+    let (old, new) = servers(&network);
+    let did = old.sign_up("alice").did;
+    let query = format!("com.atproto.server.getServiceAuth?aud={}&lxm=com.atproto.server.createAccount", audience());
+    for too_little in ["atproto transition:generic", "atproto identity:*"] {
+        let client = Client::local(&old, too_little);
+        assert_eq!(
+            client.call(&client.log_in(), &query, Value::Null).error_code(),
+            error_code(403, "ScopeMissingError")
+        );
+    }
+    let tool = Client::local(&old, "atproto identity:* rpc:com.atproto.server.createAccount?aud=*");
+    let tokens = tool.log_in();
+    let deactivate = || tool.call(&tokens, "com.atproto.server.deactivateAccount", json!({}));
+    assert_eq!(deactivate().error_code(), error_code(403, "Forbidden"));
+    let token = text(&tool.call(&tokens, &query, Value::Null).ok()["token"]);
+    let input = json!({ "did": did, "handle": "mover.pds.test", "password": PASSWORD, "inviteCode": new.invite() });
+    let at_new = Person::of(&new.call("com.atproto.server.createAccount", &token, Some(input)));
+    let mut wanted = new.call_as(&at_new, "identity.getRecommendedDidCredentials", Value::Null).ok();
+    wanted["token"] = old.token(&did, "plc-operation").into();
+    let signed = tool.call(&tokens, "com.atproto.identity.signPlcOperation", wanted).ok();
+    new.call_as(&at_new, "identity.submitPlcOperation", signed).ok_empty();
+    deactivate().ok_empty();
+
+    new.manage("repair", &json!({})).ok();
+    assert!(new.warnings().contains("account activate"), "a repair must not activate it without a repository");
+    assert_eq!(new.operate(&did, "activate", &json!({})).ok()["state"], "active");
+    new.operate(&did, "erase", &json!({})).ok();
+    assert_eq!(new.manage("recover", &json!({ "did": did })).status, 400, "the old server may have its records");
+    assert_eq!(new.manage("recover", &json!({ "did": did, "empty": true })).ok()["state"], "active");
 }

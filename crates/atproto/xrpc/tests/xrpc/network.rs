@@ -97,6 +97,13 @@ impl Network {
         self.contents().logs.entry(did.to_owned()).or_default().push(operation);
     }
 
+    pub fn move_away(&self, did: &str) {
+        self.edit(did, |document| {
+            document["services"]["atproto_pds"]["endpoint"] = "https://new.test".into();
+            document["verificationMethods"]["atproto"] = rotation_key(9).public().did_key().into();
+        });
+    }
+
     pub fn services(&self, rotation_keys: &[u8]) -> Services {
         let mut services = Services::default();
         services.plc_url = Some(self.url.clone());
@@ -203,6 +210,11 @@ impl AuthServer {
 
     pub fn start_upkeep(&self) {
         self.server.runtime.spawn(highwater_xrpc::upkeep(self.server.context.clone()));
+    }
+
+    /// Runs one round of the background work.
+    pub fn check_identities(&self) {
+        self.server.runtime.block_on(highwater_xrpc::check_identities(&self.server.context));
     }
 
     pub fn token(&self, did: &str, purpose: &str) -> String {

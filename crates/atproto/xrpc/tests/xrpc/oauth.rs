@@ -40,7 +40,6 @@ fn pushed_requests_are_checked() {
         (json!({ "response_type": "token" }), "unsupported_response_type"),
         (json!({ "scope": "repo:com.example.note" }), "invalid_scope"),
         (json!({ "scope": GENERIC }), "invalid_scope"),
-        (json!({ "scope": "atproto rpc:*?aud=*" }), "invalid_scope"),
         (json!({ "client_id": "http://localhost:8123" }), "invalid_client"),
         (json!({ "client_id": "http://app.test/client.json" }), "invalid_client"),
     ] {

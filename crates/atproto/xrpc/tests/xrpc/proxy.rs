@@ -281,3 +281,12 @@ fn a_handle_follows_a_few_https_redirects() {
         assert!(message.contains("Unable to resolve handle") && message.contains(why), "{message}");
     }
 }
+
+#[test]
+fn empty_post_keeps_its_length() {
+    let fixture = Fixture::new(&Network::LOOPBACK, TIMEOUT);
+    let headers = [("authorization", &*format!("Bearer {}", fixture.token)), ("atproto-proxy", SERVICE)];
+    crate::wire::request_once(fixture.home.server.address, "POST", "/xrpc/com.example.echo", &headers, Some(b""));
+    let head = fixture.heads.try_iter().last().expect("a request");
+    assert!(head.starts_with("POST") && head.contains("content-length: 0"), "{head}");
+}

@@ -24,7 +24,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Restarts a server, and returns it with a copy of its files that is marked as restored.
-fn back_up(network: &Network, home: AuthServer) -> (AuthServer, TempDir) {
+pub fn back_up(network: &Network, home: AuthServer) -> (AuthServer, TempDir) {
     let (directory, backup) = (home.server.stop(), tempfile::tempdir().expect("a directory"));
     copy(directory.path(), backup.path());
     std::fs::write(backup.path().join("pds/pds.restored"), "").expect("a marker");
@@ -142,7 +142,7 @@ fn restore_follows_the_directory_before_announcing() {
     let (home, backup) = back_up(&network, home);
     home.call_as(&changed, "identity.updateHandle", json!({ "handle": "renamed.pds.test" })).ok_empty();
     home.operate(&changed.did, "rotate-key", &json!({})).ok();
-    network.edit(&left.did, |document| document["services"]["atproto_pds"]["endpoint"] = "https://new.test".into());
+    network.move_away(&left.did);
 
     network.contents().is_down = true;
     let restored = network.server_in(backup);

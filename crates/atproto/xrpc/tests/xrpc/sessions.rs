@@ -360,14 +360,17 @@ fn app_passwords_and_sessions_are_limited() {
     home.clock.advance_seconds(1);
     let owner = Session::of(&home.try_refresh(&owner.refresh).ok());
     home.clock.advance_seconds(1);
+    let oldest = home.login(account.handle.as_str(), &last);
+    home.clock.advance_seconds(1);
     for _ in 0..SESSIONS_MAX {
         home.login(account.handle.as_str(), &last);
     }
     assert_eq!(home.row(account.did.as_str()).credentials.sessions.len(), SESSIONS_MAX);
+    home.post(&account, &owner.access).ok();
     assert_eq!(
-        home.post(&account, &owner.access).error_code(),
+        home.post(&account, &oldest.access).error_code(),
         error_code(400, "ExpiredToken"),
-        "the least recently refreshed session should be evicted"
+        "the bot's least recently refreshed session should be evicted"
     );
 }
 

@@ -74,6 +74,8 @@ pub enum Invariant {
     FramesStay,
     /// Everything that was acknowledged to a PDS account survives restarts.
     AccountsStay,
+    /// A DID leads to an active account, or the status names the command that makes it so.
+    IdentityResolves,
     /// No response, including a rejection, depends on state that a power cut can undo.
     AnswersAreDurable,
     /// Firehose sequence numbers and account revisions are never reused, across restarts and marked restores.
@@ -197,6 +199,7 @@ impl Invariant {
             Self::ImpairedNodeFailsOver => "an impaired node fails over to other nodes within ten seconds",
             Self::LeadershipIsStable => "a slow but working disk causes no election",
             Self::FramesStay => "a published frame is unchanged in every later replay of its window",
+            Self::IdentityResolves => "a DID leads to an active account, or the status names the remedy",
             Self::AccountsStay => "acknowledged account changes survive restarts",
             Self::AnswersAreDurable => "no response depends on state that a power cut can undo",
             Self::NumbersOnce => "sequence numbers and revisions are never reused",

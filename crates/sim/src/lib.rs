@@ -30,7 +30,7 @@
 //! enable that feature, so a build without tests contains no planted bug.
 //!
 //! # Must not depend on
-//! `http`: the front end has no part in what is simulated. Nothing depends on this crate.
+//! `http` directly: listeners and connections are not simulated. Nothing depends on this crate.
 
 pub mod clients;
 pub mod cluster;

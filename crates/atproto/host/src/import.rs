@@ -78,7 +78,7 @@ impl Host {
             let marker = sign_after(open_transaction, base.rev, base.data)?;
             Ok(Built::nothing(open_transaction, (base, marker)))
         });
-        let (base, marker) = preparing.wait()?;
+        let (base, marker) = self.wait(preparing)?;
         // A compaction would release the imported blocks, because the head does not refer to them yet.
         let slot = self.shared.slots.get(caller.account);
         let mut pauses = 0;
@@ -87,7 +87,7 @@ impl Host {
             if pauses > PAUSES_MAX {
                 return Err(CommitError::Busy.into());
             }
-            std::thread::sleep(PAUSE);
+            self.shared.storage.sleep(PAUSE);
         }
         // This keeps the block index in memory.
         slot.exports.fetch_add(1, Ordering::AcqRel);
@@ -157,12 +157,12 @@ impl Import {
             })
         };
         for _ in 0..PAUSES_MAX {
-            match store().wait() {
-                Err(Refused::Unsettled(CommitError::Full | CommitError::Busy)) => std::thread::sleep(PAUSE),
+            match self.host.wait(store()) {
+                Err(Refused::Unsettled(CommitError::Full | CommitError::Busy)) => self.host.shared.storage.sleep(PAUSE),
                 stored => return stored,
             }
         }
-        store().wait()
+        self.host.wait(store())
     }
 
     /// Checks the tree and makes it the account's repository.
@@ -187,7 +187,7 @@ impl Import {
             let submission = Submission { tree: Some(tree), blocks: commit_blocks(&draft), ..Submission::default() };
             Ok(Built { draft, submission, output: () })
         });
-        switching.wait()
+        self.host.wait(switching)
     }
 
     /// Reads every node and record of the tree from storage, and collects the blob references.

@@ -10,6 +10,7 @@ mod fiber;
 mod forks;
 mod growth;
 mod honesty;
+mod identity;
 mod impairments;
 mod lagging;
 mod manifests;
@@ -141,6 +142,13 @@ pub fn run_rotation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_pds(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_workload(seed, print, pds_scenarios::replicated, replay(seed, "pds"))
+}
+
+/// Runs one seed that stops each identity operation of the PDS at every step, with every fault of the PLC directory.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_identity(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_workload(seed, print, identity::interrupt_every_step, replay(seed, "pds::identity"))
 }
 
 /// Runs one seed of a PDS on a single node.

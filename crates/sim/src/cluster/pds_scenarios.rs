@@ -151,7 +151,7 @@ fn back_up_directory(cluster: &mut Cluster, pds: &mut Pds) -> Checked {
     Ok(())
 }
 
-fn read_backup(host: &Host) -> Option<Vec<(String, Bytes)>> {
+pub(super) fn read_backup(host: &Host) -> Option<Vec<(String, Bytes)>> {
     let snapshot = Snapshot::of_running(host).ok()??;
     snapshot.files().map(|(path, bytes)| Some((path.to_owned(), snapshot.read(path, 0, bytes).ok()?))).collect()
 }
@@ -189,7 +189,7 @@ fn restore(cluster: &mut Cluster, pds: &mut Pds, node: u64, is_clock_behind: boo
     Ok(())
 }
 
-fn replace_directory(disk: &SimDisk, directory: &Path, backup: &[(String, Bytes)]) -> io::Result<()> {
+pub(super) fn replace_directory(disk: &SimDisk, directory: &Path, backup: &[(String, Bytes)]) -> io::Result<()> {
     if disk.exists(directory)? {
         remove_tree(disk, directory)?;
         disk.sync_directory(Path::new(DATA))?;

@@ -4,7 +4,7 @@
 use crate::cluster::{assert_detected, explore, replay};
 use highwater_base::planted::Bug;
 use highwater_sim::Invariant::*;
-use highwater_sim::cluster::{Pds, run, run_impaired, run_operations, run_pds};
+use highwater_sim::cluster::{Pds, run, run_identity, run_impaired, run_operations, run_pds};
 
 #[test]
 fn random_faults_lose_no_record_blob_or_event() {
@@ -24,6 +24,15 @@ fn operations_lose_no_record_and_any_majority_restarts() {
 #[test]
 fn restores_announce_what_they_lost_and_stale_writers_are_rejected() {
     explore(run_pds, 1, &["PDS restored in a cluster", "node of a stalled writer leads again"]);
+}
+
+#[test]
+fn identity_operations_strand_no_did() {
+    explore(
+        run_identity,
+        1,
+        &["DID resolves without help", "DID resolves after the status's command", "DID still at its old server"],
+    );
 }
 
 #[test]

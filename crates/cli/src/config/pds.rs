@@ -142,9 +142,9 @@ pub const KEYS: [Key; 33] = [
     Key {
         name: "pds.points_per_hour",
         default: "5000",
-        help: "Write points per account per hour: a create costs 3, an update 2, a delete 1",
+        help: "Write points per hour, for an account's owner and for each of its apps: a create costs 3, an update 2, a delete 1",
     },
-    Key { name: "pds.points_per_day", default: "35000", help: "Write points per account per day" },
+    Key { name: "pds.points_per_day", default: "35000", help: "Write points per day, counted in the same way" },
     Key {
         name: "pds.sessions_per_5_min",
         default: "30",

@@ -29,7 +29,7 @@ log_bytes_max = 2147483648
 ## Several listeners
 
 `[[listener]]` tables replace the top-level `listen`, `tls_certificate`, `tls_key`, `behind_proxy` and `public_url`.
-Each has an `address` and `services` (default: all): `streams` is `/v1/stream` and the queue API, `xrpc` is `/xrpc` and `/.well-known`,
+Each has an `address` and `services` (default: all): `streams` is `/v1/stream` and the queue API, `xrpc` is `/xrpc`, `/oauth`, `/account` and `/.well-known`,
 and `admin` is everything else. Every listener serves `/healthz` and `/readyz`. Admin-only listeners have a separate
 connection limit, so they stay reachable under load.
 

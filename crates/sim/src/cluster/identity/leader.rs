@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: u32 = 3;
 const HANDOVER_MS: u64 = 1_000;
 
 #[derive(Default)]
-pub(in crate::cluster) struct Leader {
+pub(crate) struct Leader {
     pub(super) directory: Arc<Directory>,
     public_url: &'static str,
     node: u64,

@@ -336,7 +336,9 @@ mod tests {
             ("a1x b2y a1x", false),
             ("b2y", true),
             ("a1x b2x", true),
-            ("a1x b1y b2y", true),
+            ("a1x a2y b2y", true),
+            // The same as a change of address that renews the rotation key, and then a key rotation.
+            ("a1x b1y b2y", false),
         ] {
             assert_eq!(has_moved(&Vec::from_iter(log.split(' ').map(document)), "1"), expected, "{log}");
         }

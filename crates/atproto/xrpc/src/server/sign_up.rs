@@ -3,13 +3,14 @@
 use super::session::session_response;
 use crate::call::{Call, Received};
 use crate::context::Context;
+use crate::directory::lost::{self, LostAccount};
 use crate::error::{Error, Name, Result};
 use crate::jose::{ServiceExpected, parse_service};
 use crate::plc::{self, Document};
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
 use crate::request::waiting::GENESIS;
 use crate::sessions::bearer;
-use crate::{directory, email, handles, invites, reserved_keys, response};
+use crate::{directory, email, handles, invites, reserved_keys, response, two_factor};
 use highwater_host::identity::SignUp;
 use highwater_pds::credentials::{Change, Grant};
 use highwater_pds::identity::Update;
@@ -48,6 +49,9 @@ pub async fn create_account(mut call: Call) -> Result {
     let operation = new.plc_op.clone();
     let id = match earlier_attempt(&received, &new).await {
         Some(id) => id,
+        None if is_operator && new.plc_op.is_none() && new.did.as_deref().is_some_and(plc::is_plc) => {
+            recover(&received, new).await?
+        }
         None => create(&received, new).await?,
     };
     directory::reconcile(&call.context, id).await?;
@@ -56,8 +60,17 @@ pub async fn create_account(mut call: Call) -> Result {
         check_operation(&call.context, &operation, &row.handle, &row.key.public)?;
         plc::submit(&call.context.services, row.did.as_str(), &operation).await?;
     }
+    tracing::info!(event = "account_signed_up", did = row.did.as_str(), handle = row.handle.as_str(), "new account");
     let (account, tokens) = call.context.open_session(row.did.as_str(), Grant::Full, Authority::Server).await?;
     session_response(&call, &account, &tokens)
+}
+
+/// The operator needs no service token for a DID that already names this server.
+async fn recover(call: &Received, new: New) -> Result<AccountId> {
+    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
+    let email = new.email.filter(|email| !email.is_empty());
+    let account = LostAccount { did: new.did.unwrap_or_default(), handle: Some(new.handle), email, password };
+    lost::recover(&call.context, account, false).await
 }
 
 fn check_operation(context: &Context, operation: &Value, handle: &Handle, key: &str) -> Result<()> {
@@ -75,7 +88,8 @@ async fn earlier_attempt(call: &Received, new: &New) -> Option<AccountId> {
         Some(did) => has_used_code && did == row.did.as_str() && directory::is_copy(context, &row),
         None => has_used_code || context.private_text(row.id, GENESIS).is_some(),
     };
-    if !is_repeat {
+    // A repeat is a login with the password alone.
+    if !is_repeat || two_factor::is_on(context, row.id) {
         return None;
     }
     Some(call.verify_password(&new.handle, new.password.as_deref()?).await.ok()?.account)
@@ -164,7 +178,8 @@ async fn create(call: &Received, new: New) -> Result<AccountId> {
         let deactivated = (!row.standing.deactivated).then_some(true);
         let update = Update { handle: Some(handle), deactivated, private, key: None };
         context.host.update_identity(row.id, update)?;
-        let mut facts = vec![Fact::Credentials(row.id, Change::Password(password_hash))];
+        let mut facts =
+            vec![Fact::Credentials(row.id, Change::Password(password_hash)), two_factor::set(row.id, false)];
         facts.extend(invite.map(Fact::ServerValue));
         context.host.facts(row.id, facts).wait()?;
         Ok(row.id)

@@ -209,6 +209,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "A subscription does not deliver."}
+      - alert: HighwaterDatabaseContested
+        expr: max by (job, code) (highwater_problems{code="database_contested"}) > 0
+        labels: {severity: warning}
+        annotations: {summary: "Machines keep taking a database from each other."}
       - alert: HighwaterPdsUnannounced
         expr: max by (job, code) (highwater_problems{code="pds_unannounced"}) > 0
         for: 5m

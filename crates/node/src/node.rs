@@ -73,6 +73,7 @@ impl Node {
             health: Mutex::default(),
             dismissal: Default::default(),
             service_facts: Mutex::default(),
+            takeovers: Mutex::default(),
             problem_history: Mutex::default(),
             opened_ms: clock.monotonic(),
             clock,

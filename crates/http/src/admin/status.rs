@@ -132,6 +132,7 @@ async fn list_problems<S: Service>(app: &Admin<S>, status: &Status, services: &V
 async fn update_service_facts(node: &Handle, services: &Value) {
     let mut facts = service_facts(services);
     facts.overdue_queues = timeout(STATUS_WAIT, super::queues::overdue(node)).await.unwrap_or_default();
+    facts.contested_databases = node.contested_databases();
     node.set_service_facts(facts);
 }
 

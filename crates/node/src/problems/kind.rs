@@ -90,6 +90,7 @@ kinds! {
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
     STREAMS_OVERDUE = Kind::new("streams_overdue", Warning, "highwater stream list");
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
+    DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 

@@ -62,6 +62,8 @@ pub struct ServiceFacts {
     pub subscriptions: Vec<SubscriptionFault>,
     /// Those of the queues that this node serves.
     pub overdue_queues: Vec<OverdueQueue>,
+    /// The paths of the databases whose owner keeps changing.
+    pub contested_databases: Vec<String>,
     /// The PDS.
     pub pds: PdsFacts,
 }
@@ -271,6 +273,10 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         );
         let command = for_account(&format!("highwater queue pause {name}"), account);
         list.add_with_command(&kind::MESSAGES_OVERDUE, queue, message, command);
+    }
+    for path in &services.contested_databases {
+        let message = format!("machines keep taking the database {path} from each other. Send all writes to one");
+        list.add(&kind::DATABASE_CONTESTED, format!("database {path}"), message);
     }
     let pds = &services.pds;
     if let Some(why) = pds.unavailable.as_ref().filter(|_| has_majority) {

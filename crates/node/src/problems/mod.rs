@@ -8,11 +8,13 @@ pub mod kind;
 mod list;
 mod local;
 mod loss;
+mod takeovers;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
 pub use local::{NodeFacts, ObjectStoreFacts, OverdueQueue, PdsFacts, ServiceFacts, SubscriptionFault, skew};
 pub use loss::losses;
+pub(crate) use takeovers::Takeovers;
 
 use crate::api::Problem;
 use crate::api::cluster::{ClusterStatus, ZoneStatus};

@@ -32,7 +32,7 @@ pub(crate) use snapshot_commits::Commits;
 use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
 use crate::network::Network;
 use crate::offload::OffloadStatus;
-use crate::problems::{ProblemHistory, ServiceFacts};
+use crate::problems::{ProblemHistory, ServiceFacts, Takeovers};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
@@ -94,6 +94,7 @@ pub(crate) struct Shared {
     /// Set once a peer says that the cluster no longer accepts this node.
     pub dismissal: std::sync::OnceLock<crate::api::Dismissal>,
     pub service_facts: Mutex<ServiceFacts>,
+    pub takeovers: Mutex<Takeovers>,
     pub problem_history: Mutex<ProblemHistory>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,

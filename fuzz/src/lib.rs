@@ -215,6 +215,14 @@ pub fn sqlite_meta(data: &[u8]) {
     }
 }
 
+/// A position token, as a cookie holds it.
+pub fn sqlite_position(data: &[u8]) {
+    use highwater_sqlite::handover::Position;
+    if let Some(position) = Position::parse(&String::from_utf8_lossy(data)) {
+        assert_eq!(Position::parse(&position.to_string()), Some(position), "a token reads back");
+    }
+}
+
 /// A database snapshot's manifest, as it is and with a correct CRC.
 pub fn sqlite_snapshot(data: &[u8]) {
     use highwater_sqlite::batch::manifest::{MANIFEST_BYTES, Manifest};

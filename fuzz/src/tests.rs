@@ -49,6 +49,7 @@ const TARGETS: &[Target] = &[
     ("sqlite_snapshot", crate::sqlite_snapshot, &["crates/sqlite/golden"]),
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
     ("sqlite_outbox", crate::sqlite_outbox, &["crates/sqlite/golden/outbox-1"]),
+    ("sqlite_position", crate::sqlite_position, &[]),
     ("sqlite_wal", crate::sqlite_wal, &[]),
     ("backup_pds_files", crate::backup_pds_files, &[]),
     ("peer_hello", crate::peer_hello, &[]),

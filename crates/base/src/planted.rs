@@ -18,6 +18,14 @@ pub enum Bug {
     DropPart,
     /// A database that is behind its stream ignores the commits that it lacks.
     SkipCatchUp,
+    /// A database replica accepts a commit of its own.
+    ReplicaWrites,
+    /// A position token names a commit that the stream has not acknowledged.
+    PositionOfUnsent,
+    /// A database claims its stream although it lacks another owner's commits.
+    ClaimOverGap,
+    /// A replaced owner becomes a standby although it has unsent commits.
+    StepDownWithUnsent,
     /// `synced()` takes ownership of the stream although it has nothing to send.
     IdleClaim,
     /// Any copy of a database takes snapshots and applies retention, without an epoch.

@@ -7,6 +7,7 @@ use crate::bind::existing::FileGeometry;
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
 use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_exists};
+use crate::engine::role::Role;
 use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, lost, wall};
 use crate::journal_format;
 use crate::log::{Entry, Log};
@@ -71,6 +72,9 @@ pub fn adopt(
         meta.fingerprint.and_then(|earlier| earlier.header[SCHEMA_COOKIE - 24..].first_chunk().copied());
     if let Some(reason) = meta.stop {
         return Err(OpenError::Reset { reason, url: meta.binding.url }.into());
+    }
+    if Role::read(&**disk, &layout)? == Role::Replica {
+        return Err(RepairError::Refused("replica", "a replica cannot adopt changes; make them on the writer".into()));
     }
     let journal = layout.sidecar("-journal");
     if is_hot(&**disk, &journal)? {

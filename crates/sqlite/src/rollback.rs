@@ -127,7 +127,7 @@ impl Rollback {
         for _ in 0..CLAIMS_MAX {
             let before = engine.progress().stream_end;
             if standby.is_behind() {
-                standby.catch_up();
+                standby.catch_up(None);
             }
             if let Some(reason) = engine.stop_reason() {
                 let text = "the stream changed while it was read, and nothing was rolled back; run the command again";

@@ -82,7 +82,7 @@ pub enum DbCommand {
         #[arg(long)]
         replace: bool,
         /// Have the server delete the branch after this time, such as 12h or 7d
-        #[arg(long, value_name = "DURATION", value_parser = times::seconds)]
+        #[arg(long, value_name = "DURATION", value_parser = times::lifetime)]
         expires: Option<u64>,
         /// Print the result as JSON
         #[arg(long)]

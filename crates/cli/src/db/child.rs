@@ -4,6 +4,7 @@ use std::ffi::{OsString, c_int};
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitStatus};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 const FORWARDED: [c_int; 9] = [
@@ -22,6 +23,9 @@ const FORWARDED: [c_int; 9] = [
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 const SIGNALLED: i32 = 128;
+
+/// A signal has asked the command to end.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy)]
 enum Phase {
@@ -54,6 +58,24 @@ impl Supervisor {
         let shared = phase.clone();
         std::thread::Builder::new().name("signals".into()).spawn(move || handle_signals(&signals, &shared))?;
         Ok(Self { phase, signals })
+    }
+
+    /// Sends a signal to the command, if it is running.
+    pub fn signal(&self, signal: c_int) {
+        if let Phase::Running(pid) = *self.phase.lock().unwrap_or_else(PoisonError::into_inner) {
+            // SAFETY: sending a signal touches no memory.
+            unsafe { libc::kill(pid, signal) };
+        }
+    }
+
+    /// Returns to the phase before the command, unless a signal has asked it to end. Returns whether it did.
+    pub fn begin_restart(&self) -> bool {
+        let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        if IS_STOPPING.load(Ordering::SeqCst) {
+            return false;
+        }
+        *phase = Phase::Preparing;
+        true
     }
 
     /// Returns the command's exit status.
@@ -108,6 +130,10 @@ fn handle_signals(signals: &libc::sigset_t, phase: &Mutex<Phase>) {
         let from_terminal = info.si_code == libc::SI_KERNEL;
         let stops = matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGHUP | libc::SIGQUIT);
         let phase = phase.lock().unwrap_or_else(PoisonError::into_inner);
+        // Servers reload on a hangup.
+        if stops && signal != libc::SIGHUP {
+            IS_STOPPING.store(true, Ordering::SeqCst);
+        }
         match *phase {
             Phase::Preparing if stops => std::process::exit(SIGNALLED + signal),
             // A hangup goes to the session leader alone.

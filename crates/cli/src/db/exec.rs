@@ -11,19 +11,25 @@ use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
 use highwater_client::{Nodes, Options};
-use highwater_sqlite::bind::{BindOptions, Bound};
-use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, inspect};
-use highwater_sqlite::handover::{self, Prepared};
+use highwater_sqlite::bind::Bound;
+use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
+use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
 use highwater_sqlite::push::Pushed;
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::RestoreProgress;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 /// How long an application with a local file waits for the server before it starts anyway.
 const START_TIMEOUT_S: u64 = 10;
 const RACE_PAUSE: Duration = Duration::from_millis(200);
+/// How often `--restart` checks whether the database has stopped.
+const STOP_POLL: Duration = Duration::from_millis(100);
+/// The time between SIGTERM and SIGKILL for a command whose database has stopped.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
@@ -34,6 +40,12 @@ pub struct Arguments {
     /// Replicate changes that the command makes with stock SQLite, as a migration tool does
     #[arg(long)]
     adopt: bool,
+    /// The file's role on this machine: replica, failover or single; by default it keeps the one it has
+    #[arg(long, value_parser = role)]
+    role: Option<Role>,
+    /// If the database stops because another machine took it over, end the command, catch up, and run it again
+    #[arg(long, conflicts_with = "adopt")]
+    restart: bool,
     /// Timeout in seconds for reaching the server before the command, and for sending pending commits and outbox messages after it
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
@@ -42,13 +54,21 @@ pub struct Arguments {
     command: Vec<OsString>,
 }
 
+fn role(text: &str) -> serde_json::Result<Role> {
+    serde_json::from_value(text.trim().to_lowercase().into())
+}
+
 /// Exits with the command's status. If that is 0 and commits or outbox messages stay unsent, it fails instead.
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
     let file = std::path::absolute(&arguments.file)?;
     prepare(arguments, &file, &client)?;
-    let status = supervisor.run(&arguments.command);
+    let status = if arguments.restart {
+        run_with_restarts(&supervisor, arguments, &file, &client)?
+    } else {
+        supervisor.run(&arguments.command)
+    };
     let finished = finish(arguments, &Layout::of(&file).database, client());
     if status == 0 {
         return finished;
@@ -57,6 +77,54 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         eprintln!("highwater: {error:#}");
     }
     std::process::exit(status);
+}
+
+/// Returns the status of the command's last run.
+fn run_with_restarts(
+    supervisor: &Supervisor,
+    arguments: &Arguments,
+    file: &Path,
+    client: &dyn Fn() -> ConnectOptions,
+) -> Result<i32> {
+    loop {
+        let (status, has_stopped) = run_until_stopped(supervisor, &arguments.command, file);
+        if !has_stopped || !supervisor.begin_restart() {
+            return Ok(status);
+        }
+        eprintln!("highwater: {} cannot continue its stream; restarting the command", file.display());
+        while let Err(error) = prepare(arguments, file, client) {
+            // The server may be unavailable, or another process may still have the stopped file open.
+            if !exit::is(&error, Status::Later) && !handover::needs_restart(&*disk(), file) {
+                return Err(error);
+            }
+            eprintln!("highwater: cannot restart yet: {error:#}");
+            std::thread::sleep(RESTART_PAUSE);
+        }
+    }
+}
+
+/// Runs the command, and ends it if the database stops. Returns its status, and whether the database has stopped.
+fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path) -> (i32, bool) {
+    let (running, ended) = channel::<()>();
+    let watch = move || {
+        let still_runs_after = |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        while still_runs_after(STOP_POLL) {
+            if handover::needs_restart(&*disk(), file) {
+                supervisor.signal(libc::SIGTERM);
+                if still_runs_after(STOP_GRACE) {
+                    supervisor.signal(libc::SIGKILL);
+                }
+                return true;
+            }
+        }
+        handover::needs_restart(&*disk(), file)
+    };
+    std::thread::scope(|scope| {
+        let watcher = scope.spawn(watch);
+        let status = supervisor.run(command);
+        drop(running);
+        (status, watcher.join().unwrap_or(false))
+    })
 }
 
 fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptions) -> Result<()> {
@@ -71,7 +139,9 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
         }
         Prepared::Unchecked(why) if arguments.adopt => {
             let text = format!("{name} may be behind its stream, so the command was not run: {why}");
-            return Err(exit::with(Status::Later, text));
+            // The cause begins with its code. Waiting does not help against a rejected key, for example.
+            let is_temporary = why.starts_with("unreachable") || why.starts_with("unavailable");
+            return Err(exit::with(if is_temporary { Status::Later } else { Status::Failed }, text));
         }
         Prepared::Unchecked(why) => eprintln!("highwater: starting with {name}, which may be behind its stream: {why}"),
         Prepared::Replaced if arguments.adopt => bail!("{name}: {}", handover::REPLACED),
@@ -90,7 +160,12 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
     let options = OpenOptions { sync_close_ms: 0, ..OpenOptions::default() };
     let opened =
         if arguments.adopt { Engine::open(disk(), file, options) } else { Engine::attach(disk(), file, options) };
-    opened.map_err(exit::of(OpenError::code))?.close();
+    let engine = opened.map_err(exit::of(OpenError::code))?;
+    let is_replica = engine.role() == Role::Replica;
+    engine.close();
+    if is_replica && arguments.adopt {
+        return Err(exit::with(Status::Wrong, format!("{name} is a replica, so the command was not run")));
+    }
     Ok(())
 }
 
@@ -98,15 +173,19 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
 /// as standbys, so that none is fenced before the first write.
 fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptions) -> Result<Prepared> {
     let timeout_s = if arguments.adopt { arguments.timeout_s } else { arguments.timeout_s.min(START_TIMEOUT_S) };
-    let (options, timeout) = (BindOptions::default(), Duration::from_secs(timeout_s));
-    let deadline = Instant::now() + timeout;
+    let mut options = PrepareOptions::default();
+    options.timeout = Duration::from_secs(timeout_s);
+    options.role = arguments.role;
+    let deadline = Instant::now() + options.timeout;
     loop {
         let mut progress = Progress::new("restoring");
         let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let prepared = handover::prepare(&disk(), file, &arguments.url, options, client, timeout, &mut report);
+        let prepared = handover::prepare_with(&disk(), file, &arguments.url, options, client, &mut report);
         drop(progress);
         let lost_race = match &prepared {
             Ok(Prepared::Bound(Bound::Created)) => push::send(file, Some(timeout_s), client()).is_err(),
+            // A replica may start just before the first writer.
+            Err(StreamError::NotFound { .. }) => arguments.role == Some(Role::Replica),
             // The winner has become the stream's writer, but has not sent the database yet.
             Err(error) => matches!(error.code(), "empty" | "recreated"),
             Ok(_) => false,

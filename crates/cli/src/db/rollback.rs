@@ -33,7 +33,7 @@ pub struct Arguments {
     #[arg(long, value_name = "N", group = "target")]
     commit: Option<NonZeroU64>,
     /// Go back to the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
-    #[arg(long, value_name = "TIME", value_parser = times::time, group = "target")]
+    #[arg(long, value_name = "TIME", value_parser = times::past_time, group = "target")]
     at: Option<Millis>,
     /// Do not ask for confirmation
     #[arg(long)]

@@ -68,6 +68,12 @@ fn print(Report { read, outbox_unread }: &Report) -> Result<()> {
         ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
         ("role", at("/role")),
         ("standby", if read.status["standby"] == true { "yes" } else { "no" }.into()),
+        ("configured role", at("/configured_role")),
+        ("takeovers", at("/takeovers")),
+        (
+            "last contact",
+            read.status["contact_age_ms"].as_f64().map_or("-".into(), |ms| format!("{:.1} s ago", ms / 1000.0)),
+        ),
         ("epoch", at("/epoch")),
         ("commits logged", at("/commits/logged")),
         ("commits acknowledged", at("/commits/acknowledged")),

@@ -20,8 +20,25 @@ pub fn window(text: &str) -> Result<Window, String> {
     }
 }
 
-pub fn seconds(text: &str) -> Result<u64, String> {
-    values::duration(text, ("seconds", 1_000))
+/// The lifetime of a branch in seconds, within the server's limits.
+pub fn lifetime(text: &str) -> Result<u64, String> {
+    let seconds = values::duration(text, ("seconds", 1_000))?;
+    if (1..=3_650 * 86_400).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("a branch must expire after at least 1 second and at most 3650 days".into())
+    }
+}
+
+/// Like [`time`], but not in the future, which usually means a missing time zone.
+pub fn past_time(text: &str) -> Result<Millis, String> {
+    let at = time(text)?;
+    let now = SystemClock::new().wall();
+    if at > now {
+        let now = show(Some(now)).unwrap_or_default();
+        return Err(format!("that time is in the future; it is {now} now, and a time without a zone is UTC"));
+    }
+    Ok(at)
 }
 
 pub fn show_window(ms: Option<u64>) -> String {

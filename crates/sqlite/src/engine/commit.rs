@@ -9,9 +9,11 @@ use super::{
 use crate::engine::current::PageLookup;
 use crate::engine::hashes::Hashes;
 use crate::engine::pages::Change;
+use crate::engine::role::{REPLICA_WRITE, Role};
 use crate::log::{Appending, Entry};
 use crate::record::{Encoder, Header, lock_page, page_hash};
 use crate::shared::{Lock, Word};
+use highwater_base::planted::{Bug, active};
 use highwater_disk::File;
 
 use std::io;
@@ -94,6 +96,9 @@ impl Engine {
         commit: CommitShape<'_>,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
     ) -> Result<LogPosition, AppendFailed> {
+        if self.role() == Role::Replica && !active(Bug::ReplicaWrites) {
+            return Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, REPLICA_WRITE).into());
+        }
         self.leave_standby();
         self.append_record(commit, read_page)
     }

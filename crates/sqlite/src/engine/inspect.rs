@@ -7,6 +7,7 @@ use super::error::OpenError;
 use super::file_locks::{has_member, read_pid};
 use super::layout::Layout;
 use super::open::Recovery;
+use super::role::Role;
 use super::types::{LogPosition, StatusParts};
 use crate::meta::{Meta, MetaFile};
 use crate::outbox::{self, schema::Stamp};
@@ -74,10 +75,19 @@ pub(super) fn page(
 ) -> Value {
     let outbox = outbox::state::read(disk, &layout.outbox(), &Stamp::source_of(meta.binding.lineage));
     let free_bytes = disk.free_bytes(&layout.folder).ok().filter(|bytes| *bytes < FREE_BYTES_MIN);
+    let configured_role = Role::read(disk, layout).ok();
+    let role = match parts.role.as_str() {
+        "" | "unclaimed" if configured_role == Some(Role::Replica) => "replica",
+        "" => "unclaimed",
+        role => role,
+    };
     json!({
         "path": layout.database.display().to_string(),
         "url": meta.binding.url,
-        "role": if parts.role.is_empty() { "unclaimed" } else { &parts.role },
+        "role": role,
+        "configured_role": configured_role,
+        "takeovers": 0,
+        "contact_age_ms": null,
         "epoch": meta.epoch,
         "commits": {
             "logged": lsn,
@@ -129,7 +139,7 @@ fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file
     let known = (meta.checkpoint.lsn, meta.checkpoint.position).max((meta.acknowledged_lsn, meta.acknowledged));
     let last = scanned.as_ref().map_or(known, |scanned| (scanned.index.last_lsn(), scanned.index.end()));
     let mut status = page(disk, layout, &meta, last, StatusParts::default());
-    let kept = ["/replication", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
+    let kept = ["/replication", "/takeovers", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
     let live = ["/role", "/ownership", "/processes", "/log/unsynced_bytes"].into_iter().filter(|_| owner_lives);
     for pointer in kept.into_iter().chain(live) {
         if let Some((field, value)) = status.pointer_mut(pointer).zip(published.pointer(pointer)) {
@@ -161,6 +171,9 @@ fn refresh_status(disk: &dyn Disk, layout: &Layout, published: Value, check_file
     let now = SystemClock::new().wall();
     let pid = published["pid"].as_u64().unwrap_or(0) as u32;
     let published_ms = published["published_ms"].as_u64().unwrap_or(now.0);
+    if let Some(age_ms) = published["contact_age_ms"].as_u64() {
+        status["contact_age_ms"] = age_ms.saturating_add(now.since(Millis(published_ms))).into();
+    }
     status["pid"] = pid.into();
     status["published_ms"] = published_ms.into();
     Ok(StatusRead { status, age_ms: now.since(Millis(published_ms)), pid, owner_lives })

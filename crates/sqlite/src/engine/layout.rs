@@ -63,6 +63,11 @@ impl Layout {
         self.folder.join("settings.json")
     }
 
+    /// The file's role, as JSON.
+    pub(crate) fn role(&self) -> PathBuf {
+        self.folder.join("role.json")
+    }
+
     /// The result of the last snapshot attempt, as JSON.
     pub(crate) fn snapshot_state(&self) -> PathBuf {
         self.folder.join("snapshot.json")

@@ -23,6 +23,7 @@ pub(crate) mod lost;
 pub(crate) mod open;
 pub(crate) mod pages;
 mod replication;
+pub(crate) mod role;
 pub(crate) mod standby;
 mod status;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use error::OpenError;
 pub use inspect::{StatusRead, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use layout::Layout;
+pub use role::Role;
 pub(crate) use status::wall;
 pub use types::*;
 
@@ -147,7 +149,10 @@ impl Engine {
         shared.set_text(Text::Meta, &opened.meta.encode());
         // After recovery the checkpoint is at the end of the log.
         let all_acknowledged = opened.meta.acknowledged_lsn == opened.meta.checkpoint.lsn;
-        shared.set(Word::Standby, (opened.meta.epoch == 0 && all_acknowledged).into());
+        let role = Role::read(&*disk, &opened.layout).map_err(OpenError::io(&opened.layout))?;
+        shared.set(Word::Role, role as u64);
+        // A replica's unacknowledged commits come from an interrupted round of catching up.
+        shared.set(Word::Standby, (opened.meta.epoch == 0 && (all_acknowledged || role == Role::Replica)).into());
         // Without a timer, as in simulations, there is no relay.
         if options.timer && may_have_outbox(&*opened.database, opened.meta.binding.page_size).unwrap_or(true) {
             shared.set(Word::OutboxCommit, opened.meta.checkpoint.lsn);

@@ -3,13 +3,16 @@
 //! If SQLite has the database open, each commit also goes into the `-wal` and the wal-index, as if another connection
 //! had made it. Readers then keep their snapshots. The caller holds the write lock.
 
+use super::role::Role;
 use super::{AppendFailed, CommitShape, Engine, PageNumber, lock};
+use crate::meta::Meta;
 use crate::outbox::detect::mentions_outbox;
 use crate::record::Header;
 use crate::shared::wal_index::Index;
-use crate::shared::{Table, Word};
+use crate::shared::{Lock, Table, Text, Word};
 use crate::wal_format::{Chain, FRAME_HEADER_BYTES, Frame, frame_offset};
 use highwater_base::Random;
+use highwater_base::planted::{Bug, active};
 use highwater_disk::{File, SystemRandom};
 use std::io;
 use std::sync::Arc;
@@ -46,6 +49,41 @@ impl Engine {
     #[must_use]
     pub fn is_standby(&self) -> bool {
         self.shared.get(Word::Standby) != 0 && self.meta().epoch == 0
+    }
+
+    /// The file's role.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        // An unknown one comes from a newer release, and must not write.
+        Role::ALL.get(self.shared.get(Word::Role) as usize).copied().unwrap_or(Role::Replica)
+    }
+
+    /// Makes a replaced owner a standby, if its role allows that and the stream has all its commits. Returns whether
+    /// it did. The caller holds the replicator lock.
+    ///
+    /// A write transaction may be open. Its commit then has to take the stream over, like any standby's.
+    #[doc(hidden)]
+    pub fn step_down(&self) -> bool {
+        if self.role() != Role::Failover || self.stop_reason().is_some() {
+            return false;
+        }
+        // A commit names its writer under this lock, before it checks whether the database is a standby.
+        let committing = self.shared.lock(Lock::Commit);
+        let has_unsent = self.shared.get(Word::Writer) != 0 || self.pending_bytes() > 0;
+        if has_unsent && !active(Bug::StepDownWithUnsent) {
+            return false;
+        }
+        // These come first, in case this process dies. The new `meta` completes the change.
+        self.shared.set(Word::Claimed, 0);
+        self.shared.increment(Word::ReplicationSteps);
+        self.shared.set(Word::Standby, 1);
+        if self.update_meta(true, Meta::become_standby).is_err() {
+            return false;
+        }
+        drop(committing);
+        self.shared.set_text(Text::Replication, b"");
+        self.status_changed();
+        true
     }
 
     pub(crate) fn leave_standby(&self) {

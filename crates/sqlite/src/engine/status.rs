@@ -1,7 +1,7 @@
 //! Builds the status page, a JSON document, and publishes it in `status.json` for other processes to read.
 
 use super::inspect::{WRITE_FAILED, page};
-use super::{Engine, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
+use super::{Engine, Role, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
 use crate::shared::{Lock, Word};
 use highwater_base::Millis;
 use highwater_disk::OpenMode;
@@ -55,6 +55,16 @@ impl Engine {
         let mut page = page(&*self.disk, &self.layout, &meta, (last.lsn, last.position), parts);
         if self.shared.get(Word::DiskFull) != 0 {
             page["disk_error"] = WRITE_FAILED.into();
+        }
+        page["takeovers"] = self.shared.get(Word::Takeovers).into();
+        if self.is_standby() && meta.stop.is_none() {
+            // Also in the middle of applying commits.
+            page["standby"] = true.into();
+            if let contact_at @ 1.. = self.shared.get(Word::ContactAt)
+                && self.role() != Role::Single
+            {
+                page["contact_age_ms"] = wall().since(Millis(contact_at)).into();
+            }
         }
         page["processes"] = self.shared.processes().into();
         page["commits"]["max_pending_bytes"] = self.max_pending_bytes().into();

@@ -1,8 +1,10 @@
 //! The SQL function `highwater_bind(path, url[, options])`, which sets a database file up to replicate to a stream.
 
 use crate::bind::{BindOptions, Bound};
+use crate::engine::Role;
 use crate::ffi::code;
-use crate::handover::{self, Prepared};
+use crate::handover::roles::has_role;
+use crate::handover::{self, PrepareOptions, Prepared};
 use crate::host;
 use crate::replicator::{self, ConnectOptions, StreamError};
 use crate::vfs::failure::Failure;
@@ -33,6 +35,8 @@ pub struct Options {
     open: bool,
     /// With `open`, the backlog limit of those connections.
     max_pending_bytes: Option<u64>,
+    /// The role to store for the file. It implies `open`.
+    role: Option<Role>,
 }
 
 fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nodes>, D::Error> {
@@ -87,7 +91,11 @@ impl Options {
 /// # Errors
 /// `SQLITE_ERROR` with the reason. The file is unchanged.
 pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure> {
-    let result = if options.open { prepare(path, url, options) } else { bind_file(path, url, options) };
+    let result = if options.open || options.role.is_some() {
+        prepare(path, url, options)
+    } else {
+        bind_file(path, url, options)
+    };
     result.map(str::to_owned).map_err(|error| Failure::new(code::ERROR, error.to_string()))
 }
 
@@ -108,23 +116,26 @@ fn describe(bound: Bound) -> &'static str {
 fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
     let registry = host::registry();
     registry.detach_if_stopped(path);
+    if options.role.is_some_and(|role| !has_role(&**registry.disk(), path, role)) {
+        registry.detach(path, true);
+    }
+    let wanted = PrepareOptions { bind: options.bind(), timeout: Duration::ZERO, role: options.role };
     let client = || options.clone().client();
-    let done =
-        match handover::prepare(registry.disk(), path, url, options.bind(), &client, Duration::ZERO, &mut |_| ())? {
-            Prepared::Bound(bound) => describe(bound),
-            Prepared::Unchecked(_) => "already",
-            Prepared::Replaced => {
-                registry.add_notice(path, &handover::REPLACED);
-                "already"
+    let done = match handover::prepare_with(registry.disk(), path, url, wanted, &client, &mut |_| ())? {
+        Prepared::Bound(bound) => describe(bound),
+        Prepared::Unchecked(_) => "already",
+        Prepared::Replaced => {
+            registry.add_notice(path, &handover::REPLACED);
+            "already"
+        }
+        Prepared::Restored(_) => "restored",
+        Prepared::CaughtUp(caught_up) => {
+            if let Some(set_aside) = caught_up.set_aside {
+                registry.add_notice(path, &set_aside);
             }
-            Prepared::Restored(_) => "restored",
-            Prepared::CaughtUp(caught_up) => {
-                if let Some(set_aside) = caught_up.set_aside {
-                    registry.add_notice(path, &set_aside);
-                }
-                "already"
-            }
-        };
+            "already"
+        }
+    };
     let Options { token, token_file, ca_file, max_pending_bytes, .. } = options;
     registry.preset(path, Settings { max_pending_bytes, token_file, ca_file, ..Settings::default() }, token);
     Ok(done)

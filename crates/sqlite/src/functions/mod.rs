@@ -7,6 +7,7 @@ mod bind;
 mod branch;
 mod outbox;
 mod synced;
+mod wait;
 
 use crate::engine::{Engine, Layout, inspect};
 use crate::ffi::api::OwnConnection;
@@ -85,6 +86,11 @@ fn functions_of<const HOST: usize>() -> Vec<Function> {
         (c"highwater_synced", 2, code::UTF8_DIRECTONLY, x_synced::<HOST>),
         (c"highwater_sync_point", 1, code::UTF8_DIRECTONLY, x_sync_point::<HOST>),
         (c"highwater_sync_wait", 3, code::UTF8_DIRECTONLY, x_sync_wait::<HOST>),
+        (c"highwater_position", 1, code::UTF8_DIRECTONLY, x_position::<HOST>),
+        (c"highwater_wait", 1, code::UTF8_DIRECTONLY, x_wait::<HOST>),
+        (c"highwater_wait", 2, code::UTF8_DIRECTONLY, x_wait::<HOST>),
+        (c"highwater_wait", 3, code::UTF8_DIRECTONLY, x_wait::<HOST>),
+        (c"highwater_wait_point", 2, code::UTF8_DIRECTONLY, x_wait_point::<HOST>),
         (c"highwater_detach", 1, code::UTF8_DIRECTONLY, x_detach::<HOST>),
         (c"highwater_notices", 1, code::UTF8_DIRECTONLY, x_notices::<HOST>),
         (c"highwater_cause", 2, code::UTF8_DIRECTONLY, x_cause::<HOST>),
@@ -238,8 +244,43 @@ unsafe extern "C" fn x_sync_wait<const HOST: usize>(context: *mut Context, count
             let path = arguments.required(0, "the path")?;
             let point = arguments.required(1, "the sync point")?;
             let timeout = arguments.timeout(2)?;
-            let reached = synced::wait(Path::new(&path), &point, timeout, &|| arguments.api.is_interrupted(context))?;
+            let interrupted = || arguments.api.is_interrupted(context);
+            let reached = match serde_json::from_str(&point) {
+                Ok(point) => wait::reach(arguments.api, Path::new(&path), &point, timeout, &interrupted)?,
+                Err(_) => synced::wait(Path::new(&path), &point, timeout, &interrupted)?,
+            };
             Ok(FunctionResult::Integer(reached.into()))
+        });
+    }
+}
+
+unsafe extern "C" fn x_position<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        run_function::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            wait::position(Path::new(&path)).map(FunctionResult::Text)
+        });
+    }
+}
+
+unsafe extern "C" fn x_wait<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        run_function::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            let token = arguments.text(1);
+            let interrupted = || arguments.api.is_interrupted(context);
+            wait::wait(arguments.api, Path::new(&path), token.as_deref(), arguments.timeout(2)?, &interrupted)?;
+            Ok(FunctionResult::Integer(1))
+        });
+    }
+}
+
+unsafe extern "C" fn x_wait_point<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        run_function::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            let point = wait::point(Path::new(&path), arguments.text(1).as_deref())?;
+            Ok(FunctionResult::Text(serde_json::json!(point).to_string()))
         });
     }
 }

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How often a wait checks for `sqlite3_interrupt`.
-const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
+pub const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
 
-type Interrupted<'a> = &'a dyn Fn() -> bool;
+pub type Interrupted<'a> = &'a dyn Fn() -> bool;
 
 pub fn synced(path: &Path, timeout: Duration, interrupted: Interrupted<'_>) -> Result<(), Failure> {
     with(path, |database, replication| {
@@ -67,7 +67,7 @@ fn begin(database: &Database, replication: &Replication, timeout: Duration) -> R
     replication.begin_synced(timeout).map(Some).map_err(failure)
 }
 
-fn check_not_stale(database: &Database) -> Result<(), Failure> {
+pub fn check_not_stale(database: &Database) -> Result<(), Failure> {
     Report::load(&database.engine.shared).staleness().map_or(Ok(()), |why| Err(Failure::new(code::ERROR, why)))
 }
 

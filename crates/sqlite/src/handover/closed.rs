@@ -79,7 +79,8 @@ pub(super) fn catch_up(
             match has_other_writer(&remote, &meta, &Recovery { disk: &**disk, layout: &layout }) {
                 Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
                 Ok(false) => return Ok(CheckOutcome::Unchanged),
-                Err(StreamError::Replaced { .. }) => return Ok(CheckOutcome::Replaced),
+                // A deleted stream that has branches is `NotFound`.
+                Err(StreamError::Replaced { .. } | StreamError::NotFound { .. }) => return Ok(CheckOutcome::Replaced),
                 Err(error) => {
                     ClosedDatabase { disk, layout: &layout, remote: &remote }.become_standby_if_acknowledged(&meta)?;
                     return Ok(CheckOutcome::Failed(error));
@@ -192,7 +193,7 @@ impl ClosedDatabase<'_> {
         // If this is interrupted, the replicator finds the other writer again before it sends anything.
         become_standby(&**self.disk, &self.layout.database)?;
         let engine = self.open().map_err(BindError::Open)?;
-        let round = fetch::round(&engine, self.remote, head, u64::MAX, report);
+        let round = fetch::round(&engine, self.remote, head.next, None, u64::MAX, report);
         let lsn = engine.progress().last_lsn;
         engine.close();
         self.recover()?;

@@ -8,6 +8,7 @@ use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use crate::restore::source::{READ_BYTES, Report, RestoreProgress};
 use bytes::Bytes;
+use highwater_base::Offset;
 use highwater_client::Head;
 use std::io;
 
@@ -25,6 +26,24 @@ pub(super) enum Round {
     Diverged(String),
 }
 
+/// Bytes of the stream that were read before the write lock was taken.
+pub(crate) struct Download {
+    pub start: Offset,
+    pub bytes: Bytes,
+    /// Whether the stream ended there.
+    pub is_complete: bool,
+}
+
+impl Download {
+    pub fn end(&self) -> Offset {
+        Offset(self.start.0 + self.bytes.len() as u64)
+    }
+
+    fn bytes_from(&self, at: Offset) -> Option<Bytes> {
+        (self.start..self.end()).contains(&at).then(|| self.bytes.slice(at.since(self.start) as usize..))
+    }
+}
+
 /// The stream's head. `None` if the URL serves another stream now, or another history of it.
 pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>, StreamError> {
     let Some(found) = remote.find()? else { return Ok(None) };
@@ -32,21 +51,23 @@ pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>
     Ok(same.then_some(found.head))
 }
 
-/// Applies commits up to `head`. Stops early once it has written `bytes_max` of pages and applied at least one.
+/// Applies commits up to `end`, where the stream ended. Stops early once it has written `bytes_max` of pages and applied at least one.
 pub(super) fn round(
     engine: &Engine,
     remote: &Remote,
-    head: &Head,
+    end: Offset,
+    download: Option<&Download>,
     bytes_max: u64,
     report: Report<'_>,
 ) -> Result<Round, StreamError> {
     let mut catch_up = CatchUp::begin(engine).map_err(BindError::Io)?;
     let start = catch_up.next();
     let first_lsn = catch_up.lsn();
-    let mut unapplied = Bytes::new();
+    let incarnation = engine.meta().binding.incarnation;
+    let mut unapplied = download.and_then(|download| download.bytes_from(start)).unwrap_or_default();
     let result = loop {
         let read = catch_up.next().since(start);
-        let left = head.next.since(catch_up.next());
+        let left = end.since(catch_up.next());
         report(RestoreProgress { bytes: read, bytes_total: read + left, lsn: catch_up.lsn() });
         if left == 0 && catch_up.lsn() < engine.progress().last_lsn {
             return Ok(Round::Diverged("the stream lacks commits of the local file".into()));
@@ -58,7 +79,7 @@ pub(super) fn round(
             break Ok(Round::Partial);
         }
         if unapplied.is_empty() {
-            unapplied = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
+            unapplied = match remote.read(catch_up.next(), left.min(READ_BYTES), incarnation) {
                 Ok(chunk) if chunk.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
                 Ok(chunk) => chunk.body,
                 Err(StreamError::Retained { .. }) => {

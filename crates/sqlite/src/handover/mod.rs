@@ -6,7 +6,9 @@
 
 mod apply;
 mod closed;
-mod fetch;
+pub(crate) mod fetch;
+mod position;
+pub(crate) mod roles;
 mod stale;
 pub(crate) mod standby;
 pub(crate) mod watch;
@@ -14,10 +16,13 @@ pub(crate) mod watch;
 pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;
 pub use closed::{CaughtUp, become_standby};
+pub use position::Position;
+pub use roles::{needs_restart, set_role};
 
 use closed::CheckOutcome;
 
 use crate::bind::{BindError, BindOptions, Bound, bound_to};
+use crate::engine::Role;
 use crate::replicator::{ConnectOptions, StreamError, bind_with};
 use crate::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_disk::Disk;
@@ -27,6 +32,9 @@ use std::time::Duration;
 
 /// Between attempts while another process binds or restores the database.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// Attempts at changing a role. The process that has bound the file holds it a moment longer.
+const ROLE_ATTEMPTS: u32 = 20;
 
 /// The warning for [`Prepared::Replaced`].
 pub const REPLACED: &str = "the stream was deleted or recreated, or its server was restored or replaced. This file cannot \
@@ -63,22 +71,80 @@ pub fn prepare(
     timeout: Duration,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Prepared, StreamError> {
+    prepare_with(disk, path, url, PrepareOptions { bind: options, timeout, role: None }, client, progress)
+}
+
+/// The options of [`prepare_with`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct PrepareOptions {
+    /// For a new database.
+    pub bind: BindOptions,
+    /// How long to retry an unavailable server for a bound file.
+    pub timeout: Duration,
+    /// `None` keeps the file's role.
+    pub role: Option<Role>,
+}
+
+/// Like [`prepare`], and gives the file a role. A replica is only ever restored, so it creates no stream.
+/// # Errors
+/// As [`prepare`] and [`set_role`].
+pub fn prepare_with(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    options: PrepareOptions,
+    client: &dyn Fn() -> ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Prepared, StreamError> {
+    let prepared = prepare_file(disk, path, url, options, client, progress)?;
+    let Some(role) = options.role else { return Ok(prepared) };
+    let mut attempts = 1;
+    while let Err(error) = set_role(&**disk, path, role) {
+        if error.code() != "busy" {
+            return Err(error.into());
+        }
+        if attempts == ROLE_ATTEMPTS {
+            return Err(BindError::Option("the database is open in another role; close it in every process").into());
+        }
+        attempts += 1;
+        std::thread::sleep(RETRY);
+    }
+    Ok(prepared)
+}
+
+fn prepare_file(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    PrepareOptions { bind, timeout, role }: PrepareOptions,
+    client: &dyn Fn() -> ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Prepared, StreamError> {
+    let is_replica = role.map_or_else(|| roles::has_role(&**disk, path, Role::Replica), |role| role == Role::Replica);
+    let restore = |progress: &mut dyn FnMut(RestoreProgress)| {
+        restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))
+    };
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).map_err(BindError::Io)?;
     }
     loop {
         let was_bound = bound_to(&**disk, path)?.is_some();
-        let result = match bind_with(disk, path, url, options, client(), &mut |_, _| {}) {
-            Ok(Bound::Already) => closed::catch_up(disk, path, client, timeout, progress).map(|check| match check {
-                CheckOutcome::Unchanged => Prepared::Bound(Bound::Already),
-                CheckOutcome::Replaced => Prepared::Replaced,
-                CheckOutcome::Failed(error) => Prepared::Unchecked(error.to_string()),
-                CheckOutcome::CaughtUp(caught_up) => Prepared::CaughtUp(caught_up),
-            }),
-            Err(StreamError::NotEmpty { .. }) if !path.metadata().is_ok_and(|file| file.len() > 0) => {
-                restore_as(disk, url, path, RestoreMode::Bound, client(), progress).map(|at| Prepared::Restored(at.lsn))
+        let bound = (was_bound || !is_replica).then(|| bind_with(disk, path, url, bind, client(), &mut |_, _| {}));
+        let result = match bound {
+            None => restore(progress),
+            Some(Ok(Bound::Already)) => {
+                closed::catch_up(disk, path, client, timeout, progress).map(|check| match check {
+                    CheckOutcome::Unchanged => Prepared::Bound(Bound::Already),
+                    CheckOutcome::Replaced => Prepared::Replaced,
+                    CheckOutcome::Failed(error) => Prepared::Unchecked(error.to_string()),
+                    CheckOutcome::CaughtUp(caught_up) => Prepared::CaughtUp(caught_up),
+                })
             }
-            result => result.map(Prepared::Bound),
+            Some(Err(StreamError::NotEmpty { .. })) if !path.metadata().is_ok_and(|file| file.len() > 0) => {
+                restore(progress)
+            }
+            Some(result) => result.map(Prepared::Bound),
         };
         match result {
             Err(error) if error.code() == "busy" => std::thread::sleep(RETRY),

@@ -1,6 +1,7 @@
 //! Sends a database's outbox from a command, which has no SQLite of its own and so loads the system's.
 
 use crate::engine::Layout;
+use crate::engine::Role;
 use crate::ffi::api::EntryPoint;
 use crate::ffi::{Api, Connection, code};
 use crate::host::{self, Host, VFS_NAME};
@@ -56,6 +57,10 @@ pub enum OutboxState {
 /// An I/O error, or a corrupt `meta`.
 pub fn outbox_state(disk: &dyn Disk, path: &Path, last_lsn: u64) -> io::Result<OutboxState> {
     let layout = Layout::of(path);
+    if Role::read(disk, &layout).is_ok_and(|role| role == Role::Replica) {
+        // Its rows are the writer's to send.
+        return Ok(OutboxState::Sent);
+    }
     let (_, meta) = MetaFile::open(disk.open(&layout.meta, OpenMode::Read)?).map_err(io::Error::other)?;
     let changed_commit = leftover_outbox_commit(disk, &layout.shared());
     let Some(machine) = state::read(disk, &layout.outbox(), &Stamp::source_of(meta.binding.lineage)) else {

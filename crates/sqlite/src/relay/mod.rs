@@ -9,6 +9,7 @@ pub(crate) mod table;
 
 pub(crate) use shared_state::Outbox;
 
+use crate::engine::Role;
 use crate::ffi::Api;
 use crate::ffi::api::SqlError;
 use crate::guard::lock;
@@ -108,9 +109,9 @@ impl Relay {
         })
     }
 
-    /// A connection has opened the database for writing.
+    /// A connection has opened the database for writing. A replica relays nothing.
     pub fn activate(&self, api: Api, vfs: &'static CStr) {
-        if api.is_threadsafe() {
+        if api.is_threadsafe() && self.outbox.engine.role() != Role::Replica {
             self.sqlite.get_or_init(|| (api, vfs));
         }
     }

@@ -31,7 +31,8 @@ pub(crate) fn freeze() -> RwLockWriteGuard<'static, ()> {
     IN_SQLITE.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn enter() -> RwLockReadGuard<'static, ()> {
+/// Delays forks while a background thread uses SQLite.
+pub(crate) fn enter() -> RwLockReadGuard<'static, ()> {
     IN_SQLITE.read().unwrap_or_else(PoisonError::into_inner)
 }
 

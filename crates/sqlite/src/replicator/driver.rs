@@ -10,7 +10,7 @@ use super::perform::Performer;
 use super::report::Report;
 use super::threads::{Next, Pool, Schedule, Task};
 use crate::batch::{CLOCK_TOLERANCE_MS, ClaimNote};
-use crate::engine::{Engine, LogPosition, StopCode, StopReason, wall};
+use crate::engine::{Engine, LogPosition, Role, StopCode, StopReason, wall};
 use crate::guard::lock;
 use crate::settings;
 use crate::shared::{Lock, Text, Word};
@@ -283,10 +283,17 @@ impl Driver {
         }
         self.expects_caller.store(core.resolved_at.is_some_and(|at| now < at + POLL_MS), SeqCst);
         self.scheduled.store(false, SeqCst);
-        let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
-        // A standby's log holds another machine's commits, which look pending until a round of catching up ends.
-        let may_send = self.active.load(SeqCst) && !self.engine.is_standby();
-        if !may_send || (!awaited && self.engine.pending_bytes() == 0) {
+        let requested = shared.get(Word::SyncRequested);
+        // Calls that began before the owner stepped down. It could do so only because the stream has their commits.
+        if requested > shared.get(Word::SyncResolved)
+            && self.engine.role() == Role::Failover
+            && self.engine.is_standby()
+        {
+            shared.raise(Word::SyncResolved, requested);
+            shared.notify();
+        }
+        let awaited = requested > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
+        if !self.may_send() || (!awaited && self.engine.pending_bytes() == 0) {
             core.pending_since = None;
             if core.sent_at.take_if(|at| *at + CONNECTION_IDLE_MS <= now).is_some() {
                 core.performer.stream.client().rest();
@@ -297,6 +304,11 @@ impl Driver {
         let pending_since = *core.pending_since.get_or_insert(now);
         let batched = (pending_since + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
         core.machine.deadline().unwrap_or(if awaited || self.is_eager() { now } else { batched })
+    }
+
+    /// A standby's log holds another machine's commits, which look pending until a round of catching up ends.
+    fn may_send(&self) -> bool {
+        self.active.load(SeqCst) && !self.engine.is_standby() && self.engine.role() != Role::Replica
     }
 
     fn follow_address(&self, core: &mut DriverState) {
@@ -315,7 +327,8 @@ impl Driver {
         let shared = &self.engine.shared;
         let mut holds_lock = lock(&self.holds_lock);
         *holds_lock = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
-        if *holds_lock && self.engine.refresh().is_err() {
+        // The lock's last holder may have stepped down.
+        if *holds_lock && (!self.may_send() || self.engine.refresh().is_err()) {
             *holds_lock = false;
             shared.unlock(Lock::Replicator);
         }
@@ -443,6 +456,11 @@ impl Driver {
             Action::SaveAcknowledged(acknowledged) => {
                 self.has_sent.store(true, SeqCst);
                 self.engine.save_acknowledged(*acknowledged)?;
+            }
+            Action::Stop(reason) if reason.code == StopCode::Fenced && self.engine.step_down() => {
+                core.machine = Machine::new(start(&self.engine)).without_idle_claims();
+                core.pending_actions.clear();
+                *lock(&self.last_snapshot) = core.machine.snapshot();
             }
             Action::Stop(reason) => {
                 self.engine.stop(reason.clone());

@@ -42,7 +42,7 @@ pub(super) const LOCKS: usize = 48;
 pub(super) const POSITIONS: usize = 64;
 const MEMBERS: usize = 128;
 pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
-const _: () = assert!((Word::DiskFull as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+const _: () = assert!((Word::Takeovers as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
 
 /// A single shared value.
 #[derive(Debug, Clone, Copy)]
@@ -113,6 +113,12 @@ pub(crate) enum Word {
     OutboxVersion,
     /// A write has failed for lack of space, and no commit has succeeded since.
     DiskFull,
+    /// The `Role`, as a number.
+    Role,
+    /// When a standby last read its stream, in Unix milliseconds.
+    ContactAt,
+    /// How often the database has taken its stream over since the first process attached.
+    Takeovers,
 }
 
 /// An array of words, initially zero.

@@ -29,6 +29,8 @@ pub(crate) enum Lock {
     Once,
     /// The right to relay the outbox. It is only ever tried, and so may be held around any other.
     Relay,
+    /// The right to follow the stream live. It is only ever tried too.
+    Follower,
 }
 
 pub(crate) struct Guard<'a>(&'a Shared, Lock);

@@ -4,8 +4,12 @@
 //! another machine's commits until its own first write. The *relay* sends outbox rows to their queues. To *backfill* is
 //! SQLite's term for copying `-wal` frames into the database file.
 
+mod incoming;
 mod wal;
 
+pub(super) use incoming::Applied;
+
+use crate::engine::role::{REPLICA_WRITE, Role};
 use crate::engine::{Engine, Refused, StopCode, StopReason, Synchronous};
 use crate::ffi::code;
 use crate::fork_generation::generation;
@@ -32,6 +36,13 @@ const HOLD: Duration = Duration::from_secs(2);
 
 /// The error for a connection that a forked child inherited.
 const FORKED: &str = "forked: this connection was inherited from the parent process; open a new one after the fork";
+
+/// This process's requests to catch up with the end of the stream, by their numbers.
+#[derive(Default)]
+pub(super) struct Refreshes {
+    pub completed: AtomicU64,
+    pub is_running: AtomicBool,
+}
 
 /// One bound database.
 ///
@@ -63,6 +74,7 @@ pub struct Database {
     standby: Option<Standby>,
     /// The connection whose last attempt to write found new commits of another machine.
     caught_up: AtomicU64,
+    pub(super) refreshes: Refreshes,
     pub(crate) outbox: Arc<Outbox>,
     /// Not set if replication is disabled.
     pub(crate) relay: OnceLock<Arc<Relay>>,
@@ -95,6 +107,7 @@ impl Database {
             sqlite_version: AtomicI32::new(0),
             standby: None,
             caught_up: AtomicU64::new(u64::MAX),
+            refreshes: Refreshes::default(),
             outbox: Arc::new(Outbox::new(engine.clone())),
             relay: OnceLock::new(),
             relay_connection: AtomicU64::new(u64::MAX),
@@ -109,6 +122,11 @@ impl Database {
     /// The follower that applies the stream's commits. `None` unless the database is a standby.
     pub(crate) fn standby(&self) -> Option<&Standby> {
         self.standby.as_ref().filter(|_| self.engine.is_standby())
+    }
+
+    /// What reads the stream, for an owner too. `None` if replication is disabled.
+    pub(super) fn stream_reader(&self) -> Option<&Standby> {
+        self.standby.as_ref()
     }
 
     /// The real path of the database file.
@@ -415,6 +433,9 @@ impl Database {
         self.usable()?;
         let writes = slots.has(SLOT_WRITE);
         if writes {
+            if self.engine.role() == Role::Replica && self.locks.read(|locks| locks.is_reading(connection)) {
+                return Err(Failure::new(code::READONLY, REPLICA_WRITE));
+            }
             wait_until(|| !self.engine.shared.is_locked(Lock::PauseWriters));
         }
         let take = |locks: &mut LockTable| {
@@ -431,14 +452,11 @@ impl Database {
         result
     }
 
-    fn begin_write(&self, connection: ConnectionId, synchronous: Synchronous) -> Result<(), Failure> {
+    /// Checks, under the write lock, that the `-wal` can be appended to. Returns its last frame, or `None` if the
+    /// wal-index has no valid header.
+    fn check_wal(&self) -> Result<Option<u32>, Failure> {
         self.recover_commit()?;
-        // Without a valid header, SQLite is about to rebuild the wal-index, which writes no frame. A transaction
-        // must start over, because a writer died between the header's two copies.
-        let in_transaction = self.locks.read(|locks| locks.is_reading(connection));
-        let Some(published) = self.index.frame_max() else {
-            return if in_transaction { Err(Failure::code(code::BUSY)) } else { Ok(()) };
-        };
+        let Some(published) = self.index.frame_max() else { return Ok(None) };
         if self.index.backfilled() > published {
             // A process died while it restarted the -wal.
             self.index.clear();
@@ -447,8 +465,18 @@ impl Database {
         if published > 0 && self.engine.frame_end(published).map_err(wal::write_failure)? != self.engine.confirmed_end()
         {
             self.stop("the -wal file lacks logged commits; reopen the database to recover");
-            return self.usable();
+            self.usable()?;
         }
+        Ok(Some(published))
+    }
+
+    fn begin_write(&self, connection: ConnectionId, synchronous: Synchronous) -> Result<(), Failure> {
+        // Without a valid header, SQLite is about to rebuild the wal-index, which writes no frame. A transaction
+        // must start over, because a writer died between the header's two copies.
+        let in_transaction = self.locks.read(|locks| locks.is_reading(connection));
+        let Some(published) = self.check_wal()? else {
+            return if in_transaction { Err(Failure::code(code::BUSY)) } else { Ok(()) };
+        };
         // A checkpoint takes the slot to keep writers out, and a reader without a read mark to reread a torn header.
         if in_transaction {
             self.engine.admit_write().map_err(|refused| write_failure(&refused))?;
@@ -459,7 +487,7 @@ impl Database {
         if let Some(standby) = self.standby().filter(|_| in_transaction)
             && self.caught_up.swap(u64::MAX, Ordering::Relaxed) != connection.0
         {
-            if standby.catch_up() {
+            if standby.catch_up(None) {
                 self.caught_up.store(connection.0, Ordering::Relaxed);
             }
             self.usable()?;

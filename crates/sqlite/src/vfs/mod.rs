@@ -7,6 +7,7 @@ pub mod capture;
 pub mod database;
 pub mod failure;
 pub mod file;
+pub(crate) mod follower;
 mod frames;
 pub mod locks;
 pub mod main_file;
@@ -28,6 +29,7 @@ use crate::fork_generation::generation;
 use crate::relay;
 use failure::Failure;
 use file::VfsFile;
+use follower::Follower;
 use refused_file::RefusedFile;
 use registry::{Registry, Settings, Use};
 use std::ffi::{CStr, CString, OsStr, c_char, c_double, c_int, c_void};
@@ -252,10 +254,12 @@ impl Scope {
             }
         }
         if let Ok(database) = &database
-            && database.standby().is_some()
+            && upkeep::follows(database)
             && !upkeep
         {
             upkeep::schedule(self.api, &self.name, &self.registry, database.path());
+            let registry = self.registry.clone();
+            Follower { api: self.api, vfs: &self.name, registry, database: database.clone() }.keep_live();
         }
         Opened::Managed(match database {
             // SAFETY: the pointer is compared, never followed.

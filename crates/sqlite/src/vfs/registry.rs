@@ -435,7 +435,7 @@ impl Registry {
     pub(crate) fn with_replication<T>(
         &self,
         path: &Path,
-        body: impl FnOnce(&Database, Option<&Replication>) -> Result<T, Failure>,
+        body: impl FnOnce(&Arc<Database>, Option<&Replication>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let slot = self.slot(path);
         let mut state = lock(&slot.state);

@@ -4,10 +4,12 @@
 //! keep it from finishing, the `-wal` and the log grow without limit. One thread per process, started on demand,
 //! checkpoints such databases. It also updates *standbys*: databases that follow another machine's commits.
 
+use crate::engine::Role;
 use crate::ffi::api::background_uri;
 use crate::ffi::{Api, code};
 use crate::spawn::spawn;
 use crate::vfs::database::Database;
+use crate::vfs::follower::{self, Follower};
 use crate::vfs::registry::Registry;
 use std::ffi::{CStr, CString};
 use std::path::{Path, PathBuf};
@@ -21,7 +23,6 @@ pub const LAG_BYTES: u64 = 16 << 20;
 const WAL_BYTES: u64 = 64 << 20;
 /// A standby's `-wal` is emptied above this size, because only SQLite's own commits restart it.
 const STANDBY_WAL_BYTES: u64 = 4 << 20;
-const STANDBY_CHECKPOINT_WAIT_MS: std::ffi::c_int = 100;
 /// The delay between attempts at a checkpoint that a reader blocks, and between polls of a standby.
 const RETRY: Duration = Duration::from_millis(500);
 /// What each database of the thread adds to the delay between polls of a standby whose stream is idle. This limits the
@@ -76,6 +77,11 @@ pub fn lags(database: &Database) -> bool {
     database.undurable_bytes() > log_bytes_max || database.unbackfilled_bytes() > LAG_BYTES
 }
 
+/// Whether the database is a standby, or can become one while it is open.
+pub(super) fn follows(database: &Database) -> bool {
+    database.standby().is_some() || database.engine.role() == Role::Failover
+}
+
 /// Queues a database for the thread. `vfs` is the name under which connections of `api` open it.
 pub fn schedule(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &Path) {
     if !api.is_threadsafe() {
@@ -128,18 +134,35 @@ fn run() {
     }
 }
 
-/// Checkpoints one database. Returns whether it needs no more work for now. An idle standby waits until `idle_until`.
+/// Looks after one database. Returns whether it needs no more work for now. An idle standby waits until `idle_until`.
 fn maintain(work: &mut Work, idle_until: Instant) -> bool {
-    let Some(database) = work.registry.find(&work.path) else { return true };
-    if let Some(standby) = database.standby() {
-        if database.usable().is_ok() && standby.is_behind() {
-            follow(work, &database);
-        } else if !standby.has_seen_owner() {
-            work.not_before = idle_until;
-        }
-        return database.usable().is_err();
+    let Some(database) = work.registry.find(&work.path).filter(|database| database.usable().is_ok()) else {
+        return true;
+    };
+    let follower =
+        Follower { api: work.api, vfs: work.vfs, registry: work.registry.clone(), database: database.clone() };
+    let is_live = follower.keep_live();
+    let Some(standby) = database.standby() else { return checkpoint(work, &database) && !follows(&database) };
+    if is_live {
+        standby.reload_failure();
+    } else if standby.is_behind() {
+        follower.apply(None);
+    } else if !standby.has_seen_owner() {
+        work.not_before = idle_until;
     }
-    if !lags(&database) {
+    if database.engine.role() != Role::Single {
+        // The published status shows the last contact.
+        database.engine.counts_changed();
+    }
+    if database.wal_bytes() > STANDBY_WAL_BYTES {
+        follower.empty_wal();
+    }
+    false
+}
+
+/// Returns whether the database needs no further checkpoint for now.
+fn checkpoint(work: &Work, database: &Database) -> bool {
+    if !lags(database) {
         return true;
     }
     // On its own connection, closed again at once: it must not keep the application from closing the database.
@@ -156,22 +179,12 @@ fn maintain(work: &mut Work, idle_until: Instant) -> bool {
     let synced = database.sync_backfilled();
     drop(connection);
     match (result, synced) {
-        (code::OK, Ok(())) => !lags(&database),
+        (code::OK, Ok(())) => !lags(database),
         (_, Err(failure)) => {
             database.refused(&failure.text);
             database.usable().is_err()
         }
         _ => database.usable().is_err(),
-    }
-}
-
-/// A standby applies new commits whenever a connection takes the write lock.
-fn follow(work: &Work, database: &Database) {
-    let Ok(connection) = work.api.open(&uri(&work.path), work.vfs) else { return };
-    // It fails as busy if commits were applied, and the next poll repeats whatever is left.
-    let _busy = connection.run(c"BEGIN IMMEDIATE; ROLLBACK");
-    if database.wal_bytes() > STANDBY_WAL_BYTES {
-        let _busy = connection.checkpoint(code::CHECKPOINT_TRUNCATE, STANDBY_CHECKPOINT_WAIT_MS);
     }
 }
 
@@ -181,7 +194,7 @@ fn uri(path: &Path) -> CString {
 }
 
 /// The parameter of `uri`.
-pub const PARAMETER: &CStr = c"highwater_upkeep";
+pub const PARAMETER: &CStr = follower::PARAMETER;
 
 #[doc(hidden)]
 #[deprecated = "renamed to `schedule`"]

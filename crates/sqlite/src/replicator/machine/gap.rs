@@ -4,6 +4,7 @@ use crate::batch::{Batch, Body, Splitter};
 use crate::engine::{LogPosition, StopCode};
 use crate::meta::Meta;
 use highwater_base::Offset;
+use highwater_base::planted::{Bug, active};
 use std::io;
 
 /// Whether the local log has these bytes at this position.
@@ -96,6 +97,7 @@ impl Gap {
                 self.epoch = self.epoch.max(claim.epoch);
                 return Ok(None);
             }
+            _ if active(Bug::ClaimOverGap) => return Ok(None),
             Body::Claim(claim) => format!("the claim of another owner, under epoch {}", claim.epoch),
             // A claim is saved durably before any data follows it, so data after a claim comes from a copy of our files.
             Body::Data(payload)

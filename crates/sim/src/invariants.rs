@@ -57,6 +57,14 @@ pub enum Invariant {
     StopHasACause,
     /// A standby database file catches up with the stream if the stream has all of the file's commits.
     StandbyCatchesUp,
+    /// A database replica shows a prefix of its stream, and never claims it.
+    ReplicaShowsPrefix,
+    /// A database that has reached a position token has the commit that the token's issuer saw.
+    TokenIsVisible,
+    /// A commit that `synced()` confirmed is on every later owner.
+    OwnersHaveSynced,
+    /// A database with unsent commits never becomes a standby in place.
+    StepDownIsClean,
     /// A process that has nothing to send does not claim the stream.
     OnlyWritersClaim,
     /// No copy of a database without the current epoch changes its stream.
@@ -190,6 +198,10 @@ impl Invariant {
             Self::ConfirmedSurvives => "synced or sent commits survive a power loss",
             Self::StopHasACause => "a database stops only if another process took over its stream",
             Self::StandbyCatchesUp => "a file whose commits are all in the stream catches up with it",
+            Self::ReplicaShowsPrefix => "a replica shows a prefix of its stream, and never claims it",
+            Self::TokenIsVisible => "after a wait, reads include the token's commit",
+            Self::OwnersHaveSynced => "a commit that synced() confirmed is on every later owner",
+            Self::StepDownIsClean => "a file with unsent commits never becomes a standby in place",
             Self::OnlyOwnersChange => "only a database's current owner changes its stream",
             Self::OnlyWritersClaim => "a process that has nothing to send does not claim the stream",
             Self::NoEarlyHistoryExpiry => "a wrong application clock expires no history",

@@ -8,7 +8,7 @@ use std::fmt;
 const LINES_MAX: usize = 400;
 
 /// Coverage events. Runs that never reach one prove nothing about it.
-pub const COVERAGE_EVENTS: [&str; 41] = [
+pub const COVERAGE_EVENTS: [&str; 44] = [
     "the server died in the middle of a write",
     "the server's machine lost power",
     "the server's log failed",
@@ -44,6 +44,9 @@ pub const COVERAGE_EVENTS: [&str; 41] = [
     "a commit was sent in parts",
     "a database was restored",
     "a standby caught up",
+    "a replica served a read",
+    "a database reached another's token",
+    "an owner became a standby in place",
     "a fenced database caught up",
     "a returning database had commits of its own",
     "a database was fenced",

@@ -342,7 +342,7 @@ impl World {
                             database.follow(stream.as_deref(), context)?;
                         }
                         database.act(quiet, context);
-                        Ok(())
+                        database.serve_sessions(context)
                     })?;
                 }
             }

@@ -103,6 +103,11 @@ fn read_only_copy_follows_until_its_stream_is_deleted_or_recreated() {
 
     highwater(["stream", "delete", &site.url, "--yes"]).ok();
     assert_stale(&mut reader, &site.copy, "not_found");
+    let listed = highwater(["db", "status", text(site.folder.path())]).ok();
+    assert!(
+        listed.lines().any(|line| line.contains("copy.db") && line.contains("stale: the file no longer")),
+        "{listed}"
+    );
     highwater(["db", "bind", text(&site.folder.path().join("other.db")), &site.url]).ok();
     let error = || published(&site.copy)?["replication"]["last_error"].as_str().map(str::to_owned);
     wait_for("the new cause", || error().filter(|error| error.starts_with("recreated")));
@@ -156,4 +161,26 @@ fn history_outlasts_an_outage_that_is_longer_than_its_window() {
     snapshot.args(["db", "snapshot", text(&site.live)]).env("LD_PRELOAD", &shim).env("SHIFT_SECONDS", TWO_DAYS);
     ProcessOutput::of(&mut snapshot, b"").ok();
     assert_eq!(site.oldest_commit(), oldest);
+}
+
+#[test]
+fn adopting_into_a_deleted_database_is_not_retryable() {
+    let site = Site::start();
+    // The server keeps the path of a deleted database that has a branch, and responds with 410 instead of 404.
+    let branch = site.server.url("apps/preview");
+    highwater(["db", "branch", &site.url, &branch]).ok();
+    for deleted in [&site.url, &branch] {
+        highwater(["stream", "delete", deleted, "--yes"]).ok();
+        highwater(["db", "exec", "--adopt", &site.url, text(&site.copy), "--", "true"]).fails(1, &["was deleted"]);
+    }
+}
+
+#[test]
+fn impossible_times_are_usage_errors() {
+    let site = Site::start();
+    for lifetime in ["0s", "3651d", "soon"] {
+        highwater(["db", "branch", &site.url, "apps/preview", "--expires", lifetime]).fails(2, &["--expires"]);
+    }
+    highwater(["db", "branch", &site.url, "apps/preview", "--expires", "3650d"]).ok();
+    highwater(["db", "rollback", &site.url, "--at", "2999-01-01", "--yes"]).fails(2, &["in the future"]);
 }

@@ -38,6 +38,7 @@ mod processes;
 mod queues;
 mod readers;
 mod reference;
+mod replicas;
 mod reports;
 mod restored;
 mod rollback;

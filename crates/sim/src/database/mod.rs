@@ -11,6 +11,7 @@ pub mod pages;
 pub mod replicate;
 pub mod restore;
 pub mod retention;
+mod roles;
 pub mod standby;
 mod tenant;
 
@@ -24,7 +25,7 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Incarnation, Millis, Random};
 use highwater_disk::{Disk, SimDisk};
 use highwater_sqlite::bind::{BindOptions, BoundStream, bind_as};
-use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, StopReason};
+use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, Role, StopReason};
 use highwater_sqlite::replicator::machine::{Machine, Start};
 pub(crate) use ownership::check_sent_by_owner;
 
@@ -129,6 +130,7 @@ impl Database {
         oracle.databases.insert(this.lineage, Model::new(last, image));
         drop(engine);
         this.disk.crash_process();
+        this.choose_role(&[Role::Single, Role::Failover], seed);
         this
     }
 

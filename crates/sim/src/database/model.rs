@@ -4,6 +4,8 @@
 //! An LSN is a commit's number. A commit is first *logged*, and *confirmed* once its transaction has succeeded.
 
 use crate::invariants::{Checked, Invariant, hold};
+use highwater_base::Incarnation;
+use highwater_sqlite::handover::Position;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +14,18 @@ pub type Page = Arc<[u8]>;
 
 /// A database's pages, in order.
 pub type Image = Arc<Vec<Page>>;
+
+/// A commit that a process has told its clients about.
+#[derive(Debug, Clone)]
+pub(super) struct Promise {
+    pub stream: String,
+    pub incarnation: Incarnation,
+    /// The epoch of the process at the time.
+    pub epoch: u64,
+    pub position: Position,
+    /// The database after that commit.
+    pub image: Image,
+}
 
 /// The history of one local log.
 #[derive(Debug, Default)]
@@ -25,6 +39,10 @@ pub struct Model {
     pub durable: u64,
     /// Whether the files were ever restored from an older copy.
     pub rewound: bool,
+    /// The last position token that this log issued.
+    pub(super) token: Option<Promise>,
+    /// Its position when `synced()` last succeeded.
+    pub(super) confirmed: Option<Promise>,
     /// Database states from earlier histories, whose requests may still arrive.
     earlier: Vec<BTreeMap<u64, Image>>,
 }

@@ -173,6 +173,7 @@ impl Database {
         Ok(match action {
             Action::SaveClaim(claim) => {
                 context.trace.note(context.now_ms, format_args!("{} owns epoch {}", self.name(), claim.epoch));
+                self.check_has_confirmed(claim.epoch, engine, context.oracle)?;
                 self.check_claim(engine, context.oracle)?;
                 engine.save_epoch(*claim)
             }
@@ -185,7 +186,7 @@ impl Database {
                 context.trace.note(context.now_ms, format_args!("{} stops: {reason}", self.name()));
                 context.trace.cover("a database was fenced");
                 self.check_stop_reason(reason, context.oracle)?;
-                engine.stop(reason.clone());
+                self.stop_or_step_down(reason, engine, context)?;
                 Ok(())
             }
             Action::RereadToken | Action::Send(_) => Ok(()),
@@ -209,6 +210,7 @@ impl Database {
             // The server's files were restored, and this owner has not heard of it yet.
             return Ok(());
         }
+        self.record_confirmed(context.oracle);
         let Some(batches) = context.oracle.batches(&self.stream) else { return Ok(()) };
         let target = sync_waiter.target_lsn;
         hold(Invariant::SyncedIsOwned, target <= batches.lsn(), || {

@@ -8,7 +8,7 @@ use crate::server::Server;
 use highwater_base::{Incarnation, Offset};
 use highwater_sqlite::batch::{Sink, StreamReader};
 use highwater_sqlite::bind::{BoundStream, Restoring};
-use highwater_sqlite::engine::{Engine, Layout};
+use highwater_sqlite::engine::{Engine, Layout, Role};
 use highwater_sqlite::restore::resume;
 use std::io;
 use std::path::Path;
@@ -71,6 +71,7 @@ impl Database {
         context.oracle.databases.insert(this.lineage, Model::new(lsn, held));
         drop(engine);
         this.disk.crash_process();
+        this.choose_role(&[Role::Single, Role::Single, Role::Failover, Role::Failover, Role::Replica], seed);
         Ok(Some(this))
     }
 

@@ -38,6 +38,10 @@ planted! {
     a_forgotten_epoch_check_is_found: STREAMS, ForgetEpochCheck, 60, [EpochsInOrder, RepeatHasTheReceipt];
     reencoding_a_retried_batch_is_found: STREAMS, RecompressOnRetry, 60 from 141, [StopHasACause];
     a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [StandbyCatchesUp];
+    a_replica_that_writes_is_found: STREAMS, ReplicaWrites, 200, [ReplicaShowsPrefix];
+    a_token_for_an_unsent_commit_is_found: STREAMS, PositionOfUnsent, 200, [TokenIsVisible];
+    an_owner_without_a_confirmed_commit_is_found: STREAMS, ClaimOverGap, 200, [OwnersHaveSynced];
+    stepping_down_with_unsent_commits_is_found: STREAMS, StepDownWithUnsent, 200, [StepDownIsClean];
     a_claim_without_a_write_is_found: STREAMS, IdleClaim, 60, [OnlyWritersClaim];
     a_snapshot_by_a_copy_is_found: STREAMS, CopyTrims, 60, [OnlyOwnersChange];
     expiry_by_a_clock_that_is_ahead_is_found: STREAMS, TrustLocalClock, 60, [NoEarlyHistoryExpiry];

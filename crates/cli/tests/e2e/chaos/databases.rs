@@ -2,7 +2,8 @@
 //!
 //! The owner is the machine that may write to the database's stream. Each successor first follows the stream as a
 //! standby. Its first write then takes over and fences (locks out) the previous owner. Two of every three machines have
-//! a wrong clock. Forks, slow restores and retention run between the takeovers.
+//! a wrong clock. Forks, slow restores and retention run between the takeovers. A replica follows throughout, and
+//! reads with each owner's position token.
 
 use super::clients::{Clients, below};
 use crate::content::stock;
@@ -38,6 +39,10 @@ pub enum Event {
     },
     /// The rows of a standby that has caught up, or of a restore.
     Restored {
+        rows: Vec<usize>,
+    },
+    /// The rows of the replica after a wait, for the owner's token or without one.
+    Read {
         rows: Vec<usize>,
     },
     /// The rows that a fork restores after `FORK_ROW` was synced to it.
@@ -85,13 +90,36 @@ impl Machine {
     }
 
     /// Binds, restores or catches up the file, and opens it.
-    fn start(&self, stream: &str) -> Session {
-        self.run(&["db", "exec", &self.url(stream), text(&self.file), "--", "true"]).ok();
+    fn start(&self, stream: &str, role: &str) -> Session {
+        self.run(&["db", "exec", "--role", role, &self.url(stream), text(&self.file), "--", "true"]).ok();
         let mut session = Session::start(PYTHON, "sqlite3", &self.environment());
         session.open("main", &uri(&self.file)).expect("it opens");
         session.all(&["PRAGMA busy_timeout = 60000"]);
         session
     }
+}
+
+struct Replica {
+    session: Session,
+    machine: Machine,
+}
+
+impl Replica {
+    fn open(machine: Machine) -> Self {
+        Self { session: machine.start(STREAM, "replica"), machine }
+    }
+
+    fn read_after(&mut self, owner: &mut Owner) -> Event {
+        let position = owner.session.value(&format!("SELECT highwater_position('{}')", text(&owner.machine.file)));
+        let token = if below(4) == 0 { "" } else { position.as_str().expect("a token") };
+        self.session.value(&format!("SELECT highwater_wait('{}', '{token}', 120000)", text(&self.machine.file)));
+        Event::Read { rows: rows_in(&mut self.session) }
+    }
+}
+
+fn rows_in(session: &mut Session) -> Vec<usize> {
+    let rows = session.run("SELECT n FROM t").expect("the table is readable");
+    rows.iter().map(|row| row[0].as_u64().expect("a number") as usize).collect()
 }
 
 pub struct Owner {
@@ -102,13 +130,12 @@ pub struct Owner {
 
 impl Owner {
     fn open(machine: Machine, number: usize) -> Self {
-        Self { number, session: machine.start(STREAM), machine }
+        Self { number, session: machine.start(STREAM, "single"), machine }
     }
 
     fn rows(&mut self) -> Vec<usize> {
         assert_eq!(self.session.value("PRAGMA integrity_check"), "ok");
-        let rows = self.session.run("SELECT n FROM t").expect("the table is readable");
-        rows.iter().map(|row| row[0].as_u64().expect("a number") as usize).collect()
+        rows_in(&mut self.session)
     }
 
     fn last_commit(&mut self) -> u64 {
@@ -169,7 +196,7 @@ impl Owner {
     fn fork(&self, clients: &Clients, folder: &Path) -> Event {
         let (machine, name) = (Machine::new(clients, folder, 0), format!("chaos/fork-{}", self.number));
         machine.run(&["stream", "fork", &machine.url(STREAM), &machine.url(&name)]).ok();
-        let mut fork = Self { number: self.number, session: machine.start(&name), machine };
+        let mut fork = Self { number: self.number, session: machine.start(&name, "single"), machine };
         assert!(fork.insert(FORK_ROW), "{name} cannot be written");
         let Self { mut session, machine, .. } = fork;
         session.all(&[&synced(&machine.file)]);
@@ -200,8 +227,12 @@ pub fn create(clients: &Clients, folder: &Path) -> Owner {
 pub fn run(clients: &Clients, folder: &Path, mut owner: Owner) -> Vec<Event> {
     let (mut history, mut previous) = (Vec::new(), None);
     owner.sync(true, &mut history);
+    let mut replica = Replica::open(Machine::new(clients, folder, 1));
     loop {
-        (0..COMMITS_PER_OWNER).take_while(|_| clients.proceed()).for_each(|_| owner.sync(true, &mut history));
+        for _ in (0..COMMITS_PER_OWNER).take_while(|_| clients.proceed()) {
+            owner.sync(true, &mut history);
+            history.push(replica.read_after(&mut owner));
+        }
         let (last, number) = (!clients.proceed(), owner.number + 1);
         // Every second handover returns to the previous machine, whose file is behind and may have an unsent commit.
         let machine = previous.take().filter(|_| number % 2 == 1);
@@ -215,6 +246,7 @@ pub fn run(clients: &Clients, folder: &Path, mut owner: Owner) -> Vec<Event> {
         let Owner { session, machine, .. } = std::mem::replace(&mut owner, successor);
         session.finish();
         previous = Some(machine);
+        history.push(replica.read_after(&mut owner));
         history.push(owner.apply_retention());
         if last || number % 8 == 2 {
             history.extend([owner.fork(clients, folder), owner.restore_slowly()]);
@@ -230,7 +262,10 @@ pub fn summary(history: &[Event]) -> String {
     let fenced = history.iter().filter(|event| matches!(event, Event::Fenced { .. })).count();
     let restores = history.iter().filter(|event| matches!(event, Event::Restored { .. })).count();
     let forks = history.iter().filter(|event| matches!(event, Event::Forked { .. })).count();
-    format!("databases: {synced} synced commits, {fenced} fenced owners, {restores} restores, {forks} forks")
+    let reads = history.iter().filter(|event| matches!(event, Event::Read { .. })).count();
+    format!(
+        "databases: {synced} synced commits, {reads} replica reads, {fenced} fenced owners, {restores} restores, {forks} forks"
+    )
 }
 
 /// Returns the violations in a history. Owners sync every commit before a restore begins, so the restored database must
@@ -258,11 +293,18 @@ pub fn check(history: &[Event]) -> Vec<String> {
                     synced.len()
                 ));
             }
+            Event::Read { ref rows } if !rows.iter().eq(&synced) => {
+                violations.push(format!("wrong read on the replica: {} rows of {}", rows.len(), synced.len()));
+            }
             Event::Forked { ref rows } if !rows.iter().eq(synced.iter().chain([&FORK_ROW])) => {
                 violations.push(format!("wrong fork: {} rows of {}", rows.len(), synced.len() + 1));
             }
             Event::Retained { commit: commit @ 2.. } => violations.push(format!("history deleted before {commit}")),
-            Event::Fenced { .. } | Event::Restored { .. } | Event::Forked { .. } | Event::Retained { .. } => {}
+            Event::Fenced { .. }
+            | Event::Read { .. }
+            | Event::Restored { .. }
+            | Event::Forked { .. }
+            | Event::Retained { .. } => {}
         }
     }
     violations
@@ -281,7 +323,9 @@ fn the_checker_rejects_bad_histories() {
     assert_eq!(after_takeover(Event::Forked { rows: vec![1, 2, FORK_ROW] }), "");
     assert!(after_takeover(Event::Forked { rows: vec![1, 2] }).starts_with("wrong fork"));
     assert!(after_takeover(Event::Retained { commit: 2 }).starts_with("history deleted"));
+    assert_eq!(after_takeover(Event::Read { rows: vec![1, 2] }), "");
     for rows in [vec![1], vec![1, 2, 2], vec![1, 2, 3]] {
+        assert!(after_takeover(Event::Read { rows: rows.clone() }).starts_with("wrong read"));
         assert!(after_takeover(Event::Restored { rows }).starts_with("wrong restore"));
     }
 }

@@ -9,6 +9,10 @@ import { Outbox } from "./outbox.js";
 import { waitFor } from "./waiter.js";
 
 const BUSY_TIMEOUT_MS = 5000;
+/** The point of a wait that is over at its start. */
+const REACHED = "null";
+
+export type Role = "replica" | "failover" | "single";
 
 export interface OpenOptions {
   /** The local file. Defaults to the URL's last segment plus `.db`. */
@@ -21,6 +25,8 @@ export interface OpenOptions {
   nodes?: string[];
   /** The backlog at which writes fail with `backlog_full`. Defaults to 64 MiB. */
   maxPendingBytes?: number;
+  /** It is stored with the file, and holds for every process. By default the file keeps the one it has. */
+  role?: Role;
   /** Defaults to better-sqlite3 if it is installed. */
   driver?: DriverName;
   /** Passed to the driver's constructor. */
@@ -31,6 +37,9 @@ export interface Status {
   path: string;
   url: string;
   role: string;
+  configured_role: Role | null;
+  takeovers: number;
+  contact_age_ms: number | null;
   epoch: number;
   /** The file follows the stream, and takes it over at its first write. */
   standby: boolean;
@@ -71,18 +80,25 @@ export interface Replicated {
    * rejects only if the database has stopped, or with `signal.reason`.
    */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
+  /** A token for `wait` on another machine. It covers the commits that the server has, so await `synced` first. */
+  position(): string;
+  /**
+   * Resolves once new transactions see the token's commit. Without a valid token, they see every commit so far.
+   * `timeout` is a number of milliseconds, after which it rejects with `wait_timeout`, or a signal.
+   */
+  wait(token?: string | null, timeout?: number | { signal?: AbortSignal }): Promise<void>;
 }
 
 /** Opens the database of the stream at `url`, after binding, restoring or catching up the file as needed. */
 export function open<C = Connection>(url: string | URL, options: OpenOptions = {}): C & Replicated {
-  const { path: given, driver: name, driverOptions, token, tokenFile, caFile, nodes, maxPendingBytes, ...rest } = options;
+  const { path: given, driver: name, driverOptions, token, tokenFile, caFile, nodes, maxPendingBytes, role, ...rest } = options;
   if (Object.keys(rest).length) throw new TypeError(`unknown options: ${Object.keys(rest).join(", ")}`);
   const file = given ?? `${basename(decodeURIComponent(new URL(url).pathname))}.db`;
   // better-sqlite3 trims the name, and would open another file.
   if (/^(:memory:|file:.*|.*\s|)$/s.test(file)) throw new TypeError(`path must be a file name, not "${file}"`);
   const path = resolve(file);
   const driver = loadDriver(name);
-  const settings = { open: true, token, nodes, token_file: tokenFile, ca_file: caFile, max_pending_bytes: maxPendingBytes };
+  const settings = { open: true, role, token, nodes, token_file: tokenFile, ca_file: caFile, max_pending_bytes: maxPendingBytes };
   driver.call("highwater_bind(?, ?, ?)", path, String(url), JSON.stringify(settings));
 
   const connect = (): Connection => {
@@ -110,6 +126,19 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
   let closed = false;
   // Keeps replication running for the waits that outlive `close`.
   let holder: Connection | undefined;
+  /** Waits for the point that the SQL function `begin` returns. */
+  const reach = async (signal: AbortSignal | undefined, begin: string, ...parameters: unknown[]): Promise<void> => {
+    signal?.throwIfAborted();
+    if (closed) throw new HighwaterError("closed: the connection is closed");
+    const point = driver.call(begin, path, ...parameters) as string;
+    if (point === REACHED) return;
+    waits++;
+    try {
+      await waitFor(driver.name, path, point, signal);
+    } finally {
+      if (--waits === 0) holder?.close();
+    }
+  };
   const outbox = new Outbox(db);
   const added: Replicated & Pick<Connection, "close"> = {
     enqueue: (queue, body, sendOptions) => outbox.enqueue(queue, body, sendOptions),
@@ -118,14 +147,18 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
     },
     status: () => JSON.parse(driver.call("highwater_status(?)", path) as string),
     async synced({ signal } = {}) {
-      signal?.throwIfAborted();
-      if (closed) throw new HighwaterError("closed: the connection is closed");
-      const point = driver.call("highwater_sync_point(?)", path) as string;
-      waits++;
+      await reach(signal, "highwater_sync_point(?)");
+    },
+    position: () => driver.call("highwater_position(?)", path) as string,
+    async wait(position, limit = {}) {
+      const signal = typeof limit === "number" ? AbortSignal.timeout(Math.ceil(limit)) : limit.signal;
       try {
-        await waitFor(driver.name, path, point, signal);
-      } finally {
-        if (--waits === 0) holder?.close();
+        // Cookie and query parsers can return objects.
+        await reach(signal, "highwater_wait_point(?, ?)", typeof position === "string" ? position : null);
+      } catch (error) {
+        if (typeof limit !== "number" || error !== signal?.reason) throw error;
+        const cause = added.status().replication.last_error;
+        throw new HighwaterError(`wait_timeout: the database has not caught up with its stream${cause ? ` (${cause})` : ""}`);
       }
     },
     close() {

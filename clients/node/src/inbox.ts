@@ -40,8 +40,13 @@ export interface Progress {
 }
 
 export class Inbox {
+  private readonly failsOver: boolean;
+
   constructor(private readonly queue: string, private readonly db: Connection & Replicated) {
     if (typeof db?.synced !== "function") throw new TypeError("inbox must be a connection from open()");
+    const role = db.status().configured_role;
+    if (role === "replica") throw new HighwaterError("replica: an inbox must be writable; run the worker on the writer");
+    this.failsOver = role === "failover";
     // Queues are not branched, so a preview's worker would take production's messages.
     if (db.prepare("SELECT 1 WHERE NOT highwater_outbox_is_enabled()").get()) {
       throw new HighwaterError("branch: a worker on a branch could take production's messages; enable the branch's outbox first");
@@ -53,7 +58,7 @@ export class Inbox {
     progress.setWaiting(true);
     let warnAt = performance.now() + LOCK_WARNING_MS;
     for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, LOCK_POLL_MS_MAX)) {
-      if (progress.cancelled.aborted || progress.stopping.aborted) return false;
+      if (progress.cancelled.aborted || progress.stopping.aborted || this.isStandby()) return false;
       if (await this.commit(message, handler, progress)) break;
       if (performance.now() > warnAt) {
         progress.report(new HighwaterError(`busy: message ${message.id} waits for the write lock; is a transaction still open?`));
@@ -71,6 +76,11 @@ export class Inbox {
     const { state, reason, text } = this.db.status().ownership;
     if (state === "stopped") return new HighwaterError(`${reason}: ${text}`);
     return hasCode(error, "SQLITE_FULL", SQLITE_FULL) ? new HighwaterError(`full: the inbox cannot be written: ${error}`) : undefined;
+  }
+
+  /** Whether a handler's write would take the database from the machine that serves requests. */
+  isStandby(): boolean {
+    return this.failsOver && this.db.status().standby;
   }
 
   /** Whether the database has messages that the queue does not have yet. */

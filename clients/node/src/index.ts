@@ -1,5 +1,5 @@
 export { branch, type Branch, type BranchOptions } from "./branch.js";
-export { open, type OpenOptions, type OutboxStatus, type Replicated, type Status } from "./database.js";
+export { open, type OpenOptions, type OutboxStatus, type Replicated, type Role, type Status } from "./database.js";
 export { HighwaterError, loadablePath, type Connection, type DriverName, type Statement } from "./driver.js";
 export type { ReceiveOptions } from "./leases.js";
 export { PermanentFailure, RetryAfter } from "./messages.js";

@@ -223,6 +223,11 @@ export class QueueWorker {
         await this.slotFreed();
         continue;
       }
+      if (this.#inbox?.isStandby()) {
+        if (this.options.untilEmpty) throw new QueueError("unavailable", "the inbox is a standby; run the worker on the writer", 0, false);
+        await pause(TICK_MS, signal);
+        continue;
+      }
       try {
         const received = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
         if (received > 0 || !this.options.untilEmpty) {

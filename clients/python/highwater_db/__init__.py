@@ -2,7 +2,7 @@
 
 from ._branch import Branch, branch
 from ._connection import Connection, Cursor, agate, gate, open
-from ._errors import BacklogFull, Error, Fenced, SyncedTimeout, Unauthorized
+from ._errors import BacklogFull, Error, Fenced, ReadOnlyReplica, SyncedTimeout, Unauthorized, WaitTimeout
 from ._extension import load, loadable_path
 from ._queue import (
     AsyncQueue,
@@ -30,10 +30,12 @@ __all__ = [
     "PermanentFailure",
     "Queue",
     "QueueError",
+    "ReadOnlyReplica",
     "RetryAfter",
     "Settlement",
     "SyncedTimeout",
     "Unauthorized",
+    "WaitTimeout",
     "agate",
     "branch",
     "gate",

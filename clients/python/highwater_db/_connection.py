@@ -12,11 +12,11 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 from urllib.parse import unquote, urlsplit
 
 from . import _outbox
-from ._errors import Error, SyncedTimeout, raise_coded
+from ._errors import Error, SyncedTimeout, WaitTimeout, raise_coded
 from ._extension import call
 from ._notices import watch
 
@@ -24,6 +24,8 @@ StrPath = str | os.PathLike[str]
 
 # Python runs signal handlers only between native calls, so no wait takes longer than this.
 _SLICE_SECONDS = 0.1
+# The point of a wait that is over at its start.
+_REACHED = "null"
 
 
 def _explained(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -72,7 +74,7 @@ class Cursor(sqlite3.Cursor):
 
 
 class Connection(sqlite3.Connection):
-    """What `open` returns. `status`, `synced` and `asynced` work from any thread."""
+    """What `open` returns. `status`, `position` and the waits work from any thread."""
 
     def __init__(self, database: StrPath, **options: Any) -> None:
         self.path = os.path.realpath(database)
@@ -146,18 +148,26 @@ class Connection(sqlite3.Connection):
 
         Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped.
         """
-        wait = SyncWait(self, timeout)
-        while not wait.until(time.monotonic() + _SLICE_SECONDS):
-            pass
+        SyncWait(self, timeout).finish()
 
     async def asynced(self, timeout: float | None = None) -> None:
         """Like `synced`, without blocking the event loop. It can be cancelled."""
-        wait = SyncWait(self, timeout)
-        if await asyncio.get_running_loop().run_in_executor(None, wait.until, time.monotonic() + _SLICE_SECONDS):
-            return
-        # Polling keeps an outage from occupying the executor's threads.
-        while not wait.until(0):
-            await asyncio.sleep(0.02)
+        await SyncWait(self, timeout).afinish()
+
+    def position(self) -> str:
+        """A token for `wait` on another machine. It covers the commits that the server has, so call `synced` first."""
+        return str(call("SELECT highwater_position(?)", self.path))
+
+    def wait(self, token: str | None = None, timeout: float | None = None) -> None:
+        """Waits until new transactions see the token's commit. Without a valid token, they see every commit so far.
+
+        Raises `WaitTimeout` after `timeout` seconds, and `Error` if the database cannot catch up.
+        """
+        _ReadWait(self, token, timeout).finish()
+
+    async def await_position(self, token: str | None = None, timeout: float | None = None) -> None:
+        """Like `wait`, without blocking the event loop. It can be cancelled."""
+        await _ReadWait(self, token, timeout).afinish()
 
 
 class SyncWait:
@@ -166,7 +176,26 @@ class SyncWait:
             raise ValueError(f"the timeout must be None or at least 0 seconds, not {timeout}")
         self.db = db
         self.deadline = math.inf if timeout is None else time.monotonic() + timeout
-        self.point = call("SELECT highwater_sync_point(?)", self.path())
+        self.point = self.begin()
+
+    def begin(self) -> Any:
+        return call("SELECT highwater_sync_point(?)", self.path())
+
+    def timed_out(self, why: str) -> Error:
+        return SyncedTimeout(f"synced_timeout: the server has not confirmed yet; replication continues{why}")
+
+    def finish(self) -> None:
+        while self.point != _REACHED and not self.until(time.monotonic() + _SLICE_SECONDS):
+            pass
+
+    async def afinish(self) -> None:
+        if self.point == _REACHED:
+            return
+        if await asyncio.get_running_loop().run_in_executor(None, self.until, time.monotonic() + _SLICE_SECONDS):
+            return
+        # Polling keeps an outage from occupying the executor's threads.
+        while not self.until(0):
+            await asyncio.sleep(0.02)
 
     def path(self) -> str:
         # Raises on a closed connection, whose database the extension would reopen for each call.
@@ -180,8 +209,23 @@ class SyncWait:
         if time.monotonic() >= self.deadline:
             state = self.db.status()["replication"]
             why = f" ({state['condition']}: {state['last_error']})" if state["condition"] else ""
-            raise SyncedTimeout(f"synced_timeout: the server has not confirmed yet; replication continues{why}")
+            raise self.timed_out(why)
         return False
+
+
+class _ReadWait(SyncWait):
+    def __init__(self, db: Connection, token: str | None, timeout: float | None) -> None:
+        if token is not None and not isinstance(token, str):
+            raise TypeError(f"the token must be a string from position(), or None, not {type(token).__name__}")
+        # SQLite cannot bind every string that a client can send.
+        self.token = token if token and token.isascii() else None
+        super().__init__(db, timeout)
+
+    def begin(self) -> Any:
+        return call("SELECT highwater_wait_point(?, ?)", self.path(), self.token)
+
+    def timed_out(self, why: str) -> Error:
+        return WaitTimeout(f"wait_timeout: the database has not caught up with its stream{why}")
 
 
 def uri(path: StrPath) -> str:
@@ -197,11 +241,13 @@ def open(
     ca_file: StrPath | None = None,
     nodes: Sequence[str] | None = None,
     max_pending_bytes: int | None = None,
+    role: Literal["replica", "failover", "single"] | None = None,
     **options: Any,
 ) -> Connection:
     """Opens the database of the stream at `url`, after binding, restoring or catching up `path` as needed.
 
-    `path` defaults to the URL's last segment plus `.db`. Other options go to `sqlite3.connect`.
+    `path` defaults to the URL's last segment plus `.db`. `role` is stored with the file, and holds for every process.
+    Other options go to `sqlite3.connect`.
     """
     if path is None:
         path = Path(unquote(urlsplit(url).path)).name + ".db"
@@ -209,7 +255,7 @@ def open(
         raise ValueError(f"path must be a file name, not {path!r}")
     path = os.path.realpath(path)
     settings = dict(token=token, token_file=token_file, ca_file=ca_file, max_pending_bytes=max_pending_bytes)
-    encoded = json.dumps({**settings, "nodes": nodes, "open": True}, default=os.fspath)
+    encoded = json.dumps({**settings, "nodes": nodes, "role": role, "open": True}, default=os.fspath)
     bound: Future[str] = Future()
 
     def bind() -> None:

@@ -23,6 +23,14 @@ class SyncedTimeout(Error, TimeoutError):
     """The wait ended. The commits keep replicating."""
 
 
+class WaitTimeout(Error, TimeoutError):
+    """The database has not caught up in time, so a read could be stale."""
+
+
+class ReadOnlyReplica(Error):
+    """A replica cannot be written. Send the write to the writer."""
+
+
 class Fenced(Error):
     """Another machine has taken the database over. Restart the process to catch up."""
 
@@ -39,8 +47,10 @@ _CLASSES: dict[str, type[Error]] = {
     "backlog_full": BacklogFull,
     "expired": Fenced,
     "fenced": Fenced,
+    "replica": ReadOnlyReplica,
     "synced_timeout": SyncedTimeout,
     "unauthorized": Unauthorized,
+    "wait_timeout": WaitTimeout,
 }
 
 

@@ -19,8 +19,13 @@ def insert():
     return "saved"
 
 
+def count():
+    return connection.cursor().execute("SELECT count(*) FROM t").fetchone()[0]
+
+
 urlpatterns = [
     path("", lambda request: HttpResponse(insert())),
+    path("read", lambda request: HttpResponse(count())),
     path("stream", lambda request: StreamingHttpResponse(insert() for _ in range(1))),
 ]
 
@@ -42,6 +47,25 @@ def check_middleware():
     check.assertIsInstance(raised.exception, BacklogFull)
     connection.synced()
     os._exit(0)
+
+
+def check_cookie():
+    """The process is a standby that polls, so only a wait shows the other machine's commit at once."""
+    check = TestCase()
+    other = highwater_db.open(connection.settings_dict["OPTIONS"]["url"], "other.db", token=TOKEN, role="failover")
+    with highwater_db.gate(other):
+        other.execute("CREATE TABLE t (x)")
+    count()
+    for rows, client, run in ((b"1", Client(), lambda response: response), (b"2", AsyncClient(), asyncio.run)):
+        with highwater_db.gate(other):
+            other.execute("INSERT INTO t VALUES (1)")
+        client.cookies["highwater_default"] = other.position()
+        response = run(client.get("/read"))
+        check.assertEqual((response.content, response.cookies), (rows, {}))
+    with override_settings(HIGHWATER_SYNCED_TIMEOUT=0.1), outage():
+        check.assertEqual(Client(headers={"cookie": "highwater_default=forged"}).get("/read").status_code, 503)
+    for send in (Client().post, Client().get, lambda path: asyncio.run(AsyncClient().post(path))):
+        check.assertEqual(send("/").cookies["highwater_default"].value, connection.position())
 
 
 def check_errors() -> None:

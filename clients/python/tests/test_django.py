@@ -39,6 +39,19 @@ class Django(Case):
         (self.folder / "settings.py").write_text(f"DATABASES = {dict(default=database)}")
         self.manage("shell", "-c", "import site_under_test; site_under_test.check_errors()")
 
+    def test_a_cookie_carries_the_position(self):
+        database = {"ENGINE": "highwater_db.django", "NAME": "site.db"}
+        database["OPTIONS"] = {"url": self.url, "token": TOKEN, "role": "single"}
+        settings = {
+            "DATABASES": {"default": database},
+            "MIDDLEWARE": ["highwater_db.django.ReadYourWritesMiddleware"],
+            "ROOT_URLCONF": "site_under_test",
+            "ALLOWED_HOSTS": ["*"],
+            "SECRET_KEY": "test",
+        }
+        (self.folder / "settings.py").write_text(f"globals().update({settings})")
+        self.manage("shell", "-c", "import site_under_test; site_under_test.check_cookie()")
+
     def test_tasks_follow_their_transaction_and_run_once(self) -> None:
         (self.folder / "key").write_text(TOKEN)
         database = {"ENGINE": "highwater_db.django", "NAME": "site.db"}

@@ -68,6 +68,11 @@ class Inbox:
         self._database = database
         self._blocking = blocking
         worker.has_unsent = self._has_unsent
+        role = database.replicated.status()["configured_role"]
+        if role == "replica":
+            raise coded("replica: an inbox must be writable; run the worker on the writer")
+        if role == "failover":
+            worker.is_standby = lambda: bool(database.replicated.status()["standby"])
 
     def _has_unsent(self) -> bool:
         with contextlib.closing(Connection(self._database.replicated.path)) as db:
@@ -121,7 +126,7 @@ class Inbox:
 
     async def _commit(self, job: Job, db: sqlite3.Connection, handler: Callable[..., object]) -> bool:
         """False if another connection has the write lock, or a standby missed a commit of the previous owner."""
-        if job.cancellation is not None or self._worker.stopping():
+        if job.cancellation is not None or self._worker.stopping() or self._worker.is_standby():
             raise Released
         in_handler = False
         try:

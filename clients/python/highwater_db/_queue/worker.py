@@ -24,6 +24,7 @@ _log = logging.getLogger("highwater_db")
 # Bounds how long an idle worker takes to stop.
 _POLL_SECONDS = 2
 _OUTBOX_WAIT_SECONDS = 30
+_STANDBY_POLL_SECONDS = 0.25
 _OUTBOX_POLL_SECONDS = 0.05
 # How long a cancelled handler has to end before its message is settled without it.
 _GRACE_SECONDS = 2
@@ -102,6 +103,8 @@ class Worker:
         self.done.set_running_or_notify_cancel()
         # Set by an inbox: whether its database has committed messages that the queue does not have yet.
         self.has_unsent: Callable[[], bool] | None = None
+        # Set by an inbox: whether a handler's write would take the database from the machine that serves requests.
+        self.is_standby: Callable[[], bool] = lambda: False
         self._transport = transport
         self._settings: Json = {}
         self._settings_read_at = -math.inf
@@ -212,6 +215,11 @@ class Worker:
                 used = self._slots_used
             if self.stopping():
                 return
+            if self.is_standby():
+                if self.options.until_empty:
+                    raise QueueError("unavailable", "the inbox is a standby; run the worker on the writer")
+                time.sleep(_STANDBY_POLL_SECONDS)
+                continue
             try:
                 received = self._receive(min(self.options.concurrency - used, BATCH_MAX))
             except QueueError as error:
@@ -255,7 +263,7 @@ class Worker:
                 job = Job(message, lease, now + lease, now + lease / 3, timeout_at, timeout_at + _GRACE_SECONDS)
                 self._slots_used += 1
                 self._running.add(job)
-                if self.stopping():
+                if self.stopping() or self.is_standby():
                     job.cancellation = Settlement(message, "release")
                     self.finish(job, None)
                 else:

@@ -3,6 +3,7 @@
 Django's own connections belong to one thread or task, so the middleware waits on these.
 """
 
+import functools
 import os
 from typing import Any
 
@@ -10,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .._connection import Connection, open
 
-OPTIONS = ("url", "token", "token_file", "ca_file", "nodes", "max_pending_bytes")
+OPTIONS = ("url", "token", "token_file", "ca_file", "nodes", "max_pending_bytes", "role")
 
 _held: dict[tuple[int, str, str], Connection] = {}
 
@@ -30,3 +31,9 @@ def hold(settings: dict[str, Any]) -> Connection:
 def held() -> list[Connection]:
     """Those of this process. A connection cannot be used after a fork."""
     return [db for (pid, _, _), db in _held.copy().items() if pid == os.getpid()]
+
+
+@functools.cache
+def is_replica(db: Connection) -> bool:
+    """A role cannot change while the database is open."""
+    return bool(db.status()["configured_role"] == "replica")

@@ -15,7 +15,7 @@ from .. import _outbox
 from .._connection import Connection, Cursor, uri
 from .._errors import Error, with_code
 from .._extension import loadable_path
-from ._databases import OPTIONS, connect, hold
+from ._databases import OPTIONS, connect, hold, is_replica
 
 # Marks the settings of a test database, which must never reach the real stream.
 _UNDER_TEST = "HIGHWATER_UNDER_TEST"
@@ -113,7 +113,10 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         mode = self.settings_dict["OPTIONS"].get("transaction_mode")
-        if _HAS_TRANSACTION_MODE or mode is None:
+        if not self.is_test_database() and is_replica(hold(self.settings_dict)):
+            # It has no write lock, and an atomic block that only reads must work.
+            self.cursor().execute("BEGIN")
+        elif _HAS_TRANSACTION_MODE or mode is None:
             super()._start_transaction_under_autocommit()
         elif str(mode).upper() in ("DEFERRED", "IMMEDIATE", "EXCLUSIVE"):
             self.cursor().execute(f"BEGIN {mode}")
@@ -128,6 +131,17 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.ensure_connection()
         if isinstance(self.connection, Connection):
             self.connection.synced(timeout)
+
+    def position(self) -> str:
+        """`Connection.position`. Empty on a test database."""
+        self.ensure_connection()
+        return self.connection.position() if isinstance(self.connection, Connection) else ""
+
+    def wait(self, token: str | None = None, timeout: float | None = None) -> None:
+        """`Connection.wait`. Returns at once on a test database."""
+        self.ensure_connection()
+        if isinstance(self.connection, Connection):
+            self.connection.wait(token, timeout)
 
     def enqueue(self, queue: str, body: str | bytes, **options: Any) -> None:
         """`Connection.enqueue`, in Django's transaction. A test database keeps the row and never sends it."""

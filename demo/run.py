@@ -3,7 +3,8 @@
 
 A stock Django project writes through the Highwater extension to a cluster of three nodes. Halfway, the leader of its
 stream is killed and its data deleted. Then the writer is killed, its files are deleted, and the database is restored
-from the two remaining nodes. A rolling deploy follows. Ends with 1 if anything acknowledged is missing.
+from the two remaining nodes. A rolling deploy and a failover behind nginx follow.
+Ends with 1 if anything acknowledged is missing.
 
 Some commits place an order with a job. The worker dies with the writer, and each restored order must get one receipt.
 """
@@ -137,7 +138,7 @@ def environment() -> Path:
         say(f"making an environment with {DJANGO}")
         run(sys.executable, "-m", "venv", "--clear", venv)
     hint = "demo: Django comes from PyPI, which must be reachable for the first run"
-    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", DJANGO, DJANGO_TASKS, hint=hint)
+    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", DJANGO, DJANGO_TASKS, "gunicorn", hint=hint)
     site = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip())
     (site / "highwater.pth").write_text(f"{ROOT / 'clients/python'}\n{ROOT / 'demo'}\n")
     return python
@@ -295,6 +296,12 @@ def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, 
     receipts.check(DATA / "restored/check.db", len(processed))
     deploy(python, dict(variables, PYTHONPATH=str(folder)), restored, url)
     cluster.fail_over_queue()
+    failover = subprocess.Popen([python, ROOT / "demo/failover.py", BUILT, "--faults", "1" if writes < 1000 else "3"])
+    try:
+        if failover.wait() != 0:
+            return 1
+    finally:
+        end(failover)
     say("passed: nothing that was acknowledged was lost")
     return 0
 

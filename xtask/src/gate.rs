@@ -29,6 +29,7 @@ const STEPS: &[Step] = &[
     Step { name: "bench", concurrency: Shared, needs: BUILD, run: bench },
     Step { name: "suite", concurrency: Shared, needs: BUILD, run: || interop::suite(&[]) },
     Step { name: "demo", concurrency: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
+    Step { name: "haproxy", concurrency: Shared, needs: BUILD, run: crate::failover::haproxy },
     Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },
     Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },

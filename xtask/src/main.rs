@@ -4,6 +4,7 @@
 mod changed;
 mod console;
 mod dist;
+mod failover;
 mod gate;
 mod interop;
 mod monitoring;
@@ -28,7 +29,7 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  demo    a Django project's database is replicated, lost and restored; --install first installs Python,
+  demo    a Django project's database is replicated, lost and restored; --install first installs Python and nginx,
           --quick writes less
   test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks;
           --install first installs missing system packages; step names select steps
@@ -38,10 +39,12 @@ usage: cargo xtask <command>
   clients the programs on published clients, all or those whose names contain a word
   sweep   the simulators and the crash, decoder and stress tests, for much longer than in the gate
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
+  failover  kill, pause and disconnect the writer of a Django site; --faults N, 100 by default; --balancer haproxy
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|large|cluster|queues|outbox|tenants|pds [--only ROW] [--seconds N], on builds with the dist profile
           install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
+          replicas [--from DIRECTORY]: lag, takeover and read rate, beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
   packages      test the wheel and the npm package of the last debug build
@@ -82,6 +85,9 @@ fn run() -> Result<()> {
         ["sweep"] => sweep::run(),
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
+        ["failover", rest @ ..] => {
+            tools::check(&["demo"]).and_then(|()| process::build()).and_then(|()| failover::run(rest))
+        }
         ["upgrade", rest @ ..] => upgrade::check(rest),
         ["dist", rest @ ..] => dist::release(rest),
         ["packages"] => tools::check(&["packages"]).and_then(|()| packages::test()),
@@ -89,6 +95,9 @@ fn run() -> Result<()> {
         ["install-test", "--debug"] => packages::install_from_git("dev"),
         ["bench", "databases", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
+        }
+        ["bench", "replicas", rest @ ..] => {
+            process::run(&process::python()?, &["bench/peers/replicas.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
         ["bench", "install"] => dist::install_job_benchmarks(),
         ["bench", "bindings", rest @ ..] => packages::bench(rest),

@@ -10,7 +10,7 @@ const NODE_MIN: (u32, u32) = (20, 19);
 const NODE_FALLBACK: &str = "22.23.5";
 
 const NEED_NODE: &[&str] = &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist"];
-const NEED_PYTHON: &[&str] = &["downloads", "demo", "clients", "packages", "dist"];
+const NEED_PYTHON: &[&str] = &["downloads", "demo", "haproxy", "clients", "packages", "dist"];
 
 /// What provides a tool.
 enum Source {
@@ -34,7 +34,8 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
-    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients"]),
+    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo"]),
+    (&["/usr/sbin/haproxy", "-v"], Debian("haproxy"), &["haproxy"]),
     (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),
     (&["npm", "--version"], Debian("nodejs npm"), NEED_NODE),

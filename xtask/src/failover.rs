@@ -1,0 +1,15 @@
+//! Runs Django on three machines behind a load balancer, and makes the writer fail.
+
+use crate::{dist, interop, process};
+use anyhow::Result;
+
+/// Runs `demo/failover.py` on the last debug build.
+pub fn run(options: &[&str]) -> Result<()> {
+    let built = interop::target().join("debug").display().to_string();
+    process::run(&dist::python()?, &[&["demo/failover.py", &built], options].concat())
+}
+
+/// The gate's step for HAProxy. The demo covers nginx.
+pub fn haproxy() -> Result<()> {
+    run(&["--balancer", "haproxy", "--faults", "1"])
+}

@@ -215,11 +215,25 @@ fn durability_scan(world: &mut World) -> Checked {
         world.with_database(index, |database, context| database.start(context))?;
         let database = &world.databases[index];
         hold(Invariant::Heals, database.is_up() || database.retired().is_some(), || database.describe())?;
+        redeploy_if_fenced(world, index)?;
     }
     for index in 0..world.database_streams.len() {
         world.take_over(index)?;
     }
     expire_everything(world)
+}
+
+/// Lets a fenced database with nothing unsent catch up. The random faults rarely get to that.
+fn redeploy_if_fenced(world: &mut World, index: usize) -> Checked {
+    if !world.databases[index].redeploy() {
+        return Ok(());
+    }
+    world.with_database(index, |database, context| database.start(context))?;
+    if !world.databases[index].is_drained() {
+        return Ok(());
+    }
+    let stream = world.download(index);
+    world.with_database(index, |database, context| database.follow(stream.as_deref(), context))
 }
 
 /// Advances time until every stream with an expiry and every unpublished snapshot part has expired, then checks what

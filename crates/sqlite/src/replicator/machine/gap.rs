@@ -97,7 +97,6 @@ impl Gap {
                 self.epoch = self.epoch.max(claim.epoch);
                 return Ok(None);
             }
-            _ if active(Bug::ClaimOverGap) => return Ok(None),
             Body::Claim(claim) => format!("the claim of another owner, under epoch {}", claim.epoch),
             // A claim is saved durably before any data follows it, so data after a claim comes from a copy of our files.
             Body::Data(payload)
@@ -109,6 +108,9 @@ impl Gap {
             }
             Body::Data(_) => format!("commits of another owner, under epoch {}", batch.header.epoch),
         };
+        if active(Bug::ClaimOverGap) {
+            return Ok(None);
+        }
         Ok(Some(ForeignWrite { code: StopCode::Fenced, offset, what }))
     }
 }

@@ -35,6 +35,18 @@ class Replicas(Case):
             replica.wait(writer.position(), 0)
             self.assertRaises(highwater_db.WaitTimeout, replica.wait, timeout=0.05)
 
+    def test_a_replica_follows_without_polling(self):
+        writer = self.writer()
+        proxy = Proxy()
+        self.addCleanup(proxy.close)
+        replica = self.open(url=self.url.replace(SERVER, proxy.url), role="replica")
+        proxy.hold(b"HEAD ")
+        for _ in range(3):
+            with gate(writer):
+                writer.execute("INSERT INTO t VALUES (1)")
+            eventually(lambda: replica.position() == writer.position())
+        self.assertEqual(replica.execute("SELECT count(*) FROM t").fetchall(), [(3,)])
+
     def test_a_replaced_writer_with_an_unsent_commit_stops(self):
         proxy = Proxy()
         self.addCleanup(proxy.close)

@@ -30,7 +30,7 @@ pub fn lifetime(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Like [`time`], but not in the future, which usually means a missing time zone.
+/// Like [`time()`], but not in the future, which usually means a missing time zone.
 pub fn past_time(text: &str) -> Result<Millis, String> {
     let at = time(text)?;
     let now = SystemClock::new().wall();

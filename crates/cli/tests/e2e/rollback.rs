@@ -185,7 +185,7 @@ fn replace_deletes_only_a_branch_of_the_same_source_and_expiry_frees_the_path() 
 
     branch(&["--replace", preview, url]).fails(1, &["exists", "is not a branch of previews/one"]);
     branch(&["--replace", "--commit", "9", url, preview]).fails(3, &["no commit 9"]);
-    branch(&["--replace", "--expires", "0s", url, preview]).fails(1, &["at least 1 second"]);
+    branch(&["--replace", "--expires", "0s", url, preview]).fails(2, &["at least 1 second"]);
     branch(&["--replace", "--expires", "7", url, preview]).fails(2, &["a duration"]);
     branch(&[preview, "previews/nested"]).ok();
     branch(&["--replace", url, preview]).fails(1, &["branches of its own"]);

@@ -121,7 +121,8 @@ impl Standby {
         let remote = self.remote(Duration::ZERO)?;
         let incarnation = Some(self.engine.meta().binding.incarnation);
         let wait_ms = waits.then_some(LONG_POLL_MS);
-        let request = Read { from, bytes_max: Some(bytes_max), leader: true, incarnation, wait_ms };
+        // The leader confirms every long poll, and rejects one that asks for it.
+        let request = Read { from, bytes_max: Some(bytes_max), leader: !waits, incarnation, wait_ms };
         let error = match remote.request(|| remote.stream.read(&request).1) {
             Ok(chunk) if Some(chunk.incarnation) == incarnation => return Ok(chunk),
             Ok(_) => StreamError::Replaced { url: remote.url() },

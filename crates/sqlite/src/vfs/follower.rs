@@ -101,11 +101,13 @@ impl Follower {
         }
     }
 
-    /// Downloads and applies new commits. Returns `false` if there may be some and none was applied.
+    /// Downloads and applies new commits. Returns `false` if the next attempt should wait.
     fn fetch(&self, reader: &Standby, waits: bool) -> bool {
+        let started = Instant::now();
         let Some(download) = reader.download(waits) else { return false };
         if download.is_complete && download.bytes.is_empty() {
-            return true;
+            // A server that is stopping ends long polls at once, and so does a closed stream.
+            return !waits || started.elapsed() > RETRY;
         }
         self.apply(Some(&download));
         self.database.engine.progress().stream_end > download.start

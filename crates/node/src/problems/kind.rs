@@ -89,6 +89,7 @@ kinds! {
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
     SUBSCRIPTION_FAILING = Kind::new("subscription_failing", Warning, "highwater subscription list");
+    DATABASE_CONTESTED = Kind::new("database_contested", Warning, "highwater db status FILE").reported();
     PDS_UNANNOUNCED = Kind::new("pds_unannounced", Warning, "highwater pds announce").reported();
     PDS_IDENTITY = Kind::new("pds_identity", Warning, PDS_STATUS).reported();
 

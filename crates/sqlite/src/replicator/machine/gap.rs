@@ -4,6 +4,7 @@ use crate::batch::{Batch, Body, Splitter};
 use crate::engine::{LogPosition, StopCode};
 use crate::meta::Meta;
 use highwater_base::Offset;
+use highwater_base::planted::{Bug, active};
 use std::io;
 
 /// Whether the local log has these bytes at this position.
@@ -107,6 +108,9 @@ impl Gap {
             }
             Body::Data(_) => format!("commits of another owner, under epoch {}", batch.header.epoch),
         };
+        if active(Bug::ClaimOverGap) {
+            return Ok(None);
+        }
         Ok(Some(ForeignWrite { code: StopCode::Fenced, offset, what }))
     }
 }

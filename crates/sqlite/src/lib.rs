@@ -66,6 +66,7 @@ pub mod pending;
 pub mod permissions;
 pub mod push;
 pub mod record;
+pub mod rejoin;
 mod relay;
 pub mod repair;
 pub mod replicator;

@@ -39,7 +39,8 @@ fn storing_a_repeat_is_found() {
 
 #[test]
 fn pruning_an_unconfirmed_row_is_found() {
-    assert_detected(&OUTBOX, Bug::RelayForgetsFailure, 20, &[Invariant::PrunedIsStored]);
+    // In some runs the row is still there at the end, and only its job is missing.
+    crate::cluster::assert_detected(OUTBOX.run, Bug::RelayForgetsFailure, 131, &[Invariant::PrunedIsStored]);
 }
 
 #[test]

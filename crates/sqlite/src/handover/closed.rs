@@ -108,7 +108,7 @@ pub(super) fn catch_up(
 }
 
 /// Whether anything but this database's own claims and batches follows its end in the stream.
-fn has_other_writer(remote: &Remote, meta: &Meta, recovery: &Recovery<'_>) -> Result<bool, StreamError> {
+pub(crate) fn has_other_writer(remote: &Remote, meta: &Meta, recovery: &Recovery<'_>) -> Result<bool, StreamError> {
     let head = fetch::head_of(remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end);
     let head = head.ok_or_else(|| StreamError::Replaced { url: remote.url() })?;
     if head.retained > meta.stream_end {

@@ -13,6 +13,7 @@ pub(crate) mod watch;
 
 pub use crate::engine::lost::SetAside;
 pub use apply::CatchUp;
+pub(crate) use closed::has_other_writer;
 pub use closed::{CaughtUp, become_standby};
 
 use closed::CheckOutcome;

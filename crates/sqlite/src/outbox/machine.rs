@@ -277,6 +277,8 @@ impl Machine {
         let from = self.newest.as_ref().map_or(1, |newest| newest.id.saturating_add(1));
         let rows = table.rows(from..=i64::MAX, None, SCAN_ROWS_MAX)?;
         let is_complete = rows.len() < SCAN_ROWS_MAX;
+        // If the server is lost, its backup may lack the last sent rows. They stay until it acknowledges again.
+        let is_stalled = self.unreplicated.first().is_some_and(|rows| rows.commit > view.acknowledged_commit);
         self.replicated_id = self.replicated_id(view);
         self.unreplicated.retain(|rows| rows.commit > view.acknowledged_commit);
         if let Some(last) = rows.last() {
@@ -289,7 +291,9 @@ impl Machine {
         }
         if is_complete {
             self.forget_deleted(table)?;
-            self.ages.advance(self.sent_ids.map_or(0, |(_, last)| last), view.now_ms);
+            if !is_stalled {
+                self.ages.advance(self.sent_ids.map_or(0, |(_, last)| last), view.now_ms);
+            }
             self.scanned_commit = view.changed_commit;
             self.scanned_at_ms = view.now_ms;
         }
@@ -490,6 +494,32 @@ mod tests {
         fn is_enabled(&self) -> bool {
             true
         }
+    }
+
+    #[test]
+    fn sent_rows_stay_while_the_server_is_down() {
+        let stamp = Stamp { source: "0".repeat(32), commit: 1 };
+        let row = |id: i64| Row { id, queue: "jobs".to_owned(), stamp: stamp.clone(), created_at: 0 };
+        let view = |second: u64, acknowledged_commit| View {
+            now_ms: second * 1_000,
+            changed_commit: 1,
+            acknowledged_commit,
+            standby: false,
+        };
+        let mut table = vec![row(1), row(2)];
+        let mut machine = Machine::default();
+        let Ok(()) = machine.scan(&table, view(100, 1));
+        let Ok(batch) = machine.batch(&table, "jobs", view(100, 1));
+        machine.sent("jobs", batch.expect("rows"));
+        for second in 101..200 {
+            table.push(row(second as i64));
+            let Ok(()) = machine.scan(&table, view(second, 0));
+        }
+        assert_eq!(machine.prunable_ids(), None);
+        for second in [200, 210] {
+            let Ok(()) = machine.scan(&table, view(second, 1));
+        }
+        assert_eq!(machine.prunable_ids(), Some(1..=2));
     }
 
     #[test]

@@ -284,7 +284,11 @@ impl Machine {
     pub(super) fn reset_reason(&self, code: StopCode, what: &str) -> StopReason {
         let advice = match code {
             // The stream was replaced or rolled back, so acknowledged commits may exist only in these files.
-            StopCode::History | StopCode::Recreated => {
+            StopCode::History => {
+                "keep the local files, which may have commits that the stream lost. Compare with `highwater db \
+                 verify`, then continue from them with `highwater db rejoin`, or run `highwater db restore` to another path"
+            }
+            StopCode::Recreated => {
                 "keep the local files, which may have commits that the stream lost. Compare with `highwater db \
                  verify`, then bind a copy to a new stream or run `highwater db restore` to another path"
             }

@@ -1,0 +1,181 @@
+//! Lets a database continue its stream after the server was restored from an older backup.
+//!
+//! The whole file becomes the stream's next commit. That is the first record of a new commit log, since commit numbers
+//! go back and outbox rows need a new source. The new log begins after the old one's end, so saving `meta` switches
+//! between them atomically.
+
+use crate::batch::{StreamReader, Until};
+use crate::bind::existing::FileGeometry;
+use crate::bind::install::random_lineage;
+use crate::bind::{BindProgress, check_stream};
+use crate::engine::file_locks::{lock_attach, lock_database, lock_process};
+use crate::engine::open::{Recovery, bound, open_meta, remove_if_exists};
+use crate::engine::{Binding, Engine, Layout, OpenError, OpenOptions, StopCode, wall};
+use crate::handover::has_other_writer;
+use crate::log::{SEGMENT_HEADER_BYTES, SegmentHeader, create_segment};
+use crate::meta::{Checkpoint, Meta};
+use crate::repair::RepairError;
+use crate::replicator::ConnectOptions;
+use crate::replicator::connect::{Remote, StreamInfo};
+use crate::replicator::nodes::remember;
+use crate::restore::History;
+use crate::restore::source::Source;
+use highwater_base::Offset;
+use highwater_disk::{Disk, File};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Logs the closed database at `path` as the next commit of its restored stream, and returns that commit. `None` if
+/// the stream was not restored, or the database has rejoined it already. The next open or push sends the commit, and
+/// the outbox rows that remain. `server` is the server's new URL, if it has moved.
+/// # Errors
+/// `wrong_cluster`, `recreated`, or `fenced` if the stream has commits that the file lacks. See [`RepairError`].
+pub fn rejoin(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    server: Option<&str>,
+    client: ConnectOptions,
+    progress: BindProgress<'_>,
+) -> Result<Option<u64>, RepairError> {
+    let layout = bound(&**disk, path)?;
+    let _attach_lock = lock_attach(&**disk, &layout)?;
+    // Recovery writes every logged commit into the file.
+    match Engine::open(disk.clone(), path, OpenOptions { timer: false, sync_close_ms: 0, ..OpenOptions::default() }) {
+        Ok(engine) => engine.close(),
+        Err(OpenError::Reset { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let _process = lock_process(&**disk, &layout)?;
+    let (file, _) = lock_database(&**disk, &layout)?;
+    let (mut meta_file, meta) = open_meta(&**disk, &layout)?;
+    let nodes = client.nodes.clone().unwrap_or_default();
+    let remote = match server {
+        Some(server) => Remote::new(&moved_url(&meta.binding.url, server), client)?,
+        None => Remote::new(&meta.binding.url, client.or_remembered(&**disk, &layout)?)?,
+    };
+    let found = find_stream(&remote, &meta)?;
+    if found.head.incarnation == meta.binding.incarnation {
+        return Ok(None);
+    }
+    check_stream(&remote.bound(&found, found.head.next))?;
+    let mut binding = Binding {
+        url: remote.url(),
+        incarnation: found.head.incarnation,
+        lineage: random_lineage()?,
+        ..meta.binding.clone()
+    };
+    let mut last_lsn = 0;
+    if found.head.next > Offset(0) {
+        check_file_is_newer(&remote, &found, &meta, &Recovery { disk: &**disk, layout: &layout })?;
+        let source = Source::open(&remote)?;
+        let start = source.manifest.images.first().map_or(source.oldest(), |image| image.boundary);
+        let mut reader = StreamReader::resume(start, Until::END);
+        source.replay(&mut reader, &mut History::default(), &mut |_, _| {})?;
+        if source.snapshot.head.next != found.head.next {
+            return Err(refused("fenced", "another machine is writing to the restored stream"));
+        }
+        last_lsn = reader.lsn();
+        if source.snapshot.forked_from.is_some() {
+            binding.lineage = crate::branch::new_lineage(&binding.url)?;
+        }
+    }
+    let rejoined = begin_log(&**disk, &layout, &*file, &meta, binding, last_lsn, progress)?;
+    for outdated in [layout.shared(), layout.outbox(), layout.resume(), layout.snapshot_state(), layout.status.clone()]
+    {
+        remove_if_exists(&**disk, &outdated)?;
+    }
+    if server.is_some() {
+        remember(&**disk, path, &nodes)?;
+    }
+    disk.sync_directory(&layout.folder)?;
+    meta_file.save(&Meta { stream_end: found.head.next, ..rejoined }, true)?;
+    Ok(Some(last_lsn + 1))
+}
+
+/// The URL of the same stream on another server.
+fn moved_url(url: &str, server: &str) -> String {
+    const STREAM_ROOT: &str = "/v1/stream/";
+    let path = url.split_once(STREAM_ROOT).map_or("", |(_, path)| path);
+    let server = server.split_once(STREAM_ROOT).map_or(server, |(server, _)| server);
+    format!("{}{STREAM_ROOT}{path}", server.trim_end_matches('/'))
+}
+
+fn refused(code: &'static str, why: &str) -> RepairError {
+    let advice = "Restore the database to another path, or bind a copy of this file to a new stream";
+    RepairError::Refused(code, format!("{why}; nothing was changed. {advice}"))
+}
+
+/// Creates the stream if it is newer than the backup.
+fn find_stream(remote: &Remote, meta: &Meta) -> Result<StreamInfo, RepairError> {
+    let is_own = |cluster_id: &str| cluster_id == meta.binding.cluster_id;
+    if remote.stream.head().1.identity.is_none_or(|identity| is_own(&identity.cluster_id)) {
+        let found = remote.find_or_create()?;
+        if is_own(&found.identity.cluster_id) {
+            return Ok(found);
+        }
+    }
+    let text = format!("the server at {} was not restored from this database's cluster", remote.url());
+    Err(RepairError::Refused("wrong_cluster", text))
+}
+
+/// Checks that the file has every commit of the stream.
+fn check_file_is_newer(
+    remote: &Remote,
+    found: &StreamInfo,
+    meta: &Meta,
+    recovery: &Recovery<'_>,
+) -> Result<(), RepairError> {
+    let head = &found.head;
+    let Some((_, restored_end)) = head.previous.filter(|(previous, _)| *previous == meta.binding.incarnation) else {
+        return Err(refused("recreated", "the stream is not an earlier state of this database's"));
+    };
+    if head.next > restored_end {
+        return Err(refused("fenced", "another machine has written to the stream since the restore"));
+    }
+    let was_fenced = meta.stop.as_ref().is_some_and(|stop| stop.code != StopCode::History);
+    let mut current = meta.clone();
+    current.binding.incarnation = head.incarnation;
+    if was_fenced || (head.next > meta.stream_end && has_other_writer(remote, &current, recovery)?) {
+        return Err(refused("fenced", "another machine had taken the database over, and this file lacks its commits"));
+    }
+    Ok(())
+}
+
+/// Durably writes a log whose only commit, the one after `last_lsn`, is the whole file. Returns its `meta`.
+fn begin_log(
+    disk: &dyn Disk,
+    layout: &Layout,
+    file: &dyn File,
+    old: &Meta,
+    binding: Binding,
+    last_lsn: u64,
+    progress: BindProgress<'_>,
+) -> Result<Meta, RepairError> {
+    let lsn = last_lsn + 1;
+    // With a gap, recovery of the old log takes an unfinished new segment for a torn tail, and deletes it.
+    let start = old.checkpoint.position.plus(1);
+    let segment =
+        create_segment(disk, layout, &SegmentHeader { lineage: binding.lineage, position: start, first_lsn: lsn })?;
+    let shape = FileGeometry::of(file, layout)?;
+    let mut written = 0;
+    let mut write = |bytes: &[u8]| {
+        segment.write_at(bytes, SEGMENT_HEADER_BYTES + written)?;
+        written += bytes.len() as u64;
+        Ok(())
+    };
+    let checksum = shape.encode(file, (lsn, Some(wall())), &mut write, progress)?;
+    if checksum != old.checkpoint.checksum {
+        return Err(refused("foreign_write", "the file's checksum differs from its log's"));
+    }
+    segment.sync_data()?;
+    disk.sync_directory(&layout.log)?;
+    let end = start.plus(written);
+    Ok(Meta {
+        acknowledged: start,
+        acknowledged_record: start,
+        acknowledged_lsn: last_lsn,
+        image_end: end,
+        fingerprint: old.fingerprint,
+        ..Meta::new(binding, Checkpoint { position: end, lsn, pages: shape.pages, checksum }, Offset(0))
+    })
+}

@@ -278,6 +278,11 @@ pub fn sqlite_wal(data: &[u8]) {
     assert_eq!(apply(), apply());
 }
 
+/// An off-site object's frame, a manifest, and a restore point's name.
+pub fn offsite_objects(data: &[u8]) {
+    highwater_node::offsite::fuzz(data);
+}
+
 /// A backup's `pds.files`. No accepted path leaves the PDS directory.
 pub fn backup_pds_files(data: &[u8]) {
     struct Listing(Bytes);

@@ -147,6 +147,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "This node could not serve the PDS after a failover."}
+      - alert: HighwaterOffsiteBehind
+        expr: max by (job, code) (highwater_problems{code="offsite_behind"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Writes are not reaching the off-site backup. highwater_offsite_lag_seconds is the age of the oldest."}
       - alert: HighwaterPdsWritesFailing
         expr: max by (job, code) (highwater_problems{code="pds_writes_failing"}) > 0
         for: 5m
@@ -191,6 +196,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The data directory is a copy that was not marked."}
+      - alert: HighwaterOffsiteShared
+        expr: max by (job, code) (highwater_problems{code="offsite_shared"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Another server backs up to the same off-site prefix."}
+      - alert: HighwaterOffsiteCleanupFailing
+        expr: max by (job, code) (highwater_problems{code="offsite_cleanup_failing"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Old off-site backups cannot be deleted."}
       - alert: HighwaterOpenFilesLow
         expr: max by (job, code) (highwater_problems{code="open_files_low"}) > 0
         for: 5m

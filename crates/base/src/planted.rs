@@ -116,6 +116,26 @@ pub enum Bug {
     WatermarkOffByOne,
     /// An inbox worker acks a duplicate without waiting for replication.
     AckUnsyncedDuplicate,
+    /// An off-site round writes its manifest before its last pack.
+    OffsiteManifestFirst,
+    /// An off-site round counts as done although its manifest was not written.
+    OffsiteSkipsFailedRound,
+    /// An off-site round takes files of equal name for equal, whichever replica they come from.
+    OffsiteTrustsNames,
+    /// An off-site round replaces uploaded bytes without checking the replica for corruption.
+    OffsiteUploadsCorruption,
+    /// An off-site round runs although nothing was written.
+    OffsiteUploadsWhenIdle,
+    /// Off-site objects are not encrypted although a key is set.
+    OffsiteSkipsEncryption,
+    /// An off-site restore does not check digests.
+    OffsiteTrustsBytes,
+    /// Off-site cleanup deletes restore points of other histories.
+    OffsiteCleansOthers,
+    /// Off-site cleanup deletes every restore point that the clock calls old.
+    OffsiteTrustsClock,
+    /// Off-site cleanup deletes packs as soon as no manifest names them.
+    OffsiteDeletesPacksEarly,
     /// The PDS leader accepts a commit from a session of an earlier term.
     AcceptStaleSession,
     /// The PDS sends an event to subscribers before the group has committed it.

@@ -5,6 +5,7 @@ use crate::db::arguments::DbCommand;
 use crate::lab::arguments::LabArguments;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand, Target};
 use crate::nodes::WithNodes;
+use crate::offsite::arguments::{KeyArguments, PointArguments};
 use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
 use crate::{addresses, config, confirm, help, values};
@@ -98,11 +99,13 @@ pub enum Tool {
     ///
     /// At the next start every stream gets a new incarnation ID, so clients can detect lost writes.
     Restore {
-        /// Backup directory
+        /// Backup directory, or the s3:// or file:// URL of an off-site backup
         backup: PathBuf,
-        /// Data directory; must be empty or absent
+        /// Data directory; must be empty or absent, or hold an interrupted off-site restore
         #[arg(long)]
         data: PathBuf,
+        #[command(flatten)]
+        point: PointArguments,
         /// Accept a backup that omits corrupt groups and exit with status 6. Their streams stay unavailable
         #[arg(long)]
         except_damaged: bool,
@@ -140,7 +143,7 @@ pub struct BackupArguments {
     /// A subcommand, instead of taking a backup.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// Optionally the server's URL, then the directory to write the backup to
+    /// Optionally the server's URL, then the directory, or the s3:// or file:// URL, to write the backup to
     #[arg(value_names = ["URL", "TO"], num_args = 1..=2, required = true)]
     pub url_and_directory: Vec<String>,
     /// Data directory of a stopped server
@@ -152,6 +155,11 @@ pub struct BackupArguments {
     /// Hard-link unchanged files from this earlier backup instead of copying them
     #[arg(long, value_name = "BACKUP")]
     pub since: Option<PathBuf>,
+    #[command(flatten)]
+    pub key: KeyArguments,
+    /// Write to a URL without a key
+    #[arg(long)]
+    pub offsite_unencrypted: bool,
     /// Skip corrupt groups instead of failing, and exit with status 6
     #[arg(long)]
     pub except_damaged: bool,
@@ -165,8 +173,20 @@ pub struct BackupArguments {
 pub enum BackupCommand {
     /// Verify every file, index and block of a backup
     Verify {
-        /// Backup directory
+        /// Backup directory, or the URL of an off-site backup, which is downloaded to TMPDIR
         backup: PathBuf,
+        #[command(flatten)]
+        point: PointArguments,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the restore points of an off-site backup
+    List {
+        /// Its s3:// or file:// URL
+        backup: String,
+        #[command(flatten)]
+        key: KeyArguments,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

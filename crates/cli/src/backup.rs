@@ -1,10 +1,12 @@
-//! `highwater backup` and `highwater restore`: create, verify and restore backups of a server.
+//! `highwater backup`: creates and verifies backups of a server.
 
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::exit::{self, Status};
 use crate::manage::Server;
 use crate::manage::arguments::Target;
 use crate::object_store;
+use crate::offsite::arguments::PointArguments;
+use crate::offsite::{self, Selected};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -15,6 +17,7 @@ use highwater_host::snapshot::Snapshot;
 use highwater_host::{Host, Secrets};
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Local, Source, Verified};
 use highwater_node::data_dir::cluster_file::ClusterFile;
+use highwater_node::offsite::{Bucket, upload_backup};
 use highwater_node::{ColdOptions, Config, Handle, Node, OpenError};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -22,11 +25,43 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Creates or verifies a backup.
-pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
-    if let Some(BackupCommand::Verify { backup, json }) = arguments.command {
-        return verify(&backup, json);
+/// Creates, verifies or lists backups.
+pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
+    match &arguments.command {
+        Some(BackupCommand::Verify { backup, point, json }) => return verify(backup, point, *json),
+        Some(BackupCommand::List { backup, key, json }) => {
+            return offsite::list::run(backup, key.offsite_key_file.as_deref(), *json);
+        }
+        None => {}
     }
+    let Some(to) = arguments.url_and_directory.last_mut().filter(|to| offsite::is_url(to)) else {
+        return create(arguments, server, None);
+    };
+    let bucket =
+        offsite::open_for_writing(to, arguments.key.offsite_key_file.as_deref(), arguments.offsite_unencrypted)?;
+    // Fail before the copy if the bucket does not work.
+    bucket.points().map_err(offsite::failure)?;
+    let staging = staging_directory()?;
+    *to = staging.path().join("backup").display().to_string();
+    create(arguments, server, Some(&bucket))
+}
+
+/// Where a backup is verified on its way to or from a bucket.
+fn staging_directory() -> Result<tempfile::TempDir> {
+    tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")
+}
+
+/// Uploads a verified backup directory, and returns the ID of its restore point.
+fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String> {
+    let faults = Vec::from_iter(taken.pds_error.clone().map(|why| AbsentGroup { group: "pds".to_owned(), why }));
+    let total = taken.copied.manifest.bytes();
+    let mut progress = Progress::new("uploading");
+    let mut report = |bytes| progress.set(bytes, total);
+    upload_backup(bucket, &OsDisk::new(), folder, &faults, taken.may_lack_jobs, &mut SystemRandom, &mut report)
+        .map_err(offsite::failure)
+}
+
+fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> Result<()> {
     let BackupArguments { mut url_and_directory, data, object_store, since, except_damaged, json, .. } = arguments;
     if url_and_directory.last().is_some_and(|to| crate::values::url(to).contains("://")) {
         return Err(usage_error(
@@ -36,7 +71,7 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
     if data.is_none() && url_and_directory.len() == 1 {
         url_and_directory.insert(0, server.to_owned());
     }
-    let (mut taken, to) = match (data, &url_and_directory[..]) {
+    let (mut taken, mut to) = match (data, &url_and_directory[..]) {
         (Some(data), [to]) => {
             let cold = object_store
                 .as_deref()
@@ -61,12 +96,21 @@ pub fn run(arguments: BackupArguments, server: &str) -> Result<()> {
         taken = of_server(url, &to, since.as_deref(), except_damaged)?;
         (verified, accounts) = check(&to)?;
     }
+    let mut point = None;
+    if let Some(bucket) = bucket {
+        if !except_damaged || !verified.faults.iter().all(is_in_data_file) {
+            ensure_intact(&to, &verified.faults).context("nothing was uploaded")?;
+        }
+        point = Some(upload(bucket, &to, &taken)?);
+        to = bucket.url().into();
+    }
     let TakenBackup { copied, pds_error, may_lack_jobs } = taken;
     let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     let Copied { manifest, copied_bytes, shared_bytes } = copied;
     if json {
         output::json(&json!({
             "backup": to,
+            "point": point,
             "cluster_id": manifest.cluster_id,
             "files": manifest.files.len(),
             "bytes": manifest.bytes(),
@@ -294,9 +338,27 @@ fn check(backup: &Path) -> Result<(Verified, u64)> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let mut progress = Progress::new("checking");
     let total = backup::Manifest::read(&*disk, backup)?.bytes() * 2;
-    let mut verified = backup::verify(&disk, backup, &mut |bytes| progress.set(bytes, total))?;
+    let verified = backup::verify(&disk, backup, &mut |bytes| progress.set(bytes, total))?;
+    Ok(check_pds(backup, verified))
+}
+
+/// As [`check`], for a restore point in a bucket.
+fn check_point(selected: &Selected) -> Result<(Verified, u64)> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private());
+    let staging = staging_directory()?;
+    let folder = staging.path().join("backup");
+    let contents = selected.backup.contents();
+    let total = contents.bytes();
+    let mut progress = Progress::new("checking");
+    selected.backup.download(&*disk, &folder, &mut |bytes| progress.set(bytes, 2 * total)).map_err(offsite::failure)?;
+    let verified =
+        backup::verify::verify_stores(&disk, &folder, &contents, &mut |bytes| progress.set(total + bytes, 2 * total));
+    Ok(check_pds(&folder, verified))
+}
+
+fn check_pds(backup: &Path, mut verified: Verified) -> (Verified, u64) {
     if !verified.manifest.has_pds() {
-        return Ok((verified, 0));
+        return (verified, 0);
     }
     let (accounts, faults) = match crate::pds::check(&backup.join(backup::pds::PREFIX), None) {
         Ok(found) => {
@@ -310,14 +372,17 @@ fn check(backup: &Path) -> Result<(Verified, u64)> {
         Err(error) => (0, vec![format!("{error:#}")]),
     };
     verified.faults.extend(faults.into_iter().map(|what| BackupFault { file: "pds".to_owned(), what, stream: None }));
-    Ok((verified, accounts))
+    (verified, accounts)
 }
 
-fn verify(backup: &Path, json: bool) -> Result<()> {
-    let (Verified { manifest, streams, faults }, accounts) = check(backup)?;
+fn verify(backup: &Path, point: &PointArguments, json: bool) -> Result<()> {
+    let selected = offsite::select(backup, point)?;
+    let (Verified { manifest, streams, faults }, accounts) =
+        selected.as_ref().map_or_else(|| check(backup), check_point)?;
     if json {
         output::json(&json!({
             "backup": backup,
+            "point": selected.as_ref().map(|selected| selected.point.id()),
             "cluster_id": manifest.cluster_id,
             "began_ms": manifest.began_ms,
             "files": manifest.files.len(),
@@ -339,11 +404,14 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
         ])?;
     }
     ensure_intact(backup, &faults)?;
+    if let Some(what) = selected.and_then(|selected| selected.incompleteness()) {
+        return Err(exit::with(Status::Partly, what));
+    }
     report_absent(backup, &manifest.absent)
 }
 
 /// Fails with a list of the groups that the backup omits, if there are any.
-fn report_absent(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
+pub fn report_absent(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
     if absent.is_empty() {
         return Ok(());
     }
@@ -364,9 +432,12 @@ fn ensure_intact(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     Err(exit::with(Status::Differs, words))
 }
 
+fn is_in_data_file(fault: &BackupFault) -> bool {
+    fault.file.starts_with("store/") && fault.file.contains("/data-")
+}
+
 /// Fails with a list of what a backup with `--except-damaged` lacks, if the rest of it can be restored.
 fn report_omissions(backup: &Path, absent: &[AbsentGroup], faults: &[BackupFault]) -> Result<()> {
-    let is_in_data_file = |fault: &BackupFault| fault.file.starts_with("store/") && fault.file.contains("/data-");
     if !faults.iter().all(is_in_data_file) {
         return Ok(());
     }
@@ -390,44 +461,4 @@ fn list_faults(faults: &[BackupFault]) -> String {
         words.push_str(&format!("\n  {file}: {what}{of}"));
     }
     words
-}
-
-/// Restores a backup into an empty directory.
-pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> Result<()> {
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
-    let total = backup::Manifest::read(&*disk, backup)?.bytes();
-    let mut progress = Progress::new("restoring");
-    let mut report_progress = |bytes| progress.set(bytes, total);
-    let restored = backup::restore(&disk, backup, data, except_damaged, &mut SystemRandom, &mut report_progress)
-        .with_context(|| format!("{} was not restored", data.display()))?;
-    drop(progress);
-    let manifest = restored.manifest;
-    if json {
-        output::json(&json!({
-            "data": data,
-            "pds": manifest.has_pds(),
-            "cluster_id": manifest.cluster_id,
-            "began_ms": manifest.began_ms,
-            "files": manifest.files.len(),
-            "bytes": manifest.bytes(),
-            "absent": manifest.absent,
-        }))?;
-    } else {
-        output::table(&[
-            ("data", data.display().to_string()),
-            ("cluster", manifest.cluster_id.clone()),
-            ("files", manifest.files.len().to_string()),
-            ("bytes", output::bytes(manifest.bytes())),
-        ])?;
-    }
-    if manifest.has_pds() {
-        eprintln!(
-            "highwater: PDS accounts are restored: start the server, read the restore report, and run `highwater pds announce`"
-        );
-    } else {
-        eprintln!(
-            "highwater: this backup holds no PDS accounts; if the server had any, run `highwater pds restore` before starting it"
-        );
-    }
-    report_absent(backup, &manifest.absent)
 }

@@ -27,6 +27,8 @@ struct Report {
     object_store: Option<String>,
     /// The cluster that it belongs to; absent until a server used it.
     object_store_cluster: Option<String>,
+    /// The off-site backup, if one is set.
+    offsite: Option<String>,
     /// The PDS, if it is configured.
     pds: Option<PdsReport>,
 }
@@ -89,6 +91,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
         notes.extend(pds.notes(&config.data));
     }
     let cluster = config.cold.as_ref().map(|cold| owner_of(cold, &config.data)).transpose()?.flatten();
+    let offsite = serve::offsite::probe(&settings)?;
     // Checked last: a missing key is expected before the first start, and must not hide a real error.
     if !data_exists {
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
@@ -100,6 +103,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
         listeners: planned.iter().map(listener_report).collect(),
         object_store: config.cold.as_ref().map(|cold| cold.store.0.place()),
         object_store_cluster: cluster,
+        offsite,
         pds: pds.map(|pds| pds_report(&pds, &planned)),
     };
     warn(&report);
@@ -194,5 +198,6 @@ fn print(report: &Report) -> Result<()> {
         let whose = report.object_store_cluster.as_deref().unwrap_or("no cluster yet");
         rows.push(("object store", format!("{location}  of {whose}")));
     }
+    rows.extend(report.offsite.clone().map(|url| ("off-site", url)));
     output::table(&rows)
 }

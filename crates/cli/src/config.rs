@@ -2,6 +2,7 @@
 //! page.
 
 mod listeners;
+mod offsite;
 mod pds;
 
 pub use listeners::{ListenerSettings, TlsFiles};
@@ -27,7 +28,7 @@ pub struct Key {
 
 /// Every setting of `highwater serve`.
 pub fn keys() -> impl Iterator<Item = &'static Key> {
-    KEYS.iter().chain(&pds::KEYS)
+    KEYS.iter().chain(&offsite::KEYS).chain(&pds::KEYS)
 }
 
 /// The top-level settings.

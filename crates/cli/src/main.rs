@@ -24,8 +24,10 @@ mod manage;
 mod mark_restored;
 mod nodes;
 mod object_store;
+mod offsite;
 mod pds;
 mod queue;
+mod restore;
 mod serve;
 mod status;
 mod stderr;
@@ -71,7 +73,9 @@ fn main() -> ExitCode {
         Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),
         Tool::Backup(arguments) => backup::run(arguments, &server.unwrap_or_default()),
-        Tool::Restore { backup, data, except_damaged, json } => backup::restore(&backup, &data, except_damaged, json),
+        Tool::Restore { backup, data, point, except_damaged, json } => {
+            restore::run(&backup, &data, &point, except_damaged, json)
+        }
         Tool::Key(command) => command.run(manage::key),
         Tool::Account(command) => command.run(manage::account),
         Tool::Plan(command) => command.run(manage::plan),

@@ -27,12 +27,12 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
             "healthy": problems.is_empty(), "problems": problems, "uptime_ms": node["uptime_ms"],
             "groups": groups().count(), "groups_serving": serving, "streams": sum("streams"),
             "store_bytes": sum("store_bytes"), "wal_bytes": node["wal_bytes"], "disk_free_bytes": node["disk_free_bytes"],
-            "clock_skew_ms": node["clock"]["skew_ms"], "details": details,
+            "clock_skew_ms": node["clock"]["skew_ms"], "details": details, "offsite": node["offsite"],
         }))?;
     } else {
         let bytes = |field: &str| node[field].as_u64().map_or("unknown".to_owned(), output::bytes);
         let uptime = std::time::Duration::from_secs(node["uptime_ms"].as_u64().unwrap_or(0) / 1_000);
-        let rows = [
+        let mut rows = vec![
             ("server", target.url.clone()),
             ("health", if problems.is_empty() { "healthy" } else { "degraded" }.to_owned()),
             ("uptime", humantime::format_duration(uptime).to_string()),
@@ -42,6 +42,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
             ("WAL", bytes("wal_bytes")),
             ("disk free", bytes("disk_free_bytes")),
         ];
+        rows.extend(offsite(&node["offsite"]).map(|text| ("off-site", text)));
         output::table(&rows)?;
         cluster::status::print_problems(&details);
     }
@@ -51,6 +52,14 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     // The worst problem may only follow from the next one.
     let worst = Vec::from_iter(problems.iter().take(3).map(ToString::to_string));
     Err(exit::with(Status::Later, format!("{} is degraded: {}", target.url, worst.join("; "))))
+}
+
+fn offsite(status: &Value) -> Option<String> {
+    let url = status["url"].as_str()?;
+    Some(match status["lag_ms"].as_u64()?.div_ceil(1_000) {
+        0 => format!("{url}, up to date"),
+        lag => format!("{url}, {} behind", humantime::format_duration(std::time::Duration::from_secs(lag))),
+    })
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {

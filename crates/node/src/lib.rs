@@ -27,6 +27,7 @@
 //! - `threads`: the threads that drive the shard in production, and their shared state
 //! - [`handle`]: what front ends call: streams, snapshots, queues, cluster administration, forwarding
 //! - [`backup`]: taking, verifying and restoring backups
+//! - [`offsite`]: continuous backup to a bucket
 //! - [`node`]: a running node; [`threadless`]: a node that a simulator drives step by step
 //! - [`pds`]: what the PDS's writer calls
 //!
@@ -52,6 +53,7 @@ pub mod handle;
 mod network;
 pub mod node;
 pub mod offload;
+pub mod offsite;
 pub mod open;
 pub mod pds;
 pub mod problems;

@@ -95,6 +95,12 @@ impl Record {
         matches!(self.operation, Operation::ExpireMessages(_)).then_some(&self.queue)
     }
 
+    /// Whether it only marks the passing of time, as an idle queue does regularly.
+    #[must_use]
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(self.operation, Operation::Expire)
+    }
+
     /// Whether it stores a schedule's message.
     #[must_use]
     pub fn is_tick(&self) -> bool {

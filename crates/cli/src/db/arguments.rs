@@ -177,6 +177,20 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Continue from a closed database's file, with its newer commits and jobs, after its server was restored
+    Rejoin {
+        /// Database file
+        file: PathBuf,
+        /// The server's new URL, if it has changed
+        #[arg(long, value_name = "URL")]
+        server: Option<String>,
+        /// Timeout in seconds for sending; waits indefinitely by default
+        #[arg(long)]
+        timeout_s: Option<u64>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Copy a database that was stopped or set aside, with the commits that its stream lacks, to a plain SQLite file
     ExportLost {
         /// Database file

@@ -16,7 +16,7 @@ mod repair;
 mod restore;
 mod rollback;
 mod status;
-mod times;
+pub mod times;
 mod verify;
 
 use anyhow::{Context as _, Result};
@@ -68,6 +68,9 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
         DbCommand::Adopt { file, force, timeout_s, json } => {
             repair::adopt(&absolute(&file)?, force, timeout_s, client, json)
+        }
+        DbCommand::Rejoin { file, server, timeout_s, json } => {
+            repair::rejoin(&absolute(&file)?, server.as_deref(), timeout_s, client, json)
         }
         DbCommand::ExportLost { file, output, json } => repair::export_lost(
             &absolute(&file)?,

@@ -1,7 +1,8 @@
 //! Commands that repair a replicated database.
 //!
 //! `db adopt` replicates changes that were made without the SQLite extension. `db export-lost` saves the commits that
-//! the stream lacks in a plain SQLite file. `db set-url` records the stream's new address.
+//! the stream lacks in a plain SQLite file. `db set-url` records the stream's new address. `db rejoin` continues
+//! after a restore of the server.
 
 use super::local::disk;
 use super::push;
@@ -28,6 +29,24 @@ pub fn adopt(file: &Path, force: bool, timeout_s: Option<u64>, client: ConnectOp
     match log_changes(file, force)? {
         Some(commit) => eprintln!("adopted as commit {commit}; the application can start while it is sent"),
         None => eprintln!("no other program has changed {}", file.display()),
+    }
+    push::run(file, timeout_s, client, json)
+}
+
+pub fn rejoin(
+    file: &Path,
+    server: Option<&str>,
+    timeout_s: Option<u64>,
+    client: ConnectOptions,
+    json: bool,
+) -> Result<()> {
+    let options = ConnectOptions { client: highwater_client::Options::from_environment(), nodes: client.nodes.clone() };
+    let server = server.map(crate::values::url);
+    let rejoined =
+        highwater_sqlite::rejoin::rejoin(&disk(), file, server.as_deref(), options, &mut progress("logging", file));
+    match rejoined.map_err(exit::of(RepairError::code))? {
+        Some(commit) => eprintln!("rejoined as commit {commit}; the application can start while it is sent"),
+        None => eprintln!("{} already follows its stream's current history", file.display()),
     }
     push::run(file, timeout_s, client, json)
 }

@@ -33,7 +33,8 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         let file = file.display();
         let message = format!(
             "{} pages of {file} differ from the stream, starting with {:?}. {file} has every local commit. To keep \
-             them, bind a copy of it to a new stream (`cp {file} KEPT; highwater db bind KEPT NEW-URL`); to use the \
+             them, run `highwater db rejoin {file}` if the server was restored, or else bind a copy of it to a new \
+             stream (`cp {file} KEPT; highwater db bind KEPT NEW-URL`); to use the \
              stream's version, restore it to another path (`highwater db restore {url} FILE`)",
             found.different, found.different_pages
         );

@@ -10,17 +10,39 @@ use highwater_store::cold::ChunkSource;
 use highwater_store::{ColdError, ColdTier};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, Error, ObjectStoreExt as _, PutPayload, RetryConfig};
+use object_store::{ClientConfigKey, Error, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// The upload timeout: 64 MiB at 0.3 MB/s.
-const PUT_TIMEOUT: Duration = Duration::from_secs(240);
+/// The timeout of a listing, and of the largest upload: 64 MiB at the slowest rate.
+const TIMEOUT_MAX: Duration = Duration::from_secs(240);
 
-/// The timeout of other requests. A slower read of 1 MiB is better retried.
+/// The timeout of a request without a body.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A slower transfer is better retried.
+const BYTES_PER_SECOND_MIN: u64 = 300_000;
+
+fn transfer_timeout(bytes: u64) -> Duration {
+    (TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)).min(TIMEOUT_MAX)
+}
+
+/// Names the setting to check, where the error shows it. The library has no types for S3's error codes.
+fn explain(error: &Error) -> String {
+    let text = error.to_string();
+    let causes = [
+        ("NoSuchBucket", "the bucket does not exist"),
+        ("InvalidAccessKeyId", "wrong credentials: AWS_ACCESS_KEY_ID is unknown"),
+        ("SignatureDoesNotMatch", "wrong credentials: AWS_SECRET_ACCESS_KEY does not match"),
+        ("AccessDenied", "the credentials lack a permission for this bucket"),
+    ];
+    match causes.into_iter().find(|(code, _)| text.contains(code)) {
+        Some((code, cause)) => format!("{cause} ({code})"),
+        None => text,
+    }
+}
 
 /// A bucket, or a prefix in it.
 pub struct Bucket {
@@ -47,7 +69,7 @@ pub fn open(url: &str) -> Result<Arc<dyn ColdTier>> {
     let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };
     let built = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
     let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ConnectTimeout), "5 seconds");
-    let timeout = format!("{} seconds", PUT_TIMEOUT.as_secs());
+    let timeout = format!("{} seconds", TIMEOUT_MAX.as_secs());
     let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout).build();
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
     Ok(Arc::new(Bucket {
@@ -79,14 +101,14 @@ impl Bucket {
         match runtime.block_on(async { tokio::time::timeout(timeout, answer).await }) {
             Ok(Ok(answered)) => Ok(answered),
             Ok(Err(Error::NotFound { .. })) => Err(ColdError::Missing),
-            Ok(Err(error)) => Err(ColdError::Unreachable(error.to_string())),
+            Ok(Err(error)) => Err(ColdError::Unreachable(explain(&error))),
             Err(_) => Err(ColdError::Unreachable(format!("no response within {} s", timeout.as_secs()))),
         }
     }
 }
 
 impl ColdTier for Bucket {
-    fn put(&self, name: &str, _bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
+    fn put(&self, name: &str, bytes: u64, next_chunk: ChunkSource<'_>) -> Result<(), ColdError> {
         let mut payload = Vec::new();
         loop {
             let chunk = next_chunk().map_err(|error| ColdError::Source(error.to_string()))?;
@@ -96,12 +118,12 @@ impl ColdTier for Bucket {
             payload.push(chunk);
         }
         let path = self.path(name);
-        self.wait(PUT_TIMEOUT, self.bucket.put(&path, PutPayload::from_iter(payload))).map(drop)
+        self.wait(transfer_timeout(bytes), self.bucket.put(&path, PutPayload::from_iter(payload))).map(drop)
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         let path = self.path(name);
-        match self.wait(TIMEOUT, self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
+        match self.wait(transfer_timeout(length), self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
             // A range past the end is rejected, and servers word that differently. Compare with the object's size.
             Err(ColdError::Unreachable(why)) => match self.wait(TIMEOUT, self.bucket.head(&path)) {
                 Ok(head) if head.size <= offset => Ok(Bytes::new()),
@@ -117,6 +139,15 @@ impl ColdTier for Bucket {
             Err(ColdError::Missing) => Ok(()),
             answer => answer,
         }
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, ColdError> {
+        let listed = self.wait(TIMEOUT_MAX, self.bucket.list_with_delimiter(Some(&self.path(folder))))?;
+        Ok(listed
+            .objects
+            .iter()
+            .filter_map(|object| Some((object.location.filename()?.to_owned(), object.size)))
+            .collect())
     }
 
     fn place(&self) -> String {

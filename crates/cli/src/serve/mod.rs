@@ -6,6 +6,7 @@ mod databases;
 mod descriptors;
 mod exposure;
 pub mod log;
+pub mod offsite;
 pub mod pds;
 mod supervisor;
 
@@ -106,6 +107,7 @@ async fn serve(settings: &Settings) -> Result<()> {
         // A missing directory has no keys. Do not create it for a server that will not start.
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::usage_error)?;
     }
+    let offsite = offsite::Offsite::check(settings)?;
     let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::usage_error);
     let (refused_without_keys, certificates) = (refused(false), certificates(&planned));
     let local = local(&planned);
@@ -131,10 +133,15 @@ async fn serve(settings: &Settings) -> Result<()> {
         stop(node).await?;
         return Err(refused);
     }
+    if let Some(Err(refused)) = offsite.as_ref().map(|offsite| offsite.claim(&handle)) {
+        stop(node).await?;
+        return Err(refused);
+    }
     // Open the PDS before the first request, so that its startup events are durable when relays connect.
     let mut accounts = pds::open(settings, &config, local, &handle).await?;
     let host = accounts.as_ref().map(pds::PdsService::host);
     crate::backup::include_pds(&handle, &data, move || host.as_ref().and_then(|host| host()));
+    let offsite = offsite.map(|offsite| offsite.start(&handle)).transpose()?;
     // Until here SIGTERM and SIGINT end the process at once, so that a long recovery can be interrupted.
     let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let signals = Signals { terminate, interrupt, hang_up };
@@ -169,6 +176,9 @@ async fn serve(settings: &Settings) -> Result<()> {
         accounts.disconnect_subscribers().await;
     }
     server.await??;
+    if let Some(offsite) = offsite {
+        tokio::task::spawn_blocking(move || offsite.stop()).await?;
+    }
     let parted = match accounts {
         Some(accounts) => accounts.stop().await,
         None => Ok(()),

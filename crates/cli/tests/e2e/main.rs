@@ -30,6 +30,7 @@ mod interrupted;
 mod keyed;
 mod lab;
 mod load;
+mod offsite;
 mod operations;
 mod packaging;
 mod pds;

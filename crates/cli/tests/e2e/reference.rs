@@ -165,6 +165,7 @@ fn json_output_matches_the_reference_page() {
     let (backup, data) = (folder.path().join("backup"), folder.path().join("restored"));
     check.run("backup", &[&server.url("").replace("/v1/stream/", ""), text(&backup)], b"").ok();
     check.run("backup verify", &[text(&backup)], b"").ok();
+    check.run("backup list", &[text(folder.path())], b"").ok();
     check.run("restore", &[text(&backup), "--data", text(&data)], b"").ok();
     databases(&mut check, folder.path(), &mut server);
     accounts(&mut check, folder.path(), &server);

@@ -4,6 +4,7 @@ mod backup;
 pub(crate) mod cluster;
 mod history;
 mod manage;
+mod offsite;
 pub(crate) mod process;
 mod queues;
 mod state;

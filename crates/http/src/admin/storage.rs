@@ -47,6 +47,9 @@ pub(crate) fn render(status: &Status, out: &mut String) {
     }
     let faults = scrub.faults.len() as u64 + scrub.faults_unlisted;
     number(out, "highwater_storage_faults", "gauge", "Known corrupt locations on disk.", faults);
+    if let Some(offsite) = &status.offsite {
+        super::offsite::render(offsite, out);
+    }
     if let Some(cold) = &status.object_store {
         render_cold(cold, out);
     }

@@ -245,6 +245,7 @@ impl Service for Fake {
             read_bytes_held: 0,
             disk_free_bytes: Some(1 << 30),
             snapshot_commits: 0,
+            offsite: Some(Default::default()),
             backups: 0,
             object_store: Some(highwater_node::ColdStatus::default()),
             scrub: highwater_node::ScrubStatus {

@@ -6,6 +6,7 @@ pub mod config;
 mod health;
 pub mod json;
 mod offload;
+pub(crate) mod offsite;
 pub(crate) mod pds;
 mod problem;
 pub(crate) mod queue;
@@ -18,6 +19,7 @@ pub mod usage;
 pub use health::{ClockState, ClockStatus, Impairment, NodeHealth, SKEW_MS_MAX};
 pub use highwater_peer::Dismissal;
 pub use offload::{ColdOptions, ColdStatus, OFFLOAD_INTERVAL_MS};
+pub use offsite::OffsiteStatus;
 pub use problem::{Loss, LossEffect, Problem, Severity};
 pub use scrub::{ScrubPass, ScrubStatus, StorageFault};
 
@@ -347,6 +349,8 @@ pub struct Status {
     pub backups: u64,
     /// The object store, if there is one.
     pub object_store: Option<ColdStatus>,
+    /// The off-site backup, if there is one.
+    pub offsite: Option<OffsiteStatus>,
     /// Its disk, links, clock and descriptors.
     #[serde(flatten)]
     pub health: NodeHealth,

@@ -228,7 +228,7 @@ impl Manifest {
 }
 
 /// Whether a path is allowed in a manifest. This keeps a restore from writing outside its directory.
-fn is_path(path: &str) -> bool {
+pub(crate) fn is_path(path: &str) -> bool {
     let name = |name: &str, prefix: &str, digits: usize| {
         let hex = |byte: u8| byte.is_ascii_digit() || matches!(byte, b'a'..=b'f');
         name.strip_prefix(prefix).is_some_and(|rest| rest.len() == digits && rest.bytes().all(hex))

@@ -7,6 +7,7 @@
 
 pub mod copy;
 pub mod manifest;
+pub(crate) mod order;
 pub mod pds;
 pub mod restore;
 pub mod session;

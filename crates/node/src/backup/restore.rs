@@ -1,7 +1,7 @@
 //! Restores a backup into an empty directory.
 
 use super::CHUNK_BYTES;
-use super::manifest::{Entry, Manifest, ManifestError};
+use super::manifest::{AbsentGroup, Entry, Manifest, ManifestError};
 use crate::data_dir::cluster_file::{self, ClusterFile, ClusterFileError};
 use crate::data_dir::restore_marker;
 use highwater_base::{Digest, NodeId, OwnerId, Random};
@@ -116,7 +116,7 @@ pub fn restore(
         });
     }
     check_empty(&**disk, data)?;
-    let mut cluster = ClusterFile::read(&**disk, backup)?.ok_or_else(|| RestoreError::Damaged {
+    let cluster = ClusterFile::read(&**disk, backup)?.ok_or_else(|| RestoreError::Damaged {
         path: backup.join(cluster_file::NAME),
         what: "the file is missing".to_owned(),
     })?;
@@ -139,16 +139,27 @@ pub fn restore(
     for folder in &folders {
         disk.sync_directory(folder).map_err(failed(folder))?;
     }
-    let control = OwnerId::CONTROL.to_string();
-    let new_node = manifest.absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
-    create_wal(disk, &data.join("wal"), new_node, random)?;
-    restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
-    cluster.bootstrapped = true;
-    cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))?;
+    finish(disk, data, cluster, &manifest.absent, random)?;
     Ok(Restored { manifest })
 }
 
-fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
+/// Turns durable copies of the stores into a data directory that is marked as restored.
+pub(crate) fn finish(
+    disk: &Arc<dyn Disk>,
+    data: &Path,
+    mut cluster: ClusterFile,
+    absent: &[AbsentGroup],
+    random: &mut dyn Random,
+) -> Result<(), RestoreError> {
+    let control = OwnerId::CONTROL.to_string();
+    let new_node = absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
+    create_wal(disk, &data.join("wal"), new_node, random)?;
+    restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
+    cluster.bootstrapped = true;
+    cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))
+}
+
+pub(crate) fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
     let names = match disk.list(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(failed(data))?,

@@ -6,6 +6,7 @@
 pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
 
 use super::CHUNK_BYTES;
+use super::order::{PinOrder, Step};
 use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
 use crate::data_dir::cluster_file;
@@ -23,18 +24,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Limit on attempts to checkpoint the control group and the spools without a spool or queue changing meanwhile. Each
-/// attempt checkpoints all of them.
-const PIN_ATTEMPTS_MAX: u32 = 10;
-
 /// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
-
-/// The longest that a stream's checkpoint may follow a spool's. A database's outbox (its table of messages for queues)
-/// keeps sent rows this long, and a restored database can resend only the rows that it has kept.
-const CHECKPOINT_GAP_MS_MAX: u64 = 10_000;
-/// Checkpoints that took too long are repeated for this long. Each round has less to write than the last.
-const REPEAT_MS_MAX: u64 = 60_000;
 
 /// The checkpoints of a backup, by group.
 #[derive(Default)]
@@ -87,56 +78,35 @@ impl Handle {
         Ok(plan)
     }
 
-    /// Checkpoints the spools before the streams, so that for every job and ack in the backup, the database commit that
-    /// sent it is there too.
     async fn pin_all(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
         let clock = &self.shared().clock;
-        let first_began = clock.monotonic();
+        let mut order = PinOrder::new(self.groups(), clock.monotonic());
+        let mut checkpoints = Checkpoints::default();
         loop {
-            let began = clock.monotonic();
-            let mut checkpoints = self.pin_control_and_spools(except_damaged).await?;
-            for group in 0..self.groups() {
-                self.pin_partition(PartitionId::Streams(group), except_damaged, &mut checkpoints).await?;
+            match order.next(&self.routes().topology, clock.monotonic())? {
+                Step::Begin => checkpoints = Checkpoints::default(),
+                Step::Pin(id) => self.pin_partition(id, except_damaged, &mut checkpoints).await?,
+                Step::Done => return Ok(checkpoints),
+                Step::TooSlow { may_repeat } => {
+                    checkpoints.may_lack_jobs = self.may_have_outbox_sources().await;
+                    if !checkpoints.may_lack_jobs {
+                        return Ok(checkpoints);
+                    }
+                    if !may_repeat {
+                        tracing::warn!(event = "backup_may_lack_jobs", "a backup's checkpoints are too far apart");
+                        return Ok(checkpoints);
+                    }
+                    tracing::info!("a backup's checkpoints are too far apart; taking them again");
+                }
             }
-            let took_ms = clock.monotonic() - began;
-            if took_ms < CHECKPOINT_GAP_MS_MAX || !self.may_have_outbox_sources().await {
-                return Ok(checkpoints);
-            }
-            if clock.monotonic() - first_began >= REPEAT_MS_MAX {
-                tracing::warn!(event = "backup_may_lack_jobs", took_ms, "a backup's checkpoints are too far apart");
-                return Ok(Checkpoints { may_lack_jobs: true, ..checkpoints });
-            }
-            tracing::info!(took_ms, "a backup's checkpoints are too far apart; taking them again");
         }
     }
 
     /// Whether an outbox has sent to any queue. A spool that does not respond may have such a queue.
-    async fn may_have_outbox_sources(&self) -> bool {
+    pub(crate) async fn may_have_outbox_sources(&self) -> bool {
         let spools = BTreeSet::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
         let described = self.describe_queues(spools.clone()).await;
         described.len() < spools.len() || described.values().flat_map(BTreeMap::values).any(|queue| queue.sources > 0)
-    }
-
-    /// Checkpoints the control group, then the spools that it lists. A spool created after that checkpoint is left out.
-    async fn pin_control_and_spools(&self, except_damaged: bool) -> Result<Checkpoints, BackupError> {
-        let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| spool));
-        for _ in 0..PIN_ATTEMPTS_MAX {
-            let mut checkpoints = Checkpoints::default();
-            let spools = active();
-            let listed = Arc::clone(&self.routes().topology.spools.queues);
-            self.pin_partition(PartitionId::Control, except_damaged, &mut checkpoints).await?;
-            if spools != active() {
-                continue;
-            }
-            for spool in spools {
-                self.pin_partition(PartitionId::Spool(spool), except_damaged, &mut checkpoints).await?;
-            }
-            // A queue that changed spools between their checkpoints could be in neither.
-            if !self.queue_moved_since(&listed) {
-                return Ok(checkpoints);
-            }
-        }
-        Err(BackupError::SpoolsChanging)
     }
 
     async fn pin_partition(
@@ -162,16 +132,6 @@ impl Handle {
             Err(why) => return Err(BackupError::Group { group, why }),
         }
         Ok(())
-    }
-
-    /// Whether a queue is now listed in another spool. `listed` has each account's queues and their spools.
-    fn queue_moved_since(&self, listed: &BTreeMap<String, BTreeMap<String, u32>>) -> bool {
-        let routes = self.routes();
-        listed.iter().any(|(account, queues)| {
-            queues
-                .iter()
-                .any(|(queue, spool)| routes.topology.spools.of_queue(account, queue).is_some_and(|now| now != *spool))
-        })
     }
 
     /// The reason, from the status, why a group cannot provide a checkpoint.

@@ -49,6 +49,21 @@ pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)
             verified.faults.push(BackupFault { file: entry.path.clone(), what, stream: None });
         }
     }
+    let stores = verify_stores(disk, backup, &manifest, &mut |bytes| progress(through + bytes));
+    verified.streams = stores.streams;
+    verified.faults.extend(stores.faults);
+    Ok(verified)
+}
+
+/// The second half of [`verify()`], for files whose digests were checked as they were downloaded.
+pub fn verify_stores(
+    disk: &Arc<dyn Disk>,
+    backup: &Path,
+    manifest: &Manifest,
+    progress: &mut dyn FnMut(u64),
+) -> Verified {
+    let mut verified = Verified { manifest: manifest.clone(), streams: 0, faults: Vec::new() };
+    let mut through = 0;
     for folder in manifest.stores() {
         let Some(owner) = owner_of(folder) else { continue };
         check_store(disk, backup, folder, owner, &mut verified, &mut |bytes| {
@@ -65,7 +80,7 @@ pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)
         let what = format!("the backup lists {stores} stores, but the cluster has {} groups", manifest.groups + 1);
         verified.faults.push(BackupFault { file: "store".to_owned(), what, stream: None });
     }
-    Ok(verified)
+    verified
 }
 
 /// Checks a file against its entry.

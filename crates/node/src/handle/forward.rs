@@ -85,6 +85,10 @@ pub(crate) enum Request {
     QueueVersion4(u32, String, Version4<highwater_queue::Request>),
     /// Since version 7: the control group's commit index, confirmed by a majority.
     ControlIndex,
+    /// Since version 7: a partition's position, once its leadership is confirmed.
+    Position(u32),
+    /// Since version 7: the node's off-site status, if it has the setting.
+    OffsiteStatus,
 }
 
 impl Encode for Request {

@@ -8,6 +8,7 @@ mod inherited;
 mod limits;
 mod list;
 mod owner;
+mod position;
 pub mod queues;
 pub(crate) mod read;
 pub mod snapshots;

@@ -177,6 +177,15 @@ fn add_spool_problems(status: &ClusterStatus, spool: &SpoolSummary, list: &mut L
             (kind::SPOOL_UNAVAILABLE, format!("{name} rejects sends, because the disk of node {} is full", primary.id))
         }
         Some(primary) if lacks_confirmations(status, spool, primary) && !active(Bug::HideWaitingSpool) => {
+            if !status.clustered {
+                let message = format!("writes to {name} wait for a missing copy, and this restored node is alone");
+                return list.add_with_command(
+                    &kind::SPOOL_WAITING,
+                    name,
+                    message,
+                    "highwater cluster accept-single-copy",
+                );
+            }
             (kind::SPOOL_WAITING, format!("writes to {name} wait for a missing copy"))
         }
         Some(_) if spool.growing => (

@@ -76,6 +76,7 @@ kinds! {
     SPOOL_COPIES_MISSING = Kind::new("spool_copies_missing", Degraded, SPOOLS).unhealthy();
     OFFLOAD_FAILING = Kind::new("offload_failing", Degraded, CHECK_CONFIG).unhealthy().reported();
     PDS_CANNOT_LEAD = Kind::new("pds_cannot_lead", Degraded, STATUS);
+    OFFSITE_BEHIND = Kind::new("offsite_behind", Degraded, CHECK_CONFIG).reported();
     PDS_WRITES_FAILING = Kind::new("pds_writes_failing", Degraded, PDS_STATUS).reported();
 
     NODE_ABSENT = Kind::new("node_absent", Warning, CLUSTER_STATUS);
@@ -86,6 +87,8 @@ kinds! {
     CLOCK_JUMPED = Kind::new("clock_jumped", Warning, "highwater clock accept");
     CLOCK_UNCONFIRMED = Kind::new("clock_unconfirmed", Warning, "timedatectl");
     LOOKS_RESTORED = Kind::new("looks_restored", Warning, "highwater mark-restored --help");
+    OFFSITE_SHARED = Kind::new("offsite_shared", Warning, "highwater backup list --help");
+    OFFSITE_CLEANUP_FAILING = Kind::new("offsite_cleanup_failing", Warning, CHECK_CONFIG);
     OPEN_FILES_LOW = Kind::new("open_files_low", Warning, "systemctl edit highwater").reported();
     MESSAGES_OVERDUE = Kind::new("messages_overdue", Warning, "highwater queue list").reported();
     STREAMS_OVERDUE = Kind::new("streams_overdue", Warning, "highwater stream list");

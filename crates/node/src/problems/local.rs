@@ -38,6 +38,8 @@ pub struct NodeFacts {
     pub groups: Vec<(u32, GroupState)>,
     /// Streams that only an outage keeps from expiring.
     pub overdue_streams: u64,
+    /// The off-site backup.
+    pub offsite: Option<crate::api::OffsiteStatus>,
 }
 
 /// The state of a node's object store.
@@ -130,6 +132,7 @@ impl NodeFacts {
             health: Some(status.health.clone()),
             groups: groups.map(|group| (group.id, group.state.clone())).collect(),
             overdue_streams: status.groups.iter().map(|group| group.overdue).sum(),
+            offsite: status.offsite.clone(),
         }
     }
 }

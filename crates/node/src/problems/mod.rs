@@ -8,6 +8,7 @@ pub mod kind;
 mod list;
 mod local;
 mod loss;
+mod offsite;
 
 pub use cluster::{logs, members, spool_name};
 pub(crate) use history::{ProblemChange, ProblemHistory};
@@ -35,6 +36,9 @@ pub fn assess(node: &NodeFacts, services: &ServiceFacts, cluster: Option<&Cluste
         list.add(&kind::NO_MAJORITY, "cluster", message);
     }
     local::add_node_problems(node, has_majority, &mut list);
+    if let Some(status) = &node.offsite {
+        offsite::add_problems(status, &mut list);
+    }
     local::add_service_problems(node.id, services, has_majority, &mut list);
     match cluster {
         Some(cluster) => cluster::add_problems(cluster, has_majority, &mut list),

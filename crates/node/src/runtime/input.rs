@@ -269,6 +269,13 @@ pub enum Input<T> {
         /// The group.
         group: GroupId,
     },
+    /// Confirm that this node leads a partition. The reply is [`Answer::Topology`], with the commit index.
+    ConfirmLeader {
+        /// The reply handle.
+        token: T,
+        /// The partition.
+        group: GroupId,
+    },
     /// An index lookup finished.
     Loaded {
         /// The group.

@@ -71,6 +71,10 @@ pub(crate) struct Partition<T> {
     pub checkpoint: CheckpointState,
     /// Backups that wait for a confirmation of leadership, by its context.
     pub pins_confirming: BTreeMap<u64, T>,
+    /// Callers that wait for nothing but such a confirmation.
+    pub leader_checks: BTreeMap<u64, T>,
+    /// Entries applied since the start that only marked the passing of time.
+    pub heartbeats: u64,
     /// Callers that wait for the next checkpoint, to copy it.
     pub pins: Vec<T>,
     /// Callers that wait for the running one.
@@ -142,6 +146,9 @@ impl<T> Partition<T> {
             if let Some(response) = waiting.give_up(false) {
                 out.push(response);
             }
+        }
+        for token in std::mem::take(&mut self.leader_checks).into_values() {
+            out.push(Output::Answer(token, Answer::Topology(Err(why.clone()))));
         }
         let confirming = std::mem::take(&mut self.pins_confirming).into_values();
         let pins = self.pins_running.drain(..).chain(self.pins.drain(..)).chain(confirming);

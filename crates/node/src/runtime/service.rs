@@ -133,11 +133,17 @@ pub(crate) trait Service<T> {
                 }
             }
             for read in &ready.reads {
+                if let Some(token) = partition.leader_checks.remove(&read.context) {
+                    cx.out.push(Output::Answer(token, Answer::Topology(Ok(Ok(read.index)))));
+                }
                 if let Some(token) = partition.pins_confirming.remove(&read.context) {
                     partition.pins.push(token);
                 }
             }
             for context in &ready.reads_lost {
+                if let Some(token) = partition.leader_checks.remove(context) {
+                    cx.out.push(Output::Answer(token, Answer::Topology(Err(partition.no_leader()))));
+                }
                 if let Some(token) = partition.pins_confirming.remove(context) {
                     cx.out.push(Output::Answer(token, Answer::Pin(Err(partition.no_leader()))));
                 }

@@ -96,6 +96,8 @@ impl<T> Slot<T> {
             read_context: 0,
             checkpoint,
             pins_confirming: Default::default(),
+            leader_checks: Default::default(),
+            heartbeats: 0,
             pins: Vec::new(),
             pins_running: Vec::new(),
             compacted_bytes: 0,

@@ -39,14 +39,7 @@ pub(crate) fn load(meta: &[u8], opening: Opening) -> Result<(Machine, Store), Pa
     Ok((machine, store?))
 }
 
-fn apply(
-    machine: &mut Machine,
-    entry: &Entry,
-    location: Location,
-    store: &mut Store,
-) -> Result<Result<Response, Error>, PartitionError> {
-    let record =
-        Record::decode(entry.data()).map_err(|source| PartitionError::InvalidRecord { index: entry.index, source })?;
+fn apply(machine: &mut Machine, record: Record, location: Location, store: &mut Store) -> Result<Response, Error> {
     let result = machine.apply(record);
     for effect in machine.take_effects() {
         match effect {
@@ -59,12 +52,17 @@ fn apply(
             Effect::Remove(object) => store.remove(object),
         }
     }
-    Ok(result)
+    result
+}
+
+fn decode(entry: &Entry) -> Result<Record, PartitionError> {
+    Record::decode(entry.data()).map_err(|source| PartitionError::InvalidRecord { index: entry.index, source })
 }
 
 impl StateMachine for Machine {
     fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), PartitionError> {
-        apply(self, entry, location, store).map(drop)
+        drop(apply(self, decode(entry)?, location, store));
+        Ok(())
     }
 
     fn checkpoint(&mut self) -> Changes {
@@ -346,7 +344,9 @@ impl<T: Token> Service<T> for Queues<T> {
     }
 
     fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
-        let result = apply(&mut self.machine, entry, location, &mut self.partition.store)?;
+        let record = decode(entry)?;
+        self.partition.heartbeats += u64::from(record.is_heartbeat());
+        let result = apply(&mut self.machine, record, location, &mut self.partition.store);
         self.unapplied.remove_up_to(entry.index);
         let durability = self.partition.replication.durability(entry.index);
         Ok(Applied::Done(Some(self.answer(result, Some(durability)))))

@@ -16,6 +16,7 @@ mod divergence;
 mod health;
 mod history;
 pub(crate) mod pds;
+mod position;
 mod rebuild;
 mod recover;
 mod requests;
@@ -179,6 +180,7 @@ impl<T: Token> ShardCore<T> {
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
             Input::Pin { token, group } => self.request_pin(token, group.0, out),
+            Input::ConfirmLeader { token, group } => self.confirm_leader(token, group.0, out),
             Input::Export { token, group } => self.request_export(token, group.0, out),
             Input::LogRoom(free_bytes) => {
                 if free_bytes.is_some() {

@@ -1,6 +1,7 @@
 //! The backups in progress, and the checkpoints that they pin.
 
 use crate::api::backup::{BackupError, BackupFile, Files, IDLE_MS_MAX, PREFIX, Provider};
+use crate::api::offsite::StatusCell;
 use crate::data_dir::cluster_file;
 use crate::shard::Export;
 use bytes::Bytes;
@@ -27,6 +28,7 @@ pub(crate) struct Session {
 pub(crate) struct Backups {
     sessions: Mutex<BTreeMap<String, Arc<Session>>>,
     pub pds: OnceLock<Provider>,
+    pub offsite: StatusCell,
 }
 
 impl Backups {

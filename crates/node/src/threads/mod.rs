@@ -241,6 +241,7 @@ impl Shared {
             scrub: self.storage.status(),
             snapshot_commits: self.commits.running(),
             backups: self.backups.count(),
+            offsite: self.backups.offsite.status(self.clock.monotonic()),
             object_store: self.cold.as_ref().map(|cold| cold.status(self.clock.monotonic())),
             health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }

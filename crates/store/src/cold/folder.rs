@@ -101,6 +101,25 @@ impl ColdTier for Folder {
         }
     }
 
+    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, ColdError> {
+        let folder = self.root.join(folder);
+        let names = match self.disk.list(&folder).map_err(|error| self.absent(&folder, &error)) {
+            Err(ColdError::Missing) => Vec::new(),
+            names => names?,
+        };
+        let mut objects = Vec::new();
+        for name in names {
+            let path = folder.join(&name);
+            match self.disk.open(&path, OpenMode::Read).and_then(|file| file.length()) {
+                Ok(bytes) => objects.push((name, bytes)),
+                // It was deleted or renamed meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(self.unreachable(&path, &error)),
+            }
+        }
+        Ok(objects)
+    }
+
     fn place(&self) -> String {
         format!("file://{}", self.root.display())
     }

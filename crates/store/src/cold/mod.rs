@@ -81,6 +81,13 @@ pub trait ColdTier: Send + Sync + 'static {
     /// `Unreachable`.
     fn delete(&self, name: &str) -> Result<(), ColdError>;
 
+    /// The names and sizes of the objects directly in `folder`. What an interrupted `put` left may end in `.tmp`.
+    /// # Errors
+    /// `Unreachable`, also if this store cannot list. Offloading never does.
+    fn list(&self, _folder: &str) -> Result<Vec<(String, u64)>, ColdError> {
+        Err(ColdError::Unreachable("this object store cannot list its objects".to_owned()))
+    }
+
     /// Its location for display, without credentials.
     fn place(&self) -> String;
 }

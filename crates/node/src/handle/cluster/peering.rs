@@ -250,6 +250,10 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
         Request::ControlIndex => network.respond(call, &handle.control_index_here().await),
+        Request::Position(partition) => network.respond(call, &handle.position_here(partition).await),
+        Request::OffsiteStatus => {
+            network.respond(call, &Ok(handle.shared.backups.offsite.status(handle.shared.clock.monotonic())));
+        }
         Request::AwaitControl(index) => {
             // A node without a control replica accepts no key at all.
             if handle.shared.control.borrow().is_some() {

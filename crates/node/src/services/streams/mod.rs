@@ -25,7 +25,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_consensus::{Entry, ReadConfirmed};
 use highwater_stream::tail::Position;
-use highwater_stream::{Command, Effect};
+use highwater_stream::{Command, Effect, Operation};
 use highwater_wal::Location;
 
 /// Ticks between two searches for waiting readers that have gone: one second.
@@ -145,6 +145,7 @@ impl<T: Token> Service<T> for Streams<T> {
         self.clock = self.clock.max(command.at);
         let applied = self.state.machine.apply(&command);
         machine::apply_effects(&command, &applied, location, store);
+        self.partition.heartbeats += u64::from(matches!(command.operation, Operation::Heartbeat { .. }));
         self.note_applied(&command.path, &applied);
         self.history_changed |= applied.effects.contains(&Effect::HistoryBegun);
         let machine = &self.state.machine;

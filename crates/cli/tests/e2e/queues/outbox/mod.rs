@@ -7,6 +7,7 @@ mod branches;
 mod faults;
 mod pending;
 mod proxy;
+mod rejoin;
 mod rollback;
 mod table;
 

@@ -1,0 +1,193 @@
+//! Tests the off-site backup on real processes, with a directory as the bucket. `interop/s3` does so over S3.
+
+use crate::fixture::{ProcessOutput, Server, folder, highwater, highwater_with, text, wait_for};
+use crate::lab::Lab;
+use crate::pds::{base, create, newest};
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+struct Bucket {
+    folder: PathBuf,
+    url: String,
+    key: PathBuf,
+}
+
+impl Bucket {
+    fn new(parent: &Path) -> Self {
+        let folder = parent.join("bucket");
+        let key = parent.join("key");
+        fs::create_dir(&folder).expect("created");
+        fs::write(&key, [0xfe; 32]).expect("written");
+        Self { url: format!("file://{}", folder.display()), folder, key }
+    }
+
+    fn flags<'a>(&'a self, interval: &'a str) -> [&'a str; 6] {
+        ["--offsite", &self.url, "--offsite-key-file", text(&self.key), "--offsite-interval", interval]
+    }
+
+    fn server(&self, parent: &Path, interval: &str) -> Server {
+        let mut server = Server::new(parent);
+        server.options = self.flags(interval).map(str::to_owned).into();
+        server.restart();
+        server
+    }
+
+    fn run(&self, command: &[&str], flags: &[&str]) -> ProcessOutput {
+        highwater([command, &[&self.url, "--offsite-key-file", text(&self.key), "--json"], flags].concat())
+    }
+
+    fn replace(&self, server: &mut Server, flags: &[&str]) {
+        fs::remove_dir_all(&server.data).expect("removed");
+        self.run(&["restore", "--data", text(&server.data)], flags).ok();
+        server.restart();
+    }
+}
+
+fn status(url: &str) -> Value {
+    serde_json::from_slice::<Value>(&highwater(["status", url, "--json"]).stdout).unwrap_or_default()
+}
+
+/// Appends, and waits until the node at `url` reports that the bucket has everything.
+fn append_and_wait(url: &str, bytes: &str) {
+    let began_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() as u64;
+    append(url, bytes);
+    wait_for("a round", || {
+        let offsite = status(url)["offsite"].take();
+        (offsite["lag_ms"] == 0 && offsite["last_point_ms"].as_u64()? >= began_ms).then_some(())
+    });
+}
+
+fn append(url: &str, bytes: &str) {
+    highwater(["stream", "create", "notes/one", "--url", url]).ok();
+    highwater_with(["stream", "append", "notes/one", "--url", url], bytes.as_bytes()).ok();
+}
+
+fn notes(server: &Server) -> String {
+    highwater(["stream", "read", &server.url("notes/one")]).ok()
+}
+
+#[test]
+fn a_lost_server_is_restored_with_every_service() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "1h");
+    let url = base(&server);
+    let account = create(&server, &[]);
+    account.write(&server, "note", "kept");
+    highwater(["queue", "create", "jobs", "--url", &url]).ok();
+    highwater(["queue", "send", "jobs", "first", "--url", &url]).ok();
+    append(&url, "one ");
+    wait_for("the lag", || (status(&url)["offsite"]["lag_ms"].as_u64()? > 0).then_some(()));
+    // A shutdown runs a last round.
+    server.terminate();
+    let listed = bucket.run(&["backup", "list"], &[]).json();
+    let earlier = listed["points"].as_array().and_then(|points| points.last()?["time"].as_str()).expect("a point");
+    server.restart();
+    append(&url, "two");
+    account.write(&server, "note", "changed");
+    let sequence = newest(&server);
+    server.terminate();
+    assert_eq!(bucket.run(&["backup", "verify"], &[]).json()["pds_included"], 1);
+
+    bucket.replace(&mut server, &[]);
+    assert_eq!((notes(&server).as_str(), account.note(&server, "note").as_deref()), ("one two", Some("changed")));
+    assert!(newest(&server) > sequence);
+    account.write(&server, "note", "again");
+    highwater(["queue", "send", "jobs", "second", "--url", &url]).ok();
+    assert_eq!(highwater(["queue", "show", "jobs", "--url", &url, "--json"]).json()["stats"]["ready"], 2);
+    append(&url, " three");
+    server.terminate();
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "one two three");
+    server.kill();
+    bucket.replace(&mut server, &["--at", earlier]);
+    assert_eq!((notes(&server).as_str(), account.note(&server, "note").as_deref()), ("one ", Some("kept")));
+}
+
+#[test]
+fn mistakes_stop_a_start_and_an_outage_does_not() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    let url = base(&server);
+    append_and_wait(&url, "one ");
+    server.terminate();
+    let [empty, other_key, away] = ["empty", "other-key", "away"].map(|name| folder.path().join(name));
+    let serve = |data: &Path, flags: &[&str]| ProcessOutput::of(Server::command(data, 0).args(flags), b"");
+    let with_other_key = ["--offsite", &bucket.url, "--offsite-key-file", text(&other_key)];
+    serve(&server.data, &with_other_key[..2]).fails(2, &["offsite_key_file"]);
+    fs::write(&other_key, "short").expect("written");
+    serve(&server.data, &with_other_key).fails(2, &["32 bytes"]);
+    fs::write(&other_key, [0xfd; 32]).expect("written");
+    serve(&server.data, &with_other_key).fails(2, &["wrong key"]);
+    serve(&empty, &bucket.flags("1s")).fails(2, &["another cluster", "highwater restore"]);
+    highwater(["restore", &bucket.url, "--data", text(&empty)]).fails(2, &["--offsite-key-file"]);
+    bucket.run(&["restore", "--data", text(&empty)], &["--at", "1d ago"]).fails(3, &["the oldest is"]);
+    bucket.run(&["restore", "--data", text(&server.data)], &[]).fails(1, &["not empty"]);
+    fs::rename(&bucket.folder, &away).expect("renamed");
+    serve(&empty, &bucket.flags("1s")).fails(5, &[&bucket.url]);
+    assert!(!empty.exists());
+
+    server.restart();
+    append(&url, "two");
+    wait_for("the problem", || status(&url)["details"].to_string().contains("offsite_behind").then_some(()));
+    assert!(crate::cluster::get(&format!("{url}/metrics")).contains("\nhighwater_offsite_lag_seconds "));
+    fs::rename(&away, &bucket.folder).expect("renamed");
+    wait_for("the end of the problem", || (status(&url)["healthy"] == true).then_some(()));
+    server.kill();
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "one two");
+}
+
+#[test]
+fn a_manual_backup_goes_to_a_bucket_and_its_corruption_is_found() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = Server::start(folder.path());
+    append(&base(&server), "one");
+    let taken = bucket.run(&["backup", &base(&server)], &[]).json();
+    server.kill();
+    bucket.replace(&mut server, &["--point", taken["point"].as_str().expect("an ID")]);
+    assert_eq!(notes(&server), "one");
+
+    let listed = bucket.run(&["backup", "list"], &[]).json();
+    let packs = bucket.folder.join(listed["points"][0]["history"].as_str().expect("a name")).join("packs");
+    let pack = fs::read_dir(packs).expect("packs").next().expect("a pack").expect("readable").path();
+    let intact = fs::read(&pack).expect("readable");
+    fs::write(&pack, &intact[..intact.len() - 1]).expect("written");
+    let target = folder.path().join("target");
+    bucket.run(&["backup", "verify"], &[]).fails(4, &["corrupt"]);
+    bucket.run(&["restore", "--data", text(&target)], &[]).fails(4, &["corrupt"]);
+    assert_ne!(ProcessOutput::of(&mut Server::command(&target, 0), b"").status, 0);
+    fs::write(&pack, intact).expect("written");
+    assert_ne!(bucket.run(&["restore", "--data", text(&target)], &[]).json()["resumed_bytes"], 0);
+}
+
+#[test]
+fn a_cluster_keeps_backing_up_without_its_uploader() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &bucket.flags("200ms"));
+    lab.run(1, &["pds", "account", "create"]).ok();
+    lab.run(1, &["queue", "create", "jobs"]).ok();
+    lab.run(1, &["queue", "send", "jobs", "first"]).ok();
+    append_and_wait(lab.url(1), "one ");
+    lab.healthy();
+    let uploader = status(lab.url(1))["offsite"]["node"].as_u64().expect("a node");
+    lab.act("kill", uploader);
+    append_and_wait(lab.url(uploader % 3 + 1), "two");
+    assert_eq!(bucket.run(&["backup", "verify"], &[]).json()["pds_included"], 1);
+    drop(lab);
+
+    let mut server = Server::new(folder.path());
+    bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+    server.restart();
+    assert_eq!(notes(&server), "one two");
+    let url = base(&server);
+    wait_for("the next step", || status(&url).to_string().contains("accept-single-copy").then_some(()));
+    highwater(["cluster", "accept-single-copy", "--url", &url]).ok();
+    highwater(["queue", "send", "jobs", "second", "--url", &url]).ok();
+    assert_eq!(highwater(["queue", "show", "jobs", "--url", &url, "--json"]).json()["stats"]["ready"], 2);
+}

@@ -1,0 +1,206 @@
+//! The objects under one prefix: their names, and reading and writing them.
+
+use super::cipher::{Cipher, Key, Salt, draw_salt};
+use super::error::Error;
+use super::manifest::{Files, Manifest, PackId, Part, Range, are_valid};
+use super::point::{Point, history_name};
+use super::timeout::WithTimeout;
+use crate::api::offsite::History;
+use bytes::Bytes;
+use highwater_base::planted::{Bug, active};
+use highwater_base::{Digest, wire};
+use highwater_store::{ColdError, ColdTier};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The object that names the cluster which owns the prefix.
+const OWNER: &str = "offsite-owner";
+const OWNER_BYTES_MAX: u64 = 4 << 10;
+const POINTS: &str = "points";
+/// The limit on a manifest, far above that of a cluster with the most groups and spools.
+const OBJECT_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Default)]
+pub(super) struct Counters {
+    pub requests: AtomicU64,
+    pub uploads: AtomicU64,
+    pub uploaded_bytes: AtomicU64,
+}
+
+/// A prefix of a bucket, or a directory, with its key.
+#[derive(Clone)]
+pub struct Bucket {
+    store: Arc<dyn ColdTier>,
+    pub(super) cipher: Cipher,
+    pub(super) counters: Arc<Counters>,
+}
+
+pub(super) fn point_name(point: &Point) -> String {
+    format!("{POINTS}/{}", point.name())
+}
+
+fn packs_folder(history: History) -> String {
+    format!("{}/packs", history_name(history))
+}
+
+pub(super) fn pack_name(history: History, pack: PackId) -> String {
+    format!("{}/{:032x}", packs_folder(history), u128::from_be_bytes(pack))
+}
+
+impl Bucket {
+    /// Sends no request. Without a key, objects are not encrypted.
+    #[must_use]
+    pub fn new(store: Arc<dyn ColdTier>, key: Option<Key>) -> Self {
+        Self { store, cipher: Cipher(key), counters: Arc::default() }
+    }
+
+    /// The same bucket, whose calls fail after `timeout` even on a hung mount.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { store: Arc::new(WithTimeout::new(Arc::clone(&self.store), timeout)), ..self.clone() }
+    }
+
+    /// Its URL.
+    #[must_use]
+    pub fn url(&self) -> String {
+        self.store.place()
+    }
+
+    /// Checks that the prefix is unused, or has this key and cluster. Returns whether it is used.
+    /// # Errors
+    /// `OtherCluster`, an error about the key, or the bucket's.
+    pub fn check_owner(&self, cluster_id: Option<&str>) -> Result<bool, Error> {
+        match self.read_object::<String>(OWNER, OWNER_BYTES_MAX) {
+            Ok(owner) if Some(owner.as_str()) == cluster_id => Ok(true),
+            Ok(owner) => Err(Error::OtherCluster { url: self.url(), owner }),
+            Err(Error::Missing(_) | Error::Corrupt(_)) => {
+                // Backups that have lost this object still belong to their cluster and key.
+                let Some(point) = self.points()?.pop() else { return Ok(false) };
+                match self.manifest(&point)?.cluster_id {
+                    owner if Some(owner.as_str()) == cluster_id => Ok(false),
+                    owner => Err(Error::OtherCluster { url: self.url(), owner }),
+                }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// As [`Self::check_owner`], and takes an unused prefix. `draw` returns secure random numbers.
+    /// # Errors
+    /// As [`Self::check_owner`].
+    pub fn claim(&self, cluster_id: &str, draw: &mut dyn FnMut() -> u64) -> Result<(), Error> {
+        if !self.check_owner(Some(cluster_id))? {
+            self.put_object(OWNER, &draw_salt(draw), &cluster_id)?;
+        }
+        Ok(())
+    }
+
+    /// All restore points, by their time.
+    /// # Errors
+    /// The bucket's.
+    pub fn points(&self) -> Result<Vec<Point>, Error> {
+        let mut points =
+            Vec::from_iter(self.list(POINTS)?.iter().filter_map(|(name, bytes)| Point::parse(name, *bytes)));
+        points.sort_by_key(|point| (point.time, point.number));
+        Ok(points)
+    }
+
+    /// The packs of a history with their sizes, including unfinished ones.
+    pub(super) fn packs(&self, history: History) -> Result<BTreeMap<PackId, u64>, Error> {
+        let parse = |(name, bytes): (String, u64)| {
+            Some((u128::from_str_radix(name.trim_end_matches(".tmp"), 16).ok()?.to_be_bytes(), bytes))
+        };
+        Ok(self.list(&packs_folder(history))?.into_iter().filter_map(parse).collect())
+    }
+
+    pub(super) fn manifest(&self, point: &Point) -> Result<Manifest, Error> {
+        let name = point_name(point);
+        let manifest: Manifest = self.read_object(&name, point.bytes)?;
+        if manifest.is_valid() { Ok(manifest) } else { Err(Error::Corrupt(name)) }
+    }
+
+    /// All files of a part, including those in its pages.
+    pub(super) fn files(&self, history: History, part: &Part) -> Result<Files, Error> {
+        let mut files = part.files.clone();
+        for page in &part.pages {
+            files.append(&mut self.page(history, page)?);
+        }
+        Ok(files)
+    }
+
+    pub(super) fn page(&self, history: History, page: &Range) -> Result<Files, Error> {
+        let mut files = None;
+        self.read_ranges(history, &[*page], &mut |_, bytes| {
+            files = wire::decode(bytes).ok().filter(are_valid);
+            Ok(())
+        })?;
+        files.ok_or_else(|| Error::Corrupt(pack_name(history, page.pack)))
+    }
+
+    /// Reads ranges of one pack, which are in order, with one request. `take` gets each one's index and verified bytes.
+    pub(super) fn read_ranges(&self, history: History, ranges: &[Range], take: TakeRange<'_>) -> Result<(), Error> {
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
+        let name = pack_name(history, first.pack);
+        let corrupt = || Error::Corrupt(name.clone());
+        let start = |range: &Range| (range.offset - first.offset) as usize;
+        let end = |range: &Range| start(range) + range.bytes as usize + self.cipher.tag_bytes();
+        let mut stored = Vec::from(self.read(&name, first.offset.into(), end(last) as u64)?);
+        for (index, range) in ranges.iter().enumerate() {
+            let bytes = stored.get_mut(start(range)..end(range)).ok_or_else(corrupt)?;
+            let plain = self.cipher.decrypt(&range.pack, "", range.offset, bytes).ok_or_else(corrupt)?;
+            if Digest::of(plain) != range.digest && !active(Bug::OffsiteTrustsBytes) {
+                return Err(corrupt());
+            }
+            take(index, plain)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_object<T: DeserializeOwned>(&self, name: &str, bytes_max: u64) -> Result<T, Error> {
+        let stored = self.read(name, 0, bytes_max.clamp(1, OBJECT_BYTES_MAX))?;
+        wire::decode(&self.cipher.open_object(name, &stored)?).map_err(|_| Error::Corrupt(name.to_owned()))
+    }
+
+    pub(super) fn put_object(&self, name: &str, salt: &Salt, value: &impl Serialize) -> Result<(), Error> {
+        self.put(name, self.cipher.frame_object(name, salt, &wire::encode(&[], value)).into())
+    }
+
+    pub(super) fn put(&self, name: &str, mut object: Bytes) -> Result<(), Error> {
+        let bytes = object.len() as u64;
+        let written = self.counted().put(name, bytes, &mut || Ok(std::mem::take(&mut object)));
+        written.map_err(|error| self.failed("write to", &error))?;
+        self.counters.uploads.fetch_add(1, Ordering::Relaxed);
+        self.counters.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, Error> {
+        self.counted().read(name, offset, length).map_err(|error| match error {
+            ColdError::Missing => Error::Missing(name.to_owned()),
+            other => self.failed("read", &other),
+        })
+    }
+
+    pub(super) fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, Error> {
+        self.counted().list(folder).map_err(|error| self.failed("list", &error))
+    }
+
+    pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
+        self.counted().delete(name).map_err(|error| self.failed("delete from", &error))
+    }
+
+    fn counted(&self) -> &dyn ColdTier {
+        self.counters.requests.fetch_add(1, Ordering::Relaxed);
+        &*self.store
+    }
+
+    fn failed(&self, action: &'static str, error: &ColdError) -> Error {
+        Error::Bucket { action, url: self.url(), why: error.to_string() }
+    }
+}
+
+type TakeRange<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), Error>;

@@ -1,0 +1,117 @@
+//! Encrypts objects with ChaCha20-Poly1305. Each has its own key, derived from a random salt, so an offset is a safe
+//! nonce.
+
+use super::error::Error;
+use highwater_base::planted::{Bug, active};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+
+const MAGIC: &[u8; 8] = b"HWOFFSIT";
+const VERSION: u16 = 1;
+const HEADER_BYTES: usize = 8 + 2 + 8 + 16;
+const KEY_BYTES_MIN: usize = 32;
+/// The key ID of an object that is not encrypted.
+const NO_KEY: [u8; 8] = [0; 8];
+
+/// Random, and never used for two objects.
+pub(super) type Salt = [u8; 16];
+
+/// The operator's key.
+#[derive(Clone)]
+pub struct Key([u8; 32]);
+
+impl Key {
+    /// Derives the key from a key file's contents. White space around a text is ignored, because password managers and
+    /// editors change it.
+    /// # Errors
+    /// `ShortKey`.
+    pub fn new(contents: &[u8]) -> Result<Self, Error> {
+        let text =
+            std::str::from_utf8(contents).map(|text| text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"));
+        let material = text.as_ref().map_or(contents, String::as_bytes);
+        if material.len() < KEY_BYTES_MIN {
+            return Err(Error::ShortKey);
+        }
+        Ok(Self(blake3::derive_key("highwater offsite key 1", material)))
+    }
+}
+
+/// Without a key, it leaves the bytes as they are.
+#[derive(Clone)]
+pub(super) struct Cipher(pub Option<Key>);
+
+fn nonce(offset: u32) -> Nonce {
+    let mut bytes = [0; 12];
+    bytes[..4].copy_from_slice(&offset.to_le_bytes());
+    Nonce::assume_unique_for_key(bytes)
+}
+
+impl Cipher {
+    fn key(&self) -> Option<&Key> {
+        self.0.as_ref().filter(|_| !active(Bug::OffsiteSkipsEncryption))
+    }
+
+    fn key_id(&self) -> [u8; 8] {
+        let Some(key) = self.key() else { return NO_KEY };
+        *blake3::keyed_hash(&key.0, b"id").as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
+    fn object_key(&self, salt: &Salt) -> Option<LessSafeKey> {
+        let bytes = blake3::keyed_hash(&self.key()?.0, salt);
+        Some(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, bytes.as_bytes()).expect("a key of 32 bytes")))
+    }
+
+    /// The bytes that encryption adds.
+    pub fn tag_bytes(&self) -> usize {
+        self.key().map_or(0, |_| CHACHA20_POLY1305.tag_len())
+    }
+
+    /// Appends the encrypted `plain` to an object. It decrypts only at that offset and with the same `context`.
+    pub fn append(&self, salt: &Salt, context: &str, plain: &[u8], object: &mut Vec<u8>) {
+        let offset = object.len();
+        object.extend_from_slice(plain);
+        if let Some(key) = self.object_key(salt) {
+            let tag = key.seal_in_place_separate_tag(nonce(offset as u32), Aad::from(context), &mut object[offset..]);
+            object.extend_from_slice(tag.expect("less than 256 GiB").as_ref());
+        }
+    }
+
+    pub fn decrypt<'a>(&self, salt: &Salt, context: &str, offset: u32, stored: &'a mut [u8]) -> Option<&'a [u8]> {
+        let Some(key) = self.object_key(salt) else { return Some(stored) };
+        Some(key.open_in_place(nonce(offset), Aad::from(context), stored).ok()?)
+    }
+
+    /// Frames any object but a pack.
+    pub fn frame_object(&self, name: &str, salt: &Salt, body: &[u8]) -> Vec<u8> {
+        let mut object = [&MAGIC[..], &VERSION.to_le_bytes(), &self.key_id(), salt].concat();
+        self.append(salt, name, body, &mut object);
+        let digest = blake3::hash(&object);
+        object.extend_from_slice(digest.as_bytes());
+        object
+    }
+
+    pub fn open_object(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+        let corrupt = || Error::Corrupt(name.to_owned());
+        let (framed, digest) = object.split_last_chunk::<32>().ok_or_else(corrupt)?;
+        let (header, body) = framed.split_first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
+        if !header.starts_with(MAGIC) || blake3::hash(framed).as_bytes() != digest {
+            return Err(corrupt());
+        }
+        let version = u16::from_le_bytes([header[8], header[9]]);
+        if version != VERSION {
+            return Err(Error::Version(version));
+        }
+        match &header[10..18] {
+            id if id == self.key_id() => {}
+            id if id == NO_KEY => return Err(Error::NotEncrypted),
+            _ if self.key().is_none() => return Err(Error::KeyNeeded),
+            _ => return Err(Error::WrongKey),
+        }
+        let salt = header.last_chunk().ok_or_else(corrupt)?;
+        let mut body = body.to_vec();
+        self.decrypt(salt, name, HEADER_BYTES as u32, &mut body).map(<[u8]>::to_vec).ok_or_else(corrupt)
+    }
+}
+
+pub(super) fn draw_salt(draw: &mut dyn FnMut() -> u64) -> Salt {
+    (u128::from(draw()) << 64 | u128::from(draw())).to_be_bytes()
+}

@@ -1,0 +1,89 @@
+//! The errors of off-site backups and restores.
+
+use crate::backup::{BackupError, RestoreError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why an off-site operation failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The bucket failed or refused a call.
+    #[error("cannot {action} {url}: {why}")]
+    Bucket {
+        /// Such as `write to`.
+        action: &'static str,
+        /// The bucket.
+        url: String,
+        /// Its error.
+        why: String,
+    },
+    /// The object with this name does not exist.
+    #[error("the object {0} is missing from the bucket")]
+    Missing(String),
+    /// The object with this name fails verification.
+    #[error("the object {0} in the bucket is corrupt")]
+    Corrupt(String),
+    /// An object has this unknown format version.
+    #[error("the backup has format version {0}; use the Highwater release that wrote it")]
+    Version(u16),
+    /// The key is too short.
+    #[error("an off-site key needs at least 32 bytes; create one with `openssl rand -hex 32`")]
+    ShortKey,
+    /// The objects have another key.
+    #[error("wrong key: the backup was encrypted with another offsite_key_file")]
+    WrongKey,
+    /// The objects are encrypted, and no key was given.
+    #[error("the backup is encrypted; give its key with --offsite-key-file")]
+    KeyNeeded,
+    /// A key was given, and the objects are not encrypted.
+    #[error("a key was given, but the backup is not encrypted; omit offsite_key_file, or use a new prefix")]
+    NotEncrypted,
+    /// The prefix belongs to another cluster.
+    #[error(
+        "{url} holds the backups of another cluster, {owner}. To recover that cluster, run `highwater restore {url} \
+         --data DIR`; otherwise use another prefix"
+    )]
+    OtherCluster {
+        /// The bucket.
+        url: String,
+        /// Its cluster's ID.
+        owner: String,
+    },
+    /// No restore point matches.
+    #[error("there is no such restore point")]
+    NoPoint,
+    /// Several servers wrote at the same time. It has the newest restore point of each.
+    #[error("several servers have backed up to this prefix; choose with --point: {}", .0.join(", "))]
+    Ambiguous(Vec<String>),
+    /// A partition cannot be read.
+    #[error("{name} cannot be backed up: {why}")]
+    Partition {
+        /// Such as `g3`.
+        name: String,
+        /// The cause.
+        why: String,
+    },
+    /// The node lost the control group's leadership, or stopped, during a round.
+    #[error("this node no longer runs the off-site backup")]
+    Deposed,
+    /// No consistent set of checkpoints was found.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The target of a restore cannot be used.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// Another restore is writing to this directory.
+    #[error("another restore into {} is running", .0.display())]
+    InUse(PathBuf),
+}
+
+impl Error {
+    pub(super) fn io(path: &Path) -> impl Fn(io::Error) -> Self + '_ {
+        |error| RestoreError::Io { path: path.to_owned(), error }.into()
+    }
+
+    pub(super) fn partition(name: &str, why: impl ToString) -> Self {
+        Self::Partition { name: name.to_owned(), why: why.to_string() }
+    }
+}

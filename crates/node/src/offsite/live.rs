@@ -1,0 +1,110 @@
+//! A running node as the uploader's source.
+
+use super::source::Source;
+use crate::api::Unavailable;
+use crate::api::backup::Files;
+use crate::api::offsite::{OffsiteStatus, Position};
+use crate::handle::Handle;
+use crate::handle::forward::{Request, Retry};
+use crate::shard::{Export, ShardCore};
+use bytes::Bytes;
+use highwater_base::Millis;
+use highwater_cluster::PartitionId;
+use highwater_cluster::topology::Topology;
+use std::io;
+use std::sync::Arc;
+use tokio::runtime::Runtime;
+
+pub(super) struct Live {
+    pub handle: Handle,
+    /// Its own, because a round may outlast the server's.
+    pub runtime: Runtime,
+}
+
+struct PdsFiles(Box<dyn Files>);
+
+impl Export for PdsFiles {
+    fn list(&self) -> Vec<(String, u64)> {
+        self.0.list().into_iter().map(|(path, bytes)| (path.to_owned(), bytes)).collect()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        self.0.read(name, offset, length)
+    }
+}
+
+impl Live {
+    fn stopped_pds_position(&self) -> Result<Option<Position>, Unavailable> {
+        self.runtime.block_on(self.handle.query_core(ShardCore::stopped_pds_position))
+    }
+
+    /// The status on the control group's leader; `None` if that node lacks the setting.
+    pub fn leader_status(&self) -> Result<Option<OffsiteStatus>, Unavailable> {
+        let control = self.handle.number_of(PartitionId::Control);
+        self.runtime.block_on(self.handle.ask_leader(control, &Request::OffsiteStatus))
+    }
+}
+
+impl Source for Live {
+    fn monotonic(&self) -> u64 {
+        self.handle.shared.clock.monotonic()
+    }
+
+    fn wall(&self) -> Millis {
+        self.handle.wall()
+    }
+
+    fn draw(&mut self) -> u64 {
+        self.handle.draw()
+    }
+
+    fn term(&mut self) -> Option<u64> {
+        self.handle.check_running().ok()?;
+        self.runtime.block_on(self.handle.query_core(ShardCore::offsite_term)).ok()?
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.handle.routes().topology)
+    }
+
+    fn looks_restored(&self) -> bool {
+        self.handle.shared.looks_restored
+    }
+
+    fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {
+        if id == PartitionId::Pds
+            && let Some(position) = self.stopped_pds_position()?
+        {
+            return Ok(position);
+        }
+        self.runtime.block_on(self.handle.position(self.handle.number_of(id)))
+    }
+
+    fn pin(&mut self, id: PartitionId) -> Result<Option<Box<dyn Export>>, Unavailable> {
+        if id != PartitionId::Pds {
+            return self.runtime.block_on(self.handle.export(self.handle.number_of(id))).map(Some);
+        }
+        // A cluster replicates a PDS that is enabled. Otherwise only the node that created it can have files.
+        let topology = self.topology();
+        if self.handle.is_member() && !topology.replicates_pds() && topology.pds_node != self.handle.identity().node_id
+        {
+            return Ok(None);
+        }
+        let Some(provider) = self.handle.shared.backups.pds.get() else { return Ok(None) };
+        Ok(provider().map_err(Unavailable::Internal)?.map(|files| Box::new(PdsFiles(files)) as _))
+    }
+
+    fn is_corrupt(&mut self, id: PartitionId) -> Result<bool, Unavailable> {
+        let number = self.handle.number_of(id);
+        let local = || self.handle.verify_here(number);
+        self.runtime.block_on(self.handle.routed(number, Retry::SNAPSHOT, || Request::Verify(number), local))
+    }
+
+    fn may_have_outbox(&mut self) -> bool {
+        self.runtime.block_on(self.handle.may_have_outbox_sources())
+    }
+
+    fn report(&mut self, status: OffsiteStatus) {
+        self.handle.shared.backups.offsite.set(status, self.monotonic());
+    }
+}

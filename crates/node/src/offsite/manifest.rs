@@ -1,0 +1,88 @@
+//! What a restore point consists of. The types are stored positionally, so changing one needs a new format version.
+
+use super::cipher::Salt;
+use crate::api::offsite::Position;
+use crate::backup::manifest::is_path;
+use crate::data_dir::cluster_file::GROUPS_MAX;
+use highwater_base::Digest;
+use highwater_cluster::PartitionId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The limit on a range that is read, so that a bad length cannot exhaust the memory.
+const RANGE_BYTES_MAX: u32 = 64 << 20;
+
+/// A pack's name, and the salt of its key.
+pub(super) type PackId = Salt;
+
+/// Consecutive bytes of a file, in a pack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Range {
+    pub pack: PackId,
+    pub offset: u32,
+    /// Before encryption, as is the digest.
+    pub bytes: u32,
+    pub digest: Digest,
+}
+
+/// Files by their paths in the data directory.
+pub(super) type Files = BTreeMap<String, Vec<Range>>;
+
+/// The copy of one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Part {
+    /// The copy has at least the writes up to here.
+    pub position: Option<Position>,
+    /// Why the round could not read the partition. The files are then those of an earlier round, if there are any.
+    pub fault: Option<String>,
+    pub files: Files,
+    /// Further encoded [`Files`]. They list what rarely changes, so that manifests stay small.
+    pub pages: Vec<Range>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub cluster_id: String,
+    pub node: u64,
+    pub groups: u32,
+    /// See [`crate::backup::BackupPlan::may_lack_jobs`].
+    pub may_lack_jobs: bool,
+    /// By the partition's name.
+    pub parts: BTreeMap<String, Part>,
+}
+
+pub(super) fn length(ranges: &[Range]) -> u64 {
+    ranges.iter().map(|range| u64::from(range.bytes)).sum()
+}
+
+/// Whether the paths stay inside the stores of a data directory, and the ranges within their limit.
+pub(super) fn are_valid(files: &Files) -> bool {
+    files.keys().all(|path| is_path(path) && path.contains('/'))
+        && files.values().flatten().all(|range| range.bytes <= RANGE_BYTES_MAX)
+}
+
+impl Manifest {
+    pub fn is_valid(&self) -> bool {
+        let is_valid = |(name, part): (&String, &Part)| {
+            PartitionId::from_name(name).is_some()
+                && are_valid(&part.files)
+                && part.pages.iter().all(|page| page.bytes <= RANGE_BYTES_MAX)
+        };
+        (1..=GROUPS_MAX).contains(&self.groups) && self.parts.iter().all(is_valid)
+    }
+
+    /// What keeps it from being a complete backup.
+    pub fn defects(&self) -> Vec<String> {
+        let mut defects = Vec::new();
+        for (name, part) in &self.parts {
+            if let Some(why) = &part.fault {
+                let state = if part.files.is_empty() { "missing" } else { "an older copy" };
+                defects.push(format!("{name} is {state}: {why}"));
+            }
+        }
+        if self.may_lack_jobs {
+            defects.push("outbox jobs may be missing, because the checkpoints took over 10 s".to_owned());
+        }
+        defects
+    }
+}

@@ -1,0 +1,64 @@
+//! Uploads a backup directory as a restore point with a history of its own, which no server cleans up.
+
+use super::bucket::{Bucket, point_name};
+use super::cipher::draw_salt;
+use super::error::Error;
+use super::manifest::{Files, Manifest, Part};
+use super::packer::{Packer, Sizes};
+use super::point::{Kind, Point, Run};
+use crate::api::offsite::History;
+use crate::backup::{self, AbsentGroup, RestoreError};
+use highwater_base::{Millis, Random};
+use highwater_disk::{Disk, OpenMode};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Uploads the verified backup in `folder`, and returns the ID of its point. `faults` name the partitions that are not
+/// whole, besides those that it omits. `progress` receives the number of bytes done.
+/// # Errors
+/// [`Error`]. No restore point was added.
+pub fn upload_backup(
+    bucket: &Bucket,
+    disk: &dyn Disk,
+    folder: &Path,
+    faults: &[AbsentGroup],
+    may_lack_jobs: bool,
+    random: &mut dyn Random,
+    progress: &mut dyn FnMut(u64),
+) -> Result<String, Error> {
+    let backup = backup::Manifest::read(disk, folder).map_err(RestoreError::from)?;
+    let mut draw = || random.next_u64();
+    bucket.claim(&backup.cluster_id, &mut draw)?;
+    let history = History { restores: 0, nonce: draw() };
+    let mut packer = Packer::new(bucket.clone(), history, Sizes::default(), draw_salt(&mut draw));
+    let mut partitions = BTreeMap::<&str, Files>::new();
+    let mut done = 0;
+    for entry in &backup.files {
+        // The manifest replaces the cluster file.
+        let Some((name, _)) = entry.path.trim_start_matches("store/").split_once('/') else { continue };
+        let path = folder.join(&entry.path);
+        let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path))?;
+        let ranges = partitions.entry(name).or_default().entry(entry.path.clone()).or_default();
+        packer.extend(ranges, entry.bytes, &|offset, length| {
+            let mut bytes = vec![0; length as usize];
+            file.read_exact_at(&mut bytes, offset).map_err(Error::io(&path))?;
+            Ok(bytes.into())
+        })?;
+        done += entry.bytes;
+        progress(done);
+    }
+    let mut parts = BTreeMap::<String, Part>::new();
+    for (name, files) in partitions {
+        parts.insert(name.to_owned(), packer.part(files, &[])?);
+    }
+    for AbsentGroup { group, why } in backup.absent.iter().chain(faults) {
+        parts.entry(group.clone()).or_default().fault = Some(why.clone());
+    }
+    packer.flush()?;
+    let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
+    let run = Run { history, after: 0, began_ms, id: draw() as u32 };
+    let point = Point { run, number: 1, time: Millis(began_ms), kind: Kind::Manual, bytes: 0 };
+    let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
+    bucket.put_object(&point_name(&point), &draw_salt(&mut draw), &manifest)?;
+    Ok(point.id())
+}

@@ -1,0 +1,51 @@
+//! Continuous backup to a bucket (`docs/adr/0036-offsite-backup.md`, `docs/formats/offsite.md`).
+//!
+//! A *round* checkpoints the partitions that have changed, uploads the new ends of their files in *packs*, and then
+//! writes a *manifest* that maps every file to *ranges* of packs. Each manifest is a restore [`Point`].
+//!
+//! The [`Uploader`] makes every decision. It gets data, time and entropy from a [`Source`], so that the simulator and
+//! the production [`Service`] run the same code.
+
+mod bucket;
+mod cipher;
+mod cleanup;
+mod error;
+mod live;
+mod manifest;
+mod manual;
+mod packer;
+mod point;
+mod restore;
+mod retention;
+mod round;
+mod service;
+mod source;
+#[cfg(test)]
+mod tests;
+mod timeout;
+mod uploader;
+
+pub use crate::api::offsite::{OffsiteStatus, Position};
+pub use bucket::Bucket;
+pub use cipher::Key;
+pub use error::Error;
+pub use manual::upload_backup;
+pub use packer::Sizes;
+pub use point::{Kind, Point, choose};
+pub use restore::Backup;
+pub use service::Service;
+pub use source::Source;
+pub use uploader::{Options, Uploader};
+
+/// Runs every decoder on the bytes, for fuzzing.
+#[doc(hidden)]
+pub fn fuzz(bytes: &[u8]) {
+    drop(cipher::Cipher(None).open_object("name", bytes));
+    if let Ok(manifest) = highwater_base::wire::decode::<manifest::Manifest>(bytes) {
+        std::hint::black_box(manifest.is_valid());
+    }
+    if let Some(point) = std::str::from_utf8(bytes).ok().and_then(|name| Point::parse(name, 0)) {
+        assert_eq!(point.name().as_bytes(), bytes);
+        drop(choose(&[point], None));
+    }
+}

@@ -1,0 +1,164 @@
+//! Restore points, and which one a restore takes. A manifest's name says all that this needs, so a listing is enough.
+
+use super::error::Error;
+use crate::api::offsite::History;
+use highwater_base::Millis;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// How far the times of two nodes of a cluster may differ.
+const SKEW_MS: u64 = 2_000;
+/// No number in a name is larger, except the random ones. As a time, it is in the year 6429.
+const NUMBER_MAX: u64 = 1 << 47;
+
+/// The rounds of one process in one term as the uploader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Run {
+    pub history: History,
+    /// The number of its history's newest point when it began.
+    pub after: u64,
+    pub began_ms: u64,
+    pub id: u32,
+}
+
+/// What a restore point is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    /// It has every write that was acknowledged before its round.
+    Complete,
+    /// A partition is missing or older.
+    Partial,
+    /// The last one before the data directory was rolled back or copied. It never expires.
+    Kept,
+    /// From `highwater backup`. It never expires.
+    Manual,
+}
+
+impl Kind {
+    /// Its name in listings.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Complete => "complete",
+            Self::Partial => "partial",
+            Self::Kept => "kept",
+            Self::Manual => "manual",
+        }
+    }
+}
+
+/// A manifest in the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Point {
+    pub(super) run: Run,
+    /// Orders the points of a history, whatever the clocks said.
+    pub(super) number: u64,
+    /// When its last checkpoint was taken. It has no later write.
+    pub time: Millis,
+    /// What it is.
+    pub kind: Kind,
+    /// The size of the manifest.
+    pub(super) bytes: u64,
+}
+
+pub(super) fn history_name(history: History) -> String {
+    format!("{}-{:016x}", history.restores, history.nonce)
+}
+
+impl Point {
+    /// What `--point` takes.
+    #[must_use]
+    pub fn id(&self) -> String {
+        format!("{:08x}-{}", self.run.id, self.number)
+    }
+
+    /// The name of its history. Each restore begins a new one.
+    #[must_use]
+    pub fn history(&self) -> String {
+        history_name(self.run.history)
+    }
+
+    pub(super) fn name(&self) -> String {
+        let Run { after, began_ms, .. } = self.run;
+        format!("{}-{after}-{began_ms}-{}-{}-{}", self.history(), self.id(), self.time.0, self.kind.name())
+    }
+
+    pub(super) fn parse(name: &str, bytes: u64) -> Option<Self> {
+        let fields = Vec::from_iter(name.split('-'));
+        let [restores, nonce, after, began_ms, id, number, time, kind] = fields[..] else { return None };
+        let decimal = |text: &str| text.parse().ok().filter(|number: &u64| *number <= NUMBER_MAX);
+        let history = History { restores: decimal(restores)?, nonce: u64::from_str_radix(nonce, 16).ok()? };
+        let id = u32::from_str_radix(id, 16).ok()?;
+        let run = Run { history, after: decimal(after)?, began_ms: decimal(began_ms)?, id };
+        let kinds = [Kind::Complete, Kind::Partial, Kind::Kept, Kind::Manual];
+        let kind = kinds.into_iter().find(|known| known.name() == kind)?;
+        let point = Self { run, number: decimal(number)?, time: Millis(decimal(time)?), kind, bytes };
+        (point.name() == name).then_some(point)
+    }
+
+    /// Its order within its history.
+    pub(super) fn order(&self) -> (u64, Millis) {
+        (self.number, self.time)
+    }
+
+    /// Whether `run` took over from this point. A deposed leader's last manifest may arrive after that.
+    fn is_continued_by(&self, run: &Run) -> bool {
+        let arrived_late = self.number == run.after + 1 && self.time.0 <= run.began_ms + SKEW_MS && *run > self.run;
+        run.history == self.run.history && (self.number == run.after || arrived_late)
+    }
+
+    /// Whether another server wrote this while `run` was writing.
+    pub(super) fn overlaps(&self, run: &Run) -> bool {
+        self.run != *run && self.kind != Kind::Manual && self.time.0 > run.began_ms
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(self.time.0));
+        write!(f, "{} ({time}, history {})", self.id(), self.history())
+    }
+}
+
+pub(super) fn last_of_each_run(points: &[Point]) -> BTreeMap<Run, Point> {
+    let mut last = BTreeMap::new();
+    for point in points {
+        let newest = last.entry(point.run).or_insert(*point);
+        if point.order() > newest.order() {
+            *newest = *point;
+        }
+    }
+    last
+}
+
+/// The newest point of each server: those that no other run has continued.
+pub(super) fn tips(points: &[Point]) -> Vec<Point> {
+    let last = last_of_each_run(points);
+    let is_continued = |point: &Point| {
+        let first = Run { history: point.run.history, after: point.number.saturating_sub(1), began_ms: 0, id: 0 };
+        let end = Run { after: point.number + 1, ..first };
+        last.range(first..end).any(|(run, _)| point.is_continued_by(run))
+    };
+    last.values().filter(|point| !is_continued(point)).copied().collect()
+}
+
+/// The newest restore point, or the newest up to the time `at`.
+/// # Errors
+/// `NoPoint`, or `Ambiguous` if two servers wrote at the same time, or the times contradict the order.
+pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
+    let candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
+    let tips = tips(&candidates);
+    let newest = *tips.iter().max_by_key(|point| point.time).ok_or(Error::NoPoint)?;
+    let is_rival = |other: &&Point| {
+        let is_further = other.run.history == newest.run.history && other.number > newest.number;
+        let is_restored_later = other.run.history.restores > newest.run.history.restores;
+        other.overlaps(&newest.run) || is_further || is_restored_later
+    };
+    let rivals = Vec::from_iter(tips.iter().filter(is_rival));
+    if rivals.is_empty() || newest.kind == Kind::Manual {
+        return Ok(newest);
+    }
+    Err(Error::Ambiguous([&newest].into_iter().chain(rivals).map(Point::to_string).collect()))
+}

@@ -1,0 +1,402 @@
+//! One run's knowledge of the bucket, and the rounds that bring it up to date.
+
+use super::bucket::{Bucket, point_name};
+use super::cipher::{Salt, draw_salt};
+use super::error::Error;
+use super::manifest::{Files, Manifest, PackId, Part, Range, length};
+use super::packer::{Packer, Sizes, matching};
+use super::point::{Kind, Point, Run, tips};
+use super::retention::HOUR_MS;
+use super::source::Source;
+use crate::api::backup::PREFIX;
+use crate::api::offsite::{History, Origin, Position};
+use crate::backup::order::{PinOrder, Step, active_spools};
+use crate::data_dir::cluster_file::ClusterFile;
+use crate::shard::Export;
+use highwater_base::Digest;
+use highwater_base::planted::{Bug, active};
+use highwater_cluster::PartitionId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a listing is trusted to show that the packs exist. Far below the day for which unused ones stay.
+const AUDIT_MS: u64 = 600_000;
+/// How long a partition may be unavailable before rounds go on without it. Longer than an election.
+const FAULT_GRACE_MS: u64 = 10_000;
+
+/// The uploaded start of a file.
+#[derive(Default)]
+struct Uploaded {
+    /// The replica whose file is known to begin with these ranges.
+    origin: Option<Origin>,
+    ranges: Vec<Range>,
+}
+
+/// The bytes that a part uses of each pack.
+type Usage = BTreeMap<PackId, u64>;
+
+enum Checkpoint {
+    Unchanged,
+    Pinned(Position, Option<Box<dyn Export>>),
+    Failed(String),
+}
+
+pub(super) struct Rounds {
+    bucket: Bucket,
+    pub run: Run,
+    /// The newest point of this server, and its manifest.
+    pub point: Option<Point>,
+    pub manifest: Manifest,
+    /// By the name of each part of that manifest.
+    usage: BTreeMap<String, Usage>,
+    /// By partition and path. It includes what failed rounds uploaded, so that the next one continues.
+    uploaded: BTreeMap<String, BTreeMap<String, Uploaded>>,
+    packer: Packer,
+    sizes: Sizes,
+    audited_at: Option<u64>,
+    is_manifest_lost: bool,
+    fault_since: Option<u64>,
+    pub is_shared: bool,
+}
+
+pub(super) fn salt(source: &mut dyn Source) -> Salt {
+    draw_salt(&mut || source.draw())
+}
+
+fn name_of(id: PartitionId) -> String {
+    id.owner().to_string()
+}
+
+fn usage_of<'a>(ranges: impl Iterator<Item = &'a Range>) -> Usage {
+    let mut usage = Usage::new();
+    for range in ranges {
+        *usage.entry(range.pack).or_default() += u64::from(range.bytes);
+    }
+    usage
+}
+
+/// Every stream group records the last restore, so all nodes find the same history.
+fn history_of(cluster: &ClusterFile, source: &mut dyn Source) -> Result<History, Error> {
+    let position = (0..cluster.groups).find_map(|group| source.position(PartitionId::Streams(group)).ok());
+    let history = position.ok_or_else(|| Error::partition("the streams", "no group is serving"))?.history;
+    // Two new clusters may both take a prefix, since there are no conditional writes.
+    let of_cluster = Digest::of(cluster.cluster_id.as_bytes()).0.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    Ok(History { nonce: history.nonce ^ of_cluster, ..history })
+}
+
+impl Rounds {
+    /// Begins a run after the newest point of the node's history.
+    pub fn begin(bucket: &Bucket, cluster: &ClusterFile, sizes: Sizes, source: &mut dyn Source) -> Result<Self, Error> {
+        bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
+        let history = history_of(cluster, source)?;
+        let own = bucket.points()?.into_iter().filter(|point| point.run.history == history);
+        let point = own.max_by_key(|point| (point.order(), point.kind == Kind::Kept));
+        let after = point.map_or(0, |point| point.number);
+        let mut rounds = Self {
+            bucket: bucket.clone(),
+            run: Run { history, after, began_ms: source.wall().0, id: source.draw() as u32 },
+            point,
+            manifest: Manifest {
+                cluster_id: cluster.cluster_id.clone(),
+                node: cluster.node.0,
+                groups: cluster.groups,
+                may_lack_jobs: false,
+                parts: BTreeMap::new(),
+            },
+            usage: BTreeMap::new(),
+            uploaded: BTreeMap::new(),
+            packer: Packer::new(bucket.clone(), history, sizes, salt(source)),
+            sizes,
+            audited_at: None,
+            is_manifest_lost: false,
+            fault_since: None,
+            is_shared: false,
+        };
+        match point.map_or(Ok(()), |point| rounds.load(point, source)) {
+            Err(error @ (Error::Corrupt(_) | Error::Missing(_))) => {
+                tracing::warn!(event = "offsite_damaged", %error, "uploading the data again");
+            }
+            loaded => loaded?,
+        }
+        Ok(rounds)
+    }
+
+    fn load(&mut self, point: Point, source: &mut dyn Source) -> Result<(), Error> {
+        let manifest = self.bucket.manifest(&point)?;
+        let is_rolled_back = PartitionId::permanent(manifest.groups).any(|id| {
+            let saved = manifest.parts.get(&name_of(id)).and_then(|part| part.position);
+            saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved)))
+        });
+        if (is_rolled_back || source.looks_restored()) && point.kind != Kind::Kept {
+            self.bucket.put_object(&point_name(&Point { kind: Kind::Kept, ..point }), &salt(source), &manifest)?;
+            tracing::warn!(event = "offsite_point_kept", %point, "the bucket may have writes that this server lacks; that restore point will not expire");
+        }
+        for (name, part) in manifest.parts {
+            let files = self.bucket.files(self.run.history, &part)?;
+            self.usage.insert(name.clone(), usage_of(files.values().flatten().chain(&part.pages)));
+            let origin = part.position.map(|position| position.origin);
+            let uploaded = files.into_iter().map(|(path, ranges)| (path, Uploaded { origin, ranges }));
+            self.uploaded.insert(name.clone(), uploaded.collect());
+            self.manifest.parts.insert(name, part);
+        }
+        Ok(())
+    }
+
+    /// The packs that the next manifest may name.
+    pub fn packs_in_use(&self) -> BTreeSet<PackId> {
+        let ranges = self.uploaded.values().flat_map(BTreeMap::values).flat_map(|file| &file.ranges);
+        ranges.map(|range| range.pack).chain(self.usage.values().flat_map(Usage::keys).copied()).collect()
+    }
+
+    /// Compares the bucket with what this run takes to be there. The next round replaces what is missing.
+    pub fn audit(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        let began = source.monotonic();
+        self.bucket.claim(&self.manifest.cluster_id, &mut || source.draw())?;
+        let points = self.bucket.points()?;
+        let packs = self.bucket.packs(self.run.history)?;
+        self.is_manifest_lost = self.point.is_some_and(|own| !points.iter().any(|point| point.name() == own.name()));
+        let is_recent = |point: &Point| source.wall().0.abs_diff(point.time.0) < HOUR_MS;
+        let has_written = self.point.is_some_and(|point| point.run == self.run);
+        self.is_shared = has_written && tips(&points).iter().any(|tip| tip.overlaps(&self.run) && is_recent(tip));
+        // A failed upload may have left part of a pack.
+        let is_lost = |pack: &PackId| self.packer.lost.contains(pack) || !packs.contains_key(pack);
+        self.packer.lost = self.packs_in_use().into_iter().filter(is_lost).collect();
+        self.packer.sparse = self.sparse_packs(&packs);
+        self.audited_at = Some(began);
+        Ok(())
+    }
+
+    /// Large packs of which less than a quarter is used, up to one pack of used bytes.
+    fn sparse_packs(&self, sizes: &BTreeMap<PackId, u64>) -> BTreeSet<PackId> {
+        let mut used = Usage::new();
+        for (pack, bytes) in self.usage.values().flatten() {
+            *used.entry(*pack).or_default() += bytes;
+        }
+        let pack_bytes = self.sizes.pack_bytes as u64;
+        let mut moved_bytes = 0;
+        let mut sparse = BTreeSet::new();
+        for (pack, bytes) in used {
+            if moved_bytes < pack_bytes && sizes.get(&pack).is_some_and(|size| *size > (4 * bytes).max(pack_bytes / 16))
+            {
+                moved_bytes += bytes;
+                sparse.insert(pack);
+            }
+        }
+        sparse
+    }
+
+    fn audit_if_due(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        let is_fresh = self.audited_at.is_some_and(|at| source.monotonic() < at + AUDIT_MS);
+        if is_fresh { Ok(()) } else { self.audit(source) }
+    }
+
+    fn uses_any(&self, name: &str, packs: &BTreeSet<PackId>) -> bool {
+        self.usage.get(name).is_some_and(|usage| packs.iter().any(|pack| usage.contains_key(pack)))
+    }
+
+    fn has_saved(&self, name: &str, position: &Position) -> bool {
+        let saved = self.manifest.parts.get(name).and_then(|part| part.position);
+        saved.is_some_and(|saved| saved.has_same_writes(position)) && !self.uses_any(name, &self.packer.lost)
+    }
+
+    /// Whether the bucket has every write that was acknowledged before this call. Sends nothing to the bucket.
+    pub fn is_current(&mut self, source: &mut dyn Source) -> bool {
+        let spools = active_spools(&source.topology()).into_iter().map(PartitionId::Spool);
+        let mut ids = PartitionId::permanent(self.manifest.groups).chain(spools).chain([PartitionId::Pds]);
+        let is_current = !self.is_manifest_lost
+            && self.manifest.defects().is_empty()
+            && ids.all(|id| source.position(id).is_ok_and(|position| self.has_saved(&name_of(id), &position)));
+        if is_current {
+            self.fault_since = None;
+        }
+        is_current
+    }
+
+    /// Runs one round in `term`. It holds no checkpoint afterwards.
+    pub fn run(&mut self, term: u64, source: &mut dyn Source) -> Result<(), Error> {
+        self.packer.reset(salt(source));
+        let result = self.upload(term, source);
+        if matches!(result, Err(Error::Bucket { .. })) {
+            // The bucket may come back empty. The audit also fails before any checkpoint while it is down.
+            self.audited_at = None;
+        }
+        result
+    }
+
+    fn upload(&mut self, term: u64, source: &mut dyn Source) -> Result<(), Error> {
+        self.audit_if_due(source)?;
+        let (checkpoints, may_lack_jobs) = self.pin_all(source)?;
+        let time = source.wall();
+        let mut manifest = Manifest { may_lack_jobs, parts: BTreeMap::new(), ..self.manifest.clone() };
+        let mut usage = BTreeMap::new();
+        for (id, checkpoint) in checkpoints {
+            let name = name_of(id);
+            let (part, used) = match checkpoint {
+                Checkpoint::Unchanged => self.earlier_part(&name, None),
+                Checkpoint::Failed(why) => self.without(&name, why, source)?,
+                Checkpoint::Pinned(position, export) => match self.copy(id, position, export.as_deref(), source) {
+                    Err(Error::Partition { why, .. }) => self.without(&name, why, source)?,
+                    copied => copied?,
+                },
+            };
+            manifest.parts.insert(name.clone(), part);
+            usage.insert(name, used);
+        }
+        if manifest.parts.values().all(|part| part.fault.is_none()) {
+            self.fault_since = None;
+        }
+        if !active(Bug::OffsiteManifestFirst) {
+            self.packer.flush()?;
+        }
+        if manifest == self.manifest && !self.is_manifest_lost {
+            return Ok(());
+        }
+        // The upload may have taken hours.
+        self.audit_if_due(source)?;
+        if let Some(pack) = usage.values().flat_map(Usage::keys).find(|pack| self.packer.lost.contains(*pack)) {
+            return Err(Error::Missing(super::bucket::pack_name(self.run.history, *pack)));
+        }
+        if source.term() != Some(term) {
+            return Err(Error::Deposed);
+        }
+        let kind = if manifest.defects().is_empty() { Kind::Complete } else { Kind::Partial };
+        let number = self.point.map_or(0, |point| point.number) + 1;
+        let point = Point { run: self.run, number, time, kind, bytes: 0 };
+        let written = self.bucket.put_object(&point_name(&point), &salt(source), &manifest);
+        if !active(Bug::OffsiteSkipsFailedRound) {
+            written?;
+        }
+        if active(Bug::OffsiteManifestFirst) {
+            self.packer.flush()?;
+        }
+        self.uploaded.retain(|name, _| manifest.parts.contains_key(name));
+        self.point = Some(point);
+        self.manifest = manifest;
+        self.usage = usage;
+        self.is_manifest_lost = false;
+        self.packer.sparse.clear();
+        Ok(())
+    }
+
+    fn earlier_part(&self, name: &str, fault: Option<String>) -> (Part, Usage) {
+        match self.manifest.parts.get(name).filter(|_| !self.uses_any(name, &self.packer.lost)) {
+            Some(part) => (Part { fault, ..part.clone() }, self.usage[name].clone()),
+            None => (Part { fault, ..Part::default() }, Usage::new()),
+        }
+    }
+
+    /// Keeps the last good copy of a partition that cannot be read, unless the fault may be over in a moment.
+    fn without(&mut self, name: &str, why: String, source: &dyn Source) -> Result<(Part, Usage), Error> {
+        let now = source.monotonic();
+        if now < *self.fault_since.get_or_insert(now) + FAULT_GRACE_MS {
+            return Err(Error::partition(name, why));
+        }
+        Ok(self.earlier_part(name, Some(why)))
+    }
+
+    /// Also returns whether the checkpoints may lack outbox jobs.
+    fn pin_all(&self, source: &mut dyn Source) -> Result<(BTreeMap<PartitionId, Checkpoint>, bool), Error> {
+        let mut order = PinOrder::new(self.manifest.groups, source.monotonic());
+        let mut checkpoints = BTreeMap::new();
+        let may_lack_jobs = loop {
+            match order.next(&source.topology(), source.monotonic())? {
+                Step::Begin => checkpoints.clear(),
+                Step::Pin(id) => drop(checkpoints.insert(id, self.pin(id, source))),
+                Step::Done => break false,
+                Step::TooSlow { .. } if !source.may_have_outbox() => break false,
+                Step::TooSlow { may_repeat: false } => break true,
+                Step::TooSlow { may_repeat: true } => {}
+            }
+        };
+        checkpoints.insert(PartitionId::Pds, self.pin(PartitionId::Pds, source));
+        // Without the control group, a spool that is not listed may still exist.
+        if matches!(checkpoints[&PartitionId::Control], Checkpoint::Failed(_)) {
+            for id in self.manifest.parts.keys().filter_map(|name| PartitionId::from_name(name)) {
+                checkpoints.entry(id).or_insert_with(|| self.pin(id, source));
+            }
+        }
+        Ok((checkpoints, may_lack_jobs))
+    }
+
+    fn pin(&self, id: PartitionId, source: &mut dyn Source) -> Checkpoint {
+        let name = name_of(id);
+        let pinned = source.position(id).and_then(|position| {
+            if self.has_saved(&name, &position) && !self.uses_any(&name, &self.packer.sparse) {
+                return Ok(Checkpoint::Unchanged);
+            }
+            let export = source.pin(id)?;
+            // Only this shows which replica the checkpoint is from.
+            if source.position(id)?.origin != position.origin {
+                return Ok(Checkpoint::Failed("its leader changed".to_owned()));
+            }
+            Ok(Checkpoint::Pinned(position, export))
+        });
+        pinned.unwrap_or_else(|why| Checkpoint::Failed(why.to_string()))
+    }
+
+    /// Uploads what the bucket lacks of one checkpoint.
+    fn copy(
+        &mut self,
+        id: PartitionId,
+        position: Position,
+        export: Option<&dyn Export>,
+        source: &mut dyn Source,
+    ) -> Result<(Part, Usage), Error> {
+        let name = name_of(id);
+        let Some(export) = export else {
+            let had_files = self.manifest.parts.get(&name).is_some_and(|part| !part.files.is_empty());
+            if had_files && position.applied == 0 {
+                return Err(Error::partition(&name, "it is not running, and its files are not on this node"));
+            }
+            self.uploaded.remove(&name);
+            return Ok((Part { position: Some(position), ..Part::default() }, Usage::new()));
+        };
+        let folder = if id == PartitionId::Pds { PREFIX.to_owned() } else { format!("store/{name}/") };
+        let uploaded = self.uploaded.entry(name.clone()).or_default();
+        // A scrub keeps corrupt bytes from replacing a good copy.
+        let mut is_scrubbed = active(Bug::OffsiteUploadsCorruption);
+        let mut check_intact = || {
+            if !is_scrubbed && source.is_corrupt(id).map_err(|why| Error::partition(&name, why))? {
+                return Err(Error::partition(&name, "its files are corrupt"));
+            }
+            is_scrubbed = true;
+            Ok(())
+        };
+        let listed = export.list();
+        // Compaction moves bytes to new files, where corruption shows in no comparison.
+        let is_listed =
+            |path: &str| listed.iter().any(|(name, _)| path.strip_prefix(folder.as_str()) == Some(name.as_str()));
+        let drops_file = position.is_corrupt && uploaded.keys().any(|path| path.contains("/data-") && !is_listed(path));
+        if drops_file || uploaded.values().any(|file| file.origin != Some(position.origin)) {
+            check_intact()?;
+        }
+        let mut files = Files::new();
+        for (file_name, bytes) in listed {
+            let path = format!("{folder}{file_name}");
+            let read = |offset, length| match export.read(&file_name, offset, length) {
+                Ok(chunk) if chunk.len() as u64 == length => Ok(chunk),
+                Ok(_) => Err(Error::partition(&name, format!("{path} ends early"))),
+                Err(error) => Err(Error::partition(&name, format!("{path}: {error}"))),
+            };
+            // The PDS's other files are replaced as a whole.
+            let only_grows = ["/data-", "/index-", "/blobs/"].iter().any(|kind| path.contains(kind));
+            let file = uploaded.entry(path.clone()).or_default();
+            let is_same_file = file.origin == Some(position.origin) || active(Bug::OffsiteTrustsNames);
+            if !is_same_file || !only_grows || length(&file.ranges) > bytes {
+                let equal = matching(&file.ranges, 0, bytes, &read)?;
+                file.ranges.truncate(equal);
+                file.origin = Some(position.origin);
+            }
+            if let Some(changed) = self.packer.relocate(&mut file.ranges, &read)? {
+                check_intact()?;
+                file.ranges.truncate(changed);
+            }
+            self.packer.extend(&mut file.ranges, bytes, &read)?;
+            files.insert(path, file.ranges.clone());
+        }
+        uploaded.retain(|path, _| files.contains_key(path));
+        let earlier_pages = self.manifest.parts.get(&name).map_or(&[][..], |part| &part.pages);
+        let part = Part { position: Some(position), ..self.packer.part(files, earlier_pages)? };
+        let usage = usage_of(uploaded.values().flat_map(|file| &file.ranges).chain(&part.pages));
+        Ok((part, usage))
+    }
+}

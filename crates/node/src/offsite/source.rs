@@ -1,0 +1,51 @@
+//! What the uploader needs from its node.
+
+use crate::api::Unavailable;
+use crate::api::offsite::{OffsiteStatus, Position};
+use crate::shard::Export;
+use highwater_base::Millis;
+use highwater_cluster::PartitionId;
+use highwater_cluster::topology::Topology;
+use std::sync::Arc;
+
+/// A real or simulated node. Calls block.
+pub trait Source {
+    /// Milliseconds since an arbitrary start.
+    fn monotonic(&self) -> u64;
+
+    /// The cluster's time.
+    fn wall(&self) -> Millis;
+
+    /// Random bits, which must be secure in production.
+    fn draw(&mut self) -> u64;
+
+    /// See [`crate::shard::ShardCore::offsite_term`].
+    fn term(&mut self) -> Option<u64>;
+
+    /// The topology on this node.
+    fn topology(&self) -> Arc<Topology>;
+
+    /// Whether the data directory is an unmarked copy.
+    fn looks_restored(&self) -> bool;
+
+    /// A position that covers every write acknowledged before the call.
+    /// # Errors
+    /// The partition does not serve.
+    fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable>;
+
+    /// Pins a fresh checkpoint. For the PDS, names are paths in its directory, and `None` means that it was never used.
+    /// # Errors
+    /// The partition does not serve, or the checkpoint failed.
+    fn pin(&mut self, id: PartitionId) -> Result<Option<Box<dyn Export>>, Unavailable>;
+
+    /// Scrubs the leader's files.
+    /// # Errors
+    /// The partition does not serve.
+    fn is_corrupt(&mut self, id: PartitionId) -> Result<bool, Unavailable>;
+
+    /// Whether an outbox may have sent to any queue.
+    fn may_have_outbox(&mut self) -> bool;
+
+    /// Takes the uploader's status whenever it changes.
+    fn report(&mut self, status: OffsiteStatus);
+}

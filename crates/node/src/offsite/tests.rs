@@ -1,0 +1,135 @@
+//! Tests of the stored format, of retention and of the choice of a point. The simulator tests rounds.
+
+use super::cipher::Cipher;
+use super::manifest::{Manifest, Part, Range, length};
+use super::packer::Packer;
+use super::point::Run;
+use super::retention::{DAY_MS, HOUR_MS, expired};
+use super::*;
+use crate::api::offsite::{History, Origin};
+use bytes::Bytes;
+use highwater_base::{Digest, Millis, wire};
+use highwater_disk::{Disk as _, SimDisk};
+use highwater_store::Folder;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+fn cipher(key: &str) -> Cipher {
+    Cipher(Some(Key::new(key.as_bytes()).unwrap()))
+}
+
+fn manifest(path: &str) -> Manifest {
+    let range = Range { pack: [1; 16], offset: 2, bytes: 300, digest: Digest::of(b"") };
+    let origin = Origin { process: 4, replica: 5, opened_at: 6, term: 7 };
+    let position = Some(Position {
+        origin,
+        applied: 9,
+        written: 8,
+        history: History { restores: 10, nonce: 11 },
+        is_corrupt: false,
+    });
+    let part =
+        Part { position, fault: Some("why".into()), files: [(path.into(), vec![range])].into(), pages: vec![range] };
+    Manifest {
+        cluster_id: "hw-1".into(),
+        node: 1,
+        groups: 2,
+        may_lack_jobs: false,
+        parts: [("g0".into(), part)].into(),
+    }
+}
+
+#[test]
+fn version_1_matches_its_golden_file_and_rejects_changes() {
+    let manifest = manifest("store/g0/data-00000001");
+    let object = cipher(KEY).frame_object("name", &[3; 16], &wire::encode(&[], &manifest));
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/offsite-manifest-1.bin");
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+        std::fs::write(&golden, &object).unwrap();
+    }
+    assert_eq!(std::fs::read(golden).unwrap(), object);
+    let as_saved_on_windows = cipher(&format!("\u{feff}{KEY}\r\n"));
+    assert_eq!(wire::decode(&as_saved_on_windows.open_object("name", &object).unwrap()), Ok(manifest));
+    assert!(matches!(cipher(KEY).open_object("renamed", &object), Err(Error::Corrupt(_))));
+    for at in 0..object.len() - 32 {
+        let mut forged = object[..object.len() - 32].to_vec();
+        forged[at] ^= 2;
+        forged.extend(Digest::of(&forged).0);
+        let error = cipher(KEY).open_object("name", &forged).unwrap_err();
+        assert!(at != 8 || matches!(error, Error::Version(3)), "{error}");
+        assert!(cipher(KEY).open_object("name", &object[..at]).is_err());
+    }
+}
+
+#[test]
+fn paths_stay_inside_the_stores() {
+    assert!(manifest("pds/store/data-00000001").is_valid());
+    for path in ["cluster", "../data-00000001", "/etc/passwd", "pds/../cluster", "wal/state"] {
+        assert!(!manifest(path).is_valid(), "{path}");
+    }
+}
+
+#[test]
+fn a_growing_file_has_few_ranges_and_is_uploaded_few_times() {
+    for step_bytes in [64, 1_000, 5_000, 100_000] {
+        let disk = SimDisk::new(1);
+        disk.create_directory(Path::new("/b")).unwrap();
+        let bucket = Bucket::new(Arc::new(Folder::new(Arc::new(disk), "/b")), None);
+        // At a 64th of the real sizes, a full data file has 1 MiB.
+        let sizes = Sizes { pack_bytes: 256 << 10, ..Sizes::default() };
+        let mut packer = Packer::new(bucket.clone(), History::default(), sizes, [0; 16]);
+        let mut ranges = Vec::new();
+        for bytes in (0..1 << 20).step_by(step_bytes) {
+            packer.extend(&mut ranges, bytes, &|_, length| Ok(Bytes::from(vec![0; length as usize]))).unwrap();
+            assert!(length(&ranges) == bytes && ranges.len() <= 128, "{step_bytes}: {} ranges", ranges.len());
+        }
+        packer.flush().unwrap();
+        assert!(bucket.counters.uploaded_bytes.load(Ordering::Relaxed) <= 3 << 20, "{step_bytes}");
+    }
+}
+
+fn run(after: u64, began_ms: u64) -> Run {
+    Run { history: History::default(), after, began_ms, id: after as u32 }
+}
+
+fn point(run: Run, number: u64, time_ms: u64) -> Point {
+    Point { run, number, time: Millis(time_ms), kind: Kind::Complete, bytes: 0 }
+}
+
+#[test]
+fn retention_keeps_an_hour_of_points_and_then_one_an_hour() {
+    let mut points = Vec::new();
+    let end = 10 * DAY_MS;
+    for (number, now) in (1..).zip((0..=end).step_by(60_000)) {
+        points.push(point(run(0, 0), number, now));
+        if now.is_multiple_of(HOUR_MS) {
+            let expired = expired(&points, History::default(), Millis(now), 7 * DAY_MS);
+            points.retain(|point| !expired.contains(point));
+        }
+    }
+    assert!((7 * 24 + 60..7 * 24 + 64).contains(&points.len()), "{}", points.len());
+    for at in (end - 7 * DAY_MS..end).step_by(600_000) {
+        let missed_ms = at - choose(&points, Some(Millis(at))).unwrap().time.0;
+        assert!(missed_ms <= if at < end - HOUR_MS { HOUR_MS } else { 0 }, "{at}");
+    }
+}
+
+#[test]
+fn a_late_manifest_of_a_deposed_leader_is_no_second_server() {
+    let (old, new) = (run(0, 0), run(1, 30_000));
+    let mut points = vec![point(old, 1, 10_000), point(old, 2, 30_500), point(new, 2, 30_100)];
+    assert_eq!(choose(&points, None).unwrap().run, new);
+    points.push(point(old, 3, 40_000));
+    assert!(matches!(choose(&points, None), Err(Error::Ambiguous(both)) if both.len() == 2));
+}
+
+#[test]
+fn a_restored_server_is_chosen_unless_its_clock_says_otherwise() {
+    let restored = |time_ms| point(Run { history: History { restores: 1, nonce: 1 }, ..run(0, time_ms) }, 1, time_ms);
+    let original = point(run(0, 50_000), 9, 60_000);
+    assert_eq!(choose(&[original, restored(70_000)], None).unwrap(), restored(70_000));
+    assert!(matches!(choose(&[original, restored(1_000)], None), Err(Error::Ambiguous(_))));
+}

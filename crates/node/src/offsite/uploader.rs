@@ -1,0 +1,230 @@
+//! Decides when rounds and cleanup run, and keeps the status.
+
+use super::bucket::Bucket;
+use super::cleanup::Cleanup;
+use super::error::Error;
+use super::packer::Sizes;
+use super::retention::{DAY_MS, HOUR_MS};
+use super::round::Rounds;
+use super::source::Source;
+use crate::api::offsite::OffsiteStatus;
+use crate::data_dir::cluster_file::ClusterFile;
+use std::sync::atomic::Ordering;
+
+/// The time between two looks for new writes, and so the precision of the lag.
+pub(super) const POLL_MS: u64 = 1_000;
+const RETRY_MS_MIN: u64 = 250;
+const RETRY_MS_MAX: u64 = 10_000;
+/// Failures are reported once they have lasted this long, so that an election raises no problem.
+const QUIET_MS: u64 = 5_000;
+/// The time before a run's first cleanup.
+const CLEANUP_DELAY_MS: u64 = 600_000;
+const CLEANUP_RETRY_MS: u64 = 60_000;
+/// Cleanup steps between two rounds even if the next is due. A small round causes three.
+const CLEANUP_STEPS_MIN: u32 = 8;
+
+/// The settings of the off-site backup.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// The time between the starts of two rounds.
+    pub interval_ms: u64,
+    /// How long restore points stay.
+    pub keep_ms: u64,
+    /// How the data is divided.
+    pub sizes: Sizes,
+}
+
+/// The state of one term as the uploader.
+struct Session {
+    term: u64,
+    rounds: Rounds,
+    cleanup: Cleanup,
+    cleanup_due: u64,
+}
+
+/// Backs a cluster up while its node leads the control group. All of its times are monotonic.
+pub struct Uploader {
+    bucket: Bucket,
+    cluster: ClusterFile,
+    options: Options,
+    session: Option<Session>,
+    /// The bucket has every write acknowledged before this time, less `inherited_lag_ms`.
+    covered_at: u64,
+    inherited_lag_ms: u64,
+    is_pending: bool,
+    round_due: u64,
+    failing_since: Option<u64>,
+    status: OffsiteStatus,
+}
+
+impl Uploader {
+    /// An uploader whose first round is due.
+    #[must_use]
+    pub fn new(bucket: Bucket, cluster: ClusterFile, options: Options, now: u64) -> Self {
+        let status = OffsiteStatus {
+            url: bucket.url(),
+            encrypted: bucket.cipher.0.is_some(),
+            node: cluster.node.0,
+            interval_ms: options.interval_ms,
+            ..OffsiteStatus::default()
+        };
+        Self {
+            bucket,
+            cluster,
+            options,
+            session: None,
+            covered_at: now,
+            inherited_lag_ms: 0,
+            is_pending: true,
+            round_due: now,
+            failing_since: None,
+            status,
+        }
+    }
+
+    /// Its status at the time `now`.
+    #[must_use]
+    pub fn status(&self, now: u64) -> OffsiteStatus {
+        let counters = &self.bucket.counters;
+        let rounds = self.session.as_ref().map(|session| &session.rounds);
+        OffsiteStatus {
+            lag_ms: if self.is_pending { (now - self.covered_at + self.inherited_lag_ms).max(1) } else { 0 },
+            last_point_ms: rounds.and_then(|rounds| rounds.point).map(|point| point.time.0),
+            shared: rounds.is_some_and(|rounds| rounds.is_shared),
+            uploads: counters.uploads.load(Ordering::Relaxed),
+            uploaded_bytes: counters.uploaded_bytes.load(Ordering::Relaxed),
+            requests: counters.requests.load(Ordering::Relaxed),
+            ..self.status.clone()
+        }
+    }
+
+    /// Notes the lag of the node that uploads, so that it goes on growing if this one takes over.
+    pub(super) fn follow(&mut self, lag_ms: u64, now: u64) {
+        self.covered_at = now;
+        self.inherited_lag_ms = lag_ms;
+    }
+
+    /// Makes the next round due now.
+    pub(super) fn hurry(&mut self) {
+        self.round_due = 0;
+    }
+
+    /// Does what is due. Returns the milliseconds until the next call, or `None` if another node uploads.
+    pub fn step(&mut self, source: &mut dyn Source) -> Option<u64> {
+        let term = source.term();
+        if self.session.as_ref().is_some_and(|session| Some(session.term) != term) {
+            self.session = None;
+            self.is_pending = true;
+            self.failing_since = None;
+            self.status.error = None;
+        }
+        let term = term?;
+        let began = source.monotonic();
+        let is_due = began >= self.round_due;
+        if !self.is_pending || is_due {
+            self.is_pending = !self.session.as_mut().is_some_and(|session| session.rounds.is_current(source));
+            if !self.is_pending {
+                self.note_covered(began);
+            }
+        }
+        if self.is_pending && is_due {
+            source.report(self.status(source.monotonic()));
+            match self.round(term, source) {
+                Ok(defects) => self.round_ended(began, &defects, source),
+                Err(error) => self.round_failed(began, &error, source.monotonic()),
+            }
+        }
+        source.report(self.status(source.monotonic()));
+        if self.failing_since.is_none() {
+            self.clean(source);
+        }
+        let is_cleaning =
+            self.failing_since.is_none() && self.session.as_ref().is_some_and(|session| session.cleanup.is_running());
+        let pause_ms = match self.round_due.saturating_sub(source.monotonic()) {
+            _ if is_cleaning => 0,
+            0 if !self.is_pending => self.options.interval_ms,
+            until_due_ms => until_due_ms,
+        };
+        Some(pause_ms.min(POLL_MS))
+    }
+
+    fn note_covered(&mut self, at: u64) {
+        self.follow(0, at);
+        self.failing_since = None;
+        self.status.error = None;
+    }
+
+    /// Returns what the new point lacks.
+    fn round(&mut self, term: u64, source: &mut dyn Source) -> Result<Vec<String>, Error> {
+        let Options { keep_ms, sizes, .. } = self.options;
+        let now = source.monotonic();
+        let session = match &mut self.session {
+            Some(session) => session,
+            empty => {
+                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, source)?;
+                let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
+                empty.insert(Session { term, rounds, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
+            }
+        };
+        session.rounds.run(term, source)?;
+        session.cleanup_due = session.cleanup_due.min(now + HOUR_MS.min(keep_ms));
+        Ok(session.rounds.manifest.defects())
+    }
+
+    fn round_ended(&mut self, began: u64, defects: &[String], source: &mut dyn Source) {
+        self.round_due = began + self.options.interval_ms;
+        if defects.is_empty() {
+            self.note_covered(began);
+            self.is_pending = !self.session.as_mut().is_some_and(|session| session.rounds.is_current(source));
+        } else {
+            self.failing_since = None;
+            self.status.error = Some(defects.join("; "));
+        }
+    }
+
+    fn round_failed(&mut self, began: u64, error: &Error, now: u64) {
+        tracing::debug!(event = "offsite_round_failed", %error, "an off-site round failed and will be repeated");
+        let failing_ms = now - *self.failing_since.get_or_insert(began);
+        let has_never_worked = self.session.is_none() && !matches!(error, Error::Partition { .. });
+        if failing_ms >= QUIET_MS || has_never_worked {
+            self.status.error = Some(error.to_string());
+        }
+        self.status.rounds_failed += 1;
+        self.round_due = now + (failing_ms / 2).clamp(RETRY_MS_MIN, RETRY_MS_MAX).min(self.options.interval_ms);
+    }
+
+    fn clean(&mut self, source: &mut dyn Source) {
+        let Some(session) = &mut self.session else { return };
+        let now = source.monotonic();
+        if !session.cleanup.is_running() && now < session.cleanup_due {
+            return;
+        }
+        let until = if self.is_pending { self.round_due.min(now + POLL_MS) } else { now + POLL_MS };
+        match session.clean(self.options.keep_ms, until, source) {
+            Ok(()) if session.cleanup.is_running() => {}
+            Ok(()) => self.status.cleanup_error = None,
+            Err(error) => {
+                let is_outage = matches!(error, Error::Bucket { .. });
+                session.cleanup_due = now + if is_outage { CLEANUP_RETRY_MS } else { HOUR_MS };
+                self.status.cleanup_error = Some(error.to_string());
+            }
+        }
+    }
+}
+
+impl Session {
+    fn clean(&mut self, keep_ms: u64, until: u64, source: &mut dyn Source) -> Result<(), Error> {
+        if !self.cleanup.is_running() {
+            // A round brings it forward.
+            self.cleanup_due = source.monotonic() + DAY_MS;
+            self.rounds.audit(source)?;
+            self.cleanup.begin(&self.rounds.packs_in_use(), keep_ms, source)?;
+        }
+        let mut steps = 0;
+        while self.cleanup.is_running() && (steps < CLEANUP_STEPS_MIN || source.monotonic() < until) {
+            self.cleanup.step(source)?;
+            steps += 1;
+        }
+        Ok(())
+    }
+}

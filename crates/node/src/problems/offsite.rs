@@ -1,0 +1,25 @@
+//! The problems of the off-site backup.
+
+use super::kind;
+use super::list::List;
+use crate::api::OffsiteStatus;
+use std::time::Duration;
+
+/// How long a round may take before the backup counts as behind.
+const ROUND_MS_MAX: u64 = 60_000;
+const SCOPE: &str = "offsite";
+
+pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
+    if status.error.is_some() || status.lag_ms > status.interval_ms + ROUND_MS_MAX {
+        let lag = humantime::format_duration(Duration::from_secs(status.lag_ms / 1_000));
+        let cause = status.error.as_deref().unwrap_or("the upload is still running");
+        list.add(&kind::OFFSITE_BEHIND, SCOPE, format!("the off-site backup is {lag} behind: {cause}"));
+    }
+    if status.shared {
+        let message = format!("another server also backs up to {}; give one of them another prefix", status.url);
+        list.add(&kind::OFFSITE_SHARED, SCOPE, message);
+    }
+    if let Some(error) = &status.cleanup_error {
+        list.add(&kind::OFFSITE_CLEANUP_FAILING, SCOPE, format!("old off-site backups cannot be deleted: {error}"));
+    }
+}
